@@ -33,8 +33,8 @@ const IDLE_BYTES_MAX: usize = 2_048;
 /// Both ends of these connections fit into the usual limit of 1,024 file descriptors.
 const CONNECTIONS: usize = 400;
 const ROUNDS: usize = 100;
-/// A worker copies 20 requests a second for plans. On a busy machine, only short rounds fit in
-/// between.
+const WARM_UP_REQUESTS: usize = 50;
+/// On a busy machine, only short rounds fit between the periodic work of a worker.
 const REQUESTS_PER_ROUND: usize = 10;
 
 #[global_allocator]
@@ -123,8 +123,11 @@ async fn requests_and_idle_connections_keep_to_their_heap_budgets() {
         stats.bytes_allocated - stats.bytes_deallocated
     };
 
-    // The first request fills the connection pool and the worker's buffers.
+    // The first requests fill the connection pool and the worker's buffers, and are copied for plans.
     let first = open_connection(address);
+    for _ in 0..WARM_UP_REQUESTS {
+        get(&first);
+    }
     let mut idle = Vec::with_capacity(CONNECTIONS);
     let before = live_bytes();
     idle.extend((0..CONNECTIONS).map(|_| open_connection(address)));

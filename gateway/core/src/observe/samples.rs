@@ -24,8 +24,6 @@ pub use self::recent::{MatchedNames, RecentRequest};
 use self::{groups::PendingGroups, rate::SamplingRate, recent::RecentRequests};
 use crate::{message::matcher::Head, support::timer};
 
-/// The maximum number of samples per second that are also copied.
-const COPIES_PER_S_MAX: u32 = 20;
 /// The target number of requests per second that are counted for their group. Such a count needs no
 /// allocation, so the rate can be high enough for exact shares of a short burst.
 const GROUP_COUNTS_PER_S: u32 = 1_000;
@@ -113,10 +111,6 @@ impl Sampler {
         } else {
             &self.unrouted
         };
-        if rate.samples() < COPIES_PER_S_MAX {
-            self.groups.borrow_mut().copy(head, route);
-        }
-
         let sample = Sample {
             requests: rate.take(),
             client,
@@ -125,8 +119,7 @@ impl Sampler {
         self.pending.borrow_mut().push(sample);
     }
 
-    /// Counts a request for its group. Call this when `grouped` reports that a sample is due, and
-    /// after [`take`](Self::take), so that no request is copied twice.
+    /// Counts a request for its group. Call this when `grouped` reports that a sample is due.
     #[cold]
     pub fn count(&self, head: &Head<'_>, route: Option<&Name>) {
         let requests = self.grouped.take();

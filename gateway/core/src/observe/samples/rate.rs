@@ -47,11 +47,6 @@ impl SamplingRate {
         countdown == 0
     }
 
-    /// The number of samples in this second.
-    pub(super) fn samples(&self) -> u32 {
-        self.samples.get()
-    }
-
     /// Counts a sample, and returns the number of requests that it stands for.
     pub(super) fn take(&self) -> u64 {
         let stride = self.stride.get();
@@ -78,6 +73,10 @@ impl SamplingRate {
     /// could always miss some clients if their requests alternate.
     fn set_stride(&self, stride: u64) {
         self.stride.set(stride);
+        if stride == 1 {
+            self.countdown.set(1);
+            return;
+        }
 
         // A uniform number in (0, 1], with the 53 bits of precision that an `f64` has.
         let uniform = ((random::number() >> 11) + 1) as f64 / (1_u64 << 53) as f64;
@@ -106,7 +105,7 @@ mod tests {
             all += stands_for;
             client += if number % 10 == 0 { stands_for } else { 0 };
         }
-        let samples = rate.samples();
+        let samples = rate.samples.get();
         rate.adjust(1_000);
         (samples, all, client)
     }

@@ -24,7 +24,7 @@ use crate::message::{
 /// The maximum number of requests that a node keeps.
 const REQUESTS_MAX: usize = 1_000;
 /// The maximum number of requests with the same route, method, host and shape of the path.
-const SIMILAR_MAX: usize = 8;
+pub(super) const SIMILAR_MAX: usize = 8;
 /// Larger requests are not kept.
 const REQUEST_BYTES_MAX: usize = 4 * 1024;
 /// The memory that a header needs besides its name and value.
