@@ -29,7 +29,7 @@ pub use steps::{StepLine, StepTrace};
 pub use tcp::TcpLine;
 pub use writer::{LogFile, start};
 
-/// A worker sends its buffer to the writer at each tick, or when it has this many bytes.
+/// A worker sends its buffer to the writer at intervals, or when it has this many bytes.
 const BUFFER_BYTES: usize = 64 * 1024;
 /// Extra capacity for the line that fills a buffer. Most lines are much shorter.
 const LINE_BYTES: usize = 4 * 1024;

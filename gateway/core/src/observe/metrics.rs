@@ -145,6 +145,11 @@ impl Metrics {
         self.requests[class(status)].add(1);
     }
 
+    /// Returns the number of responses so far.
+    pub fn responses(&self) -> u64 {
+        self.requests.iter().map(Count::get).sum()
+    }
+
     /// Counts a request that the gateway itself rejected or failed to serve.
     pub fn count_refusal(&self, reason: Reason) {
         self.refusals.0[reason.index()].add(1);

@@ -54,6 +54,8 @@ use crate::{
 
 /// The number of ticks between sweeps of connections and pools.
 const TICKS_PER_SWEEP: u32 = 10;
+/// With this many responses in a tick, the access log and the samples wait for the next sweep.
+const BUSY_RESPONSES: u64 = 3;
 /// The number of tasks that tokio runs before it checks for I/O events. This is tokio's default,
 /// with which the benchmarks were made.
 const EVENT_INTERVAL: u32 = 61;
@@ -344,6 +346,7 @@ impl Worker {
     async fn run_periodic_work(&self, worker_index: usize) {
         let due_ms = &self.shared.ticks_due_ms[worker_index];
         let mut ticks = 0_u32;
+        let mut earlier_responses = 0;
         loop {
             if self.is_empty() && self.services.deadlines.is_empty() {
                 // The next connection wakes this task. The pools still need a check from time to
@@ -360,24 +363,32 @@ impl Worker {
             }
 
             self.tick();
-            if ticks.is_multiple_of(TICKS_PER_SWEEP) {
+            let is_sweep_due = ticks.is_multiple_of(TICKS_PER_SWEEP);
+            if is_sweep_due {
                 self.sweep();
+            }
+
+            // A flush wakes a thread and takes a lock, so a busy worker collects larger batches.
+            let responses = self.services.metrics.responses();
+            let is_busy = responses - earlier_responses >= BUSY_RESPONSES && !self.is_empty();
+            earlier_responses = responses;
+            if is_sweep_due || !is_busy {
+                self.services.sampler.flush();
+                self.services.access.flush();
             }
             ticks = ticks.wrapping_add(1);
         }
     }
 
-    /// Fires the expired deadlines, makes room for new connections, and flushes the buffered logs
-    /// and statistics.
+    /// Fires the expired deadlines, makes room for new connections, and flushes the failures,
+    /// the statistics and the sinks.
     fn tick(&self) {
         let services = &self.services;
         timer::refresh();
         services.deadlines.tick();
         let evicted = self.connections.tick();
         services.metrics.connections_evicted.add(evicted);
-        services.sampler.flush();
         services.failures.flush();
-        services.access.flush();
         services.client.traffic.flush();
         services.sinks.flush(&services.plan().sinks);
         services.taps.close_unread(timer::now());
