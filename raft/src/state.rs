@@ -49,7 +49,7 @@ pub(crate) const APPLIED: &[u8] = b"a";
 const OBJECT: u8 = b'o';
 const CLUSTER: u8 = b'k';
 const OUTCOME: u8 = b'i';
-const USAGE: u8 = b'u';
+pub(crate) const USAGE: u8 = b'u';
 const PURGE: u8 = b'p';
 const HISTORY: u8 = b'h';
 /// Parts of large objects. They are read before the objects.

@@ -30,6 +30,13 @@ impl Step {
         Self::Put(key, record)
     }
 
+    /// The key that the step changes.
+    pub(crate) fn key(&self) -> &[u8] {
+        match self {
+            Self::Put(key, _) | Self::Delete(key) => key,
+        }
+    }
+
     /// The memory that the step needs.
     pub(crate) fn bytes(&self) -> usize {
         let heap_bytes = match self {

@@ -268,7 +268,11 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
         // The size of the snapshot shows how much of the store is live data.
         let store = self.store.clone();
         let snapshot_bytes = self.snapshots.bytes();
-        blocking::run(move || store.shrink(snapshot_bytes)).await??;
+        blocking::run(move || {
+            store.shrink(snapshot_bytes)?;
+            store.write_deferred()
+        })
+        .await??;
         Ok(Snapshot { meta, snapshot })
     }
 }

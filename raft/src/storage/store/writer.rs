@@ -3,10 +3,17 @@
 //! A store is valid only while it has the record [`APPLIED`]. A change that is too large for one
 //! batch deletes this record first and writes it last. If the process ends in between, the next
 //! start rebuilds the store.
+//!
+//! All nodes report the usage of the same quotas every few seconds. These writes are *deferred*, so
+//! that most are overwritten in memory. The next start replays the missing reports from the log.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    collections::BTreeMap,
+    mem,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use parking_lot::Mutex;
@@ -14,7 +21,7 @@ use parking_lot::Mutex;
 use super::{Store, Stores, load};
 use crate::{
     Error,
-    state::{APPLIED, State, key, record::Step, types::LogId},
+    state::{APPLIED, State, USAGE, key, record::Step, types::LogId},
     storage::boot::BootIdFile,
 };
 
@@ -33,6 +40,9 @@ pub(crate) struct StoreLimits {
     pub(crate) batch_steps: usize,
     /// The unused disk space that is not worth a rebuild, in bytes.
     pub(crate) slack_bytes: u64,
+    /// Maximum size of the deferred steps, including overwritten ones. This limits their memory,
+    /// and the work of the next start.
+    pub(crate) deferred_bytes: usize,
 }
 
 impl Default for StoreLimits {
@@ -40,6 +50,7 @@ impl Default for StoreLimits {
         Self {
             batch_steps: 256,
             slack_bytes: 16 << 20,
+            deferred_bytes: 4 << 20,
         }
     }
 }
@@ -59,10 +70,29 @@ pub(crate) struct StoreWriter {
 
 struct OpenStore {
     store: Arc<dyn Store>,
-    /// The state that the store contains.
+    /// The state that the store contains, together with `deferred`.
     state: State,
+    deferred: DeferredSteps,
     /// The bytes that were written since the size was measured.
     unmeasured_bytes: usize,
+}
+
+/// The steps that are not in the store yet.
+#[derive(Default)]
+struct DeferredSteps {
+    /// The last step for each key.
+    by_key: BTreeMap<Vec<u8>, Step>,
+    /// The size of all steps, including overwritten ones.
+    bytes: usize,
+}
+
+impl DeferredSteps {
+    fn extend(&mut self, steps: Vec<Step>) {
+        for step in steps {
+            self.bytes += step.bytes();
+            self.by_key.insert(step.key().to_vec(), step);
+        }
+    }
 }
 
 /// The changes that were applied while the store was rebuilt.
@@ -114,6 +144,7 @@ impl StoreWriter {
                 *self.open.lock() = Some(OpenStore {
                     store,
                     state: state.clone(),
+                    deferred: DeferredSteps::default(),
                     unmeasured_bytes: 0,
                 });
                 Ok(Some(state))
@@ -162,15 +193,26 @@ impl StoreWriter {
         let open = open
             .as_mut()
             .ok_or_else(|| Error::Fatal("the store could not be rebuilt".into()))?;
+
+        let is_usage =
+            !steps.is_empty() && steps.iter().all(|step| step.key().starts_with(&[USAGE]));
+        if is_usage && open.deferred.bytes + bytes <= self.limits.deferred_bytes {
+            open.deferred.extend(steps);
+            open.state = state.clone();
+            return Ok(());
+        }
         self.write_to(open, steps, state)
     }
 
+    /// Writes the deferred steps, and then `steps`.
     fn write_to(
         &self,
         open: &mut OpenStore,
         mut steps: Vec<Step>,
         state: &State,
     ) -> Result<(), Error> {
+        let deferred = mem::take(&mut open.deferred);
+        steps.splice(0..0, deferred.by_key.into_values());
         steps.push(state.applied_step());
         open.unmeasured_bytes += steps.iter().map(Step::bytes).sum::<usize>();
         if steps.len() <= self.limits.batch_steps {
@@ -191,6 +233,19 @@ impl StoreWriter {
             self.measure(&*open.store);
         }
         Ok(())
+    }
+
+    /// Writes the deferred steps. Call this for each snapshot, because a store that is older than
+    /// the snapshot must be rebuilt at the next start.
+    pub(crate) fn write_deferred(&self) -> Result<(), Error> {
+        let mut open = self.open.lock();
+        match &mut *open {
+            Some(open) if open.deferred.bytes > 0 => {
+                let state = open.state.clone();
+                self.write_to(open, Vec::new(), &state)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Replaces the store by a new store that contains `state`.
@@ -245,6 +300,7 @@ impl StoreWriter {
         Ok(OpenStore {
             store,
             state,
+            deferred: DeferredSteps::default(),
             unmeasured_bytes: 0,
         })
     }

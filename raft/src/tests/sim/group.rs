@@ -227,6 +227,7 @@ impl Group {
             store_limits: StoreLimits {
                 batch_steps: 4 << below(4),
                 slack_bytes: below(4_096),
+                ..StoreLimits::default()
             },
         };
         let (storage, worker) = Storage::open_with_backend(backend, Path::new("simulated"))?;

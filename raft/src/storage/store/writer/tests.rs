@@ -1,7 +1,7 @@
 use std::path::Path;
 
 use journal::{DataDir, SystemFiles};
-use model::{Change, Kind, Name, Op};
+use model::{Change, Kind, Name, Op, usage::QuotaUsage};
 use openraft::EntryPayload;
 
 use super::*;
@@ -87,6 +87,7 @@ fn start(dir: &Path) -> (Arc<StoreWriter>, Arc<Mutex<Hooks>>) {
     let boot = BootIdFile::new(Arc::new(SystemFiles), dir.join("store-boot"));
     let limits = StoreLimits {
         slack_bytes: 1 << 20,
+        deferred_bytes: 1 << 10,
         ..StoreLimits::default()
     };
     let writer = StoreWriter::new(stores, boot, Some("boot".into()), limits);
@@ -96,14 +97,13 @@ fn start(dir: &Path) -> (Arc<StoreWriter>, Arc<Mutex<Hooks>>) {
 
 /// Applies a change to `state`, and writes it.
 fn change(writer: &StoreWriter, state: &mut State, ops: Vec<Op>) -> Result<(), Error> {
-    let request = Request::new(
-        "test",
-        Command::Change(Change {
-            base: state.config.revision,
-            ops,
-        }),
-    );
-    let log_id = log_id(1, state.config.revision.0 + 1);
+    let base = state.config.revision;
+    apply(writer, state, Command::Change(Change { base, ops }))
+}
+
+fn apply(writer: &StoreWriter, state: &mut State, command: Command) -> Result<(), Error> {
+    let request = Request::new("test", command);
+    let log_id = log_id(1, state.applied.map_or(0, |id| id.index) + 1);
     let mut steps = Vec::new();
     state.apply(
         &Entry {
@@ -144,6 +144,41 @@ fn a_large_change_is_stored_without_a_large_batch() {
         );
     }
     assert!((1..=writer.limits.batch_steps).contains(&hooks.lock().largest_batch));
+}
+
+#[test]
+fn usage_is_deferred_until_a_change_a_snapshot_or_the_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut state = State::default();
+    let (writer, _) = start(dir.path());
+    let report = |state: &mut State, resets: u32| {
+        let usage = QuotaUsage {
+            key: 7,
+            resets,
+            ..QuotaUsage::default()
+        };
+        apply(&writer, state, Command::Usage(vec![usage])).unwrap();
+    };
+    let stored_resets = || stored(&writer).usage.get(7).map(|usage| usage.resets);
+
+    report(&mut state, 1);
+    report(&mut state, 2);
+    assert_eq!((stored(&writer).applied, stored_resets()), (None, None));
+    change(&writer, &mut state, consumers(1)).unwrap();
+    assert_eq!(stored_resets(), Some(2));
+
+    report(&mut state, 3);
+    writer.write_deferred().unwrap();
+    assert_eq!(stored(&writer).applied, state.applied);
+    assert_eq!(stored_resets(), Some(3));
+
+    // The stored position always belongs to the stored usage, so a start can replay the rest.
+    for resets in 4..100 {
+        report(&mut state, resets);
+        let lag = state.applied.unwrap().index - stored(&writer).applied.unwrap().index;
+        assert_eq!(u64::from(resets - stored_resets().unwrap()), lag);
+        assert!(lag < 20);
+    }
 }
 
 #[test]
