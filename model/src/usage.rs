@@ -7,7 +7,7 @@
 //! data types", 2011). A reset raises the number of resets, and reports with a lower number are
 //! ignored.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 
 use base::clock::Timestamp;
 use imbl::{OrdMap, ordmap::DiffItem};
@@ -132,31 +132,27 @@ impl QuotaUsage {
         Timestamp::from_secs(self.ends_at_s.saturating_add(retention_s))
     }
 
-    /// Merges a report about the same key. Returns true if anything changed.
-    fn merge(&mut self, report: &Self) -> bool {
-        if report.resets < self.resets {
-            return false;
-        }
-
-        let before = self.clone();
-        if report.resets > self.resets {
-            self.counts.clear();
-        }
+    /// Returns the usage after a report about the same key, or `None` if nothing changes.
+    fn merged(&self, report: &Self) -> Option<Self> {
+        let counts = match report.resets.cmp(&self.resets) {
+            Ordering::Less => return None,
+            Ordering::Equal => self.counts.clone(),
+            Ordering::Greater => BTreeMap::new(),
+        };
 
         // Take all fields from the report, except for the counts, which are merged below.
-        let counts = std::mem::take(&mut self.counts);
-        *self = Self {
+        let mut merged = Self {
             counts,
             ..report.clone()
         };
-        for (process, count) in &report.counts {
-            if !self.is_in_old_total(*process) {
-                let merged = self.counts.entry(*process).or_default();
-                *merged = (*merged).max(*count);
+        for (process, reported) in &report.counts {
+            if !merged.is_in_old_total(*process) {
+                let count = merged.counts.entry(*process).or_default();
+                *count = (*count).max(*reported);
             }
         }
-        self.merge_old_processes();
-        *self != before
+        merged.merge_old_processes();
+        (merged != *self).then_some(merged)
     }
 
     /// Returns true if the count of this process is already part of the total of older processes.
@@ -198,6 +194,9 @@ impl QuotaUsage {
 
     /// Moves the counts of excess processes into the total of their node's older processes.
     fn merge_old_processes(&mut self) {
+        if self.counts.len() <= PROCESSES_MAX {
+            return;
+        }
         let nodes: Vec<NodeId> = self.counts.keys().map(|process| process.node).collect();
         for node in nodes {
             let old_total = NodeProcess {
@@ -229,18 +228,20 @@ impl Usage {
                 continue;
             }
 
-            let mut usage = match self.by_key.get(&report.key) {
-                Some(usage) => QuotaUsage::clone(usage),
+            let merged = match self.by_key.get(&report.key) {
+                Some(usage) => usage.merged(report),
                 None if !self.has_room_for(report) => continue,
-                // Start without counts and resets, so that `merge` reports either as a change.
-                None => QuotaUsage {
-                    counts: BTreeMap::new(),
-                    resets: 0,
-                    ..report.clone()
-                },
+                None => {
+                    // Start without counts and resets, so that either is a change.
+                    let unused = QuotaUsage {
+                        counts: BTreeMap::new(),
+                        resets: 0,
+                        ..report.clone()
+                    };
+                    unused.merged(report)
+                }
             };
-            let has_changed = usage.merge(report);
-            if has_changed {
+            if let Some(usage) = merged {
                 self.insert(usage);
                 changed.push(report.key);
             }

@@ -166,8 +166,12 @@ impl State {
             });
         }
 
-        let fingerprint = outcomes::fingerprint(&request.command);
-        if let Some(key) = &request.idempotency_key
+        // The fingerprint encodes the whole command, and only a request with a key needs it.
+        let idempotency = request
+            .idempotency_key
+            .as_ref()
+            .map(|key| (key, outcomes::fingerprint(&request.command)));
+        if let Some((key, fingerprint)) = idempotency
             && let Some(recorded) = self.outcome(key, fingerprint)
         {
             // `Response::None` tells the proposer's caller that the key belongs to a different
@@ -198,7 +202,7 @@ impl State {
         // The outcome of a revision conflict is not stored, because the edit is checked and
         // proposed again under the same key.
         if !matches!(response, Response::Change(Outcome::Conflict(_)))
-            && let Some(key) = &request.idempotency_key
+            && let Some((key, fingerprint)) = idempotency
         {
             let outcome = StoredOutcome {
                 key: key.clone(),
