@@ -13,7 +13,7 @@ use std::sync::{
 };
 
 use arc_swap::ArcSwap;
-use crossbeam_queue::ArrayQueue;
+use crossbeam_queue::SegQueue;
 use tokio::sync::Notify;
 
 use crate::endpoint::maglev;
@@ -63,26 +63,14 @@ impl CheckingNodes {
 }
 
 /// Health checks that are shared between nodes.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Checks {
     nodes: ArcSwap<CheckingNodes>,
-    outgoing: ArrayQueue<CheckResult>,
+    outgoing: SegQueue<CheckResult>,
     /// The results of other nodes, each with the id of its node.
-    received: ArrayQueue<(u64, CheckResult)>,
+    received: SegQueue<(u64, CheckResult)>,
     urgent: Notify,
     is_running: AtomicBool,
-}
-
-impl Default for Checks {
-    fn default() -> Self {
-        Self {
-            nodes: ArcSwap::default(),
-            outgoing: ArrayQueue::new(WAITING_MAX),
-            received: ArrayQueue::new(WAITING_MAX),
-            urgent: Notify::new(),
-            is_running: AtomicBool::new(false),
-        }
-    }
 }
 
 impl Checks {
@@ -114,7 +102,9 @@ impl Checks {
     /// Takes a result from another node.
     pub fn receive(&self, from: u64, result: CheckResult) {
         // If the queue is full, the next check replaces this result.
-        let _ = self.received.push((from, result));
+        if self.received.len() < WAITING_MAX {
+            self.received.push((from, result));
+        }
     }
 
     /// Reports this node as checking targets until the returned guard is dropped.
@@ -134,7 +124,9 @@ impl Checks {
     /// Queues a result for the other nodes. It is urgent if it differs from the last one.
     pub(crate) fn publish(&self, result: CheckResult, has_changed: bool) {
         // If the queue is full, the next check replaces this result.
-        let _ = self.outgoing.push(result);
+        if self.outgoing.len() < WAITING_MAX {
+            self.outgoing.push(result);
+        }
         if has_changed {
             self.urgent.notify_one();
         }
@@ -155,6 +147,21 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn full_queues_drop_further_results() {
+        let checks = Checks::default();
+        let result = CheckResult {
+            target: 1,
+            is_healthy: true,
+        };
+        for _ in 0..=WAITING_MAX {
+            checks.publish(result, false);
+            checks.receive(2, result);
+        }
+        assert_eq!(checks.outgoing.len(), WAITING_MAX);
+        assert_eq!(checks.received.len(), WAITING_MAX);
+    }
 
     fn checkers(nodes: &[u64], target: u64, count: u32) -> Vec<u64> {
         let is_one = |me: u64| {
