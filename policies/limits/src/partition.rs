@@ -327,11 +327,6 @@ impl Partition {
         NonZeroU64::new(base::random::mix_bits(bits)).unwrap_or(NonZeroU64::MIN)
     }
 
-    /// Returns the partition key that responses show, as a number.
-    pub(super) fn label_number(&self) -> u64 {
-        self.label
-    }
-
     /// Returns the partition key that responses show, in Base64. It distinguishes partitions, but
     /// reveals nothing about the counter's key.
     pub(super) fn label(&self) -> [u8; LABEL_CHARS] {

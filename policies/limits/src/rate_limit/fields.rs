@@ -12,11 +12,7 @@
 //! They are created for each response, so this code avoids work: constant parts are built once, and
 //! a value needs only one allocation.
 
-use std::{
-    cell::{Cell, RefCell},
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
-    time::Duration,
-};
+use std::{cell::Cell, time::Duration};
 
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue};
@@ -33,33 +29,15 @@ pub(super) const QUOTA_EXCEEDED: ProblemType = ProblemType {
     title: "A rate limit or quota is exceeded",
 };
 
-/// The number of `RateLimit-Policy` values that a thread caches, because clients usually send
-/// several requests.
-const CACHE_SIZE: usize = 64;
-
-/// The value of `RateLimit-Policy` for one policy and partition.
-struct CachedValue {
-    template_id: u64,
-    partition_label: u64,
-    value: HeaderValue,
-}
-
 thread_local! {
-    /// A direct-mapped cache: a new value replaces the one in its slot.
-    static CACHE: RefCell<[Option<CachedValue>; CACHE_SIZE]> =
-        const { RefCell::new([const { None }; CACHE_SIZE]) };
     /// The buffer that each [`LimitHeader`] of this thread reuses.
     static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
-
-static NEXT_TEMPLATE_ID: AtomicU64 = AtomicU64::new(0);
 
 /// A template for `RateLimit-Policy`: each limit with its quota, its window if that has whole
 /// seconds, and a placeholder for the partition.
 #[derive(Debug)]
 pub(super) struct PolicyHeader {
-    /// Unique in this process.
-    id: u64,
     text: Box<[u8]>,
     /// The positions of the placeholders.
     placeholders: Box<[usize]>,
@@ -88,7 +66,6 @@ impl PolicyHeader {
         }
 
         Self {
-            id: NEXT_TEMPLATE_ID.fetch_add(1, Relaxed),
             text: text.into(),
             placeholders: placeholders.into(),
         }
@@ -96,31 +73,10 @@ impl PolicyHeader {
 
     /// Returns the header value for this partition.
     pub(super) fn value(&self, partition: &Partition) -> Option<HeaderValue> {
-        let partition_label = partition.label_number();
-        CACHE.with_borrow_mut(|cache| {
-            #[expect(clippy::cast_possible_truncation, reason = "any slot is as good")]
-            let slot = &mut cache[(partition_label ^ self.id) as usize % CACHE_SIZE];
-            if let Some(cached) = slot
-                && cached.template_id == self.id
-                && cached.partition_label == partition_label
-            {
-                return Some(cached.value.clone());
-            }
-
-            let value = self.render(&partition.label())?;
-            *slot = Some(CachedValue {
-                template_id: self.id,
-                partition_label,
-                value: value.clone(),
-            });
-            Some(value)
-        })
-    }
-
-    fn render(&self, label: &[u8; LABEL_CHARS]) -> Option<HeaderValue> {
+        let label = partition.label();
         let mut text = self.text.to_vec();
         for placeholder in &self.placeholders {
-            text[*placeholder..*placeholder + LABEL_CHARS].copy_from_slice(label);
+            text[*placeholder..*placeholder + LABEL_CHARS].copy_from_slice(&label);
         }
         HeaderValue::from_maybe_shared(Bytes::from(text)).ok()
     }
