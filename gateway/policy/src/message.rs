@@ -54,7 +54,9 @@ pub mod grpc {
 
 /// Header maps that never panic when they are full.
 pub mod header_map {
-    pub use gateway_core::message::header_map::{AppendLine, CONFIGURED_MAX, with_capacity};
+    pub use gateway_core::message::header_map::{
+        AppendLine, CONFIGURED_MAX, transient_value, with_capacity,
+    };
 }
 
 /// Protected headers, and the spellings of names that servers confuse.

@@ -1,11 +1,10 @@
 //! Headers that inform a target about the client: `X-Forwarded-*`, `Via` and `X-Request-Id`.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::Cell,
     hash::{BuildHasher, Hasher, RandomState},
 };
 
-use bytes::BytesMut;
 use http::{
     HeaderMap, HeaderName, HeaderValue,
     header::{self, Entry},
@@ -14,7 +13,7 @@ use model::route::Scheme;
 
 use crate::message::{
     error::X_REQUEST_ID,
-    header_map::AppendLine,
+    header_map::{AppendLine, transient_value},
     headers::{has_prefix_in_any_spelling, is_same_in_any_spelling},
 };
 
@@ -40,7 +39,6 @@ const REQUEST_ID_BYTES_MAX: usize = 128;
 const ID_PREFIX_DIGITS: usize = 16;
 const ID_NUMBER_DIGITS: usize = 10;
 const ID_BYTES: usize = ID_PREFIX_DIGITS + 1 + ID_NUMBER_DIGITS;
-const IDS_PER_ALLOCATION: usize = 32;
 
 /// The forwarding headers that are lists, or that keep the value of a trusted proxy.
 const EXTENDED: [&str; 4] = [
@@ -205,8 +203,6 @@ pub struct RequestIds {
     /// Hexadecimal digits.
     prefix: [u8; ID_PREFIX_DIGITS],
     next: Cell<u64>,
-    /// The memory for the next ids. Many ids share one allocation.
-    buffer: RefCell<BytesMut>,
 }
 
 impl Default for RequestIds {
@@ -219,7 +215,6 @@ impl Default for RequestIds {
         Self {
             prefix,
             next: Cell::new(0),
-            buffer: RefCell::default(),
         }
     }
 }
@@ -245,14 +240,8 @@ impl RequestIds {
         text[..ID_PREFIX_DIGITS].copy_from_slice(&self.prefix);
         write_hex(&mut text[ID_PREFIX_DIGITS + 1..], number);
 
-        let buffer = &mut *self.buffer.borrow_mut();
-        if buffer.capacity() < ID_BYTES {
-            *buffer = BytesMut::with_capacity(IDS_PER_ALLOCATION * ID_BYTES);
-        }
-        buffer.extend_from_slice(&text);
         // Digits and a hyphen are always valid, so the fallback is never used.
-        HeaderValue::from_maybe_shared(buffer.split().freeze())
-            .unwrap_or(HeaderValue::from_static("-"))
+        transient_value(&text).unwrap_or(HeaderValue::from_static("-"))
     }
 }
 

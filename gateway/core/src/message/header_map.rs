@@ -10,10 +10,35 @@
 //!
 //! Code that reads headers from any other source must limit their number first, as [`parse`] does.
 
+use std::cell::RefCell;
+
+use bytes::BytesMut;
 use http::{HeaderMap, HeaderName, HeaderValue, header::IntoHeaderName};
 
 /// The maximum number of headers that one field of the config adds to a message.
 pub const CONFIGURED_MAX: usize = 64;
+/// The size of the blocks that the values from [`transient_value`] share.
+const VALUE_BLOCK_BYTES: usize = 1_024;
+
+thread_local! {
+    /// The unused rest of the newest block.
+    static VALUE_BLOCK: RefCell<BytesMut> = RefCell::default();
+}
+
+/// Creates a value for a single exchange, or returns `None` if `text` is not a valid value.
+///
+/// Many such values share one allocation, and a clone needs none. Don't store them, because each
+/// keeps a block of 1 KiB alive.
+pub fn transient_value(text: &[u8]) -> Option<HeaderValue> {
+    let bytes = VALUE_BLOCK.with_borrow_mut(|block| {
+        if block.capacity() < text.len() {
+            *block = BytesMut::with_capacity(VALUE_BLOCK_BYTES.max(text.len()));
+        }
+        block.extend_from_slice(text);
+        block.split().freeze()
+    });
+    HeaderValue::from_maybe_shared(bytes).ok()
+}
 
 /// Creates a map with capacity for this many names, or an empty one if that exceeds the maximum.
 #[inline]
@@ -86,4 +111,20 @@ pub fn parse(lines: &[(String, String)], lines_max: usize) -> Result<HeaderMap, 
         headers.append_line(key, value);
     }
     Ok(headers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transient_values_keep_their_text_across_blocks() {
+        let texts = [("a", 600), ("b", 400), ("c", 600), ("d", 3_000), ("e", 1)]
+            .map(|(letter, length)| letter.repeat(length));
+        let values = texts
+            .each_ref()
+            .map(|text| transient_value(text.as_bytes()).unwrap());
+        assert_eq!(values, texts);
+        assert_eq!(transient_value(b"a\r\nb"), None);
+    }
 }

@@ -10,13 +10,13 @@
 //! quota, and `t` the number of seconds until more is available.
 //!
 //! They are created for each response, so this code avoids work: constant parts are built once, and
-//! a value needs only one allocation.
+//! most values need no allocation.
 
-use std::{cell::Cell, time::Duration};
+use std::time::Duration;
 
-use bytes::Bytes;
 use http::{HeaderName, HeaderValue};
-use policy::ProblemType;
+use policy::{ProblemType, message::header_map::transient_value};
+use smallvec::SmallVec;
 
 use super::Limit;
 use crate::partition::{LABEL_CHARS, Partition};
@@ -29,10 +29,8 @@ pub(super) const QUOTA_EXCEEDED: ProblemType = ProblemType {
     title: "A rate limit or quota is exceeded",
 };
 
-thread_local! {
-    /// The buffer that each [`LimitHeader`] of this thread reuses.
-    static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
-}
+/// A header value under construction. Most fit without an allocation.
+type Text = SmallVec<[u8; 64]>;
 
 /// A template for `RateLimit-Policy`: each limit with its quota, its window if that has whole
 /// seconds, and a placeholder for the partition.
@@ -46,19 +44,19 @@ pub(super) struct PolicyHeader {
 impl PolicyHeader {
     /// Builds the template. `is_partitioned` adds the placeholders.
     pub(super) fn new(limits: &[Limit], is_partitioned: bool) -> Self {
-        let mut text = Vec::new();
+        let mut text = Text::new();
         let mut placeholders = Vec::new();
         for limit in limits {
             begin_item(&mut text, limit);
             text.extend(format!(";q={}", limit.quota()).bytes());
             if limit.counts_tokens {
-                text.extend(br#";qu="tokens""#);
+                text.extend_from_slice(br#";qu="tokens""#);
             }
             if let Some(window_s) = limit.window_s() {
                 text.extend(format!(";w={window_s}").bytes());
             }
             if is_partitioned {
-                text.extend(b";pk=:");
+                text.extend_from_slice(b";pk=:");
                 placeholders.push(text.len());
                 text.extend([b'A'; LABEL_CHARS]);
                 text.push(b':');
@@ -66,7 +64,7 @@ impl PolicyHeader {
         }
 
         Self {
-            text: text.into(),
+            text: text.into_boxed_slice(),
             placeholders: placeholders.into(),
         }
     }
@@ -74,11 +72,11 @@ impl PolicyHeader {
     /// Returns the header value for this partition.
     pub(super) fn value(&self, partition: &Partition) -> Option<HeaderValue> {
         let label = partition.label();
-        let mut text = self.text.to_vec();
+        let mut text = Text::from_slice(&self.text);
         for placeholder in &self.placeholders {
             text[*placeholder..*placeholder + LABEL_CHARS].copy_from_slice(&label);
         }
-        HeaderValue::from_maybe_shared(Bytes::from(text)).ok()
+        transient_value(&text)
     }
 }
 
@@ -102,14 +100,14 @@ pub(super) fn whole_seconds(time: Duration) -> u64 {
 /// seconds until more are available.
 pub(super) struct LimitHeader {
     /// `None` if the response gets no such header.
-    text: Option<Vec<u8>>,
+    text: Option<Text>,
 }
 
 impl LimitHeader {
     pub(super) fn new() -> Self {
-        let mut text = SCRATCH.take();
-        text.clear();
-        Self { text: Some(text) }
+        Self {
+            text: Some(Text::new()),
+        }
     }
 
     /// Returns a builder that ignores all limits.
@@ -132,15 +130,13 @@ impl LimitHeader {
 
     /// Returns the header value, or `None` if the builder is disabled or empty.
     pub(super) fn finish(self) -> Option<HeaderValue> {
-        let text = self.text?;
-        let value = HeaderValue::from_bytes(&text);
-        SCRATCH.set(text);
-        value.ok().filter(|value| !value.is_empty())
+        let text = self.text.filter(|text| !text.is_empty())?;
+        transient_value(&text)
     }
 }
 
 /// Starts a list item (RFC 9651). Names contain no characters that need escaping.
-fn begin_item(text: &mut Vec<u8>, limit: &Limit) {
+fn begin_item(text: &mut Text, limit: &Limit) {
     if !text.is_empty() {
         text.extend_from_slice(b", ");
     }
