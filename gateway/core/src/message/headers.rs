@@ -128,6 +128,7 @@ pub fn clean_request_into(
             | &header::CONTENT_LENGTH
             | &header::CONTENT_TYPE
             | &header::COOKIE
+            | &header::ORIGIN
             | &header::REFERER
             | &header::USER_AGENT => {}
             name if is_hop_by_hop(name) => has_hop_by_hop = true,
@@ -328,7 +329,7 @@ impl ConnectionOptions {
 
 /// Removes the headers whose names fulfil a condition.
 pub fn remove_where(headers: &mut HeaderMap, is_removed: impl Fn(&HeaderName) -> bool) {
-    let removed: Vec<HeaderName> = headers
+    let removed: SmallVec<[HeaderName; 2]> = headers
         .keys()
         .filter(|name| is_removed(name))
         .cloned()

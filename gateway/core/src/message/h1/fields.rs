@@ -88,18 +88,32 @@ fn parse_line(head: &Bytes, bounds: Range<usize>) -> Result<(HeaderName, HeaderV
     Ok((name, value))
 }
 
-/// Parses a name. The most common names need no conversion to lower case and no validation.
+/// Parses a name. The most common names need no conversion to lower case and no validation. For
+/// the names that the crate `http` lacks, this also saves an allocation.
 fn parse_name(text: &[u8]) -> Result<HeaderName, ParseError> {
     Ok(match text {
         b"Accept" => header::ACCEPT,
         b"Accept-Encoding" => header::ACCEPT_ENCODING,
+        b"Accept-Language" => header::ACCEPT_LANGUAGE,
+        b"Authorization" => header::AUTHORIZATION,
         b"Connection" => header::CONNECTION,
         b"Content-Length" => header::CONTENT_LENGTH,
         b"Content-Type" => header::CONTENT_TYPE,
+        b"Cookie" => header::COOKIE,
         b"Date" => header::DATE,
         b"Host" => header::HOST,
+        b"Origin" => header::ORIGIN,
+        b"Referer" => header::REFERER,
         b"Server" => header::SERVER,
         b"User-Agent" => header::USER_AGENT,
+        b"Keep-Alive" => const { HeaderName::from_static("keep-alive") },
+        b"Priority" => const { HeaderName::from_static("priority") },
+        b"Sec-Fetch-Dest" => const { HeaderName::from_static("sec-fetch-dest") },
+        b"Sec-Fetch-Mode" => const { HeaderName::from_static("sec-fetch-mode") },
+        b"Sec-Fetch-Site" => const { HeaderName::from_static("sec-fetch-site") },
+        b"X-Api-Key" => const { HeaderName::from_static("x-api-key") },
+        b"X-Forwarded-For" => const { HeaderName::from_static("x-forwarded-for") },
+        b"X-Forwarded-Proto" => const { HeaderName::from_static("x-forwarded-proto") },
         _ => HeaderName::from_bytes(text).map_err(|_| invalid_name_error(text))?,
     })
 }
