@@ -369,12 +369,19 @@ pub(crate) fn remove(sources: &[CredentialSource], exchange: &mut Exchange<'_>) 
     }
 }
 
-/// Moves a verified credential from the forwarded request to `hidden`.
+/// Moves a verified credential from the forwarded request to `hidden`, and removes its lookalikes.
 pub(crate) fn hide(
     sources: &[CredentialSource],
     exchange: &mut Exchange<'_>,
     hidden: &mut HiddenCredentials,
 ) {
+    for source in sources {
+        // `remove` below takes a header in all its spellings.
+        if !matches!(source, CredentialSource::Header(_)) {
+            remove_lookalikes(slice::from_ref(source), exchange);
+        }
+    }
+
     for source in sources {
         if !has_credential(source, exchange) {
             continue;
@@ -405,8 +412,10 @@ pub(crate) fn hide(
     remove(sources, exchange);
 }
 
-/// Leaves a verified credential in the forwarded request. A policy calls either this or [`hide`].
+/// Leaves a verified credential in the forwarded request, but removes its lookalikes. A policy
+/// calls either this or [`hide`].
 pub(crate) fn forward(sources: &[CredentialSource], exchange: &mut Exchange<'_>) {
+    remove_lookalikes(sources, exchange);
     for source in sources {
         if let CredentialSource::Subprotocol(entry) = source {
             subprotocol::ensure_selection(entry, exchange.headers, exchange.hooks);
@@ -416,7 +425,7 @@ pub(crate) fn forward(sources: &[CredentialSource], exchange: &mut Exchange<'_>)
 
 /// Removes the headers, trailers, cookies and parameters that some servers confuse with the
 /// credential, because they were never verified.
-pub(crate) fn remove_lookalikes(sources: &[CredentialSource], exchange: &mut Exchange<'_>) {
+fn remove_lookalikes(sources: &[CredentialSource], exchange: &mut Exchange<'_>) {
     for source in sources {
         match source {
             CredentialSource::Header(name) => {

@@ -155,7 +155,6 @@ impl Identity {
             .any(|source| source.header() == Some(header::AUTHORIZATION));
 
         exchange.remove_headers(&self.header_names);
-        credential_source::remove_lookalikes(sources, exchange);
         if self.hides_credential {
             credential_source::hide(sources, exchange, &mut caller.hidden);
         } else {
