@@ -26,7 +26,7 @@ use support::{settings, start_with_upstream};
 /// The maximum number of allocations for a plain GET request on kept connections.
 const ALLOCATIONS_MAX: usize = 7;
 /// The same for a browser's request with TLS, an API key, a rate limit, a quota and an access log.
-const PRODUCTION_ALLOCATIONS_MAX: usize = 40;
+const PRODUCTION_ALLOCATIONS_MAX: usize = 15;
 /// The maximum heap memory of an idle client connection, in bytes.
 const IDLE_BYTES_MAX: usize = 2_048;
 
