@@ -5,7 +5,9 @@
 //! the IETF draft "The Idempotency-Key HTTP Header Field", section 2.4. A key that is reused for a
 //! different request is rejected. Otherwise the client would get the outcome of the wrong request.
 
-use imbl::{HashMap, OrdMap};
+use std::sync::Arc;
+
+use imbl::OrdMap;
 use model::{Code, Op};
 use prost::Message;
 
@@ -64,9 +66,10 @@ impl TryFrom<OutcomeRecord> for StoredOutcome {
 /// The newest outcomes, by the index of their log entry. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Outcomes {
-    by_index: OrdMap<u64, StoredOutcome>,
-    /// The log index for each idempotency key.
-    index_by_key: HashMap<String, u64>,
+    /// Growing indexes leave the nodes of the map half empty, so its values are only pointers.
+    by_index: OrdMap<u64, Arc<StoredOutcome>>,
+    /// The log index for each idempotency key. A persistent hash map needs several times the memory.
+    index_by_key: OrdMap<String, u64>,
 }
 
 impl Outcomes {
@@ -83,7 +86,7 @@ impl Outcomes {
 
     pub(crate) fn insert(&mut self, index: u64, outcome: StoredOutcome) {
         self.index_by_key.insert(outcome.key.clone(), index);
-        self.by_index.insert(index, outcome);
+        self.by_index.insert(index, Arc::new(outcome));
     }
 
     /// Removes the oldest outcome if there are too many. Returns its log index.
@@ -99,7 +102,9 @@ impl Outcomes {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&u64, &StoredOutcome)> {
-        self.by_index.iter()
+        self.by_index
+            .iter()
+            .map(|(index, outcome)| (index, &**outcome))
     }
 }
 
