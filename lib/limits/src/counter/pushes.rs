@@ -10,6 +10,9 @@ use crate::{Scope, Timestamp, log::Entry};
 
 /// A push is due once the unpushed cost reaches `remaining / nodes / PUSH_DIVISOR`.
 const PUSH_DIVISOR: u64 = 8;
+/// The divisor for a key that is far below the limit of a short window. Its requests mostly expire
+/// before the peers need them, and need not survive this node.
+const RELAXED_PUSH_DIVISOR: u64 = 4;
 /// In a larger cluster, a node may leave one request unpushed if its key is far below the limit.
 const FEW_NODES_MAX: u32 = 12;
 
@@ -116,8 +119,14 @@ impl Counter {
         let may_defer_one = is_far_below_limit && context.nodes > FEW_NODES_MAX;
         let unpushed_min = if may_defer_one { 2 } else { 1 };
 
-        // Compares with `remaining / nodes / PUSH_DIVISOR`, without rounding.
-        unpushed >= unpushed_min && unpushed * PUSH_DIVISOR * nodes >= remaining
+        let has_short_window = self.rule.window().is_some() && !self.rule.has_long_window();
+        let divisor = if is_far_below_limit && has_short_window {
+            RELAXED_PUSH_DIVISOR
+        } else {
+            PUSH_DIVISOR
+        };
+        // Compares with `remaining / nodes / divisor`, without rounding.
+        unpushed >= unpushed_min && unpushed * divisor * nodes >= remaining
     }
 
     /// Returns this node's entries that the peers lack, and marks them as pushed.

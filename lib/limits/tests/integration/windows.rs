@@ -327,3 +327,18 @@ fn usage_shows_each_node_the_refusals_and_the_excess() {
     let totals = member.pusher.totals();
     assert_eq!((totals.admitted, totals.excess), (14, 4));
 }
+
+#[test]
+fn a_few_requests_are_pushed_only_in_a_long_window_or_once_the_limit_is_nearer() {
+    for (window, pushed) in [(SECOND, 0), (MINUTE, 6)] {
+        let mut cluster = Cluster::new(3);
+        let request = rate(100, window);
+        cluster.admit(0, request.with_cost(6));
+        cluster.sync();
+        assert_eq!(cluster.used(1, KEY), pushed);
+
+        cluster.admit(2, request.with_cost(30));
+        cluster.sync();
+        assert_eq!(cluster.used(1, KEY), 36);
+    }
+}
