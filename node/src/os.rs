@@ -11,18 +11,22 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// Returns when the process receives SIGTERM or SIGINT. Never returns if a handler can't be
 /// installed.
-pub(crate) async fn shutdown_signal() {
+///
+/// Signals count from this call on, even before the future is polled.
+pub(crate) fn shutdown_signal() -> impl Future<Output = ()> {
     let terminate = signal(SignalKind::terminate());
     let interrupt = signal(SignalKind::interrupt());
-    let Ok(mut terminate) = terminate else {
-        return std::future::pending().await;
-    };
-    let Ok(mut interrupt) = interrupt else {
-        return std::future::pending().await;
-    };
+    async move {
+        let Ok(mut terminate) = terminate else {
+            return std::future::pending().await;
+        };
+        let Ok(mut interrupt) = interrupt else {
+            return std::future::pending().await;
+        };
 
-    tokio::select! {
-        _ = terminate.recv() => {}
-        _ = interrupt.recv() => {}
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
     }
 }

@@ -118,6 +118,8 @@ pub(crate) async fn run(
         storage,
         served,
     };
+    // The node accepts clients before its start is complete, so a signal must no longer kill it.
+    let shutdown = shutdown_signal();
     // Boxed, because the future is large.
     let (runner, collector) = Box::pin(start::start(process, stored, identity)).await?;
 
@@ -129,7 +131,7 @@ pub(crate) async fn run(
     node.tasks.spawn(hangup::follow(node.clone(), hangups));
     notify_systemd();
 
-    let result = runner.serve().await;
+    let result = runner.serve(shutdown).await;
 
     node.set_phase(Phase::Draining);
     tokio::select! {
@@ -195,10 +197,10 @@ impl Runner {
     }
 
     /// Waits for a signal to stop, or until a part has failed permanently.
-    async fn serve(&self) -> anyhow::Result<()> {
+    async fn serve(&self, shutdown: impl Future<Output = ()>) -> anyhow::Result<()> {
         let mut failed = self.failed.subscribe();
         let why = tokio::select! {
-            () = shutdown_signal() => return Ok(()),
+            () = shutdown => return Ok(()),
             why = first_reason(&mut failed) => why,
         };
         tracing::error!(why, "this node takes no part in the cluster any more");
