@@ -76,6 +76,7 @@ fn admin_token() -> impl Strategy<Value = AdminToken> {
             digest,
             role,
             upstream: None,
+            team: None,
             label,
             expires_at_ms,
         },

@@ -9,14 +9,20 @@ use serde_json::Value;
 
 use crate::{
     AccessList, Certificate, Config, Consumer, Kind, Name, Op, Policy, PolicyCatalog,
-    cluster::Login,
+    cluster::{AdminToken, Login},
 };
 
 impl Config {
-    /// True if the `sso` of a login exists, and has not changed since.
+    /// True if the `sso` of a login exists, and has not changed since. Its team must exist too.
     pub fn upholds(&self, login: &Login) -> bool {
-        self.get(Kind::Sso, &login.sso)
-            .is_some_and(|sso| sso.changed == login.sso_changed)
+        let sso = self.get(Kind::Sso, &login.sso);
+        sso.is_some_and(|sso| sso.changed == login.sso_changed) && self.has_team_of(&login.token)
+    }
+
+    /// False if the token is limited to a team that does not exist.
+    pub fn has_team_of(&self, token: &AdminToken) -> bool {
+        let team = token.team.as_ref();
+        team.is_none_or(|team| self.get(Kind::Team, team).is_some())
     }
 
     /// True if this operation creates a consumer, or is a retry of such a creation. Sign-ups get no

@@ -56,6 +56,9 @@ pub struct Object {
     pub kind: Kind,
     /// The name of the object.
     pub name: Name,
+    /// The team that owns the object, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<String>,
     /// The revision that created the object.
     pub created: Revision,
     /// The revision that last changed the object. In quotes, it is the object's ETag.
@@ -100,9 +103,13 @@ pub struct Objects {
 pub struct ApplyRequest {
     /// The document as YAML or JSON.
     pub document: String,
-    /// Delete objects that are not in the document. Keys and certificates are never deleted.
+    /// Delete objects that are not in the document. Keys, certificates and the objects of other
+    /// owners are never deleted.
     #[serde(default)]
     pub prune: bool,
+    /// With `prune`: delete no objects of these kinds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub keep: Vec<Kind>,
     /// Only return the changes, without applying them.
     #[serde(default)]
     pub dry_run: bool,

@@ -3,9 +3,11 @@
 //! The limits of single fields come from the schema. For syntax and for rules between fields, there
 //! is one module for each kind of object. In addition, `references` finds dangling references,
 //! `overlap` finds routes that match the same requests, and `alias` finds duplicate aliases.
+//! `ownership` and `boundaries` keep the objects of different owners apart.
 
 mod alias;
 mod balance;
+mod boundaries;
 mod canary;
 mod certificate;
 mod compose;
@@ -23,6 +25,7 @@ mod roles;
 mod route;
 mod target;
 mod tcp_route;
+mod team;
 mod text;
 mod transport;
 mod upstream;
@@ -30,8 +33,9 @@ mod variables;
 
 use std::fmt;
 
+pub use self::boundaries::boundaries;
 pub use self::floating_ip::{AdvertisedFloatingIp, floating_ips_of_members, member_addresses};
-pub use self::ownership::ownership;
+pub use self::ownership::{foreign_objects, ownership};
 pub(crate) use self::references::references_of;
 pub use self::references::{outside_references, upstreams_only_for_sinks};
 pub use self::roles::{NeedsAdmin, operator_edit, target_change};
@@ -40,7 +44,7 @@ pub use crate::violation::VIOLATIONS_MAX;
 use crate::{
     Change, Config, Kind, Name, Op, PolicyCatalog, Violation, file_set,
     floating_ip::FLOATING_IPS_MAX, named_secret, registry::REGISTRIES_MAX,
-    requirement::REQUIREMENTS_MAX, revocation, schema, sink, sso,
+    requirement::REQUIREMENTS_MAX, revocation, schema, sink, sso, team::TEAMS_MAX,
 };
 
 /// The maximum number of objects of most kinds.
@@ -57,6 +61,7 @@ fn count_max(kind: Kind) -> usize {
         Kind::FloatingIp => FLOATING_IPS_MAX,
         Kind::Sso => sso::SSO_MAX,
         Kind::Registry => REGISTRIES_MAX,
+        Kind::Team => TEAMS_MAX,
         _ => OBJECTS_MAX,
     }
 }
@@ -126,12 +131,19 @@ impl Violations {
 /// The cost is proportional to the size of the change, with these exceptions: if an object is
 /// deleted, all possible references to it are checked; a new route is compared with the routes that
 /// may take the same requests; if an upstream uses TLS, all TCP routes are checked; and if it has a
-/// token or headers, all routes. If a registry changes, all upstreams are checked.
+/// token or headers, all routes. If a registry changes, all upstreams are checked. If a team changes,
+/// its objects and the routes of all teams are checked.
 pub fn check(config: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> Vec<Violation> {
-    check_applied(&config.with_ops(&change.ops), change, catalog)
+    let after = config.with_ops(&change.ops);
+    let violations = boundaries(&after, change, catalog);
+    if !violations.is_empty() {
+        return violations;
+    }
+    check_applied(&after, change, catalog)
 }
 
-/// Like [`check`], for the config `after`, in which the change is already applied.
+/// Like [`check`], for the config `after`, in which the change is already applied. The change must
+/// have passed [`boundaries`].
 pub fn check_applied(
     after: &Config,
     change: &Change,
@@ -196,7 +208,6 @@ fn check_relations(
     catalog: &dyn PolicyCatalog,
     violations: &mut Violations,
 ) {
-    ownership::check_uses(after, change, violations);
     references::check(after, change, catalog, violations);
     registry::check_secrets(after, change, violations);
     target::check_services(after, change, violations);
@@ -260,6 +271,7 @@ fn check_object(
             violations,
         ),
         Kind::Registry => registry::check(name, &config.registries.get(name)?.spec, violations),
+        Kind::Team => team::check(name, &config.teams.get(name)?.spec, violations),
         Kind::Consumer => route::check_labels(&config.consumers.get(name)?.spec.labels, violations),
         Kind::Policy | Kind::Group | Kind::Key | Kind::RotatingKey | Kind::Sink => {}
         Kind::Secret | Kind::Revocation | Kind::Schema | Kind::RuleSet | Kind::Sso => {}

@@ -196,6 +196,9 @@ pub struct AdminToken {
     /// The upstream of a registrar.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upstream: Option<Name>,
+    /// The team to which a viewer or operator is limited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<Name>,
     /// The name of the owner, for the audit log.
     pub label: String,
     /// When the token expires, in milliseconds since the Unix epoch.

@@ -1,6 +1,7 @@
 //! The replicated configuration of the data plane.
 
 mod alias;
+mod owners;
 
 use std::{fmt, ops::Bound, sync::Arc};
 
@@ -13,7 +14,7 @@ pub use crate::entry::StoredObject;
 use crate::{
     Certificate, Consumer, Drains, Entry, FileSet, FloatingIp, Group, Key, Kind, Leases, Name,
     NamedSecret, Objects, Policy, Registry, Requirement, Revision, Revocation, RotatingKey, Route,
-    Sink, Sso, TcpRoute, Upstream,
+    Sink, Sso, TcpRoute, Team, Upstream,
     claims::{self, Claims},
     key::{Keys, StoredKey},
     removed,
@@ -106,6 +107,8 @@ pub struct Config {
     pub sso: Objects<Sso>,
     /// Kubernetes clusters and Consul datacenters that provide targets.
     pub registries: Objects<Registry>,
+    /// The teams that own some of the other objects.
+    pub teams: Objects<Team>,
     /// Objects from a newer version that this version cannot parse. A node that has any continues
     /// to serve the last config that it could compile.
     pub unreadable: OrdMap<(Kind, Name), UnreadableObject>,
@@ -154,6 +157,7 @@ macro_rules! with_objects {
             Kind::FloatingIp => { let $map = $($config)+.floating_ips; $use }
             Kind::Sso => { let $map = $($config)+.sso; $use }
             Kind::Registry => { let $map = $($config)+.registries; $use }
+            Kind::Team => { let $map = $($config)+.teams; $use }
         }
     };
 }

@@ -3,24 +3,10 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Name, defaults::is_default, listener::Listener};
+use crate::{defaults::is_default, listener::Listener};
 
-/// The beginning of the names that belong to controllers.
-pub const NAME_PREFIX: &str = "k8s.";
 /// The beginning of the authors of the controllers' revisions. The name of the registry follows.
 pub const AUTHOR_PREFIX: &str = "kubernetes:";
-
-impl Name {
-    /// True if only a controller may write an object with this name.
-    pub fn belongs_to_controller(&self) -> bool {
-        self.as_str().starts_with(NAME_PREFIX)
-    }
-
-    /// Returns the name of the registry whose controller owns an object with this name.
-    pub fn controller(&self) -> Option<&str> {
-        self.as_str().strip_prefix(NAME_PREFIX)?.split('.').next()
-    }
-}
 
 /// The precedence of a route from Kubernetes. The fields are compared in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

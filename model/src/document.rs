@@ -20,7 +20,7 @@ pub use self::{
 };
 pub use crate::kind::OBJECT_BYTES_MAX;
 use crate::{
-    Change, Config, Kind, Name, Op, Violation, credential,
+    Change, Config, Kind, Name, Op, Owner, Violation, credential,
     kind::{DOCUMENT_KINDS, DOCUMENT_VERSION, with_type},
     removed,
     violation::VIOLATIONS_MAX,
@@ -155,12 +155,12 @@ impl Serialize for SortedKeys<'_> {
     }
 }
 
-/// Returns the names of the objects of this kind that no controller owns.
-fn names_for_documents(config: &Config, kind: Kind) -> impl Iterator<Item = Name> {
+/// Returns the names of the objects of this kind and owner.
+fn owned_names(config: &Config, kind: Kind, owner: Owner<'_>) -> Vec<Name> {
     config
-        .names(kind)
-        .into_iter()
-        .filter(|name| !name.belongs_to_controller())
+        .visible_names(&owner.scope(), kind)
+        .filter(|name| config.owner(name.as_str()) == owner)
+        .collect()
 }
 
 /// Returns the error for a top-level field that documents can't have.
@@ -271,14 +271,13 @@ impl Document {
         }
     }
 
-    /// Exports the configuration as a document that [`Document::read`] accepts. Only
-    /// the kinds of objects that people write in documents are included, and no objects of
-    /// controllers.
-    pub fn export(config: &Config) -> Value {
+    /// Exports the objects of one owner as a document that [`Document::read`] accepts. Only the
+    /// kinds of objects that people write in documents are included.
+    pub fn export(config: &Config, owner: Owner<'_>) -> Value {
         let mut fields = Map::from_iter([("version".to_owned(), Value::from(DOCUMENT_VERSION))]);
         for kind in DOCUMENT_KINDS {
             let mut objects = Map::new();
-            for name in names_for_documents(config, kind) {
+            for name in owned_names(config, kind, owner) {
                 if let Some(stored) = config.get(kind, &name)
                     && let Ok(object) = serde_json::from_slice(&stored.doc)
                 {
@@ -292,10 +291,8 @@ impl Document {
         Value::Object(fields)
     }
 
-    /// Returns the change that makes `config` match this document. With `prune`, objects that are
-    /// not in the document are deleted, but only of the kinds that documents can have, and never
-    /// the objects of controllers.
-    pub fn change(&self, config: &Config, prune: bool) -> Change {
+    /// Returns the change that creates and updates the objects of this document in `config`.
+    pub fn change(&self, config: &Config) -> Change {
         let mut ops = Vec::new();
         for ((kind, name), doc) in &self.objects {
             let stored = config.get(*kind, name);
@@ -308,19 +305,28 @@ impl Document {
             }
         }
 
-        if prune {
-            // Delete objects before the objects that they refer to.
-            for kind in DOCUMENT_KINDS.into_iter().rev() {
-                let obsolete = names_for_documents(config, kind)
-                    .filter(|name| !self.objects.contains_key(&(kind, name.clone())));
-                ops.extend(obsolete.map(|name| Op::Delete { kind, name }));
-            }
-        }
-
         Change {
             base: config.revision,
             ops,
         }
+    }
+
+    /// Returns the operations that delete the objects of `owner` which this document lacks. The
+    /// kinds in `keep` stay, and so do the kinds that documents can't have.
+    pub fn prune(&self, config: &Config, owner: Owner<'_>, keep: &[Kind]) -> Vec<Op> {
+        let mut ops = Vec::new();
+        // Delete objects before the objects that they refer to.
+        for kind in DOCUMENT_KINDS.into_iter().rev() {
+            if keep.contains(&kind) {
+                continue;
+            }
+            for name in owned_names(config, kind, owner) {
+                if !self.objects.contains_key(&(kind, name.clone())) {
+                    ops.push(Op::Delete { kind, name });
+                }
+            }
+        }
+        ops
     }
 }
 
@@ -359,14 +365,15 @@ routes:
         let document = Document::read(GOOD).unwrap();
         assert_eq!(document.objects.len(), 4);
         let mut config = Config::default();
-        config.apply(&document.change(&config, false));
+        config.apply(&document.change(&config));
         assert!(config.unreadable.is_empty());
-        let exported = Document::export(&config);
+        let exported = Document::export(&config, Owner::Platform);
         assert_eq!(Document::read(&exported.to_string()), Ok(document.clone()));
-        assert!(document.change(&config, true).ops.is_empty());
+        assert!(document.change(&config).ops.is_empty());
+        assert!(document.prune(&config, Owner::Platform, &[]).is_empty());
         let smaller = Document::read("{\"version\": 1}").unwrap();
-        assert_eq!(smaller.change(&config, false).ops.len(), 0);
-        assert_eq!(smaller.change(&config, true).ops.len(), 4);
+        assert_eq!(smaller.change(&config).ops.len(), 0);
+        assert_eq!(smaller.prune(&config, Owner::Platform, &[]).len(), 4);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Kind, Name, Revision,
+    Kind, Name, Owner, Revision,
     cluster::{ClusterChange, Role},
     controller::AUTHOR_PREFIX,
     orders::OrderChange,
@@ -68,6 +68,9 @@ pub struct Action {
     /// The role of the sender. Missing if the cluster acts itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<Role>,
+    /// The team for which the sender acts. In the history, the team whose objects were changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<Name>,
     /// The id of the sender's admin token. Empty for the local socket. The leader refuses the
     /// request if this token no longer exists.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -93,6 +96,7 @@ impl Action {
             request: request.to_owned(),
             tool: Tool::Cluster,
             role: None,
+            team: None,
             token_id: String::new(),
             address: String::new(),
             request_id: String::new(),
@@ -101,13 +105,13 @@ impl Action {
         }
     }
 
-    /// Returns the registry whose controller is the `author` of this action. A request to the admin
-    /// API has a role, so it never counts as a controller's, whatever the label of its token is.
-    pub fn controller<'a>(&self, author: &'a str) -> Option<&'a str> {
-        if self.role.is_some() {
-            return None;
+    /// Returns the owner for which the `author` of this action acts. A request to the admin API has
+    /// a role, so it never counts as a controller's, whatever the label of its token is.
+    pub fn owner<'a>(&'a self, author: &'a str) -> Owner<'a> {
+        match author.strip_prefix(AUTHOR_PREFIX) {
+            Some(registry) if self.role.is_none() => Owner::Controller(registry),
+            _ => Owner::from_team(self.team.as_ref()),
         }
-        author.strip_prefix(AUTHOR_PREFIX)
     }
 }
 
@@ -241,9 +245,14 @@ pub struct Event {
 }
 
 impl Event {
+    /// Returns the owner of the changed objects.
+    pub fn owner(&self) -> Owner<'_> {
+        self.action.owner(&self.author)
+    }
+
     /// True if a controller has made this change.
     pub fn is_by_controller(&self) -> bool {
-        self.action.controller(&self.author).is_some()
+        self.owner().is_controller()
     }
 }
 
@@ -300,19 +309,16 @@ mod tests {
     fn a_label_does_not_make_a_request_a_controllers() {
         let action = Action::of_cluster("", String::new());
         assert_eq!(
-            (
-                action.controller("kubernetes:prod"),
-                action.controller("cluster")
-            ),
-            (Some("prod"), None)
+            (action.owner("kubernetes:prod"), action.owner("cluster")),
+            (Owner::Controller("prod"), Owner::Platform)
         );
         assert_eq!(
             Action {
                 role: Some(Role::Admin),
                 ..action
             }
-            .controller("kubernetes:prod"),
-            None
+            .owner("kubernetes:prod"),
+            Owner::Platform
         );
     }
 

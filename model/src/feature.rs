@@ -3,8 +3,8 @@
 //!
 //! A member that cannot read a log entry cannot apply any further entries. So the leader refuses to
 //! use a level until all members support it. Everything up to version 0.2.0 has level 1.
-//! Level 2 adds `on_partition: local` to quotas, and gives each role its own limits in the audit
-//! log.
+//! Level 2 adds teams and `on_partition: local` for quotas, and gives each role its own limits in
+//! the audit log.
 
 use std::sync::LazyLock;
 

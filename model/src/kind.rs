@@ -12,7 +12,7 @@ pub const OBJECT_BYTES_MAX: usize = 64 << 10;
 pub(crate) const DOCUMENT_VERSION: u64 = 1;
 /// The kinds of objects in a document. The others contain secrets, are generated or grant
 /// access to the admin API, so they have their own commands.
-pub(crate) const DOCUMENT_KINDS: [Kind; 10] = [
+pub(crate) const DOCUMENT_KINDS: [Kind; 11] = [
     Kind::Registry,
     Kind::Upstream,
     Kind::Policy,
@@ -23,6 +23,18 @@ pub(crate) const DOCUMENT_KINDS: [Kind; 10] = [
     Kind::Sink,
     Kind::Requirement,
     Kind::FloatingIp,
+    Kind::Team,
+];
+/// The kinds of objects that a team can own.
+const TEAM_KINDS: [Kind; 8] = [
+    Kind::Route,
+    Kind::Upstream,
+    Kind::Policy,
+    Kind::Consumer,
+    Kind::Group,
+    Kind::Key,
+    Kind::Secret,
+    Kind::Schema,
 ];
 
 /// The kinds of objects in a [`Config`](crate::Config).
@@ -81,6 +93,8 @@ pub enum Kind {
     Sso,
     /// [`Registry`](crate::Registry).
     Registry,
+    /// [`Team`](crate::Team).
+    Team,
 }
 
 /// Calls the macro `$use` with the name of the type of a kind's objects.
@@ -104,6 +118,7 @@ macro_rules! with_type {
             Kind::FloatingIp => $use!(FloatingIp),
             Kind::Sso => $use!(Sso),
             Kind::Registry => $use!(Registry),
+            Kind::Team => $use!(Team),
         }
     };
 }
@@ -143,6 +158,7 @@ impl Kind {
             Self::FloatingIp => "floating_ips",
             Self::Sso => "sso",
             Self::Registry => "registries",
+            Self::Team => "teams",
         }
     }
 
@@ -150,6 +166,11 @@ impl Kind {
     /// key must not become valid again, and old secrets must not be retained.
     pub fn is_in_documents(self) -> bool {
         DOCUMENT_KINDS.contains(&self)
+    }
+
+    /// True if a team can own objects of this kind.
+    pub fn is_for_teams(self) -> bool {
+        TEAM_KINDS.contains(&self)
     }
 
     /// Returns the fields of objects of this kind that are never shown.

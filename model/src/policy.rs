@@ -58,6 +58,11 @@ pub trait PolicyCatalog {
     fn schema(&self, _policy_type: &str) -> Option<&ObjectSchema> {
         None
     }
+
+    /// True if the type with this name exists, and does not declare that teams may have it.
+    fn is_closed_to_teams(&self, _policy_type: &str) -> bool {
+        false
+    }
 }
 
 /// An empty catalog, for binaries without a data plane.
@@ -134,6 +139,10 @@ pub(crate) struct TestCatalog;
 
 #[cfg(test)]
 impl PolicyCatalog for TestCatalog {
+    fn is_closed_to_teams(&self, policy_type: &str) -> bool {
+        policy_type == "jwt"
+    }
+
     fn references(&self, policy: &Policy) -> Option<Vec<Reference>> {
         let name = |value: &Value| Name::new(value.as_str().unwrap()).unwrap();
         let list = policy.body.get("policies").and_then(Value::as_array);

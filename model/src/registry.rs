@@ -6,7 +6,7 @@ use std::{fmt, net::SocketAddr};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Name, defaults::is_default};
+use crate::{Kind, Name, defaults::is_default};
 
 /// The maximum number of registries in a cluster.
 pub const REGISTRIES_MAX: usize = 32;
@@ -124,6 +124,16 @@ pub struct UsableObjects {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 1_000))]
     pub upstreams: Vec<Name>,
+}
+
+impl UsableObjects {
+    pub(crate) fn get(&self, kind: Kind) -> &[Name] {
+        match kind {
+            Kind::Policy => &self.policies,
+            Kind::Upstream => &self.upstreams,
+            _ => &[],
+        }
+    }
 }
 
 /// The instances that a target selects in a registry.

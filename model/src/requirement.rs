@@ -14,7 +14,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::share::Share;
-use self::share::{Case, Extent, Region};
+use self::share::{Case, Extent};
+pub(crate) use self::share::{Region, contains_host};
 use crate::{Name, Objects, Route, pattern, policy::POLICIES_MAX};
 
 /// The maximum number of requirements in a cluster.

@@ -139,6 +139,7 @@ fn description(kind: Kind) -> &'static str {
         Kind::Registry => {
             "Kubernetes clusters and Consul datacenters that provide targets, by name."
         }
+        Kind::Team => "Teams, which own the objects whose names begin with `TEAM.`, by name.",
     }
 }
 

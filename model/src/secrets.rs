@@ -171,7 +171,8 @@ impl Inventory {
                 | Kind::RuleSet
                 | Kind::Requirement
                 | Kind::FloatingIp
-                | Kind::Sso => {}
+                | Kind::Sso
+                | Kind::Team => {}
             }
         }
 

@@ -195,6 +195,7 @@ async fn route(
     let request = Request::from_parts(head, ());
     let caller = check_access(node, &request, operation, origin, &action)?;
     action.role = Some(caller.role);
+    action.team = caller.scope.team().cloned();
     action.token_id.clone_from(&caller.token_id);
 
     // Public operations ignore the query. They also ignore the body, except for logins.
@@ -374,8 +375,9 @@ fn describe_action<B>(request: &Request<B>, origin: &Origin, request_id: &str) -
     Action {
         request: request_line.chars().take(ACTION_CHARS_MAX).collect(),
         tool,
-        // The role and the token are filled in once the caller is authenticated.
+        // The role, the team and the token are filled in once the caller is authenticated.
         role: None,
+        team: None,
         token_id: String::new(),
         address,
         request_id: request_id.to_owned(),

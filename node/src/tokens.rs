@@ -90,6 +90,7 @@ impl Admin {
             digest: sha256_hex(self.secret.as_bytes()),
             role,
             upstream: None,
+            team: None,
             label,
             expires_at_ms: expires_at.map(Timestamp::as_millis),
         }

@@ -38,12 +38,8 @@ pub use peer::{
     transfer::while_progressing,
 };
 pub use state::{
-    history::{CHANGES_MAX, Difference, EVENTS_MAX, History, Past, Unconfirmed},
+    EPOCH_STRIDE,
+    history::{BaseCondition, CHANGES_MAX, Difference, EVENTS_MAX, History, Past, Unconfirmed},
     types::{Command, Link, PeerNode, Request, Response},
 };
-pub use storage::{
-    Storage,
-    backup::Backup,
-    restore::{EPOCH_STRIDE, RestoreSource},
-    sync::SyncCounts,
-};
+pub use storage::{Storage, backup::Backup, restore::RestoreSource, sync::SyncCounts};

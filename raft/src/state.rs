@@ -42,6 +42,10 @@ use self::{
 };
 use crate::{Error, error::BadRecord};
 
+/// How far above the old numbers a new epoch begins. This applies to log indexes, node ids (which
+/// are log indexes) and revisions.
+pub const EPOCH_STRIDE: u64 = 1_000_000_000;
+
 /// The key of the record with the position of the state machine.
 pub(crate) const APPLIED: &[u8] = b"a";
 
@@ -108,6 +112,7 @@ pub(crate) fn kind_byte(kind: Kind) -> u8 {
         Kind::FloatingIp => 16,
         Kind::Sso => 17,
         Kind::Registry => 18,
+        Kind::Team => 19,
     }
 }
 
@@ -240,7 +245,7 @@ impl State {
             for (kind, name) in targets {
                 self.add_object_steps(kind, name, &before, steps);
             }
-            self.end_logins(&change.ops, steps);
+            self.revoke_tokens(&change.ops, steps);
 
             let event = event_context(request, &self.cluster);
             let configs = (&before, &self.config);
@@ -310,6 +315,15 @@ impl State {
                 reason: format!("the sso {} has just changed: log in again", login.sso),
             });
         }
+        if let ClusterChange::PutAdminToken { token, .. } = change
+            && let Some(team) = &token.team
+            && !self.config.has_team_of(token)
+        {
+            return Some(ClusterOutcome::Refused {
+                code: Code::NotFound,
+                reason: format!("there is no team {team}"),
+            });
+        }
         if let Err(reason) = self.check_rollout(change, request) {
             return Some(ClusterOutcome::Refused {
                 code: Code::Conflict,
@@ -376,12 +390,19 @@ impl State {
             .add_event(&event, (subjects, total), None, touched);
     }
 
-    /// Ends the logins whose SSO provider these applied operations have changed or deleted.
-    fn end_logins(&mut self, ops: &[Op], steps: &mut Vec<Step>) {
-        if ops.iter().any(|op| op.kind() == Kind::Sso) {
+    /// Deletes the tokens whose team these applied operations have deleted, and the logins whose
+    /// SSO provider they have changed or deleted.
+    fn revoke_tokens(&mut self, ops: &[Op], steps: &mut Vec<Step>) {
+        if ops
+            .iter()
+            .any(|op| matches!(op.kind(), Kind::Sso | Kind::Team))
+        {
             let config = self.config.clone();
             self.change_cluster(steps, |cluster| {
-                cluster.logins.retain(|login| config.upholds(login))
+                cluster.logins.retain(|login| config.upholds(login));
+                cluster
+                    .admin_tokens
+                    .retain(|_, token| config.has_team_of(token));
             });
         }
     }
@@ -567,6 +588,7 @@ mod tests {
                 digest,
                 role: Role::Admin,
                 upstream: None,
+                team: None,
                 label,
                 expires_at_ms: None,
             };

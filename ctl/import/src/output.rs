@@ -368,8 +368,7 @@ impl Output {
     fn violations(&self, value: &Value) -> Vec<model::Violation> {
         let (document, mut violations) = document::Document::read_leniently(&value.to_string());
         let config = self.placeholder_config();
-        let prune = false;
-        let change = document.change(&config, prune);
+        let change = document.change(&config);
         violations.extend(check::check(&config, &change, &NoPolicyTypes));
         violations
     }

@@ -35,6 +35,7 @@ impl Document {
         let request = ApplyRequest {
             document: json.unwrap_or_default(),
             prune: self.prune,
+            keep: Vec::new(),
             dry_run: false,
         };
         Ok((request, origins))

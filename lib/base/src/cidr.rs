@@ -21,6 +21,11 @@ pub struct Cidr {
 pub struct BadCidr(pub String);
 
 impl Cidr {
+    /// True if the range contains all addresses of `other`.
+    pub fn includes(&self, other: &Self) -> bool {
+        self.bits <= other.bits && self.contains(other.address)
+    }
+
     /// True if the range contains all addresses of `other`, and more.
     pub fn is_wider_than(&self, other: &Self) -> bool {
         self.bits < other.bits && self.contains(other.address)

@@ -1,6 +1,6 @@
 //! The names of generated objects.
 
-use model::{Name, controller::NAME_PREFIX};
+use model::{Name, owner::CONTROLLER_PREFIX};
 use siphasher::sip128::SipHasher13;
 
 /// The maximum length of the part before the hash. It covers the registry and the namespace.
@@ -9,7 +9,7 @@ const READABLE_BYTES_MAX: usize = 200;
 /// Returns `k8s.REGISTRY.NAMESPACE.REST`. If that is too long or no valid name, its end is replaced
 /// by `_` and a hash. Names in Kubernetes have no `_`, so the two forms never collide.
 pub(crate) fn generate(registry: &Name, namespace: &str, rest: &str) -> Name {
-    let full = format!("{NAME_PREFIX}{registry}.{namespace}.{rest}");
+    let full = format!("{CONTROLLER_PREFIX}{registry}.{namespace}.{rest}");
     Name::new(&full).unwrap_or_else(|_| {
         let is_allowed = |char: &char| matches!(char, 'a'..='z' | '0'..='9' | '-' | '_' | '.');
         let readable: String = full

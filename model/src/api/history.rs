@@ -40,7 +40,7 @@ crate::operations! {
         pub floating_ip: Option<Name>,
         /// Only changes of this registry.
         pub registry: Option<Name>,
-    }: GET "/v1/history", Viewer => 200 HistoryReport, common = CONFIG_READ;
+    }: GET "/v1/history", Viewer => 200 HistoryReport, common = CONFIG_READ, admits_teams = true;
 
     /// Show the author and the objects of a change. With `wait=all`, a verdict is returned when the
     /// nodes serve its result, or after a second.
@@ -48,7 +48,7 @@ crate::operations! {
         /// The revision that the change has made.
         pub revision: Revision,
     }: GET "/v1/history/{revision}", Viewer => 200 ChangeReport,
-        common = &["consistency", "timeout", "wait"];
+        common = &["consistency", "timeout", "wait"], admits_teams = true;
 
     /// List the objects that differ between two revisions.
     GetDiff {
@@ -56,14 +56,14 @@ crate::operations! {
         pub from: Revision,
         /// The second revision. The default is the current one.
         pub to: Option<Revision>,
-    }: GET "/v1/diff", Viewer => 200 DiffReport, common = CONFIG_READ;
+    }: GET "/v1/diff", Viewer => 200 DiffReport, common = CONFIG_READ, admits_teams = true;
 
     /// Undo one change of the config, and keep the later ones.
     Revert: POST "/v1/revert", Operator, UndoRequest => 200 WriteResult,
-        common = CONFIG_WRITE, takes_if_match = true;
-    /// Restore the whole config of a revision.
+        common = CONFIG_WRITE, takes_if_match = true, admits_teams = true;
+    /// Restore the config of a revision, for the platform or one team.
     Rollback: POST "/v1/rollback", Operator, UndoRequest => 200 WriteResult,
-        common = CONFIG_WRITE, takes_if_match = true;
+        common = CONFIG_WRITE, takes_if_match = true, admits_teams = true;
     /// Keep a change that would otherwise be reverted.
     ConfirmChange: POST "/v1/confirm", Operator, ConfirmRequest => 200 Confirmed,
         common = CLUSTER_WRITE;

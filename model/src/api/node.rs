@@ -12,7 +12,8 @@ crate::operations! {
     /// Get this document.
     GetOpenApi: GET "/openapi.json", Public => 200 Value;
     /// List the policy types of this build, in the order in which they run.
-    ListPolicyTypes: GET "/v1/policy-types", Viewer => 200 super::Items<String>;
+    ListPolicyTypes: GET "/v1/policy-types", Viewer => 200 super::Items<String>,
+        admits_teams = true;
     /// Get the metrics in the text format of Prometheus.
     GetMetrics: GET "/metrics", Viewer => 200 String,
         media_type = "text/plain; version=0.0.4", works_when_removed = true;

@@ -37,7 +37,7 @@ crate::operations! {
         pub to_s: Option<u64>,
         /// For keys: add the time of their last use.
         pub last_use: Option<bool>,
-    }: GET "/v1/{kind}", Viewer => 200 Objects, common = CONFIG_READ;
+    }: GET "/v1/{kind}", Viewer => 200 Objects, common = CONFIG_READ, admits_teams = true;
 
     /// Get an object, without its secrets.
     GetObject {
@@ -45,7 +45,7 @@ crate::operations! {
         pub kind: Kind,
         /// The name of the object.
         pub name: Name,
-    }: GET "/v1/{kind}/{name}", Viewer => 200 Object, common = CONFIG_READ;
+    }: GET "/v1/{kind}/{name}", Viewer => 200 Object, common = CONFIG_READ, admits_teams = true;
 
     /// Create or replace an object.
     PutObject {
@@ -55,7 +55,7 @@ crate::operations! {
         pub name: Name,
     }: PUT "/v1/{kind}/{name}", Operator, ObjectSpec => 200 WriteResult,
         common = CONFIG_WRITE, takes_if_match = true, has_document = true,
-        body_bytes_max = FILES_BYTES_MAX;
+        body_bytes_max = FILES_BYTES_MAX, admits_teams = true;
 
     /// Delete an object. Deleting a key revokes it.
     DeleteObject {
@@ -68,7 +68,7 @@ crate::operations! {
         /// Only check the deletion and return its changes, without applying them.
         pub dry_run: Option<bool>,
     }: DELETE "/v1/{kind}/{name}", Operator => 200 WriteResult,
-        common = CONFIG_WRITE, takes_if_match = true;
+        common = CONFIG_WRITE, takes_if_match = true, admits_teams = true;
 
     /// Store a description of an API, or replace it.
     PutSchema {
@@ -78,7 +78,7 @@ crate::operations! {
         pub skip_unsupported: Option<bool>,
     }: PUT "/v1/schemas/{name}", Operator, FilesRequest => 200 WriteResult,
         common = CONFIG_WRITE, takes_if_match = true, has_document = true,
-        body_bytes_max = FILES_BYTES_MAX;
+        body_bytes_max = FILES_BYTES_MAX, admits_teams = true;
 
     /// Store rules of the firewall, or replace them.
     PutRuleSet {
@@ -91,16 +91,16 @@ crate::operations! {
     /// Apply a document, as a whole or not at all.
     Apply: POST "/v1/apply", Operator, ApplyRequest => 200 WriteResult,
         common = CONFIG_WRITE, takes_if_match = true, has_document = true,
-        body_bytes_max = DOCUMENT_BYTES_MAX;
+        body_bytes_max = DOCUMENT_BYTES_MAX, admits_teams = true;
 
-    /// Export the whole config as a document, without keys and certificates.
+    /// Export the config of the platform or a team as a document, without keys and certificates.
     ExportConfig {
         /// Export the config of this revision.
         pub revision: Option<Revision>,
         /// The format of the response. The default is `json`.
         pub format: Option<ExportFormat>,
     }: GET "/v1/config", Viewer => 200 Value,
-        common = CONFIG_READ, other_media_type = Some("application/yaml");
+        common = CONFIG_READ, other_media_type = Some("application/yaml"), admits_teams = true;
 }
 
 impl ListObjects {

@@ -4,7 +4,7 @@ use http::Method;
 use schemars::SchemaGenerator;
 use serde_json::{Map, Value, json};
 
-use super::{Declaration, Problem, Signature};
+use super::{Declaration, Problem, Signature, TEAM_PARAMETER};
 use crate::{
     Kind,
     schema::{self, PolicyType},
@@ -105,7 +105,7 @@ impl Schemas {
         let mut described = json!({
             "summary": summary,
             "description": description,
-            "parameters": describe_parameters(declaration, &parameters),
+            "parameters": describe_parameters(declaration, kind, &parameters),
             "responses": self.describe_responses(operation),
             "security": security,
         });
@@ -169,13 +169,20 @@ impl Schemas {
 }
 
 /// Returns the OpenAPI parameter objects for the path, the query and the headers.
-fn describe_parameters(declaration: &Declaration, schema: &Value) -> Vec<Value> {
+fn describe_parameters(
+    declaration: &Declaration,
+    kind: Option<Kind>,
+    schema: &Value,
+) -> Vec<Value> {
     let required = schema["required"].as_array();
     let mut parameters = Vec::new();
     for (name, property) in schema["properties"].as_object().unwrap_or(&Map::new()) {
         let is_in_path = declaration.is_in_path(name);
         if is_in_path && name == "kind" {
             // `path_for` has already filled in this placeholder.
+            continue;
+        }
+        if name == TEAM_PARAMETER && !declaration.admits_teams_at(&path_for(declaration, kind)) {
             continue;
         }
         parameters.push(json!({

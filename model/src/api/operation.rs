@@ -120,6 +120,9 @@ pub struct Declaration {
     pub is_socket_only: bool,
     /// True if a registrar may also call the operation, for the upstream `{name}` of its token.
     pub admits_registrar: bool,
+    /// True if a team may call the operation. Its handler must then show and change only the
+    /// objects and traffic in the caller's [`Scope`](crate::Scope), also in totals and errors.
+    pub admits_teams: bool,
     /// True if a node still answers after it was removed from its cluster.
     pub works_when_removed: bool,
 }
@@ -159,6 +162,7 @@ impl Declaration {
             is_login: false,
             is_socket_only: false,
             admits_registrar: false,
+            admits_teams: false,
             works_when_removed: false,
             method,
         }

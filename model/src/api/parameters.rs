@@ -2,6 +2,7 @@
 
 use std::{str::FromStr, time::Duration};
 
+use http::Method;
 use percent_encoding::percent_decode_str;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -9,7 +10,7 @@ use serde_json::{Map, Value, json};
 
 use super::{Declaration, GuardChoice, Operation, Signature, operation::join};
 use crate::{
-    Kind, NodeId, Violation,
+    Kind, Name, NodeId, Violation,
     cluster::Role,
     document,
     duration::OptionalText,
@@ -31,6 +32,9 @@ pub const CONFIG_WRITE: &[&str] = &[
 ];
 /// The common parameters of an operation that changes the cluster or its tokens.
 pub const CLUSTER_WRITE: &[&str] = &["timeout", "message"];
+
+/// The common parameter of each operation that admits teams.
+pub const TEAM_PARAMETER: &str = "team";
 
 /// Query parameters that many operations share. [`Declaration::common`] lists the ones that an
 /// operation accepts.
@@ -57,6 +61,8 @@ pub struct CommonParameters {
     /// Serve a guarded change on one node first: `true` for the healthy node with the most
     /// requests, the name or id of a node, or `false`.
     pub one_node_first: Option<String>,
+    /// Act as this team: see and change only its objects. The default is the team of the token.
+    pub team: Option<Name>,
 }
 
 /// Which config a node reads.
@@ -168,6 +174,21 @@ impl Declaration {
         }
     }
 
+    /// True if a team may send a request for this path. It can read its own definition, and can't
+    /// use the other kinds of objects that only the platform has.
+    pub fn admits_teams_at(&self, path: &str) -> bool {
+        let is_open =
+            |kind: Kind| kind.is_for_teams() || (kind == Kind::Team && self.method == Method::GET);
+        let mut closed_kinds = Kind::ALL.into_iter().filter(|kind| !is_open(*kind));
+        self.admits_teams && !closed_kinds.any(|kind| self.has_kind_at(path, kind))
+    }
+
+    /// Returns the names of all [`CommonParameters`] that the operation takes.
+    fn common_names(&self) -> impl Iterator<Item = &'static str> {
+        let team = self.admits_teams.then_some(TEAM_PARAMETER);
+        self.common.iter().copied().chain(team)
+    }
+
     /// True if the handler of a request for this path gets this kind as its parameter.
     pub(super) fn has_kind_at(&self, path: &str, kind: Kind) -> bool {
         self.match_path(path)
@@ -232,7 +253,7 @@ impl Signature {
     pub(super) fn parameter_schema(&self) -> Value {
         let mut combined = schema::inline(self.parameters);
         let common = schema::inline(CommonParameters::json_schema);
-        for &name in self.declaration.common {
+        for name in self.declaration.common_names() {
             combined["properties"][name] = common["properties"][name].clone();
         }
         combined
@@ -263,7 +284,7 @@ impl Signature {
             };
             let value = to_json(&name, &text, property)?;
 
-            let values = if self.declaration.common.contains(&&*name) {
+            let values = if self.declaration.common_names().any(|common| common == name) {
                 &mut common
             } else {
                 &mut specific
@@ -368,7 +389,7 @@ fn write_target(declaration: &Declaration, parameters: [Value; 2]) -> String {
 mod tests {
     use super::*;
     use crate::api::{
-        Apply, ExplainAttack, GetCluster, GetDiff, GetObject, GetTraffic, ListObjects, PutObject,
+        Apply, ExplainAttack, GetCa, GetDiff, GetObject, GetTraffic, ListObjects, PutObject,
     };
 
     fn read<O: Operation>(target: &str) -> Result<(CommonParameters, O), ParameterError> {
@@ -433,12 +454,10 @@ mod tests {
             error::<PutObject>("/v1/consumers/b?confirm_whithin=5m"),
             "the query parameter \"confirm_whithin\" is not known: did you mean confirm_within?"
         );
-        assert!(
-            error::<GetObject>("/v1/routes/a?name=b").ends_with("one of consistency and timeout")
-        );
+        assert!(error::<GetObject>("/v1/routes/a?name=b").contains("one of consistency, "));
         assert!(error::<GetObject>("/v1/routes/a?wait=all").contains("is not known"));
         assert_eq!(
-            error::<GetCluster>("/v1/cluster?a"),
+            error::<GetCa>("/v1/cluster/ca?a"),
             "this operation takes no query parameters"
         );
     }

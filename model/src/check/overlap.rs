@@ -1,5 +1,6 @@
 //! Finds routes that take exactly the same requests or connections. The second route would never be
-//! used. Routes from Kubernetes are exempt, so that a route can move there without a gap.
+//! used. Routes of different owners are exempt, so that a route can move to a team or to Kubernetes
+//! without a gap.
 //!
 //! A claim is one combination of a route's hosts and matches. The config indexes all claims by
 //! hash, so a written route is only compared with the routes that have a claim with the same hash.
@@ -29,7 +30,9 @@ fn check_routes(after: &Config, change: &Change, violations: &mut Violations) {
                 if violations.is_full() {
                     return;
                 }
-                report_equal_claims(after, claim, other, violations);
+                if after.owner(other.as_str()) == after.owner(name.as_str()) {
+                    report_equal_claims(after, claim, other, violations);
+                }
             }
         }
     }

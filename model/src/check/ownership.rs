@@ -1,147 +1,116 @@
-//! Keeps the objects of controllers apart from all others (ADR 0149).
+//! Checks that the author of a change owns its objects (ADR 0150).
 
 use super::Violations;
-use crate::{Change, Config, Kind, Name, Op, Violation, controller::NAME_PREFIX};
+use crate::{
+    Config, Kind, Name, Op, Owner, Violation,
+    document::Document,
+    owner::{CONTROLLER_PREFIX, team_prefix},
+};
 
-/// Returns a violation for each operation on an object that the author does not own. `controller`
-/// is the registry whose controller is the author, or `None` for any other author.
-pub fn ownership(ops: &[Op], controller: Option<&str>) -> Vec<Violation> {
+/// Returns the violations of these rules:
+///
+/// - A team or controller changes only its own objects. The platform may also change a team's.
+/// - A change has one owner.
+/// - No object gets another owner, as it would if a team with its prefix were created or deleted.
+pub fn ownership(config: &Config, ops: &[Op], author: Owner<'_>) -> Vec<Violation> {
+    let owner = match ops.iter().find(|op| op.kind() != Kind::Key) {
+        Some(first) if author == Owner::Platform => {
+            let team = config.owner(first.name().as_str()).team();
+            team.map_or(author, Owner::Team)
+        }
+        _ => author,
+    };
+
     let mut violations = Violations::default();
-    for (kind, name) in ops.iter().map(Op::target) {
-        if name.controller() == controller {
+    for op in ops {
+        let (kind, name) = op.target();
+        // The cluster deletes the expired keys of all owners at once.
+        if kind == Kind::Key && author == Owner::Platform {
             continue;
         }
 
-        let message = match controller {
-            Some(registry) => {
-                format!(
-                    "this controller may only change names that begin with \
-                     `{NAME_PREFIX}{registry}.`"
-                )
-            }
-            None => format!(
-                "names that begin with `{NAME_PREFIX}` belong to controllers: make the change in \
-                 Kubernetes, or choose another name"
-            ),
+        let names = config.deciding_names(op);
+        let mut owners = names.iter().map(|name| config.owner(name.as_str()));
+        let checked = match owners.find(|actual| *actual != owner) {
+            Some(actual) => Err(describe_foreign(kind, owner, actual)),
+            None if kind == Kind::Team && owner == Owner::Platform => check_prefix(config, ops, op),
+            None => Ok(()),
         };
-        violations.set_object(kind, name);
-        violations.add("", message);
+        if let Err(message) = checked {
+            violations.set_object(kind, name);
+            violations.add("", message);
+        }
     }
     violations.list
 }
 
-/// Fails if the object `user` names an object of a controller that does not own `user`. The
-/// controller must be able to delete its objects at any time.
-pub(super) fn check_reference(user: &Name, target: &Name) -> Result<(), String> {
-    if target.belongs_to_controller() && target.controller() != user.controller() {
-        return Err(format!(
-            "{target} belongs to a controller, which can delete it at any time: create an object \
-             of your own"
-        ));
+/// Returns a violation for each object in a document of `owner` that has another owner. That
+/// includes unchanged objects, so that nobody can probe for their content.
+pub fn foreign_objects(config: &Config, document: &Document, owner: Owner<'_>) -> Vec<Violation> {
+    let mut violations = Violations::default();
+    for (kind, name) in document.objects.keys() {
+        let actual = config.owner(name.as_str());
+        if actual != owner {
+            violations.set_object(*kind, name);
+            violations.add("", describe_foreign(*kind, owner, actual));
+        }
     }
-    Ok(())
+    violations.list
 }
 
-/// Checks the names in the `uses` of registries. They are no references, because the objects need
-/// not exist.
-pub(super) fn check_uses(after: &Config, change: &Change, violations: &mut Violations) {
-    for name in change.put_names(Kind::Registry) {
-        let Some(registry) = after.registries.get(name) else {
-            continue;
-        };
-        let Some(api) = &registry.spec.gateway_api else {
-            continue;
-        };
-
-        violations.set_object(Kind::Registry, name);
-        let uses = &api.uses;
-        for (field, names) in [("policies", &uses.policies), ("upstreams", &uses.upstreams)] {
-            for (index, used) in names.iter().enumerate() {
-                violations.report(
-                    format_args!("gateway_api.uses.{field}[{index}]"),
-                    check_reference(name, used),
-                );
-            }
+/// Returns the error for an object of `actual` in a change of `owner`. A team does not learn who
+/// the other owner is.
+fn describe_foreign(kind: Kind, owner: Owner<'_>, actual: Owner<'_>) -> String {
+    match (owner, actual) {
+        (Owner::Team(_), _) if !kind.is_for_teams() => {
+            format!("only the platform can have {}", kind.plural())
         }
+        (Owner::Team(team), _) => {
+            format!("team {team} owns only the names that begin with `{team}.`")
+        }
+        (Owner::Controller(registry), _) => format!(
+            "this controller may only change names that begin with `{CONTROLLER_PREFIX}{registry}.`"
+        ),
+        (Owner::Platform, Owner::Team(team)) => format!(
+            "belongs to team {team}, and a change has one owner: put it into a document of that \
+             team, and apply that with `--team {team}`"
+        ),
+        (Owner::Platform, _) => format!(
+            "names that begin with `{CONTROLLER_PREFIX}` belong to controllers: make the change in \
+             Kubernetes, or choose another name"
+        ),
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use serde_json::{Value, json};
+/// Fails if `op` creates or deletes a team whose prefix an object has, before or after `ops`.
+fn check_prefix(config: &Config, ops: &[Op], op: &Op) -> Result<(), String> {
+    let team = op.name();
+    let exists = config.teams.contains_key(team);
+    match op {
+        Op::Put { .. } if !exists && let Some(object) = find_with_prefix(config, ops, team) => {
+            Err(format!(
+                "the prefix `{team}.` is in use by {object}: create the team without such objects, \
+                 and then apply them with `--team {team}`"
+            ))
+        }
+        Op::Delete { .. } if exists && let Some(object) = find_with_prefix(config, ops, team) => {
+            Err(format!(
+                "still owns {object}: delete all objects of the team first"
+            ))
+        }
+        _ => Ok(()),
+    }
+}
 
-    use super::*;
-    use crate::{
-        document::{Document, canonical},
-        policy::TestCatalog,
-    };
-
-    fn put(kind: Kind, name: &str, spec: &Value) -> Op {
-        Op::Put {
-            kind,
-            name: Name::new(name).unwrap(),
-            doc: canonical(spec),
+/// Returns a stored or written object whose name begins with `TEAM.`, as `route pay.cards`.
+fn find_with_prefix(config: &Config, ops: &[Op], team: &Name) -> Option<String> {
+    for kind in Kind::ALL {
+        if let Some(name) = config.names_with_prefix(kind, team).next() {
+            return Some(format!("{kind} {name}"));
         }
     }
-
-    fn generated() -> Config {
-        let upstream = json!({"targets": [{"address": "10.0.0.1:80"}]});
-        Config::default().with_ops(&[put(Kind::Upstream, "k8s.prod.a", &upstream)])
-    }
-
-    #[test]
-    fn each_author_may_only_change_its_own_names() {
-        for (name, controller, is_allowed) in [
-            ("orders", None, true),
-            ("k8s-orders", None, true),
-            ("k8s.orders", None, false),
-            ("k8s.prod.a", None, false),
-            ("k8s.prod.a", Some("prod"), true),
-            ("k8s.prod2.a", Some("prod"), false),
-            ("orders", Some("prod"), false),
-        ] {
-            let delete = Op::Delete {
-                kind: Kind::Secret,
-                name: Name::new(name).unwrap(),
-            };
-            for op in [put(Kind::Route, name, &json!({})), delete] {
-                assert_eq!(
-                    ownership(&[op], controller).is_empty(),
-                    is_allowed,
-                    "{name} by {controller:?}"
-                );
-            }
-        }
-    }
-
-    #[test]
-    fn only_objects_of_the_same_controller_may_name_a_generated_object() {
-        let config = generated();
-        for (route, is_allowed) in [
-            ("orders", false),
-            ("k8s.east.b", false),
-            ("k8s.prod.b", true),
-        ] {
-            let ops = vec![put(Kind::Route, route, &json!({"upstream": "k8s.prod.a"}))];
-            let found = crate::check::check(
-                &config,
-                &Change {
-                    base: config.revision,
-                    ops,
-                },
-                &TestCatalog,
-            );
-            let is_refused = found
-                .iter()
-                .any(|one| one.message.contains("belongs to a controller"));
-            assert_eq!(is_refused, !is_allowed, "{route}: {found:?}");
-        }
-    }
-
-    #[test]
-    fn export_and_prune_skip_generated_objects() {
-        let config = generated();
-        assert_eq!(Document::export(&config), json!({"version": 1}));
-        assert!(Document::default().change(&config, true).ops.is_empty());
-    }
+    ops.iter()
+        .map(Op::target)
+        .find(|(_, name)| team_prefix(name.as_str()) == Some(team.as_str()))
+        .map(|(kind, name)| format!("{kind} {name}"))
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use super::Violations;
 use crate::{
     Certificate, Change, Config, Consumer, Group, Kind, Name, Objects, Op, Policy, PolicyCatalog,
-    Registry, Requirement, Route, Sink, Sso, TcpRoute, Upstream, key::StoredKey, policy::Reference,
-    suggest, text_or_secret,
+    Registry, Requirement, Route, Scope, Sink, Sso, TcpRoute, Upstream, key::StoredKey,
+    policy::Reference, suggest, text_or_secret,
 };
 
 /// The maximum number of missing objects in a change for which a similar name is searched.
@@ -192,7 +192,8 @@ fn referring_kinds(kind: Kind) -> &'static [Kind] {
         | Kind::Sink
         | Kind::Requirement
         | Kind::FloatingIp
-        | Kind::Sso => &[],
+        | Kind::Sso
+        | Kind::Team => &[],
     }
 }
 
@@ -224,7 +225,8 @@ fn for_each_reference(
         | Kind::RotatingKey
         | Kind::Schema
         | Kind::RuleSet
-        | Kind::FloatingIp => {}
+        | Kind::FloatingIp
+        | Kind::Team => {}
     }
 }
 
@@ -266,16 +268,25 @@ pub(crate) fn references_of(
     name: &Name,
     catalog: &dyn PolicyCatalog,
 ) -> Vec<(Kind, Name)> {
-    let mut targets = Vec::new();
+    find(config, kind, name, catalog)
+        .into_iter()
+        .map(|reference| (reference.kind, reference.name))
+        .collect()
+}
+
+/// Returns the references of an object.
+pub(super) fn find(
+    config: &Config,
+    kind: Kind,
+    name: &Name,
+    catalog: &dyn PolicyCatalog,
+) -> Vec<Reference> {
+    let mut found = Vec::new();
     let references_of_policy =
         |policy: &Policy| policy_references(policy, catalog, &BTreeSet::new());
-    let collect = |_: &Name, references: Vec<Reference>| {
-        for reference in references {
-            targets.push((reference.kind, reference.name));
-        }
-    };
+    let collect = |_: &Name, references: Vec<Reference>| found = references;
     for_each_reference(config, kind, Some(name), &references_of_policy, collect);
-    targets
+    found
 }
 
 /// Returns the references to objects that documents can't contain, such as secrets. Each `field` is
@@ -333,7 +344,12 @@ pub fn upstreams_only_for_sinks(config: &Config, catalog: &dyn PolicyCatalog) ->
 
 /// Formats the error for a missing object, with a hint on how to create it or with a similar name
 /// from `config`.
-fn missing_object_message(kind: Kind, name: &Name, config: Option<&Config>) -> String {
+fn missing_object_message(
+    kind: Kind,
+    name: &Name,
+    config: Option<&Config>,
+    scope: &Scope,
+) -> String {
     let group_lengths = name.as_str().split('-').map(str::len);
     let is_uuid = group_lengths.eq(UUID_GROUP_LENGTHS);
     match kind {
@@ -356,7 +372,7 @@ fn missing_object_message(kind: Kind, name: &Name, config: Option<&Config>) -> S
             )
         }
         kind => match config {
-            Some(config) => suggest::unknown_object(config, kind, name),
+            Some(config) => suggest::unknown_object(config, scope, kind, name),
             None => format!("there is no {kind} {name}"),
         },
     }
@@ -391,7 +407,7 @@ pub(super) fn check(
     check_deleted(after, &written, &deleted, &references_of_policy, violations);
 }
 
-/// Checks that the written objects only refer to objects that exist and that they may use.
+/// Checks that the written objects only refer to objects that exist.
 fn check_written(
     after: &Config,
     written: &BTreeSet<(Kind, &Name)>,
@@ -402,14 +418,16 @@ fn check_written(
     for &(kind, name) in written {
         let report = |name: &Name, references: Vec<Reference>| {
             for reference in references {
-                if let Err(message) = super::ownership::check_reference(name, &reference.name) {
-                    violations.set_object(kind, name);
-                    violations.add(reference.field, message);
-                } else if after.get(reference.kind, &reference.name).is_none() {
+                if after.get(reference.kind, &reference.name).is_none() {
                     missing_count += 1;
                     let suggest_from = (missing_count <= SUGGESTIONS_MAX).then_some(after);
-                    let message =
-                        missing_object_message(reference.kind, &reference.name, suggest_from);
+                    let scope = after.owner_of(kind, name).scope();
+                    let message = missing_object_message(
+                        reference.kind,
+                        &reference.name,
+                        suggest_from,
+                        &scope,
+                    );
                     violations.set_object(kind, name);
                     violations.add(reference.field, message);
                 }

@@ -35,7 +35,12 @@ pub(super) fn check(requirement: &Requirement, violations: &mut Violations) {
 }
 
 /// Checks that a share is valid, and repeats no `earlier` entry of its list.
-fn check_entry(location: &str, share: &str, earlier: &[String], violations: &mut Violations) {
+pub(super) fn check_entry(
+    location: &str,
+    share: &str,
+    earlier: &[String],
+    violations: &mut Violations,
+) {
     violations.report(location, check_share(share));
 
     let parsed = Share::parse(share);

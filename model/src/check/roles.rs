@@ -7,7 +7,7 @@ use base::clock::Timestamp;
 
 use super::references_of;
 use crate::{
-    Config, Kind, Name, Op, PolicyCatalog,
+    Config, Kind, Name, Op, Owner, PolicyCatalog,
     cluster::{ClusterChange, Role},
 };
 
@@ -141,21 +141,20 @@ fn reserved_objects(
     reserved
 }
 
-/// Returns the upstreams that an object references, or that a registry offers to its routes.
+/// Returns the upstreams that an object references, or that a registry or team has in `uses`.
 fn used_upstreams(
     config: &Config,
     kind: Kind,
     name: &Name,
     catalog: &dyn PolicyCatalog,
 ) -> Vec<Name> {
-    if kind == Kind::Registry {
-        let api = config
-            .registries
-            .get(name)
-            .and_then(|registry| registry.spec.gateway_api.as_ref());
-        return api
-            .map(|api| api.uses.upstreams.clone())
-            .unwrap_or_default();
+    let user = match kind {
+        Kind::Registry => Some(Owner::Controller(name.as_str())),
+        Kind::Team => Some(Owner::Team(name.as_str())),
+        _ => None,
+    };
+    if let Some(user) = user {
+        return config.uses(user, Kind::Upstream).to_vec();
     }
 
     references_of(config, kind, name, catalog)

@@ -1,5 +1,6 @@
 mod no_effect;
 mod overlaps;
+mod owners;
 mod references;
 mod replaced;
 mod routes;

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{AdminToken, Founding, GossipKey, JoinToken, Login, MemberSecrets, Node, Secret};
 use crate::{
-    Code, Name, NodeId, Purge, Revision,
+    Code, Name, NodeId, Purge, Revision, Scope,
     orders::OrderChange,
     rollout::{CanaryProgress, DefaultGuard},
     usage::QuotaUsage,
@@ -215,6 +215,18 @@ pub enum ClusterChange {
 }
 
 impl ClusterChange {
+    /// True if a team with this scope may make the change with the token `token_id`.
+    pub fn is_open_to(&self, scope: &Scope, token_id: &str) -> bool {
+        match self {
+            Self::SetCanary { route, .. } => scope.includes(route.as_str()),
+            // A logout.
+            Self::DeleteAdminToken { id } => id == token_id,
+            // A purge has only hashes, so the node that computes them checks the route.
+            Self::Record | Self::Purge { .. } => true,
+            _ => false,
+        }
+    }
+
     /// True if the change is idempotent, so that its outcome need not be stored.
     pub fn is_repeatable(&self) -> bool {
         matches!(

@@ -141,6 +141,7 @@ mod tests {
             digest,
             role: Role::Viewer,
             upstream: None,
+            team: None,
             label,
             expires_at_ms: Some(1_000),
         };

@@ -1,9 +1,13 @@
 //! Shares (`HOST`, `HOST/PREFIX` or `/PREFIX`), and how they relate to routes and requests.
 //!
-//! A share is an entry in `for` or `except` of a requirement. The readings of a path are the ways
-//! in which targets may interpret it, for example with or without its `;` parameters.
+//! A share is an entry in `for` or `except` of a requirement, or in `owns` of a team. The readings
+//! of a path are the ways in which targets may interpret it, for example with or without its `;`
+//! parameters.
 
-use crate::{Route, route::PathMatch};
+use crate::{
+    Route,
+    route::{Match, PathMatch},
+};
 
 /// The host pattern that matches all hosts.
 const ANY_HOST: &str = "";
@@ -19,7 +23,7 @@ pub struct Share<'t> {
 
 /// A set of requests that is compared with shares.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Region<'t> {
+pub(crate) struct Region<'t> {
     /// An exact name or a wildcard. Empty stands for all hosts.
     host: &'t str,
     /// The segments with which all paths begin, in all their readings.
@@ -43,7 +47,7 @@ pub(super) enum Case {
 
 impl<'t> Share<'t> {
     /// The share with all requests.
-    pub(super) const ALL: Self = Self {
+    pub(crate) const ALL: Self = Self {
         host: ANY_HOST,
         prefix: "",
     };
@@ -83,6 +87,25 @@ impl<'t> Share<'t> {
         let is_share_inside =
             region.extent == Extent::Prefix && has_prefix(self.prefix, region.start, Case::Ignored);
         is_region_inside || is_share_inside
+    }
+
+    /// Returns the widest part of the share that the region reaches, if it reaches any.
+    pub(crate) fn narrow_to(self, region: Region<'t>) -> Option<Self> {
+        if !self.overlaps(region) {
+            return None;
+        }
+
+        let host = if contains_host(self.host, region.host) {
+            region.host
+        } else {
+            self.host
+        };
+        let prefix = if has_prefix(self.prefix, region.start, Case::Exact) {
+            self.prefix
+        } else {
+            region.start
+        };
+        Some(Self { host, prefix })
     }
 }
 
@@ -127,24 +150,29 @@ impl<'t> Region<'t> {
         let any_host = route.hosts.is_empty().then_some(ANY_HOST);
         let hosts = route.hosts.iter().map(String::as_str).chain(any_host);
         hosts.flat_map(move |host| {
-            route.matches_or_any().map(move |matching| {
-                let (pattern, extent) = match &matching.path {
-                    Some(PathMatch::Exact(path) | PathMatch::Template(path)) => {
-                        (path.as_str(), Extent::Exact)
-                    }
-                    Some(PathMatch::Prefix(path)) => (path.as_str(), Extent::Prefix),
-                    // A regex may match any path.
-                    Some(PathMatch::Regex(_)) | None => ("", Extent::Prefix),
-                };
-                Self::from_pattern(host, pattern, extent)
-            })
+            route
+                .matches_or_any()
+                .map(move |matching| Self::of_match(host, matching))
         })
+    }
+
+    /// Returns the region of one match. An empty `host` stands for all hosts.
+    pub(crate) fn of_match(host: &'t str, matching: &'t Match) -> Self {
+        let (pattern, extent) = match &matching.path {
+            Some(PathMatch::Exact(path) | PathMatch::Template(path)) => {
+                (path.as_str(), Extent::Exact)
+            }
+            Some(PathMatch::Prefix(path)) => (path.as_str(), Extent::Prefix),
+            // A regex may match any path.
+            Some(PathMatch::Regex(_)) | None => ("", Extent::Prefix),
+        };
+        Self::from_pattern(host, pattern, extent)
     }
 }
 
 /// True if the pattern matches `host`, which may itself be a wildcard: `*.example` contains
 /// `api.example` and `*.eu.example`, but not `example`.
-fn contains_host(pattern: &str, host: &str) -> bool {
+pub(crate) fn contains_host(pattern: &str, host: &str) -> bool {
     match pattern.strip_prefix('*') {
         Some(suffix) => host.len() > suffix.len() && host.ends_with(suffix),
         None => pattern.is_empty() || pattern.eq_ignore_ascii_case(host),

@@ -45,6 +45,7 @@ fn form() -> ClusterChange {
             digest: text(),
             role: Role::Admin,
             upstream: None,
+            team: None,
             label: text(),
             expires_at_ms: None,
         },

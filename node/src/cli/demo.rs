@@ -358,6 +358,7 @@ async fn create_routes_and_key(node: &Node) -> anyhow::Result<String> {
     let apply = ApplyRequest {
         document: DOCUMENT.to_owned(),
         prune: false,
+        keep: Vec::new(),
         dry_run: false,
     };
     let wait_for_all = CommonParameters {
@@ -491,7 +492,7 @@ mod tests {
         let mut config = model::Config::default();
         let change = model::document::Document::read(DOCUMENT)
             .unwrap()
-            .change(&config, false);
+            .change(&config);
         config.apply(&change);
         let warnings =
             gateway_proxy::Plan::new(policies_standard::standard()).warnings(&config, &change.ops);

@@ -59,7 +59,7 @@ impl Checks {
 
 impl Admission for Checks {
     fn check(&self, config: &Config, change: &Change) -> CheckResult {
-        check_with(config, change, |after| {
+        check_with(&self.catalog, config, change, |after| {
             find_violations(&self.catalog, config, after, change)
         })
     }
@@ -69,7 +69,7 @@ impl Admission for Checks {
     }
 
     fn check_undo(&self, config: &Config, change: &Change) -> CheckResult {
-        check_with(config, change, |after| {
+        check_with(&self.catalog, config, change, |after| {
             let model_violations = model::check::check_restored(after, change, &self.catalog);
             if !model_violations.is_empty() {
                 return model_violations;
@@ -161,7 +161,7 @@ fn cluster_change_level(change: &ClusterChange) -> FeatureLevel {
 /// violation found by the data plane is left out if the model has found one at the same path, or
 /// one with the same message at a part of that path. The model may append a hint to the message.
 pub(crate) fn violations(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violation> {
-    let checked = check_with(config, change, |after| {
+    let checked = check_with(catalog, config, change, |after| {
         find_violations(catalog, config, after, change)
     });
     checked.err().unwrap_or_default()
@@ -186,22 +186,27 @@ pub(crate) fn stored_violations(
 
 /// Checks a change only by the rules of the model. It compiles nothing.
 pub(crate) fn check_model(catalog: &Catalog, config: &Config, change: &Change) -> CheckResult {
-    check_with(config, change, |after| {
+    check_with(catalog, config, change, |after| {
         model::check::check_applied(after, change, catalog)
     })
 }
 
-/// Returns the changed config, or the violations that `find` reports for it.
+/// Returns the changed config, or the violations that `find` reports for it. `find` only runs if
+/// all objects stay within the bounds of their owners.
 ///
 /// The check blocks this thread, and runs on another one with a small stack.
 fn check_with(
+    catalog: &Catalog,
     config: &Config,
     change: &Change,
     find: impl FnOnce(&Config) -> Vec<Violation> + Send,
 ) -> CheckResult {
     panics::with_stack("check", panics::CHECK_STACK_BYTES, || {
         let after = config.with_ops(&change.ops);
-        let violations = find(&after);
+        let mut violations = model::check::boundaries(&after, change, catalog);
+        if violations.is_empty() {
+            violations = find(&after);
+        }
         if violations.is_empty() {
             Ok(after)
         } else {

@@ -96,7 +96,7 @@ mod tests {
         let empty = Config::default();
         let ops = Document::read(&document.to_string())
             .unwrap()
-            .change(&empty, false)
+            .change(&empty)
             .ops;
         let plan = Plan::new(policies_standard::standard())
             .install(&empty.with_ops(&ops))

@@ -16,7 +16,7 @@ use super::CheckContext;
 use crate::{cluster::admission, node::Node};
 
 /// The kinds with rules that a release may tighten. The others are numerous or large.
-const KINDS: [Kind; 11] = [
+const KINDS: [Kind; 12] = [
     Kind::Registry,
     Kind::Certificate,
     Kind::Upstream,
@@ -28,6 +28,7 @@ const KINDS: [Kind; 11] = [
     Kind::Sink,
     Kind::FloatingIp,
     Kind::Sso,
+    Kind::Team,
 ];
 /// The maximum number of problems. Further ones appear when these are solved.
 const PROBLEMS_MAX: usize = 20;
@@ -195,7 +196,7 @@ routes:
   admin: {{match: [{{path: {{prefix: '{admin}'}}}}], respond: {{status: 403}}}}
   shop: {{match: [{{path: {{prefix: '{shop}'}}}}], respond: {{status: 200}}}}"
         );
-        Document::read(&text).unwrap().change(config, true)
+        Document::read(&text).unwrap().change(config)
     }
 
     #[test]

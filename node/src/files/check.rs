@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use gateway_proxy::{Catalog, Plan};
 use model::{
-    Config, Kind, Name, Op, Violation,
+    Config, Kind, Name, Op, Owner, Violation,
     check::outside_references,
     document::{self, Document},
 };
@@ -52,8 +52,7 @@ impl Files {
 
         let (document, parse_errors) = Document::read_leniently(&text);
         let mut after = Config::default();
-        let prune = false;
-        let ops = document.change(&Config::default(), prune).ops;
+        let ops = document.change(&Config::default()).ops;
         apply(&mut after, ops.clone());
 
         // Documents can't contain some objects, such as secrets. Assume that the cluster has them.
@@ -82,7 +81,7 @@ impl Files {
         };
         let mut violations =
             admin::document_violations(catalog, &before, &document, parse_errors.clone());
-        violations.extend(model::check::ownership(&ops, None));
+        violations.extend(model::check::ownership(&before, &ops, Owner::Platform));
 
         let errors: Vec<String> = violations
             .into_iter()

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use journal::DataDir;
 use model::{
-    Config, Consumer, Kind, Name, Op, Revision,
+    Config, Consumer, Kind, Name, Op, Owner, Revision,
     document::{self, Document},
 };
 use serde::{Deserialize, Serialize};
@@ -109,14 +109,10 @@ impl SaveEffect {
         };
         effect.keep_blocks(config, &mut document, last);
 
-        let prune = true;
-        effect.ops = document.change(config, prune).ops;
-        effect.ops.retain(|op| {
-            let Op::Delete { kind, name } = op else {
-                return true;
-            };
-            owned.contains(&(*kind, name.clone()))
-        });
+        let mut deletions = document.prune(config, Owner::Platform, &[]);
+        deletions.retain(|op| owned.contains(&(op.kind(), op.name().clone())));
+        effect.ops = document.change(config).ops;
+        effect.ops.extend(deletions);
         effect.keep_consumers(config, last);
         effect
     }

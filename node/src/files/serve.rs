@@ -148,8 +148,7 @@ impl Files {
 
         let (text, _) = self.read().map_err(|errors| anyhow!(errors.join("\n  ")))?;
         let (document, _violations) = Document::read_leniently(&text);
-        let prune = false;
-        let ops = document.change(config, prune).ops;
+        let ops = document.change(config).ops;
         let overwritten = ops
             .iter()
             .map(Op::target)

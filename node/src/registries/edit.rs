@@ -43,7 +43,7 @@ mod tests {
             message,
         );
         let action = edit.action.unwrap();
-        assert_eq!(action.controller(&edit.author), Some("prod"));
+        assert_eq!(action.owner(&edit.author), model::Owner::Controller("prod"));
         assert_eq!(model::event::check_message(&action.message), Ok(()));
     }
 }

@@ -16,7 +16,7 @@ use std::{
 
 use gateway_proxy::{DefaultCheck, Gateway, MatchedNames, RecentRequest};
 use model::{
-    Config, Dependencies, Kind, Name, Objects, PolicyCatalog, Revision, Route, Upstream,
+    Config, Dependencies, Kind, Name, Objects, Owner, PolicyCatalog, Revision, Route, Upstream,
     rollout::ResponseCounts,
 };
 
@@ -61,7 +61,9 @@ pub(super) async fn find_obstacle_to_revert(
     let dead_routes = rows.map(dead_routes).unwrap_or_default();
     let past = member.consensus.past();
     let open = past.history.unconfirmed()?;
-    let old = past.at(Revision(open.revision.0 - 1)).ok()?;
+    let old = past
+        .at(Owner::Platform, Revision(open.revision.0 - 1))
+        .ok()?;
     let moves = match &open.guard {
         Some(guard) => Some(guard.moves.clone()),
         None => Box::pin(find_moves(node, member, old.clone(), past.config.clone())).await,

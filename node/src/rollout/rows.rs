@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use model::{Dependencies, Kind, Name, PolicyCatalog, Revision};
+use model::{Dependencies, Kind, Name, Owner, PolicyCatalog, Revision};
 use raft::Past;
 use serde::{Deserialize, Serialize};
 
@@ -58,7 +58,7 @@ fn touched_routes(
     revision: Revision,
 ) -> Option<BTreeSet<String>> {
     let changes = past.changes_of(revision).ok()?;
-    let before = past.at(Revision(revision.0 - 1)).ok()?;
+    let before = past.at(Owner::Platform, Revision(revision.0 - 1)).ok()?;
 
     let changed = changes
         .iter()

@@ -196,6 +196,7 @@ mod tests {
                 digest: "d".into(),
                 role: Role::Viewer,
                 upstream: None,
+                team: None,
                 label: "l".into(),
                 expires_at_ms,
             };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use model::{
-    Change, Config, Kind, Name, Op, PolicyCatalog, Revision, Violation, check::NeedsAdmin,
+    Change, Config, Kind, Name, Op, Owner, PolicyCatalog, Revision, Violation, check::NeedsAdmin,
     event::Action, feature::FeatureLevel, policy::NoPolicyTypes, rollout::Guard,
 };
 
@@ -68,9 +68,11 @@ pub struct Edit {
     pub ops: Vec<Op>,
     /// Objects that must be in an expected state. Otherwise the edit fails with a conflict.
     pub expect: Vec<Expect>,
-    /// The required revision of the config, if any. Later revisions by controllers only conflict
-    /// with the edit of a controller.
+    /// The revision for which the edit was planned, if any. It conflicts with later changes of its
+    /// owner's objects in documents. The edit of a controller conflicts with any later revision.
     pub base: Option<Revision>,
+    /// The kinds whose later changes conflict with `base` only if the edit writes the same object.
+    pub keep: Vec<Kind>,
     /// The author of the change, for the audit log.
     pub author: String,
     /// A second edit with the same key gets the outcome of the first. If its operations differ, it
@@ -97,9 +99,10 @@ impl Edit {
         }))
     }
 
-    /// Returns the registry whose controller makes this edit.
-    pub(crate) fn controller(&self) -> Option<&str> {
-        self.action.as_ref()?.controller(&self.author)
+    /// Returns the owner for which the author acts.
+    pub(crate) fn sender(&self) -> Owner<'_> {
+        let action = self.action.as_ref();
+        action.map_or(Owner::Platform, |action| action.owner(&self.author))
     }
 
     /// True if the cluster may revert the change by itself.

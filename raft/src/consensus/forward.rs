@@ -168,6 +168,11 @@ impl LeaderClient {
         let request = proto::ChangeRequest {
             header: self.header,
             base: edit.base.map(|revision| revision.0),
+            keep: edit
+                .keep
+                .iter()
+                .map(|kind| kind.plural().to_owned())
+                .collect(),
             author: edit.author,
             idempotency_key: edit.idempotency_key.unwrap_or_default(),
             timeout_ms: millis(self.timeout),
@@ -270,6 +275,10 @@ impl LeaderClient {
 pub(crate) fn read_change(request: proto::ChangeRequest) -> Result<Edit, convert::Error> {
     let ops = request.ops.into_iter().map(TryInto::try_into);
     let expect = request.expect.iter().map(read_expect);
+    let keep = request
+        .keep
+        .iter()
+        .map(|plural| convert::parse_kind(plural));
     let confirm_within = match request.confirm_within_ms {
         0 => None,
         ms => Some(Duration::from_millis(ms)),
@@ -283,6 +292,7 @@ pub(crate) fn read_change(request: proto::ChangeRequest) -> Result<Edit, convert
         ops: ops.collect::<Result<_, _>>()?,
         expect: expect.collect::<Result<_, _>>()?,
         base: request.base.map(Revision),
+        keep: keep.collect::<Result<_, _>>()?,
         author: request.author,
         idempotency_key: Some(request.idempotency_key).filter(|key| !key.is_empty()),
         action: convert::parse_action(&request.action)?,

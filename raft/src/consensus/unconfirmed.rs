@@ -68,6 +68,14 @@ pub(crate) fn check_edit(
         return Ok(());
     }
 
+    if edit.sender().team().is_some() {
+        return Err(Error::Unconfirmed(
+            "a change of the platform waits for its confirmation. Nothing was changed: try again \
+             when it has ended"
+                .to_owned(),
+        ));
+    }
+
     // Round down to whole seconds for the message.
     let time_left = model::duration::format(Duration::from_secs(waiting.time_left().as_secs()));
     let state = match guard {
@@ -113,7 +121,10 @@ fn survives_revert(
             let is_new = |group: &Name| {
                 config.groups.contains_key(group) && !before.groups.contains_key(group)
             };
-            was_free(name.as_str())
+            // The open change may have created or deleted the consumer's team.
+            let keeps_owner = before.owner(name.as_str()) == config.owner(name.as_str());
+            keeps_owner
+                && was_free(name.as_str())
                 && consumer.aliases.iter().all(|alias| was_free(alias))
                 && !consumer.groups.iter().any(is_new)
         }

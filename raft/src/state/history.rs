@@ -13,6 +13,7 @@
 //! can write these records to the store.
 
 mod controllers;
+mod owners;
 mod past;
 mod records;
 mod retention;
@@ -32,6 +33,7 @@ use serde::{Deserialize, Serialize};
 
 use self::retention::{Pool, Pools};
 pub use self::{
+    owners::BaseCondition,
     past::{Difference, Past},
     unconfirmed::Unconfirmed,
 };
@@ -81,10 +83,12 @@ struct Head {
     /// The number of the last delivered event, by sink.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     delivered: BTreeMap<Name, u64>,
-    /// The newest unbroken series of revisions by controllers: the revision before it, and its
-    /// last.
+    /// The platform's newest dropped change, if it is older than `since`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    controller_series: Option<(Revision, Revision)>,
+    platform_since: Option<Revision>,
+    /// The newest dropped change of each team.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    teams_since: BTreeMap<Name, Revision>,
 }
 
 /// Returns the smallest key that an old version of `revision` can have, as the bound of a range.
@@ -141,6 +145,14 @@ pub(crate) struct Applied<'a> {
     pub(crate) action: Option<&'a Action>,
     /// The feature level of the cluster.
     pub(crate) level: u32,
+}
+
+impl Applied<'_> {
+    /// Returns the action. Without one, the cluster itself has made the change.
+    fn action_or_default(&self) -> Action {
+        let action = self.action.cloned();
+        action.unwrap_or_else(|| Action::of_cluster("", String::new()))
+    }
 }
 
 impl History {
@@ -212,16 +224,24 @@ impl History {
             return;
         }
 
-        if let Some(action) = applied.action
-            && action.controller(applied.author).is_some()
-        {
-            self.begin_controller_revision(before.revision, revision, touched);
+        // The event belongs to the owner of the objects, also if the platform has changed them.
+        let action = Action {
+            team: before.team_of_change(ops),
+            ..applied.action_or_default()
+        };
+        if action.owner(applied.author).is_controller() {
+            self.by_controllers.add(revision, 0);
         }
         for ((kind, name), old) in changed {
             touched.push(HistoryKey::Old(revision, kind, name.clone()));
             self.insert_old(revision, kind, name.clone(), old);
         }
-        self.add_event(applied, (objects, objects_total), Some(revision), touched);
+        let applied = Applied {
+            action: Some(&action),
+            ..*applied
+        };
+        self.add_event(&applied, (objects, objects_total), Some(revision), touched);
+        self.forget_deleted_teams(after, touched);
         self.follow_sinks(after, touched);
     }
 
@@ -235,13 +255,11 @@ impl History {
         touched: &mut Vec<HistoryKey>,
     ) {
         let number = self.newest_number() + 1;
-        let action = applied.action.cloned();
         let event = Event {
             number,
             at_ms: applied.at_ms,
             author: applied.author.to_owned(),
-            // Without an action, the cluster itself has made the change.
-            action: action.unwrap_or_else(|| Action::of_cluster("", String::new())),
+            action: applied.action_or_default(),
             objects,
             objects_total,
             revision,
@@ -314,7 +332,7 @@ impl History {
             self.changes.remove(&revision);
             self.bytes -= bytes;
             self.drop_old_versions(revision, touched);
-            self.head.since = revision;
+            self.advance_since(revision);
             touched.push(HistoryKey::Head);
         }
     }

@@ -25,7 +25,7 @@ use openraft::storage::RaftLogStorage;
 use crate::{
     Error,
     state::{
-        State,
+        EPOCH_STRIDE, State,
         types::{self, Membership, PeerNode, StoredMembership, Vote},
     },
     storage::{
@@ -33,10 +33,6 @@ use crate::{
         snapshot::{self, Snapshots},
     },
 };
-
-/// How far above the old numbers a new epoch begins. This applies to log indexes, node ids (which
-/// are log indexes) and revisions.
-pub const EPOCH_STRIDE: u64 = 1_000_000_000;
 
 /// The state of an old cluster, read from a backup or a data directory.
 pub struct RestoreSource {

@@ -99,6 +99,7 @@ fn form(index: u64) -> Entry {
         digest: "d".into(),
         role: Role::Admin,
         upstream: None,
+        team: None,
         label: "first".into(),
         expires_at_ms: None,
     };
@@ -508,6 +509,7 @@ async fn a_restore_keeps_admin_tokens_but_no_logins() {
         digest: "e".into(),
         role: Role::Admin,
         upstream: None,
+        team: None,
         label: "ana".into(),
         expires_at_ms: None,
     };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use model::{
-    Change, Code, Kind, Name, NodeId, Op, Outcome, Revision,
+    Change, Code, Kind, Name, NodeId, Op, Outcome, Owner, Revision,
     cluster::{ClusterChange, ClusterOutcome},
     document,
     event::Action,
@@ -371,7 +371,7 @@ fn the_open_change_stays_revertible_behind_many_changes() {
         machine
             .state
             .past()
-            .events_after(Revision(0), usize::MAX)
+            .events_after(Owner::Platform, Revision(0), usize::MAX)
             .len(),
         CHANGES_MAX
     );

@@ -327,6 +327,7 @@ async fn form(founder: &Running) {
             digest: String::new(),
             role: Role::Admin,
             upstream: None,
+            team: None,
             label: "first".into(),
             expires_at_ms: None,
         },

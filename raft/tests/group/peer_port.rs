@@ -81,6 +81,7 @@ async fn refusals(
         digest: "attacker".into(),
         role: Role::Admin,
         upstream: None,
+        team: None,
         label: "attacker".into(),
         expires_at_ms: None,
     };

@@ -31,7 +31,7 @@ fn config(document: &str, references: &[(Kind, &str, &str)]) -> Config {
         ops: references.iter().map(put).collect(),
     });
 
-    let change = document.change(&config, false);
+    let change = document.change(&config);
     assert_eq!(
         model::check::check(&config, &change, &policies_standard::standard()),
         []

@@ -410,6 +410,7 @@ impl<S: Spec> Writer<'_, S> {
         let request = ApplyRequest {
             document: document.to_string(),
             prune: false,
+            keep: Vec::new(),
             dry_run: false,
         };
         let call = Call::new(&Apply {}, &request, &self.parameters()).if_match(Some(revision));
@@ -499,6 +500,7 @@ impl<S: Spec> Writer<'_, S> {
         let request = ApplyRequest {
             document: document.to_string(),
             prune: false,
+            keep: Vec::new(),
             dry_run: true,
         };
         let parameters = self.options.write_options.parameters(self.global);

@@ -94,7 +94,8 @@ pub fn check_applied(
             | Kind::RotatingKey
             | Kind::RuleSet
             | Kind::FloatingIp
-            | Kind::Sso => {}
+            | Kind::Sso
+            | Kind::Team => {}
         }
     }
 

@@ -188,7 +188,7 @@ mod tests {
         let document = json!({"version": 1, "policies": policies, "routes": {"r": route}});
         let change = Document::read(&document.to_string())
             .unwrap()
-            .change(&Config::default(), false);
+            .change(&Config::default());
         let violations = crate::check(&policies_standard::standard(), &Config::default(), &change);
         violations.iter().map(ToString::to_string).collect()
     }

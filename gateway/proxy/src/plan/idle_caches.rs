@@ -160,7 +160,7 @@ mod tests {
             let mut config = Config::default();
             let change = Document::read(&document.to_string())
                 .unwrap()
-                .change(&config, false);
+                .change(&config);
             config.apply(&change);
 
             let found = Plan::new(policies_standard::standard().with::<Silent>())

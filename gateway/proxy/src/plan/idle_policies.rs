@@ -137,7 +137,7 @@ mod tests {
         let config = Config::default();
         let ops = Document::read(&document.to_string())
             .unwrap()
-            .change(&config, false)
+            .change(&config)
             .ops;
 
         let found = Plan::new(policies_standard::standard())

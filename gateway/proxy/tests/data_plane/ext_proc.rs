@@ -605,7 +605,7 @@ fn the_upstream_of_a_processor_needs_http2() {
     });
     let change = Document::read(&document.to_string())
         .unwrap()
-        .change(&Config::default(), false);
+        .change(&Config::default());
     let violations =
         gateway_proxy::check(&policies_standard::standard(), &Config::default(), &change);
     let paths: Vec<&str> = violations

@@ -13,7 +13,7 @@ const CAPPED_COST: &str = "cost: {request_header: {name: a, default: 5, max: 2}}
 fn change(config: &Config, yaml: &str) -> Change {
     Document::read(&format!("version: 1\n{yaml}"))
         .unwrap()
-        .change(config, false)
+        .change(config)
 }
 
 fn review(common: &str, fields: &str) -> policy::Review {

@@ -25,7 +25,7 @@ fn apply(config: &mut Config, document: &Value) -> bool {
     let Ok(document) = Document::read(&document.to_string()) else {
         return false;
     };
-    let change = document.change(config, false);
+    let change = document.change(config);
     let catalog = policies_standard::standard();
     let is_valid = model::check::check(config, &change, &catalog).is_empty()
         && gateway_proxy::check(&catalog, config, &change).is_empty();

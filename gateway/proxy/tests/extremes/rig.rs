@@ -139,7 +139,7 @@ impl Rig {
         let checked = panic::catch_unwind(AssertUnwindSafe(|| {
             // The valid parts of a document with errors are checked too.
             let (document, mut violations) = Document::read_leniently(&text);
-            let change = document.change(&self.base, false);
+            let change = document.change(&self.base);
             violations.extend(model::check::check(
                 &self.base,
                 &change,
@@ -274,7 +274,7 @@ fn shared_objects(file: &Value, key: &str) -> Config {
     let mut config = Config::default();
     let mut change = Document::read(&file["shared"].to_string())
         .unwrap()
-        .change(&config, false);
+        .change(&config);
     let mut put = |kind: Kind, name: &str, spec: Value| {
         change.ops.push(Op::Put {
             kind,

@@ -6,6 +6,7 @@ use super::*;
 fn routes_from_kubernetes_may_overlap_with_any_route() {
     let origin =
         json!({"kind": "HTTPRoute", "name": "a/b", "created_s": 1, "rule": 0, "listeners": []});
+    let registry = json!({"type": "kubernetes", "gateway_api": {"uses": {"upstreams": ["u"]}}});
     for kind in [Kind::Route, Kind::TcpRoute] {
         let own = put(
             kind,
@@ -18,7 +19,7 @@ fn routes_from_kubernetes_may_overlap_with_any_route() {
             put(kind, "k8s.p.b", &generated),
         ];
         for (first, last) in [(vec![own.clone()], both.clone()), (both, vec![own])] {
-            let mut config = valid_config();
+            let mut config = valid_config().with_ops(&[put(Kind::Registry, "p", &registry)]);
             config.apply(&change(&config, first));
             assert_eq!(check(&config, &change(&config, last)), []);
         }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use kubernetes::Generated;
 use model::{
-    Config, Kind, Name, Op, Revision, Route, controller::NAME_PREFIX, event::MESSAGE_BYTES_MAX,
+    Config, Kind, Name, Op, Revision, Route, event::MESSAGE_BYTES_MAX, owner::CONTROLLER_PREFIX,
 };
 
 use super::cluster::{Cluster, Rejection};
@@ -50,7 +50,7 @@ pub(super) fn owned_objects(
 ) -> impl Iterator<Item = (Kind, Name)> {
     // Names have the form `k8s.REGISTRY.NAMESPACE.NAME`, so the prefix of a registry `a.b` also
     // matches the objects of the registry `a` in the namespace `b`. Exclude those.
-    objects_with_prefix(config, format!("{NAME_PREFIX}{registry}."))
+    objects_with_prefix(config, format!("{CONTROLLER_PREFIX}{registry}."))
         .take_while(move |(_, name)| name.controller() == Some(registry.as_str()))
 }
 
@@ -58,7 +58,7 @@ pub(super) fn owned_objects(
 pub(super) fn registries_of_routes(config: &Config) -> Vec<Name> {
     let mut registries = Vec::new();
     for kind in [Kind::Route, Kind::TcpRoute] {
-        let mut after = NAME_PREFIX.to_owned();
+        let mut after = CONTROLLER_PREFIX.to_owned();
         while let Some(name) = config.names_after(kind, &after).next()
             && let Some(registry) = name.controller()
         {
@@ -69,7 +69,7 @@ pub(super) fn registries_of_routes(config: &Config) -> Vec<Name> {
                 registries.push(registry);
             }
             // `/` follows `.` in ASCII, so this skips the other routes of the registry.
-            after = format!("{NAME_PREFIX}{registry}/");
+            after = format!("{CONTROLLER_PREFIX}{registry}/");
         }
     }
     registries

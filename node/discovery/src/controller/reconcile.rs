@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use kubernetes::{Checker, Translation, Translator};
-use model::{Config, Kind, Name, Op, Registry, Revision, Violation, controller::NAME_PREFIX};
+use model::{Config, Kind, Name, Op, Registry, Revision, Violation, owner::CONTROLLER_PREFIX};
 use tokio::{sync::watch, time::sleep};
 
 use super::{
@@ -36,7 +36,7 @@ struct Baseline<'a> {
 impl<'a> Baseline<'a> {
     fn new(cluster: &'a dyn Cluster, full_config: &Config) -> Self {
         let mut config = full_config.clone();
-        for (kind, name) in objects_with_prefix(full_config, NAME_PREFIX.to_owned()) {
+        for (kind, name) in objects_with_prefix(full_config, CONTROLLER_PREFIX.to_owned()) {
             config.remove(kind, &name);
         }
         Self { cluster, config }

@@ -58,7 +58,12 @@ fn find_target(config: &Config, name: &Name) -> Result<Target, Refusal> {
         return Ok(target);
     }
     if !config.certificates.contains_key(name) {
-        return Err(Refusal::unknown_object(config, Kind::Certificate, name));
+        return Err(Refusal::unknown_object(
+            config,
+            &model::Scope::ALL,
+            Kind::Certificate,
+            name,
+        ));
     }
     Err(Refusal::invalid(format!(
         "no ACME authority renews certificate {name}. To replace it: gwctl certificate set {name} \

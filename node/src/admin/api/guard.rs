@@ -158,6 +158,8 @@ fn choose_settings(
         }
         // A frozen config only takes changes that revoke access.
         None if cluster.freeze.is_some() => None,
+        // An open change would block all other teams.
+        None if call.caller.scope.team().is_some() => None,
         None => match cluster.default_guard {
             Some(default) if gets_default_guard(catalog, config, ops) => Some(default),
             _ => None,

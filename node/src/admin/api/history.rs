@@ -4,14 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use base::clock::{self, Timestamp};
 use model::{
-    Code, Config, Dependencies, Kind, Name, Op, Revision,
+    Change, Code, Config, Dependencies, Kind, Name, Op, Owner, Revision, Scope,
     api::{
         ChangeReport, ConfirmChange, Confirmed, DiffReport, EventFilter, GetChange, GetDiff,
         GuardChoice, HistoryReport, ListChanges, Revert, Rollback, UnconfirmedChange, UndoRequest,
         WaitFor, WriteResult,
     },
     cluster::ClusterChange,
-    event::Event,
+    event::{Event, Tool},
 };
 use raft::{CHANGES_MAX, Difference, Edit, Past};
 
@@ -136,36 +136,69 @@ pub(super) fn is_listed(past: &Past, revision: Revision, objects: Option<&[(Kind
     past.history.has_diff(revision) && objects.is_none_or(|objects| objects.iter().any(has_changed))
 }
 
-/// True if the object exists, or any change in the history has touched it.
-fn has_existed(past: &Past, kind: Kind, name: &Name) -> bool {
+/// True if a caller with this scope may see the change that has made this revision.
+fn is_visible(past: &Past, scope: &Scope, revision: Revision) -> bool {
+    scope.is_all() || past.is_change_of(scope.owner(), revision)
+}
+
+/// Fails if a team asks for a revision that is not one of its changes.
+fn check_visible(past: &Past, scope: &Scope, revision: Revision) -> Result<(), Refusal> {
+    if is_visible(past, scope, revision) {
+        return Ok(());
+    }
+    Err(Refusal::not_found(format!(
+        "the history of {} has no revision {revision}: see `gwctl history`",
+        scope.owner()
+    )))
+}
+
+/// True if the object is in the scope, and exists or was touched by any change in the history.
+fn has_existed(past: &Past, scope: &Scope, kind: Kind, name: &Name) -> bool {
+    if !scope.includes(name.as_str()) {
+        return false;
+    }
     let mut revisions = past.history.events().filter_map(|event| event.revision);
     past.config.get(kind, name).is_some()
         || revisions.any(|revision| past.history.has_changed(revision, kind, name))
+}
+
+/// Returns an event for a response. If the platform has guarded a change of a team's objects, the
+/// team does not get the verdict, which can name any route.
+fn show_event(event: &Event, scope: &Scope) -> Event {
+    let mut event = event.clone();
+    if !scope.is_all() {
+        event.action.guard = None;
+        if event.action.tool == Tool::Cluster {
+            event.action.message.clear();
+        }
+    }
+    event
 }
 
 async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport> {
     let filter = Filter::new(&call.parameters.filter, CHANGES_MAX)?;
     let object = filtered_object(&call.parameters);
     let past = read_past(&node, &call).await?;
-    // A guarded change is also unconfirmed, but it does not wait for the user.
+    let scope = &call.caller.scope;
+    // A guarded change is also unconfirmed, but it does not wait for the user. No change waits for
+    // a team.
     let unconfirmed = node
         .member
         .get()
         .and_then(|member| member.consensus.unconfirmed())
-        .filter(|open| open.change.guard.is_none());
+        .filter(|open| open.change.guard.is_none() && scope.is_all());
     let history = &past.history;
     if let Some((kind, name)) = object
-        && !has_existed(&past, kind, name)
+        && !has_existed(&past, scope, kind, name)
     {
-        return Err(Refusal::unknown_object(&past.config, kind, name));
+        return Err(Refusal::unknown_object(&past.config, scope, kind, name));
     }
 
     let objects = object.map(|(kind, name)| find_related(&node, &past.config, kind, name));
     let is_wanted = |event: &Event| {
-        event
-            .revision
-            .is_some_and(|revision| is_listed(&past, revision, objects.as_deref()))
-            && filter.matches(event.at_ms, &event.author)
+        event.revision.is_some_and(|revision| {
+            is_visible(&past, scope, revision) && is_listed(&past, revision, objects.as_deref())
+        }) && filter.matches(event.at_ms, &event.author)
     };
     let items = history
         .events()
@@ -173,13 +206,13 @@ async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport>
         .take(filter.limit);
     let report = HistoryReport {
         revision: past.config.revision,
-        since: history.since(),
+        since: past.since(scope.owner()),
         unconfirmed: unconfirmed.map(|open| UnconfirmedChange {
             revision: open.change.revision,
             author: open.change.author,
             left_ms: clock::millis(open.time_left),
         }),
-        items: items.map(|event| Event::clone(event)).collect(),
+        items: items.map(|event| show_event(event, scope)).collect(),
     };
     reply::json(&report)
 }
@@ -188,6 +221,7 @@ async fn get(node: Arc<Node>, call: Call<GetChange>) -> Answer<ChangeReport> {
     let revision = call.parameters.revision;
     let _memory_permit = memory::for_list().await?;
     let past = read_past(&node, &call).await?;
+    check_visible(&past, &call.caller.scope, revision)?;
     let changes = past.changes_of(revision)?;
     let event = past
         .history
@@ -195,12 +229,13 @@ async fn get(node: Arc<Node>, call: Call<GetChange>) -> Answer<ChangeReport> {
         .ok_or_else(|| Refusal::not_found(format!("revision {revision} has no event")))?;
 
     let (counts, steps) = steps::compare(View::new(&node, &call.caller, &past.config), &changes);
+    let event = show_event(event, &call.caller.scope);
     let guard = event.action.guard.as_deref().cloned();
     if guard.is_some() && call.common.wait == Some(WaitFor::All) {
         wait::until_served(&*node.member()?).await;
     }
     reply::json(&ChangeReport {
-        event: Event::clone(event),
+        event,
         guard,
         counts,
         steps,
@@ -213,7 +248,7 @@ async fn diff(node: Arc<Node>, call: Call<GetDiff>) -> Answer<DiffReport> {
     let from = call.parameters.from;
     let to = call.parameters.to.unwrap_or(past.config.revision);
     let view = View::new(&node, &call.caller, &past.config);
-    let (counts, steps) = steps::compare(view, &past.between(from, to)?);
+    let (counts, steps) = steps::compare(view, &past.between(call.caller.scope.owner(), from, to)?);
     reply::json(&DiffReport {
         from,
         to,
@@ -227,7 +262,7 @@ async fn diff(node: Arc<Node>, call: Call<GetDiff>) -> Answer<DiffReport> {
 enum Undo {
     /// Undo one change, and keep the later ones.
     Revert,
-    /// Restore the whole config of a revision.
+    /// Restore all objects of one owner to a revision.
     Rollback,
 }
 
@@ -236,11 +271,12 @@ impl Undo {
     fn plan(
         self,
         past: &Past,
+        owner: Owner<'_>,
         revision: Revision,
     ) -> Result<(Vec<Op>, Vec<Difference>), raft::Error> {
         if self == Self::Rollback {
-            let ops = past.rollback(revision)?;
-            let differences = past.between(past.config.revision, revision)?;
+            let ops = past.rollback(owner, revision)?;
+            let differences = past.between(owner, past.config.revision, revision)?;
             return Ok((ops, differences));
         }
 
@@ -339,13 +375,22 @@ async fn undo(
         objects::fetch_newest_config(node, &call).await?;
         let past = read_past(node, &call).await?;
         let current = past.config.revision;
-        let (mut ops, differences) = undo.plan(&past, revision)?;
+        if undo == Undo::Revert {
+            check_visible(&past, &call.caller.scope, revision)?;
+        }
+        let (mut ops, differences) = undo.plan(&past, call.caller.scope.owner(), revision)?;
         keys::delete_expired(&past.config, &mut ops);
         undo.check_keys(&past.config, &ops, revision)?;
 
         let (counts, steps) =
             steps::compare(View::new(node, &call.caller, &past.config), &differences);
         if dry_run {
+            // The bounds of a team may have become narrower, and the preview must stay within them.
+            let change = Change { base: current, ops };
+            let after = past.config.with_ops(&change.ops);
+            Refusal::unless_empty(model::check::boundaries(&after, &change, &node.catalog))?;
+            let ops = change.ops;
+
             let warnings = warnings::deleted_routes(&past.config, &ops);
             // The preview fails while only one other node serves a guarded change. Ignore that,
             // because every node must be able to revert such a change.
@@ -407,16 +452,22 @@ async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed
 
 /// Describes the changes between the request's `base` revision and the `current` one, for a
 /// conflict error. The result is empty or begins with `. `, so it can be appended to a sentence.
-pub(super) async fn describe_since(member: &Member, base: Revision, current: Revision) -> String {
+pub(super) async fn describe_since(
+    member: &Member,
+    call: &Context,
+    base: Revision,
+    current: Revision,
+) -> String {
     let mut config = member.consensus.config();
     // Another node may be ahead of this one. After a timeout, the description is just incomplete.
     let catching_up = config.wait_for(|config| config.revision >= current);
     let _ = tokio::time::timeout(CONFLICT_CATCH_UP_TIMEOUT, catching_up).await;
 
-    let changes = member
-        .consensus
-        .past()
-        .events_after(base, LISTED_REVISIONS_MAX);
+    let changes =
+        member
+            .consensus
+            .past()
+            .events_after(call.caller.scope.owner(), base, LISTED_REVISIONS_MAX);
     if changes.is_empty() {
         return String::new();
     }
@@ -453,7 +504,7 @@ pub(super) async fn config_at(
         return objects::config(node, call).await;
     };
     let past = read_past(node, call).await?;
-    Ok(Arc::new(past.at(revision)?))
+    Ok(Arc::new(past.at(call.caller.scope.owner(), revision)?))
 }
 
 /// Checks that a change can be reverted as a whole, as `option` requires.

@@ -117,7 +117,12 @@ async fn check_consumer(
     // This node may not have received the consumer yet.
     let newest = objects::fetch_newest_config(node, call).await?;
     if newest.get(Kind::Consumer, name).is_none() {
-        return Err(Refusal::unknown_object(&newest, Kind::Consumer, name));
+        return Err(Refusal::unknown_object(
+            &newest,
+            &model::Scope::ALL,
+            Kind::Consumer,
+            name,
+        ));
     }
     Ok(())
 }

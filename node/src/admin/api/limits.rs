@@ -89,7 +89,12 @@ pub(super) fn check_names(member: &Member, selection: &KeySelection) -> Result<(
         if let Some(name) = name
             && config.get(kind, name).is_none()
         {
-            return Err(Refusal::unknown_object(&config, kind, name));
+            return Err(Refusal::unknown_object(
+                &config,
+                &model::Scope::ALL,
+                kind,
+                name,
+            ));
         }
     }
     Ok(())

@@ -10,10 +10,11 @@ use model::{
         ListObjects, Object, ObjectSpec, Objects, PutObject, TcpExplanation, TrafficPeriod,
         WriteResult,
     },
+    config::StoredObject,
     credential,
     document::{self, Document},
 };
-use raft::Expect;
+use raft::{BaseCondition, Edit, Expect};
 use serde_json::Value;
 
 use super::{
@@ -67,19 +68,24 @@ impl<'a> View<'a> {
         }
     }
 
+    /// Returns a stored object. An object of another team is reported as if it did not exist.
+    pub(super) fn find(self, kind: Kind, name: &Name) -> Result<StoredObject, Refusal> {
+        let scope = &self.caller.scope;
+        self.config
+            .get(kind, name)
+            .filter(|_| self.config.is_visible(scope, kind, name))
+            .ok_or_else(|| Refusal::unknown_object(self.config, scope, kind, name))
+    }
+
     /// Returns an object with its secrets redacted.
-    pub(super) fn show(
-        self,
-        kind: Kind,
-        name: &Name,
-        stored: &model::config::StoredObject,
-    ) -> Object {
+    pub(super) fn show(self, kind: Kind, name: &Name, stored: &StoredObject) -> Object {
         let mut spec: Value = serde_json::from_slice(&stored.doc).unwrap_or_default();
         self.hide_credentials(kind, &mut spec);
         hide_secrets(kind, &mut spec);
         Object {
             kind,
             name: name.clone(),
+            team: self.config.owner_of(kind, name).team().map(str::to_owned),
             created: stored.created,
             changed: stored.changed,
             spec,
@@ -199,7 +205,14 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
 
     let _memory_permit = memory::for_list().await?;
     // One name more than the limit shows whether there is a next page.
-    let (names, total) = search.page(&config, &node.catalog, &traffic_by_name, after, limit + 1);
+    let (names, total) = search.page(
+        &config,
+        &call.caller.scope,
+        &node.catalog,
+        &traffic_by_name,
+        after,
+        limit + 1,
+    );
 
     // Shorten the page if its objects are large. Lists don't show the contents of files.
     let listed_bytes = |name: &Name| match config.get(kind, name) {
@@ -250,10 +263,9 @@ async fn get(node: Arc<Node>, call: Call<GetObject>) -> Answer<Object> {
         ..
     } = call;
     let config = config(&node, &call).await?;
-    let stored = config
-        .get(kind, &name)
-        .ok_or_else(|| Refusal::unknown_object(&config, kind, &name))?;
-    let object = View::new(&node, &call.caller, &config).show(kind, &name, &stored);
+    let view = View::new(&node, &call.caller, &config);
+    let stored = view.find(kind, &name)?;
+    let object = view.show(kind, &name, &stored);
     reply::tagged(&object, stored.changed, config.revision)
 }
 
@@ -297,6 +309,10 @@ async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
             let document = Document {
                 objects: [((kind, name), invalid.rest)].into(),
             };
+            // The platform may write a single object of any team.
+            if !call.caller.scope.is_all() {
+                check_owner(&config, &document, &call)?;
+            }
             let all_violations =
                 violations::all(&node.catalog, &config, &document, invalid.violations);
             return Err(Refusal::violations(all_violations));
@@ -368,14 +384,13 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
     }
 
     let expect = write::read_preconditions(&call.headers, kind, &name)?;
-    let mut before = config(&node, &call).await?.get(kind, &name);
-    // A mistyped name is an error, but this node may not have received the object yet.
-    if expect.is_empty() && before.is_none() {
+    let find = |config: &Config| View::new(&node, &call.caller, config).find(kind, &name);
+    let mut before = find(&*config(&node, &call).await?).ok();
+    // A mistyped name is an error, but this node may not have received the object yet. The answer
+    // to a precondition would tell a team whether another owner has the object.
+    if before.is_none() && (expect.is_empty() || !call.caller.scope.is_all()) {
         let newest = fetch_newest_config(&node, &call).await?;
-        before = newest.get(kind, &name);
-        if before.is_none() {
-            return Err(Refusal::unknown_object(&newest, kind, &name));
-        }
+        before = Some(find(&newest)?);
     }
 
     let mut ops = vec![Op::Delete {
@@ -411,15 +426,13 @@ async fn preview(
     config: &Config,
     change: Change,
 ) -> Answer<WriteResult> {
-    let mut violations = model::check::ownership(&change.ops, None);
+    let mut violations = model::check::ownership(config, &change.ops, call.caller.scope.owner());
     violations.extend(admission::violations(&node.catalog, config, &change));
     if let Some(member) = node.member.get() {
         let cluster = member.consensus.cluster().borrow().clone();
         violations.extend(model::check::floating_ips_of_members(&change.ops, &cluster));
     }
-    if !violations.is_empty() {
-        return Err(Refusal::violations(violations));
-    }
+    Refusal::unless_empty(violations)?;
 
     let (counts, steps) = steps::describe(View::new(node, &call.caller, config), &change.ops);
     let mut warnings = warnings::deleted_routes(config, &change.ops);
@@ -453,34 +466,60 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
         body: request,
         ..
     } = call;
+    if !request.prune && !request.keep.is_empty() {
+        return Err(Refusal::invalid(
+            "keep has no effect without prune: leave it out",
+        ));
+    }
+
     let (document, parse_errors) = Document::read_leniently(&request.document);
     // The text can be large, so free it before the write.
     drop(request.document);
     if !parse_errors.is_empty() {
         let config = config(&node, &call).await?;
+        check_owner(&config, &document, &call)?;
         let all_violations = violations::all(&node.catalog, &config, &document, parse_errors);
         return Err(Refusal::violations(all_violations));
     }
 
     let requested_base = write::if_match(&call.headers)?;
+    let owner = call.caller.scope.owner();
     let mut retries = 0;
     loop {
         let config = config_to_plan(&node, &call, requested_base, request.dry_run).await?;
-        let mut change = document.change(&config, request.prune);
+        check_owner(&config, &document, &call)?;
+        let mut change = document.change(&config);
+        if request.prune {
+            change
+                .ops
+                .extend(document.prune(&config, owner, &request.keep));
+        }
         keys::delete_expired(&config, &mut change.ops);
         if request.dry_run {
             let member = &*node.member()?;
             if let Some(base) = requested_base {
-                check_base(member, base, config.revision).await?;
+                let condition = BaseCondition {
+                    base,
+                    owner,
+                    ops: &change.ops,
+                    keep: &request.keep,
+                };
+                check_base(member, &call, &condition).await?;
             }
             return preview(&node, &call, &config, change).await;
         }
 
         let (counts, steps) = steps::describe(View::new(&node, &call.caller, &config), &change.ops);
-        // With prune, objects that were created in the meantime would stay. So the config must not
-        // have changed since the plan.
+        // With prune, objects that were created in the meantime would stay. So the owner's objects
+        // must not have changed since the plan.
         let base = requested_base.or_else(|| request.prune.then_some(config.revision));
-        match write::change(&node, &call, change.ops, Vec::new(), base).await {
+        let edit = Edit {
+            ops: change.ops,
+            base,
+            keep: request.keep.clone(),
+            ..Edit::default()
+        };
+        match write::submit(&node, &call, edit).await {
             Ok(mut applied) => {
                 applied.counts = counts;
                 applied.steps = steps;
@@ -492,14 +531,25 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
     }
 }
 
-/// For a dry run, fails if a write with `If-Match: base` would be refused.
-async fn check_base(member: &Member, base: Revision, current: Revision) -> Result<(), Refusal> {
-    let oldest = member.consensus.past().history.oldest_base(current);
-    if (oldest..=current).contains(&base) {
+/// Fails if the document has an object of another owner than the caller acts for.
+fn check_owner(config: &Config, document: &Document, call: &Context) -> Result<(), Refusal> {
+    let owner = call.caller.scope.owner();
+    Refusal::unless_empty(model::check::foreign_objects(config, document, owner))
+}
+
+/// For a dry run, fails if a write with `If-Match` would be refused.
+async fn check_base(
+    member: &Member,
+    call: &Context,
+    condition: &BaseCondition<'_>,
+) -> Result<(), Refusal> {
+    let past = member.consensus.past();
+    if past.fulfills(condition) {
         return Ok(());
     }
 
-    let later_changes = history::describe_since(member, base, current).await;
+    let current = past.config.revision;
+    let later_changes = history::describe_since(member, call, condition.base, current).await;
     let detail = format!("the config is at revision {current}{later_changes}");
     Err(write::precondition_failed(detail))
 }
@@ -507,7 +557,7 @@ async fn check_base(member: &Member, base: Revision, current: Revision) -> Resul
 async fn export(node: Arc<Node>, call: Call<ExportConfig>) -> Answer<Value> {
     let _memory_permit = memory::for_list().await?;
     let config = history::config_at(&node, &call, call.parameters.revision).await?;
-    let mut document = Document::export(&config);
+    let mut document = Document::export(&config, call.caller.scope.owner());
     let view = View::new(&node, &call.caller, &config);
     for kind in Kind::ALL {
         if let Some(Value::Object(objects)) = document.get_mut(kind.plural()) {

@@ -47,7 +47,7 @@ async fn test_sink(node: Arc<Node>, call: Call<TestSink>) -> Answer<SinkTestResu
             Some(_) => {
                 Refusal::invalid(format!("this node does not serve sink {name} as a webhook"))
             }
-            None => Refusal::unknown_object(&config, model::Kind::Sink, name),
+            None => Refusal::unknown_object(&config, &model::Scope::ALL, model::Kind::Sink, name),
         });
     };
     reply::json(&SinkTestResult {

@@ -94,7 +94,7 @@ async fn move_canary(
         let Some(progress) = rollout::next_step(member, &config, route).await else {
             return Err(match config.routes.get(route) {
                 Some(_) => Refusal::not_found(format!("route {route} has no canary")),
-                None => Refusal::unknown_object(&config, Kind::Route, route),
+                None => Refusal::unknown_object(&config, &model::Scope::ALL, Kind::Route, route),
             });
         };
 

@@ -6,7 +6,7 @@
 use std::{cmp::Ordering, collections::HashMap};
 
 use model::{
-    Config, Dependencies, Kind, Name, PolicyCatalog,
+    Config, Dependencies, Kind, Name, PolicyCatalog, Scope,
     api::{ListObjects, TrafficRow},
     route::PathMatch,
 };
@@ -256,17 +256,18 @@ impl<'q> Search<'q> {
     pub(super) fn page(
         &self,
         config: &Config,
+        scope: &Scope,
         catalog: &dyn PolicyCatalog,
         traffic: &Traffic,
         after: &str,
         limit: usize,
     ) -> (Vec<Name>, usize) {
-        if self.conditions.is_empty() && self.order.is_none() {
+        if self.conditions.is_empty() && self.order.is_none() && scope.is_all() {
             let page = config.names_after(self.kind, after).take(limit).collect();
             return (page, config.count(self.kind));
         }
 
-        let names = self.find_matches(config, catalog, traffic);
+        let names = self.find_matches(config, scope, catalog, traffic);
         let total = names.len();
         let page = names
             .into_iter()
@@ -280,10 +281,11 @@ impl<'q> Search<'q> {
     fn find_matches(
         &self,
         config: &Config,
+        scope: &Scope,
         catalog: &dyn PolicyCatalog,
         traffic: &Traffic,
     ) -> Vec<Name> {
-        let names = config.names(self.kind);
+        let names: Vec<Name> = config.visible_names(scope, self.kind).collect();
         // No field has an empty name, so without an order the sort values stay empty.
         let sort_field = self.order.map_or("", |order| order.field);
         let mut hits = Vec::new();
@@ -458,7 +460,12 @@ mod tests {
         ]);
         let names = Search::read(Kind::Route, filter, sort, true)
             .unwrap()
-            .find_matches(&config, &policies_standard::standard(), &traffic);
+            .find_matches(
+                &config,
+                &Scope::ALL,
+                &policies_standard::standard(),
+                &traffic,
+            );
         names.iter().map(Name::as_str).collect()
     }
 

@@ -149,7 +149,7 @@ fn apply_document(
 ) -> Result<(Config, Vec<SecretUse>), Refusal> {
     let document = Document::read(document).map_err(Refusal::violations)?;
     let prune = false;
-    let change = document.change(config, prune);
+    let change = document.change(config);
     let violations = crate::cluster::admission::violations(catalog, config, &change);
     if !violations.is_empty() {
         return Err(Refusal::violations(violations));

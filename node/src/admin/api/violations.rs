@@ -16,8 +16,7 @@ pub(crate) fn all(
     parse_errors: Vec<Violation>,
 ) -> Vec<Violation> {
     // The check never prunes. Otherwise an object that could not be read would count as deleted.
-    let prune = false;
-    let change = document.change(config, prune);
+    let change = document.change(config);
     let mut after = config.clone();
     after.apply(&change);
     // References to an object that could not be parsed are reported with these messages.

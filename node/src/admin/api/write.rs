@@ -12,7 +12,7 @@ use gateway_proxy::Gateway;
 use http::{HeaderMap, StatusCode, header};
 use model::{
     Code, Kind, Name, NodeId, Op, Outcome, Policy, Revision, Violation,
-    api::{CommonParameters, WaitFor, WriteResult},
+    api::{CommonParameters, GuardChoice, WaitFor, WriteResult},
     cluster::Role,
     event::{self, Action},
     revocation::REVOCATION_WAIT,
@@ -127,7 +127,13 @@ fn read_idempotency_key(call: &Context) -> Result<Option<String>, Refusal> {
             "Idempotency-Key must be 1 to 128 visible characters",
         ));
     }
-    Ok(Some(format!("{}/{key}", call.caller.label)))
+
+    // The tokens of several teams can have the same label. No label or key has a line break.
+    let label = &call.caller.label;
+    Ok(Some(match call.caller.scope.team() {
+        Some(team) => format!("{team}\n{label}/{key}"),
+        None => format!("{label}/{key}"),
+    }))
 }
 
 /// Reads the conditions of `If-Match` and `If-None-Match` (RFC 9110, section 13.1) for this object.
@@ -380,7 +386,7 @@ async fn commit(
                     .add(RefusalReason::RoleTooLow, Some(author), call.action.clone());
             }
             if is_conditional {
-                return Err(refuse_conditional(member, error, base).await);
+                return Err(refuse_conditional(member, call, error, base).await);
             }
             return Err(error.into());
         }
@@ -391,12 +397,17 @@ async fn commit(
 }
 
 /// Converts the error of a request with preconditions. A conflict means that they don't hold.
-async fn refuse_conditional(member: &Member, error: Error, base: Option<Revision>) -> Refusal {
+async fn refuse_conditional(
+    member: &Member,
+    call: &Context,
+    error: Error,
+    base: Option<Revision>,
+) -> Refusal {
     let Error::Conflict { current, .. } = error else {
         return error.into();
     };
     let later_changes = match base {
-        Some(base) => history::describe_since(member, base, current).await,
+        Some(base) => history::describe_since(member, call, base, current).await,
         None => String::new(),
     };
     precondition_failed(format!("{error}{later_changes}"))
@@ -438,12 +449,35 @@ fn check_edit(
 ) -> Result<(), Refusal> {
     check_still_allowed(member, call)?;
     options.check(member)?;
+    check_team(member, call, edit)?;
     check_policy_types(node, member, &edit.ops)?;
     check_served_files(node, member, call, edit)?;
     if options.confirm_within.is_some() {
         history::check_reversible("confirm_within", &edit.ops)?;
     }
     Ok(())
+}
+
+/// Fails if a team opens a change, or writes an object of another owner. The leader checks this
+/// too, but until then this node would already look at these objects.
+fn check_team(member: &Member, call: &Context, edit: &Edit) -> Result<(), Refusal> {
+    let Some(team) = call.caller.scope.team() else {
+        return Ok(());
+    };
+    let has_guard = matches!(call.common.guard, Some(GuardChoice::For(_)));
+    if has_guard || call.common.confirm_within.is_some() {
+        return Err(Refusal::denied(format!(
+            "team {team} can't use --guard or --confirm-within, because an open change blocks \
+             all other teams. To release with care, give the route a canary"
+        )));
+    }
+
+    let config = member.consensus.config().borrow().clone();
+    Refusal::unless_empty(model::check::ownership(
+        &config,
+        &edit.ops,
+        call.caller.scope.owner(),
+    ))
 }
 
 /// Fails if the next save of the files of `gwnode serve` would undo the edit. An unconfirmed change

@@ -1,12 +1,12 @@
-//! Identifies the caller of the admin API, and checks its role.
+//! Identifies the caller of the admin API, and checks its role and its team.
 
 use std::net::IpAddr;
 
 use base::clock::Timestamp;
 use http::Request;
 use model::{
-    Name,
-    api::{Declaration, GetSession, Operation, ROLE_HEADER},
+    Kind, Name, Scope,
+    api::{Declaration, GetSession, Operation, ROLE_HEADER, TEAM_PARAMETER},
     cluster::{Cluster, Role, Secret},
     event::Action,
 };
@@ -42,6 +42,7 @@ impl Credential {
         Some(Caller {
             label: token.label.clone(),
             role: token.role,
+            scope: Scope::new(token.team.clone()),
             token_id: id.to_owned(),
             upstream: token.upstream.clone(),
             credential: Some(self.clone()),
@@ -56,6 +57,8 @@ pub(crate) struct Caller {
     pub(crate) label: String,
     /// The role of the caller, which decides what the caller may do.
     pub(crate) role: Role,
+    /// The objects that the caller may see and change, by its token or the parameter `team`.
+    pub(crate) scope: Scope,
     /// Empty if the caller has no credential.
     pub(crate) token_id: String,
     /// For the role registrar: the only upstream whose targets the caller may register.
@@ -70,6 +73,7 @@ impl Caller {
         Self {
             label: label.to_owned(),
             role,
+            scope: Scope::ALL,
             token_id: String::new(),
             upstream: None,
             credential: None,
@@ -168,7 +172,14 @@ fn authorize(
         }
     };
 
-    if let Err(refusal) = check_role(&caller, request, operation) {
+    // Public operations ignore the query.
+    let requested_team = match operation.role {
+        Some(_) => read_team(request)?,
+        None => None,
+    };
+    let checked = check_role(&caller, request, operation)
+        .and_then(|()| check_team(&caller, requested_team.as_ref(), request, operation));
+    if let Err(refusal) = checked {
         let label = caller.label.as_str();
         node.refusals
             .add(RefusalReason::RoleTooLow, Some(label), action.clone());
@@ -177,7 +188,61 @@ fn authorize(
     if is_read_only(request) {
         caller.role = Role::Viewer;
     }
+
+    if let Some(team) = requested_team {
+        let config = node.member()?.consensus.config().borrow().clone();
+        if !config.teams.contains_key(&team) {
+            return Err(Refusal::unknown_object(
+                &config,
+                &caller.scope,
+                Kind::Team,
+                &team,
+            ));
+        }
+        caller.scope = Scope::new(Some(team));
+    }
     Ok(caller)
+}
+
+/// Returns the team that the query names.
+fn read_team(request: &Request<()>) -> Result<Option<Name>, Refusal> {
+    let query = request.uri().query().unwrap_or_default();
+    let mut parameters = form_urlencoded::parse(query.as_bytes());
+    let Some((_, team)) = parameters.find(|(name, _)| name == TEAM_PARAMETER) else {
+        return Ok(None);
+    };
+    Name::new(&team)
+        .map(Some)
+        .map_err(|error| Refusal::invalid(format!("team: {error}")))
+}
+
+/// Fails if the caller acts as a team that is not its own, or if the operation is closed to teams.
+fn check_team(
+    caller: &Caller,
+    requested: Option<&Name>,
+    request: &Request<()>,
+    operation: &Declaration,
+) -> Result<(), Refusal> {
+    let Some(team) = caller.scope.team().or(requested) else {
+        return Ok(());
+    };
+    if requested.is_some_and(|requested| requested != team) {
+        return Err(Refusal::denied(format!(
+            "the token belongs to team {team}, and can't act as another team"
+        )));
+    }
+    if operation.role.is_none() || operation.admits_teams_at(request.uri().path()) {
+        return Ok(());
+    }
+
+    let advice = if caller.scope.is_all() {
+        "leave out --team"
+    } else {
+        "ask the platform"
+    };
+    Err(Refusal::denied(format!(
+        "this operation is closed to teams, and the caller acts as team {team}: {advice}"
+    )))
 }
 
 /// Fails if the caller's role, as the request restricts it, does not allow the operation.

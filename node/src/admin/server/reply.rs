@@ -9,7 +9,7 @@ use http::{
 };
 use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 use model::{
-    Code, Config, Kind, Name, Revision, Violation,
+    Code, Config, Kind, Name, Revision, Scope, Violation,
     api::{Declaration, Problem},
     cluster::REJOIN_ADVICE,
     suggest,
@@ -96,8 +96,16 @@ impl Refusal {
     }
 
     /// Refuses a name that `config` does not have, and suggests a similar one.
-    pub(crate) fn unknown_object(config: &Config, kind: Kind, name: &Name) -> Self {
-        Self::not_found(suggest::unknown_object(config, kind, name))
+    pub(crate) fn unknown_object(config: &Config, scope: &Scope, kind: Kind, name: &Name) -> Self {
+        Self::not_found(suggest::unknown_object(config, scope, kind, name))
+    }
+
+    /// Fails if there are violations.
+    pub(crate) fn unless_empty(violations: Vec<Violation>) -> Result<(), Self> {
+        if violations.is_empty() {
+            return Ok(());
+        }
+        Err(Self::violations(violations))
     }
 
     pub(crate) fn denied(detail: impl Into<String>) -> Self {

@@ -26,7 +26,7 @@ pub(super) fn check(config: &Config, request: &PurgeRequest) -> Result<(), Strin
         let route = config
             .routes
             .get(name)
-            .ok_or_else(|| unknown_object(config, Kind::Route, name))?;
+            .ok_or_else(|| unknown_object(config, &model::Scope::ALL, Kind::Route, name))?;
         if !has_cache(config, &route.spec) && !has_cached_step(config, &route.spec) {
             return Err(format!("the route {name} has no `cache` policy"));
         }

@@ -5,7 +5,7 @@
 mod edit;
 
 use model::{
-    Code, Config, NodeId, Revision,
+    Code, Config, Kind, Name, NodeId, Revision, Scope,
     cluster::{Cluster, ClusterChange, Role},
     feature::FeatureLevel,
 };
@@ -55,9 +55,8 @@ struct ProjectedState<'a> {
     config: Config,
     /// The id of the change that produces the revision of `config`.
     made_by: u64,
-    /// The oldest revision on which an edit may be based. Since then, only controllers have changed
-    /// `config`.
-    oldest_base: Revision,
+    /// The objects that earlier jobs of the batch change.
+    changed: Vec<(Kind, Name)>,
     cluster: &'a Cluster,
     /// The members that earlier jobs of the batch remove.
     removed: Vec<NodeId>,
@@ -93,7 +92,7 @@ pub(super) fn check(
         .unconfirmed()
         .map(|change| state_machine.waiting_for(change));
     let mut projected = ProjectedState {
-        oldest_base: history.oldest_base(config.revision),
+        changed: Vec::new(),
         before_open: None,
         past: Past {
             config: config.clone(),
@@ -228,7 +227,11 @@ impl ProjectedState<'_> {
             .get(id)
             .is_some_and(|login| self.config.upholds(login));
         let exists = is_valid_login || self.cluster.admin_tokens.contains_key(id);
-        !exists || self.deleted_tokens.iter().any(|deleted| deleted == id)
+        let has_lost_team = self
+            .cluster
+            .admin_token(id)
+            .is_some_and(|(_, token)| !self.config.has_team_of(token));
+        !exists || has_lost_team || self.deleted_tokens.iter().any(|deleted| deleted == id)
     }
 
     /// Fails if the job's admin token was deleted, or the node that has forwarded the job was
@@ -318,6 +321,17 @@ impl ProjectedState<'_> {
 
     /// Checks a request that does not change the config, and adds its effect to this state.
     fn admit_request(&mut self, request: &Request) -> Result<Request, Error> {
+        if let Command::Cluster(change) = &request.command
+            && let Some(action) = &request.action
+            && let Some(team) = &action.team
+            && !change.is_open_to(&Scope::new(Some(team.clone())), &action.token_id)
+        {
+            return Err(Error::Refused {
+                code: Code::Denied,
+                reason: format!("team {team} may not make this change: ask the platform"),
+            });
+        }
+
         match &request.command {
             Command::Cluster(ClusterChange::Confirm { revision }) => {
                 // A valid confirmation closes the open change for the later jobs of the batch.

@@ -49,27 +49,6 @@ impl Revisions {
 }
 
 impl History {
-    /// Returns the oldest revision from which only controllers have changed the config up to
-    /// `current`. For all other authors, the revisions in this range are the same base.
-    pub fn oldest_base(&self, current: Revision) -> Revision {
-        match self.head.controller_series {
-            Some((base, last)) if (base..=last).contains(&current) => base,
-            _ => current,
-        }
-    }
-
-    /// Records that a controller has made `revision` from `base`.
-    pub(super) fn begin_controller_revision(
-        &mut self,
-        base: Revision,
-        revision: Revision,
-        touched: &mut Vec<HistoryKey>,
-    ) {
-        self.head.controller_series = Some((self.oldest_base(base), revision));
-        touched.push(HistoryKey::Head);
-        self.by_controllers.add(revision, 0);
-    }
-
     /// Drops the oldest revisions by controllers, with their events, until the others are within
     /// the limits.
     pub(super) fn drop_controller_revisions(&mut self, touched: &mut Vec<HistoryKey>) {

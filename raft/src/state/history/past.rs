@@ -7,7 +7,8 @@ use std::{
 };
 
 use model::{
-    Code, Config, Kind, Name, Op, Revision, config::StoredObject, event::Event, usage::NodeProcess,
+    Code, Config, Kind, Name, Op, Owner, Revision, config::StoredObject, event::Event,
+    usage::NodeProcess,
 };
 
 use super::{CHANGES_MAX, History, first_key};
@@ -67,9 +68,9 @@ fn not_found(reason: String) -> Error {
 }
 
 impl Past {
-    /// Checks that the config at this revision is known.
-    fn check_revision(&self, revision: Revision) -> Result<(), Error> {
-        let since = self.history.since();
+    /// Checks that the objects of the owner are known at this revision.
+    fn check_revision(&self, owner: Owner<'_>, revision: Revision) -> Result<(), Error> {
+        let since = self.since(owner);
         let newest = self.config.revision;
         if revision > newest {
             return Err(not_found(format!(
@@ -90,12 +91,13 @@ impl Past {
         if self.history.has_diff(revision) {
             return Ok(());
         }
-        self.check_revision(revision)?;
+        self.check_revision(Owner::Platform, revision)?;
 
-        let reason = if revision == self.history.since() {
+        let since = self.history.since();
+        let reason = if revision <= since {
             format!(
                 "the change that made revision {revision} is not known: the history begins with \
-                 that revision"
+                 revision {since}"
             )
         } else {
             format!(
@@ -107,12 +109,16 @@ impl Past {
         Err(not_found(reason))
     }
 
-    /// Returns the version at `revision` of each object that was changed later.
-    fn versions_at(&self, revision: Revision) -> Versions {
+    /// Returns the version at `revision` of each object that was changed later. With an owner, only
+    /// its changes count.
+    fn versions_at(&self, owner: Option<Owner<'_>>, revision: Revision) -> Versions {
         let mut versions = Versions::new();
         let first = first_key(revision.next());
         // The keys are ordered by revision, and the first later change has the wanted version.
-        for ((_, kind, name), old) in self.history.old.range(first..) {
+        for ((changed_in, kind, name), old) in self.history.old.range(first..) {
+            if owner.is_some_and(|owner| !self.is_change_of(owner, *changed_in)) {
+                continue;
+            }
             versions
                 .entry((*kind, name.clone()))
                 .or_insert_with(|| old.clone());
@@ -121,14 +127,14 @@ impl Past {
     }
 
     /// Returns the config at an earlier revision, with the current keys, certificates and secrets.
-    /// The objects of controllers are newer if the history has dropped their revisions.
+    /// The objects of other owners are newer if the history has dropped their revisions.
     ///
     /// # Errors
     /// The history does not have this revision.
-    pub fn at(&self, revision: Revision) -> Result<Config, Error> {
-        self.check_revision(revision)?;
+    pub fn at(&self, owner: Owner<'_>, revision: Revision) -> Result<Config, Error> {
+        self.check_revision(owner, revision)?;
         let mut config = self.config.clone();
-        for ((kind, name), old) in self.versions_at(revision) {
+        for ((kind, name), old) in self.versions_at(None, revision) {
             restore_object(&mut config, kind, name, old);
         }
         config.revision = revision;
@@ -163,21 +169,29 @@ impl Past {
         config
     }
 
-    /// Returns the objects that differ between two revisions, except the objects of controllers.
+    /// Returns the objects of an owner that differ between two revisions.
     ///
     /// # Errors
     /// The history does not have `from` or `to`.
-    pub fn between(&self, from: Revision, to: Revision) -> Result<Vec<Difference>, Error> {
-        self.check_revision(from)?;
-        self.check_revision(to)?;
-        let mut differences = self.differences(from, to);
-        differences.retain(|difference| !difference.name.belongs_to_controller());
-        Ok(differences)
+    pub fn between(
+        &self,
+        owner: Owner<'_>,
+        from: Revision,
+        to: Revision,
+    ) -> Result<Vec<Difference>, Error> {
+        self.check_revision(owner, from)?;
+        self.check_revision(owner, to)?;
+        Ok(self.differences(Some(owner), from, to))
     }
 
-    fn differences(&self, from: Revision, to: Revision) -> Vec<Difference> {
-        let mut from_versions = self.versions_at(from);
-        let mut to_versions = self.versions_at(to);
+    fn differences(
+        &self,
+        owner: Option<Owner<'_>>,
+        from: Revision,
+        to: Revision,
+    ) -> Vec<Difference> {
+        let mut from_versions = self.versions_at(owner, from);
+        let mut to_versions = self.versions_at(owner, to);
         let objects: BTreeSet<(Kind, Name)> = from_versions
             .keys()
             .chain(to_versions.keys())
@@ -211,19 +225,16 @@ impl Past {
     /// The history does not have these changes.
     pub fn changes_of(&self, revision: Revision) -> Result<Vec<Difference>, Error> {
         self.check_change(revision)?;
-        Ok(self.differences(Revision(revision.0 - 1), revision))
+        Ok(self.differences(None, Revision(revision.0 - 1), revision))
     }
 
-    /// Returns the operations that restore the config of this revision, except the objects of
-    /// controllers.
+    /// Returns the operations that restore the objects of an owner to this revision.
     ///
     /// # Errors
     /// The history does not have this revision.
-    pub fn rollback(&self, revision: Revision) -> Result<Vec<Op>, Error> {
-        self.check_revision(revision)?;
-        let mut versions = self.versions_at(revision);
-        versions.retain(|(_, name), _| !name.belongs_to_controller());
-        Ok(self.restore(versions))
+    pub fn rollback(&self, owner: Owner<'_>, revision: Revision) -> Result<Vec<Op>, Error> {
+        self.check_revision(owner, revision)?;
+        self.restore(owner, self.versions_at(Some(owner), revision))
     }
 
     /// Returns the operations that undo the changes of this revision.
@@ -233,7 +244,8 @@ impl Past {
     /// change that is not undone. The revision of a controller is refused.
     pub fn revert(&self, revision: Revision) -> Result<Vec<Op>, Error> {
         self.check_change(revision)?;
-        if let Some(event) = self.history.event_of(revision)
+        let event = self.history.event_of(revision);
+        if let Some(event) = event
             && event.is_by_controller()
         {
             let reason = format!(
@@ -279,7 +291,8 @@ impl Past {
             versions.insert((kind, name), before.cloned());
         }
 
-        let ops = self.restore(versions);
+        let owner = event.map_or(Owner::Platform, |event| event.owner());
+        let ops = self.restore(owner, versions)?;
         if let Some(later) = undone_by
             && ops.is_empty()
         {
@@ -307,7 +320,8 @@ impl Past {
     }
 
     /// Returns the operations that restore these versions, including their `created` revisions.
-    fn restore(&self, versions: Versions) -> Vec<Op> {
+    /// Fails if a name has another owner by now, because a team was created or deleted.
+    fn restore(&self, owner: Owner<'_>, versions: Versions) -> Result<Vec<Op>, Error> {
         let mut ops = Vec::new();
         for ((kind, name), version) in versions {
             let current = self.config.get(kind, &name);
@@ -332,17 +346,36 @@ impl Past {
                 }
             }
         }
-        ops
+
+        for (kind, name) in ops.iter().map(Op::target) {
+            let current_owner = self.config.owner(name.as_str());
+            if current_owner != owner {
+                return Err(Error::Refused {
+                    code: Code::Invalid,
+                    reason: format!(
+                        "{kind} {name} belonged to {owner}, but now that name belongs to \
+                         {current_owner}. Nothing was changed"
+                    ),
+                });
+            }
+        }
+        Ok(ops)
     }
 
-    /// Returns the events of the last `max` changes after this revision that can be undone, the
-    /// oldest first.
-    pub fn events_after(&self, revision: Revision, max: usize) -> Vec<Arc<Event>> {
+    /// Returns the events of an owner's last `max` changes after this revision that can be undone,
+    /// the oldest first.
+    pub fn events_after(
+        &self,
+        owner: Owner<'_>,
+        revision: Revision,
+        max: usize,
+    ) -> Vec<Arc<Event>> {
         let changes = self
             .history
             .changes
             .range(revision.next()..)
             .rev()
+            .filter(|(revision, _)| self.is_change_of(owner, **revision))
             .take(max);
         let mut events: Vec<_> = changes
             .filter_map(|(revision, _)| self.history.event_of(*revision).cloned())

@@ -1,6 +1,8 @@
+mod owners;
+
 use std::collections::BTreeMap;
 
-use model::{Change, Outcome, cluster::Role, document, event::Tool};
+use model::{Change, Outcome, Owner, cluster::Role, document, event::Tool};
 use serde_json::json;
 
 use super::*;
@@ -135,12 +137,12 @@ fn every_revision_can_be_restored_with_its_bytes_and_ages() {
     let past = log.past();
     for (revision, contents_then) in &seen {
         assert_eq!(
-            contents(&past.at(*revision).unwrap()),
+            contents(&past.at(Owner::Platform, *revision).unwrap()),
             *contents_then,
             "revision {revision}"
         );
         let mut config = past.config.clone();
-        let ops = past.rollback(*revision).unwrap();
+        let ops = past.rollback(Owner::Platform, *revision).unwrap();
         config.apply(&Change {
             base: config.revision,
             ops,
@@ -162,7 +164,7 @@ fn a_revert_keeps_later_changes_and_is_made_only_once() {
         put(Kind::Upstream, "b", 3),
         put(Kind::Upstream, "c", 3),
     ]);
-    let before = contents(&log.past().at(Revision(1)).unwrap());
+    let before = contents(&log.past().at(Owner::Platform, Revision(1)).unwrap());
     let ops = log.past().revert(second).unwrap();
     let fourth = log.change(ops);
     assert_eq!(contents(&log.config)[&name("a")], before[&name("a")]);
@@ -222,7 +224,9 @@ fn a_diff_lists_only_objects_that_differ() {
 
     let past = log.past();
     let changed = |from, to| {
-        let found = past.between(Revision(from), Revision(to)).unwrap();
+        let found = past
+            .between(Owner::Platform, Revision(from), Revision(to))
+            .unwrap();
         found
             .iter()
             .map(|one| one.name.to_string())
@@ -237,7 +241,10 @@ fn a_diff_lists_only_objects_that_differ() {
             vec![]
         )
     );
-    assert!(reason(past.between(Revision(1), Revision(4))).contains("there is no revision 4"));
+    assert!(
+        reason(past.between(Owner::Platform, Revision(1), Revision(4)))
+            .contains("there is no revision 4")
+    );
 }
 
 #[test]
@@ -267,7 +274,12 @@ fn only_objects_in_documents_have_old_versions() {
         ..Subject::object(Kind::Key, &name("k1"))
     };
     assert_eq!(log.history.event_of(issued).unwrap().objects, [key]);
-    assert!(log.past().rollback(Revision(1)).unwrap().is_empty());
+    assert!(
+        log.past()
+            .rollback(Owner::Platform, Revision(1))
+            .unwrap()
+            .is_empty()
+    );
     assert!(reason(log.past().revert(issued)).contains("can't be undone"));
     assert!(log.config.keys.get("k1").is_some());
 }
@@ -290,8 +302,8 @@ fn old_changes_and_events_are_dropped_and_the_records_follow() {
         }
     }
     assert_eq!(log.history.since(), Revision(5));
-    assert!(log.past().at(Revision(5)).is_ok());
-    assert!(reason(log.past().at(Revision(4))).contains("begins with revision 5"));
+    assert!(log.past().at(Owner::Platform, Revision(5)).is_ok());
+    assert!(reason(log.past().at(Owner::Platform, Revision(4))).contains("begins with revision 5"));
     assert!(reason(log.past().revert(Revision(5))).contains("is not known"));
     assert_eq!(
         store,
@@ -468,9 +480,17 @@ fn a_busy_controller_pushes_out_only_its_own_revisions() {
     );
     assert_eq!(past.history.old.len(), CHANGES_MAX + 2);
     assert!(past.history.event_of(issued).is_some());
-    assert_eq!(past.rollback(first).unwrap(), [put(Kind::Upstream, "a", 1)]);
+    assert_eq!(
+        past.rollback(Owner::Platform, first).unwrap(),
+        [put(Kind::Upstream, "a", 1)]
+    );
     assert_eq!(past.revert(second).unwrap(), [put(Kind::Upstream, "a", 1)]);
-    assert_eq!(past.between(first, past.config.revision).unwrap().len(), 1);
+    assert_eq!(
+        past.between(Owner::Platform, first, past.config.revision)
+            .unwrap()
+            .len(),
+        1
+    );
     assert_eq!(past.changes_of(second).unwrap().len(), 1);
 
     let mut loaded = History::default();
@@ -481,10 +501,7 @@ fn a_busy_controller_pushes_out_only_its_own_revisions() {
         (&loaded.by_controllers, &loaded.changes),
         (&log.history.by_controllers, &log.history.changes)
     );
-    assert_eq!(
-        (loaded.bytes(), loaded.oldest_base(past.config.revision)),
-        (log.history.bytes(), second)
-    );
+    assert_eq!(loaded.bytes(), log.history.bytes());
 }
 
 #[test]
@@ -502,19 +519,6 @@ fn the_revision_of_a_controller_outlasts_other_changes_and_cannot_be_reverted() 
         log.past().revert(generated).unwrap_err().code(),
         model::Code::Invalid
     );
-}
-
-#[test]
-fn only_the_revisions_of_controllers_keep_a_base_valid() {
-    let mut log = Log::default();
-    let base = log.change(vec![put(Kind::Upstream, "a", 1)]);
-    log.generate(1);
-    let generated = log.generate(2);
-    assert_eq!(log.history.oldest_base(generated), base);
-    let issued = log.change(vec![put(Kind::Key, "k1", 1)]);
-    assert_eq!(log.history.oldest_base(issued), issued);
-    let generated = log.generate(3);
-    assert_eq!(log.history.oldest_base(generated), issued);
 }
 
 #[test]

@@ -219,6 +219,7 @@ async fn changes_are_refused_behind_the_deletion_of_their_token() {
         digest: String::new(),
         role: Role::Admin,
         upstream: None,
+        team: None,
         label: "thief".into(),
         expires_at_ms: None,
     };

@@ -154,6 +154,7 @@ impl Simulation {
             confirm_within: waits.then(|| ms(500, 5_000)),
             guard,
             reverts_unconfirmed: None,
+            keep: Vec::new(),
         }
     }
 

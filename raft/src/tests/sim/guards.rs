@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use model::{
-    Revision,
+    Owner, Revision,
     cluster::ClusterChange,
     event::{Action, Event},
     rollout::{Guard, GuardReport, Reason, Verdict},
@@ -245,12 +245,15 @@ impl Simulation {
                 continue;
             };
             // Only revocations can come between a change and its revert.
-            let next = past.events_after(revision, usize::MAX).into_iter().next();
+            let next = past
+                .events_after(Owner::Platform, revision, usize::MAX)
+                .into_iter()
+                .next();
             let revert = next
                 .filter(|next| is_revert(next))
                 .and_then(|next| next.revision);
             let is_undone = |at| {
-                past.between(Revision(revision.0 - 1), at)
+                past.between(Owner::Platform, Revision(revision.0 - 1), at)
                     .is_ok_and(|rest| rest.is_empty())
             };
             let fits = match report.verdict {

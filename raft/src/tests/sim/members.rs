@@ -79,6 +79,7 @@ impl Group {
                 digest: String::new(),
                 role: Role::Admin,
                 upstream: None,
+                team: None,
                 label: "first".into(),
                 expires_at_ms: None,
             },

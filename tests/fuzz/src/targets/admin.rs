@@ -78,7 +78,7 @@ fn explain(request: &api::ExplainRequest) {
     let plan = PLAN.get_or_init(|| {
         let document = Document::read(CONFIG).expect("the config can be read");
         let mut config = Config::default();
-        config.apply(&document.change(&config, false));
+        config.apply(&document.change(&config));
         Plan::new(policies_standard::standard())
             .install(&config)
             .expect("the config compiles")

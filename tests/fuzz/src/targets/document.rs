@@ -35,7 +35,7 @@ pub(super) fn fuzz(data: &[u8]) {
     }
 
     let mut config = Config::default();
-    let change = document.change(&config, false);
+    let change = document.change(&config);
     let mut violations = model::check::check(&config, &change, &policies_standard::standard());
     violations.extend(gateway_proxy::check(
         &policies_standard::standard(),
@@ -49,11 +49,11 @@ pub(super) fn fuzz(data: &[u8]) {
         config.unreadable
     );
     assert!(
-        document.change(&config, true).ops.is_empty(),
+        document.change(&config).ops.is_empty(),
         "applying the document a second time changes something"
     );
 
-    let exported = Document::export(&config);
+    let exported = Document::export(&config, model::Owner::Platform);
     assert_eq!(
         Document::read(&exported.to_string()).as_ref(),
         Ok(&document),

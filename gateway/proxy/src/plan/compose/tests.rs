@@ -19,7 +19,7 @@ fn violations_of_route(route: &str) -> Vec<Violation> {
     );
     let (document, mut violations) = Document::read_leniently(&text);
     let config = Config::default();
-    let change = document.change(&config, false);
+    let change = document.change(&config);
     violations.extend(model::check::check(
         &config,
         &change,

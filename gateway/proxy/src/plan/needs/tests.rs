@@ -137,7 +137,7 @@ fn change(config: &Config, document: &Value) -> Change {
     document["version"] = 1.into();
     Document::read(&document.to_string())
         .unwrap()
-        .change(config, false)
+        .change(config)
 }
 
 /// Asserts that the refusals of a change, or else its warnings, contain `expected`. An empty text

@@ -34,7 +34,7 @@ fn create(routes: &[&str]) -> Vec<Op> {
     }
     Document::read(&document.to_string())
         .unwrap()
-        .change(&Config::default(), false)
+        .change(&Config::default())
         .ops
 }
 

@@ -23,7 +23,7 @@ fn change(config: &Config, routes: Value, requirements: Value) -> Change {
     });
     Document::read(&document.to_string())
         .unwrap()
-        .change(config, false)
+        .change(config)
 }
 
 fn config(routes: Value, requirements: Value) -> Config {

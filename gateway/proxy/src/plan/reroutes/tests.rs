@@ -10,9 +10,11 @@ fn effects(before: &Value, after: &Value, requests: &[RecentRequest]) -> Effects
         let mut config = config.clone();
         let mut document = document.clone();
         document["version"] = json!(1);
-        let change = Document::read(&document.to_string())
-            .unwrap()
-            .change(&config, true);
+        let document = Document::read(&document.to_string()).unwrap();
+        let mut change = document.change(&config);
+        change
+            .ops
+            .extend(document.prune(&config, model::Owner::Platform, &[]));
         config.apply(&change);
         config
     };
@@ -261,11 +263,7 @@ fn requests_are_compared_only_if_a_change_can_affect_routing() {
         Document::read(&document.to_string()).unwrap()
     };
     let empty = Config::default();
-    let before = empty.with_ops(
-        &document(&json!({"upstream": "a"}))
-            .change(&empty, false)
-            .ops,
-    );
+    let before = empty.with_ops(&document(&json!({"upstream": "a"})).change(&empty).ops);
     assert!(!keeps_routing(&empty, &before) && !keeps_routing(&before, &empty));
 
     for (route, is_kept) in [
@@ -279,7 +277,7 @@ fn requests_are_compared_only_if_a_change_can_affect_routing() {
         (json!({"upstream": "a", "raw_path": true}), false),
         (json!({"respond": {"status": 200}}), false),
     ] {
-        let after = before.with_ops(&document(&route).change(&before, false).ops);
+        let after = before.with_ops(&document(&route).change(&before).ops);
         assert_eq!(keeps_routing(&before, &after), is_kept, "{route}");
     }
 }

@@ -23,7 +23,12 @@ pub(super) fn check_names(query: &Query, config: &Config) -> Result<(), Refusal>
         if let Some(name) = name.as_deref().and_then(|name| Name::new(name).ok())
             && config.get(kind, &name).is_none()
         {
-            return Err(Refusal::unknown_object(config, kind, &name));
+            return Err(Refusal::unknown_object(
+                config,
+                &model::Scope::ALL,
+                kind,
+                &name,
+            ));
         }
     }
     Ok(())

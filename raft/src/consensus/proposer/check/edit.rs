@@ -4,7 +4,7 @@
 //! A *tentative* edit opens such a change. A *controller* is an automated author that owns some
 //! objects.
 
-use model::{Change, Code, Config, Kind, Op, Revision, cluster::ConfigFreeze};
+use model::{Change, Code, Config, Kind, Op, Owner, Revision, cluster::ConfigFreeze};
 
 use super::{ProjectedState, catch_panic};
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
     consensus::{Edit, random, unconfirmed},
     runtime::now,
     state::{
-        history::Unconfirmed,
+        history::{BaseCondition, Unconfirmed},
         types::{Command, Link, Request},
         waiting::PendingConfirmation,
     },
@@ -21,9 +21,19 @@ use crate::{
 impl ProjectedState<'_> {
     /// Returns the config with the edit applied.
     pub(super) fn check_edit(&self, edit: &Edit) -> Result<Config, Error> {
-        let ownership_violations = model::check::ownership(&edit.ops, edit.controller());
+        let ownership_violations = model::check::ownership(&self.config, &edit.ops, edit.sender());
         if !ownership_violations.is_empty() {
             return Err(Error::Invalid(ownership_violations));
+        }
+        if let Owner::Team(team) = edit.sender()
+            && (edit.is_tentative() || edit.reverts_unconfirmed.is_some())
+        {
+            return Err(Error::Refused {
+                code: Code::Denied,
+                reason: format!(
+                    "team {team} can neither open nor end a change that waits for a confirmation"
+                ),
+            });
         }
 
         // Renewals bypass a freeze and an open change, so that no certificate expires in the
@@ -108,9 +118,8 @@ impl ProjectedState<'_> {
         }
         if self.config.revision != before.revision {
             self.made_by = link.id;
-            if edit.controller().is_none() {
-                self.oldest_base = self.config.revision;
-            }
+            let objects = edit.ops.iter().map(|op| (op.kind(), op.name().clone()));
+            self.changed.extend(objects);
             if let Some(change) = Unconfirmed::new(self.config.revision, &request) {
                 self.waiting = Some(PendingConfirmation::from_now(change));
                 self.before_open = Some(before);
@@ -188,19 +197,37 @@ impl ProjectedState<'_> {
         )
     }
 
+    /// True if no change since `base` conflicts with the edit: see [`Edit::base`].
+    fn accepts_base(&self, edit: &Edit, base: Revision) -> bool {
+        // The objects of a controller also depend on the objects of the platform.
+        if edit.sender().is_controller() {
+            return base == self.config.revision;
+        }
+
+        // The platform may be changing the objects of a team.
+        let team = self.config.team_of_change(&edit.ops);
+        let condition = BaseCondition {
+            base,
+            owner: team
+                .as_ref()
+                .map_or(edit.sender(), |team| Owner::Team(team.as_str())),
+            ops: &edit.ops,
+            keep: &edit.keep,
+        };
+        let conflicts_in_batch = self
+            .changed
+            .iter()
+            .any(|(kind, name)| condition.covers(&self.config, *kind, name));
+        !conflicts_in_batch && self.past.fulfills(&condition)
+    }
+
     /// Checks that the config and its objects are at the expected revisions.
     fn check_expectations(&self, edit: &Edit) -> Result<(), Error> {
         let current = self.config.revision;
         let conflict = |what: String| Err(Error::Conflict { what, current });
 
-        // Controllers change only their own objects, so a busy one must not starve other authors.
-        let oldest_base = if edit.controller().is_some() {
-            current
-        } else {
-            self.oldest_base
-        };
         if let Some(base) = edit.base
-            && !(oldest_base..=current).contains(&base)
+            && !self.accepts_base(edit, base)
         {
             return conflict(format!("the change was made for revision {base}"));
         }

@@ -20,7 +20,7 @@ pub(super) fn create(backend: SocketAddr, syslog: SocketAddr) -> Config {
 
     let mut change = Document::read(&text)
         .expect("gateway.yaml is valid")
-        .change(&config, false);
+        .change(&config);
     change
         .ops
         .extend(create_other_objects().map(|(kind, name, spec)| Op::Put {

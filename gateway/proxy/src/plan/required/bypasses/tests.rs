@@ -10,7 +10,7 @@ fn apply(config: &mut Config, mut document: Value) -> Vec<String> {
     document["version"] = json!(1);
     let change = Document::read(&document.to_string())
         .unwrap()
-        .change(config, false);
+        .change(config);
     config.apply(&change);
     let mut warnings = Plan::empty()
         .install(config)

@@ -1,0 +1,114 @@
+//! Finds the owners of the objects in a config.
+
+use crate::{
+    Config, Key, Kind, Name, Op, Owner, Scope,
+    owner::{controller_of, team_prefix},
+};
+
+impl Config {
+    /// Returns the owner of an object with this name, which need not exist. An API key has the
+    /// owner of its consumer instead.
+    pub fn owner<'n>(&self, name: &'n str) -> Owner<'n> {
+        if let Some(registry) = controller_of(name) {
+            return Owner::Controller(registry);
+        }
+        match team_prefix(name) {
+            Some(team) if self.teams.contains_key(team) => Owner::Team(team),
+            _ => Owner::Platform,
+        }
+    }
+
+    /// Like [`Self::owner`], but also for API keys. An unknown key belongs to the platform.
+    pub fn owner_of<'c>(&'c self, kind: Kind, name: &'c Name) -> Owner<'c> {
+        if kind != Kind::Key {
+            return self.owner(name.as_str());
+        }
+        self.keys
+            .get(name.as_str())
+            .map_or(Owner::Platform, |key| self.owner(key.consumer.as_str()))
+    }
+
+    /// Returns the team whose objects these operations change, if all of them have that owner.
+    pub fn team_of_change(&self, ops: &[Op]) -> Option<Name> {
+        if self.teams.is_empty() {
+            return None;
+        }
+
+        let mut names = ops.iter().flat_map(|op| self.deciding_names(op));
+        let scope = self.owner(names.next()?.as_str()).scope();
+        let team = scope.team()?;
+        names
+            .all(|name| scope.includes(name.as_str()))
+            .then(|| team.clone())
+    }
+
+    /// Returns the names that decide whose object an operation changes. For an API key, these are
+    /// its old and its new consumer.
+    pub(crate) fn deciding_names(&self, op: &Op) -> Vec<Name> {
+        let (kind, name) = op.target();
+        if kind != Kind::Key {
+            return vec![name.clone()];
+        }
+
+        let mut consumers = Vec::new();
+        if let Some(old) = self.keys.get(name.as_str()) {
+            consumers.push(old.consumer.clone());
+        }
+        if let Op::Put { doc, .. } = op
+            && let Ok(new) = serde_json::from_slice::<Key>(doc)
+        {
+            consumers.push(new.consumer);
+        }
+        consumers
+    }
+
+    /// True if a caller with this scope may read the object. A team also sees its own definition.
+    pub fn is_visible(&self, scope: &Scope, kind: Kind, name: &Name) -> bool {
+        match scope.team() {
+            None => true,
+            Some(team) if kind == Kind::Team => team == name,
+            Some(_) => self.owner_of(kind, name) == scope.owner(),
+        }
+    }
+
+    /// Returns the sorted names of the objects of this kind that are visible in the scope.
+    pub fn visible_names<'c>(
+        &'c self,
+        scope: &'c Scope,
+        kind: Kind,
+    ) -> Box<dyn Iterator<Item = Name> + 'c> {
+        match scope.team() {
+            Some(team) if !matches!(kind, Kind::Key | Kind::Team) => {
+                Box::new(self.names_with_prefix(kind, team))
+            }
+            _ => {
+                let names = self.names_after(kind, "");
+                Box::new(names.filter(move |name| self.is_visible(scope, kind, name)))
+            }
+        }
+    }
+
+    /// Returns the sorted names that begin with `TEAM.`, whether or not that team exists.
+    pub(crate) fn names_with_prefix<'c>(
+        &'c self,
+        kind: Kind,
+        team: &'c Name,
+    ) -> impl Iterator<Item = Name> + 'c {
+        self.names_after(kind, &format!("{team}."))
+            .take_while(|name| team_prefix(name.as_str()) == Some(team.as_str()))
+    }
+
+    /// Returns the objects of the platform that the objects of this owner may name.
+    pub fn uses(&self, owner: Owner<'_>, kind: Kind) -> &[Name] {
+        match owner {
+            Owner::Team(team) if let Some(team) = self.teams.get(team) => team.spec.uses.get(kind),
+            Owner::Controller(registry)
+                if let Some(registry) = self.registries.get(registry)
+                    && let Some(api) = &registry.spec.gateway_api =>
+            {
+                api.uses.get(kind)
+            }
+            _ => &[],
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Finds the team that a request belongs to. A *share* is an entry in a team's `owns`.
+
+use ahash::HashMap;
+
+use super::Team;
+use crate::{Name, Objects, requirement::Share};
+
+/// The shares of all teams. The time of a look-up does not depend on their number.
+#[derive(Debug, Clone, Default)]
+pub struct Shares {
+    /// The shares of exact host names.
+    hosts: HashMap<Box<str>, Prefixes>,
+    /// The shares of wildcards, by their suffix: `.example` for `*.example`.
+    wildcards: HashMap<Box<str>, Prefixes>,
+}
+
+/// The shares of one host pattern.
+#[derive(Debug, Clone, Default)]
+struct Prefixes {
+    /// The team of each prefix. The share of the whole host has an empty prefix.
+    teams: HashMap<Box<str>, Name>,
+    /// The length of the longest prefix in bytes. The rest of a path is never read.
+    bytes_max: usize,
+}
+
+impl Shares {
+    /// Builds the index.
+    pub fn new(teams: &Objects<Team>) -> Self {
+        let mut shares = Self::default();
+        for (team, entry) in teams {
+            for text in &entry.spec.owns {
+                let Share { host, prefix } = Share::parse(text);
+                let prefixes = match host.strip_prefix('*') {
+                    Some(suffix) => shares.wildcards.entry(suffix.into()).or_default(),
+                    None => shares.hosts.entry(host.into()).or_default(),
+                };
+                prefixes.teams.insert(prefix.into(), team.clone());
+                prefixes.bytes_max = prefixes.bytes_max.max(prefix.len());
+            }
+        }
+        shares
+    }
+
+    /// Returns the team with the most specific share, by host and then by path. `host` is in lower
+    /// case and has no port, and `path` is normalized.
+    ///
+    /// A wildcard as `host` stands for the names below it that have no share of their own.
+    pub fn team_of(&self, host: &str, path: &str) -> Option<&Name> {
+        if let Some(prefixes) = self.hosts.get(host)
+            && let Some(team) = prefixes.find_longest(path)
+        {
+            return Some(team);
+        }
+
+        // `*` must match at least one byte.
+        let mut dots = host.match_indices('.').filter(|(offset, _)| *offset > 0);
+        dots.find_map(|(offset, _)| self.wildcards.get(&host[offset..])?.find_longest(path))
+    }
+}
+
+impl Prefixes {
+    /// Returns the team with the longest prefix of whole segments.
+    fn find_longest(&self, path: &str) -> Option<&Name> {
+        let is_end_of_segment =
+            |end: &usize| path.as_bytes().get(*end).is_none_or(|byte| *byte == b'/');
+        (1..=self.bytes_max.min(path.len()))
+            .rev()
+            .filter(is_end_of_segment)
+            .find_map(|end| self.teams.get(&path[..end]))
+            .or_else(|| self.teams.get(""))
+    }
+}

@@ -1,0 +1,101 @@
+//! The history as one owner sees it. The changes of other owners neither conflict with its base
+//! revision, nor make that revision too old.
+
+use model::{Config, Kind, Name, Op, Owner, Revision};
+
+use super::{History, HistoryKey, Past, first_key};
+use crate::state::EPOCH_STRIDE;
+
+/// The condition that an owner's objects in documents have not changed since a revision.
+#[derive(Debug, Clone, Copy)]
+pub struct BaseCondition<'a> {
+    /// The revision for which a change was planned.
+    pub base: Revision,
+    /// The owner of that change.
+    pub owner: Owner<'a>,
+    /// Its operations.
+    pub ops: &'a [Op],
+    /// The kinds whose objects only count if the operations write them.
+    pub keep: &'a [Kind],
+}
+
+impl BaseCondition<'_> {
+    /// True if a later change of this object breaks the condition.
+    pub(crate) fn covers(&self, config: &Config, kind: Kind, name: &Name) -> bool {
+        if !kind.is_in_documents() || config.owner(name.as_str()) != self.owner {
+            return false;
+        }
+        !self.keep.contains(&kind) || self.ops.iter().any(|op| op.target() == (kind, name))
+    }
+}
+
+impl Past {
+    /// Returns the oldest revision at which the objects of this owner are known. The history of a
+    /// team begins with its creation, so it never sees an earlier team with the same name.
+    pub fn since(&self, owner: Owner<'_>) -> Revision {
+        let created = self.creation_of(owner);
+        self.history.newest_dropped(owner).max(created)
+    }
+
+    fn creation_of(&self, owner: Owner<'_>) -> Revision {
+        let Some(team) = owner.team() else {
+            return Revision::default();
+        };
+        let entry = self.config.teams.get(team);
+        entry.map_or(self.config.revision, |entry| entry.created)
+    }
+
+    /// True if this revision has changed objects of this owner.
+    pub fn is_change_of(&self, owner: Owner<'_>, revision: Revision) -> bool {
+        let event = self.history.event_of(revision);
+        event.is_some_and(|event| event.owner() == owner) && revision > self.creation_of(owner)
+    }
+
+    /// True if the condition holds for the current config. It does not if the history has dropped a
+    /// change of the owner that is newer than the base.
+    pub fn fulfills(&self, condition: &BaseCondition<'_>) -> bool {
+        let known = self.history.newest_dropped(condition.owner)..=self.config.revision;
+        // A restore from a backup may have lost the changes that the base includes.
+        let is_same_epoch = condition.base.0 / EPOCH_STRIDE == known.end().0 / EPOCH_STRIDE;
+        if !known.contains(&condition.base) || !is_same_epoch {
+            return false;
+        }
+
+        let mut later_changes = self.history.old.range(first_key(condition.base.next())..);
+        !later_changes.any(|((_, kind, name), _)| condition.covers(&self.config, *kind, name))
+    }
+}
+
+impl History {
+    /// Returns the newest change of this owner that was dropped, or revision 0.
+    fn newest_dropped(&self, owner: Owner<'_>) -> Revision {
+        match owner.team() {
+            Some(team) => self.head.teams_since.get(team).copied().unwrap_or_default(),
+            None => self.head.platform_since.unwrap_or(self.head.since),
+        }
+    }
+
+    /// Records that the change of this revision was dropped.
+    pub(super) fn advance_since(&mut self, revision: Revision) {
+        let team = self
+            .event_of(revision)
+            .and_then(|event| event.action.team.clone());
+        match team {
+            Some(team) => {
+                self.head.platform_since.get_or_insert(self.head.since);
+                self.head.teams_since.insert(team, revision);
+            }
+            None => self.head.platform_since = None,
+        }
+        self.head.since = revision;
+    }
+
+    pub(super) fn forget_deleted_teams(&mut self, config: &Config, touched: &mut Vec<HistoryKey>) {
+        let teams = &mut self.head.teams_since;
+        let count = teams.len();
+        teams.retain(|team, _| config.teams.contains_key(team));
+        if teams.len() != count {
+            touched.push(HistoryKey::Head);
+        }
+    }
+}
