@@ -59,6 +59,7 @@ pub struct Registration {
     overridable: &'static [&'static str],
     /// See [`PolicyType::IS_FOR_STEPS`].
     pub is_for_steps: bool,
+    is_for_teams: bool,
     /// See [`PolicyType::ONE_PER_ROUTE`].
     pub one_per_route: Option<&'static str>,
     /// See [`PolicyType::READS_RECEIVED_REQUEST`].
@@ -95,6 +96,7 @@ impl Registration {
             example: T::EXAMPLE,
             overridable: T::OVERRIDABLE,
             is_for_steps: T::IS_FOR_STEPS,
+            is_for_teams: T::IS_FOR_TEAMS,
             one_per_route: T::ONE_PER_ROUTE,
             reads_received_request: T::READS_RECEIVED_REQUEST,
             paths: T::PATHS,
@@ -190,6 +192,14 @@ impl Catalog {
         self.iter().map(describe).collect()
     }
 
+    /// Returns the names of the types that teams may have.
+    pub fn types_for_teams(&self) -> Vec<&'static str> {
+        self.iter()
+            .filter(|policy_type| policy_type.is_for_teams)
+            .map(|policy_type| policy_type.name)
+            .collect()
+    }
+
     /// Collects the control plane parts of all types. `state` comes from the running data plane.
     pub fn connect(&self, state: &StateMap, cluster: &Arc<dyn Cluster>) -> ControlPlane {
         let mut control = ControlPlane::default();
@@ -256,5 +266,10 @@ impl PolicyCatalog for Catalog {
 
     fn schema(&self, policy_type: &str) -> Option<&ObjectSchema> {
         self.get(policy_type).map(Registration::object_schema)
+    }
+
+    fn is_closed_to_teams(&self, policy_type: &str) -> bool {
+        self.get(policy_type)
+            .is_some_and(|policy_type| !policy_type.is_for_teams)
     }
 }

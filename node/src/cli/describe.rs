@@ -31,7 +31,7 @@ pub(crate) async fn run(data: PathBuf, catalog: Catalog) -> anyhow::Result<()> {
     let reasons: Vec<_> = Reason::all().map(Reason::help).collect();
     terminal::print(json!({
         "schema": schema, "openapi": openapi, "settings": list_settings(), "metrics": metrics,
-        "reasons": reasons,
+        "reasons": reasons, "team_policy_types": catalog.types_for_teams(),
     }));
     Ok(())
 }

@@ -76,6 +76,7 @@ impl PolicyType for ApiKey {
     const NAME: &'static str = "api-key";
     const EXAMPLE: &'static str = "{in: {header: x-api-key}}";
     const STAGE: Stage = Stage::Authenticate;
+    const IS_FOR_TEAMS: bool = true;
     type Spec = WithShared<Spec>;
 
     fn build(WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {

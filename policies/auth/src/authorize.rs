@@ -97,6 +97,7 @@ impl PolicyType for Authorize {
     const NAME: &'static str = "authorize";
     const EXAMPLE: &'static str = "{allow: [{methods: [GET, HEAD]}, {scopes: [orders.write]}]}";
     const STAGE: Stage = Stage::Authorize;
+    const IS_FOR_TEAMS: bool = true;
     type Spec = Spec;
 
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {

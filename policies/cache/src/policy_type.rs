@@ -28,6 +28,7 @@ impl PolicyType for CachePolicy {
     const NAME: &'static str = TYPE_NAME;
     const EXAMPLE: &'static str = r#"{ttl: {"200": 30s, "404": 5s}}"#;
     const STAGE: Stage = Stage::Cache;
+    const IS_FOR_TEAMS: bool = true;
     const SHADOW: Shadow = Shadow::Absent;
     const IS_FOR_STEPS: bool = true;
     const ONE_PER_ROUTE: Option<&'static str> = Some("of type cache");

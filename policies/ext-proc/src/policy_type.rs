@@ -20,6 +20,8 @@ impl PolicyType for ExtProc {
     const NAME: &'static str = "ext-proc";
     const EXAMPLE: &'static str = "{upstream: processor, request: buffered}";
     const STAGE: Stage = Stage::Process;
+    // A team's processor could read and answer requests before a required `waf` or `transform`.
+    const IS_FOR_TEAMS: bool = false;
     type Spec = Spec;
 
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {

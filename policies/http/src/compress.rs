@@ -84,6 +84,7 @@ impl PolicyType for Compress {
     const NAME: &'static str = "compress";
     const EXAMPLE: &'static str = "{encodings: [br, gzip], min_size: 1KiB}";
     const STAGE: Stage = Stage::Edge;
+    const IS_FOR_TEAMS: bool = true;
     const SHADOW: Shadow = Shadow::Absent;
     type Spec = Spec;
 

@@ -154,6 +154,7 @@ impl PolicyType for Cors {
     const NAME: &'static str = "cors";
     const EXAMPLE: &'static str = r#"{origins: ["https://shop.example"]}"#;
     const STAGE: Stage = Stage::Edge;
+    const IS_FOR_TEAMS: bool = true;
     const ONE_PER_ROUTE: Option<&'static str> = Some("of type cors");
     type Spec = Spec;
 

@@ -81,6 +81,7 @@ impl PolicyType for ErrorPages {
     const NAME: &'static str = "error-pages";
     const EXAMPLE: &'static str = r#"{pages: {"404": {html: "<h1>Not found</h1>"}}}"#;
     const STAGE: Stage = Stage::Edge;
+    const IS_FOR_TEAMS: bool = true;
     const SHADOW: Shadow = Shadow::Absent;
     type Spec = Spec;
 

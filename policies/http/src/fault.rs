@@ -153,6 +153,7 @@ impl PolicyType for FaultInjection {
     const NAME: &'static str = "fault";
     const EXAMPLE: &'static str = "{delay: {percent: 5, duration: 2s}}";
     const STAGE: Stage = Stage::Forward;
+    const IS_FOR_TEAMS: bool = true;
     const OVERRIDABLE: &'static [&'static str] = &["delay", "abort"];
     type Spec = Spec;
 

@@ -44,6 +44,7 @@ pub(crate) struct GrpcWeb;
 impl PolicyType for GrpcWeb {
     const NAME: &'static str = "grpc-web";
     const STAGE: Stage = Stage::Edge;
+    const IS_FOR_TEAMS: bool = true;
     const SHADOW: Shadow = Shadow::Absent;
     type Spec = Spec;
 

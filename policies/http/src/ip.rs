@@ -38,6 +38,7 @@ impl PolicyType for Ip {
     const NAME: &'static str = "ip";
     const EXAMPLE: &'static str = "{allow: [10.0.0.0/8], deny: [10.6.6.0/24]}";
     const STAGE: Stage = Stage::Filter;
+    const IS_FOR_TEAMS: bool = true;
     type Spec = Spec;
 
     fn build(spec: Spec, _: BuildContext<'_>) -> BuildResult {

@@ -51,6 +51,7 @@ impl PolicyType for RequestId {
     const NAME: &'static str = "request-id";
     const EXAMPLE: &'static str = "{header: x-request-id}";
     const STAGE: Stage = Stage::Edge;
+    const IS_FOR_TEAMS: bool = true;
     const SHADOW: Shadow = Shadow::Absent;
     type Spec = Spec;
 

@@ -29,6 +29,7 @@ impl PolicyType for BodyLimit {
     const NAME: &'static str = "body-limit";
     const EXAMPLE: &'static str = "{max: 1MiB}";
     const STAGE: Stage = Stage::Limit;
+    const IS_FOR_TEAMS: bool = true;
     const OVERRIDABLE: &'static [&'static str] = &["max"];
     type Spec = Spec;
 

@@ -160,6 +160,7 @@ impl PolicyType for RateLimit {
     const NAME: &'static str = "rate-limit";
     const EXAMPLE: &'static str = "{by: consumer, limit: {requests: 100, per: 1s}}";
     const STAGE: Stage = Stage::Limit;
+    const IS_FOR_TEAMS: bool = true;
     const OVERRIDABLE: &'static [&'static str] =
         &["limit", "limits", "cost", "shadow", "refusal", "headers"];
     type Spec = Spec<Rate>;
@@ -180,6 +181,7 @@ impl PolicyType for QuotaType {
     const NAME: &'static str = "quota";
     const EXAMPLE: &'static str = "{by: consumer, limit: {requests: 100000, per: month}}";
     const STAGE: Stage = Stage::Limit;
+    const IS_FOR_TEAMS: bool = true;
     const OVERRIDABLE: &'static [&'static str] = RateLimit::OVERRIDABLE;
     type Spec = Spec<Quota>;
 

@@ -57,6 +57,7 @@ impl PolicyType for Signature {
     const NAME: &'static str = "signature";
     const EXAMPLE: &'static str = "{format: github, secrets: [hook]}";
     const STAGE: Stage = Stage::Authenticate;
+    const IS_FOR_TEAMS: bool = true;
     type Spec = Spec;
 
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {

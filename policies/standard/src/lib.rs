@@ -64,6 +64,21 @@ mod tests {
     }
 
     #[test]
+    fn a_type_is_closed_to_teams_unless_it_declares_otherwise() {
+        let catalog = standard().with::<Added>();
+        let closed: Vec<&str> = catalog
+            .iter()
+            .map(|policy_type| policy_type.name)
+            .filter(|name| catalog.is_closed_to_teams(name))
+            .collect();
+        assert_eq!(
+            closed.join(" "),
+            "client-certificate basic jwt introspect login any-of forward-auth added ext-proc \
+             token-issuer"
+        );
+    }
+
+    #[test]
     fn types_declare_the_objects_that_their_policies_name() {
         let references = |policy: &str| -> Option<Vec<String>> {
             let references = standard().references(&serde_json::from_str(policy).unwrap())?;

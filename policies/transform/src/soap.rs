@@ -80,6 +80,7 @@ impl PolicyType for Soap {
     const EXAMPLE: &'static str =
         r#"{action: "urn:orders/GetOrder", request: {xml: {root: GetOrder}}}"#;
     const STAGE: Stage = Stage::Transform;
+    const IS_FOR_TEAMS: bool = true;
     const IS_FOR_STEPS: bool = true;
     const ONE_PER_ROUTE: Option<&'static str> = Some("that converts requests to another protocol");
     type Spec = Spec;

@@ -118,6 +118,7 @@ impl PolicyType for Transcode {
     const NAME: &'static str = "transcode";
     const EXAMPLE: &'static str = "{schema: shop}";
     const STAGE: Stage = Stage::Transform;
+    const IS_FOR_TEAMS: bool = true;
     const IS_FOR_STEPS: bool = true;
     const ONE_PER_ROUTE: Option<&'static str> = Some("that converts requests to another protocol");
     type Spec = Spec;

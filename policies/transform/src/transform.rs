@@ -87,6 +87,7 @@ impl PolicyType for Transform {
     const NAME: &'static str = "transform";
     const EXAMPLE: &'static str = "{response: {edit: {remove: [internal_id]}}}";
     const STAGE: Stage = Stage::Transform;
+    const IS_FOR_TEAMS: bool = true;
     const IS_FOR_STEPS: bool = true;
     type Spec = Spec;
 

@@ -74,6 +74,7 @@ impl PolicyType for Validate {
     const NAME: &'static str = "validate";
     const EXAMPLE: &'static str = "{schema: shop}";
     const STAGE: Stage = Stage::Inspect;
+    const IS_FOR_TEAMS: bool = true;
     const IS_FOR_STEPS: bool = true;
     const READS_RECEIVED_REQUEST: bool = true;
     type Spec = Spec;

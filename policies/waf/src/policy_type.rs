@@ -26,6 +26,7 @@ impl PolicyType for Waf {
     const NAME: &'static str = "waf";
     const EXAMPLE: &'static str = "{shadow: true}";
     const STAGE: Stage = Stage::Inspect;
+    const IS_FOR_TEAMS: bool = true;
     const SHADOW: Shadow = Shadow::Required;
     const OVERRIDABLE: &'static [&'static str] = &["shadow", "threshold"];
     const LOG_FIELDS: &'static [LogField] = &[RULE, SCORE];

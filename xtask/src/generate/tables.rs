@@ -85,6 +85,7 @@ impl<'d> Tables<'d> {
             let table = match request.split_once(' ') {
                 None if request == "operations" => self.operations(),
                 None if request == "policy-order" => self.policy_order(),
+                None if request == "team-policies" => self.team_policies(),
                 None if request == "reasons" => self.reasons(),
                 Some(("policies", names)) => self.policies(names)?,
                 Some(("fields", object)) => self.fields.table(object)?,
@@ -147,6 +148,14 @@ impl<'d> Tables<'d> {
             .map(|(name, _)| format!("`{name}`"))
             .collect();
         format!("{}\n", names.join(" →\n"))
+    }
+
+    /// Lists the policy types that teams may have.
+    fn team_policies(&self) -> String {
+        let names: Vec<String> = items(&self.description["team_policy_types"])
+            .map(|name| format!("`{}`", text(name)))
+            .collect();
+        format!("{}\n", names.join(",\n"))
     }
 
     fn policies(&mut self, names: &str) -> Result<String> {

@@ -40,6 +40,13 @@ pub trait PolicyType: 'static {
     const OVERRIDABLE: &'static [&'static str] = &[];
     /// True if steps of a composition can have such policies.
     const IS_FOR_STEPS: bool = false;
+    /// True if teams may have such policies. Set it only if no config lets a policy do any of this:
+    ///
+    /// - Use an address, a file or an object that is not in its [`references`](Self::references).
+    ///   Those don't cover the [overrides](Self::OVERRIDABLE) of groups.
+    /// - Add routes, or set a caller that is not from the [directory](crate::Exchange::directory).
+    /// - Send the request to a server before all required policies have run.
+    const IS_FOR_TEAMS: bool = false;
     /// Set if a route can have at most one such policy. Types with the same text exclude each other
     /// too. The text completes the error message: "has more than one policy *of type cache*".
     const ONE_PER_ROUTE: Option<&'static str> = None;
