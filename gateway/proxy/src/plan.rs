@@ -345,6 +345,10 @@ impl Plan {
 }
 
 impl Directory for Plan {
+    fn config(&self) -> &Config {
+        &self.config
+    }
+
     fn key(&self, credential: &str) -> Option<&StoredKey> {
         self.peppers.iter().find_map(|pepper| {
             let tag = hmac::sign(pepper, credential.as_bytes());
@@ -373,15 +377,13 @@ impl Directory for Plan {
         self.revocations.is_revoked(token)
     }
 
-    fn consumer(&self, name_or_alias: &str) -> Option<(&Name, &Consumer)> {
+    fn consumer(&self, team: Option<&str>, name_or_alias: &str) -> Option<(&Name, &Consumer)> {
         match self.consumers.get_key_value(name_or_alias) {
-            Some((name, consumer)) => Some((name, &**consumer)),
-            None => self.config.consumer(name_or_alias),
+            Some((name, consumer)) if self.config.belongs_to(team, name) => {
+                Some((name, &**consumer))
+            }
+            _ => self.config.consumer(team, name_or_alias),
         }
-    }
-
-    fn group(&self, name_or_alias: &str) -> Option<&Name> {
-        self.config.group(name_or_alias)
     }
 
     #[inline]

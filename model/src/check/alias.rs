@@ -1,4 +1,7 @@
 //! Checks that the aliases of consumers and groups are unique.
+//!
+//! Teams have no aliases, and a policy finds only its owner's names. So the names of teams never
+//! conflict with an alias.
 
 use super::Violations;
 use crate::{Change, Config, Kind, Name, Op, config::Aliases};
@@ -8,6 +11,9 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
         let Op::Put { kind, name, .. } = op else {
             continue;
         };
+        if !after.belongs_to(None, name) {
+            continue;
+        }
         let (aliases, all_aliases) = match kind {
             Kind::Consumer if let Some(entry) = after.consumers.get(name) => {
                 (&entry.spec.aliases, &after.consumer_aliases)
@@ -35,7 +41,7 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
                     location,
                     format!("{alias:?} is an alias of the {kind} {holder} already"),
                 );
-            } else if is_name(alias) {
+            } else if is_name(alias) && after.owner(alias).team().is_none() {
                 violations.add(location, format!("{alias:?} is the name of a {kind}"));
             }
         }

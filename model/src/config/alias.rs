@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::{Config, Consumer, Entry, Name, Objects};
+use crate::{Config, Consumer, Entry, Name, Objects, owner::team_prefix};
 
 /// The names of objects by their aliases.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -38,26 +38,44 @@ impl Aliases {
     }
 }
 
-/// Finds an object by its name, or by an alias. The time is logarithmic, and nothing is allocated.
-fn find<'c, T: 'static>(
-    objects: &'c Objects<T>,
-    aliases: &Aliases,
-    name_or_alias: &str,
-) -> Option<(&'c Name, &'c Entry<T>)> {
-    let by_name = objects.get_key_value(name_or_alias);
-    by_name.or_else(|| objects.get_key_value(aliases.holders(name_or_alias).first()?))
-}
-
 impl Config {
-    /// Returns the consumer with this name or alias.
-    pub fn consumer(&self, name_or_alias: &str) -> Option<(&Name, &Consumer)> {
-        let (name, entry) = find(&self.consumers, &self.consumer_aliases, name_or_alias)?;
+    /// Returns the consumer of this team with this name or alias. `None` stands for the platform.
+    pub fn consumer(&self, team: Option<&str>, name_or_alias: &str) -> Option<(&Name, &Consumer)> {
+        let (name, entry) =
+            self.find_aliased(&self.consumers, &self.consumer_aliases, team, name_or_alias)?;
         Some((name, &entry.spec))
     }
 
-    /// Returns the name of the group with this name or alias.
-    pub fn group(&self, name_or_alias: &str) -> Option<&Name> {
-        find(&self.groups, &self.group_aliases, name_or_alias).map(|(name, _)| name)
+    /// Like [`Self::consumer`], but returns the name of a group.
+    pub fn group(&self, team: Option<&str>, name_or_alias: &str) -> Option<&Name> {
+        self.find_aliased(&self.groups, &self.group_aliases, team, name_or_alias)
+            .map(|(name, _)| name)
+    }
+
+    /// True if the name belongs to this existing team, or to no team for `None`. This is faster
+    /// than [`Self::owner`].
+    #[inline]
+    pub fn belongs_to(&self, team: Option<&str>, name: &Name) -> bool {
+        match team {
+            Some(_) => team_prefix(name.as_str()) == team,
+            None => self.teams.is_empty() || self.owner(name.as_str()).team().is_none(),
+        }
+    }
+
+    /// Finds an object by its name or alias. The time is logarithmic, and nothing is allocated.
+    fn find_aliased<'c, T: 'static>(
+        &self,
+        objects: &'c Objects<T>,
+        aliases: &Aliases,
+        team: Option<&str>,
+        name_or_alias: &str,
+    ) -> Option<(&'c Name, &'c Entry<T>)> {
+        let find = |text: &str| {
+            objects
+                .get_key_value(text)
+                .filter(|(name, _)| self.belongs_to(team, name))
+        };
+        find(name_or_alias).or_else(|| find(aliases.holders(name_or_alias).first()?.as_str()))
     }
 }
 
@@ -91,14 +109,20 @@ mod tests {
             r#"{"aliases":["Shop Admins"]}"#,
         );
 
-        let consumer =
-            |config: &Config, text: &str| config.consumer(text).map(|(name, _)| name.to_string());
+        let consumer = |config: &Config, text: &str| {
+            config
+                .consumer(None, text)
+                .map(|(name, _)| name.to_string())
+        };
         assert_eq!(consumer(&config, "acme").as_deref(), Some("acme"));
         assert_eq!(consumer(&config, "7F9C 2a").as_deref(), Some("acme"));
         assert_eq!(consumer(&config, "7f9c 2a"), None, "aliases are exact");
-        assert_eq!(config.group("Shop Admins").map(Name::as_str), Some("ops"));
         assert_eq!(
-            config.group("x"),
+            config.group(None, "Shop Admins").map(Name::as_str),
+            Some("ops")
+        );
+        assert_eq!(
+            config.group(None, "x"),
             None,
             "a consumer has this alias, not a group"
         );
@@ -116,6 +140,33 @@ mod tests {
     }
 
     #[test]
+    fn a_name_of_a_team_does_not_hide_an_alias_of_the_platform() {
+        let mut config = Config::default();
+        put(&mut config, Kind::Team, "pay", "{}");
+        put(&mut config, Kind::Group, "pay.a", "{}");
+        put(&mut config, Kind::Group, "pay.b", "{}");
+        put(
+            &mut config,
+            Kind::Group,
+            "ops.eu",
+            r#"{"aliases":["pay.a","pay.c"]}"#,
+        );
+
+        for (team, text, expected) in [
+            (None, "ops.eu", Some("ops.eu")),
+            (None, "pay.a", Some("ops.eu")),
+            (None, "pay.b", None),
+            (Some("pay"), "pay.a", Some("pay.a")),
+            (Some("pay"), "pay.c", None),
+            (Some("pay"), "ops.eu", None),
+            (Some("web"), "pay.a", None),
+        ] {
+            let found = config.group(team, text).map(Name::as_str);
+            assert_eq!(found, expected, "{text} for {team:?}");
+        }
+    }
+
+    #[test]
     fn the_order_of_changes_makes_no_difference() {
         let build = |names: [&str; 2]| {
             let mut config = Config::default();
@@ -125,6 +176,9 @@ mod tests {
             config
         };
         assert_eq!(build(["x", "y"]), build(["y", "x"]));
-        assert_eq!(build(["y", "x"]).group("a").map(Name::as_str), Some("x"));
+        assert_eq!(
+            build(["y", "x"]).group(None, "a").map(Name::as_str),
+            Some("x")
+        );
     }
 }

@@ -117,7 +117,8 @@ fn survives_revert(
                 return false;
             };
             // The revert restores the old names and aliases, and deletes the new groups.
-            let was_free = |name: &str| before.consumer(name).is_none();
+            let team = before.owner(name.as_str()).team();
+            let was_free = |name: &str| before.consumer(team, name).is_none();
             let is_new = |group: &Name| {
                 config.groups.contains_key(group) && !before.groups.contains_key(group)
             };

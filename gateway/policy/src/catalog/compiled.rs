@@ -13,6 +13,7 @@ use model::Name;
 use crate::{
     BuildContext, CONSUMER_HEADER, Declaration, Dependence, Exchange, Policy, Shadow, Stage,
     Verdict,
+    caller::Caller,
     catalog::Registration,
     notes::{PersonalChanges, RefusalCause},
     request::{exchange::Counting, snapshot::Snapshot},
@@ -34,6 +35,10 @@ pub struct CompiledPolicy {
     /// True if the declaration does not tell caches how the policy changes a request. The chain
     /// then compares the request with a [`Snapshot`] from before the policy.
     needs_snapshot: bool,
+    /// The team that owns the policy.
+    team: Option<Box<str>>,
+    /// True for a type that decides what a caller may do.
+    authorizes: bool,
 }
 
 impl CompiledPolicy {
@@ -55,6 +60,9 @@ impl CompiledPolicy {
         let is_before_cache =
             policy_type.is_some_and(|policy_type| policy_type.stage < Stage::Cache);
         let has_unseen_dependence = is_before_cache && declaration.dependence != Dependence::None;
+        let team = context
+            .config
+            .and_then(|config| config.owner(context.name.as_str()).team());
         Self {
             name: context.name.clone(),
             inner,
@@ -66,6 +74,9 @@ impl CompiledPolicy {
             counts_reasons: policy_type.is_some_and(|policy_type| {
                 matches!(policy_type.stage, Stage::Authenticate | Stage::Authorize)
             }),
+            team: team.map(Box::from),
+            authorizes: policy_type
+                .is_some_and(|policy_type| policy_type.stage == Stage::Authorize),
         }
     }
 
@@ -103,6 +114,30 @@ impl CompiledPolicy {
             fails_requests: outage.fails_requests && !self.is_shadow,
             ..outage
         })
+    }
+
+    /// Limits the exchange to the consumers of this policy's owner, before the policy runs.
+    ///
+    /// A team can create any consumer, so its consumers must not satisfy the authorization policies
+    /// of the platform. If such a consumer was hidden, returns the caller to restore afterwards.
+    #[inline]
+    #[must_use]
+    pub fn enter<'e>(&self, exchange: &mut Exchange<'e>) -> Option<Box<Caller<'e>>> {
+        // The exchange can outlive the policy, so the team's name is borrowed from the route. On
+        // another owner's route, the name is empty, and the policy finds nobody.
+        let route: &'e Name = exchange.route;
+        exchange.directory.team =
+            self.team
+                .as_deref()
+                .map(|team| match route.as_str().split_once('.') {
+                    Some((prefix, _)) if prefix == team => prefix,
+                    _ => "",
+                });
+
+        if self.authorizes && self.team.is_none() {
+            return exchange.directory.hide_foreign(&mut exchange.caller);
+        }
+        None
     }
 
     /// Copies a request before the policy gets it, unless the declaration says all that caches

@@ -2,12 +2,15 @@
 
 use base::{clock::Timestamp, hash_secret::HashSecret};
 use http::HeaderMap;
-use model::{Consumer, Name, key::StoredKey};
+use model::{Config, Consumer, Name, key::StoredKey};
 
-use super::caller::AccessToken;
+use super::caller::{AccessToken, Caller};
 
-/// Lets policies look up keys, consumers, groups and revocations in the config.
+/// The keys, consumers and revocations of all owners. Policies get a [`ScopedDirectory`] instead.
 pub trait Directory {
+    /// The config that is served.
+    fn config(&self) -> &Config;
+
     /// The API key with this credential.
     fn key(&self, credential: &str) -> Option<&StoredKey>;
 
@@ -24,15 +27,116 @@ pub trait Directory {
     /// True if the token was revoked.
     fn is_revoked(&self, token: &AccessToken) -> bool;
 
-    /// The consumer with this name or alias.
-    fn consumer(&self, name_or_alias: &str) -> Option<(&Name, &Consumer)>;
-
-    /// The name of the group with this name or alias.
-    fn group(&self, name_or_alias: &str) -> Option<&Name>;
+    /// The consumer with this name or alias, of this team or else of the platform.
+    fn consumer(&self, team: Option<&str>, name_or_alias: &str) -> Option<(&Name, &Consumer)>;
 
     /// Removes the [cookies that only the gateway may see](crate::PolicyType::PRIVATE_COOKIES).
     fn remove_private_cookies(&self, headers: &mut HeaderMap);
 
     /// The secret for hashing rate limit keys. It is the same on all nodes.
     fn rate_secret(&self) -> HashSecret;
+}
+
+/// The directory as the running policy sees it. It has only the keys, consumers and groups of the
+/// policy's owner (ADR 0150).
+#[derive(Clone, Copy)]
+pub struct ScopedDirectory<'a> {
+    all: &'a dyn Directory,
+    /// The team that owns the running policy.
+    pub(crate) team: Option<&'a str>,
+}
+
+impl<'a> ScopedDirectory<'a> {
+    /// Creates the directory of the platform.
+    #[inline]
+    pub(crate) fn new(all: &'a dyn Directory) -> Self {
+        Self { all, team: None }
+    }
+
+    /// Returns the API key with this credential.
+    #[inline]
+    pub fn key(&self, credential: &str) -> Option<&'a StoredKey> {
+        self.all
+            .key(credential)
+            .filter(|key| self.includes(&key.consumer))
+    }
+
+    /// Returns the API key with this id.
+    pub fn key_named(&self, id: &str) -> Option<&'a StoredKey> {
+        self.all
+            .key_named(id)
+            .filter(|key| self.includes(&key.consumer))
+    }
+
+    /// Returns the consumer with this name or alias.
+    #[inline]
+    pub fn consumer(&self, name_or_alias: &str) -> Option<(&'a Name, &'a Consumer)> {
+        self.all.consumer(self.team, name_or_alias)
+    }
+
+    /// Returns the name of the group with this name or alias.
+    pub fn group(&self, name_or_alias: &str) -> Option<&'a Name> {
+        self.all.config().group(self.team, name_or_alias)
+    }
+
+    /// Returns the team that owns the object with this name.
+    pub fn team_of<'n>(&self, name: &'n Name) -> Option<&'n str> {
+        self.all.config().owner(name.as_str()).team()
+    }
+
+    /// See [`Directory::record_use`].
+    #[inline]
+    pub fn record_use(&self, key: &StoredKey, now: Timestamp) {
+        self.all.record_use(key, now);
+    }
+
+    /// True if the token was revoked.
+    #[inline]
+    pub fn is_revoked(&self, token: &AccessToken) -> bool {
+        self.all.is_revoked(token)
+    }
+
+    /// See [`Directory::remove_private_cookies`].
+    #[inline]
+    pub fn remove_private_cookies(&self, headers: &mut HeaderMap) {
+        self.all.remove_private_cookies(headers);
+    }
+
+    /// See [`Directory::rate_secret`].
+    #[inline]
+    pub fn rate_secret(&self) -> HashSecret {
+        self.all.rate_secret()
+    }
+
+    /// If the caller is another owner's consumer, removes that consumer with its key and groups.
+    /// Returns the original caller in this case.
+    pub(crate) fn hide_foreign(&self, caller: &mut Option<Caller<'a>>) -> Option<Box<Caller<'a>>> {
+        let consumer = caller.as_ref()?.consumer.as_ref()?;
+        if self.includes(consumer) {
+            return None;
+        }
+
+        let original = caller.take()?;
+        // Only policies of the platform verify tokens.
+        if original.token.is_some()
+            || original
+                .found_by
+                .as_ref()
+                .is_some_and(|policy| self.includes(policy))
+        {
+            let groups = original.groups.iter().filter(|group| self.includes(group));
+            *caller = Some(Caller {
+                consumer: None,
+                key: None,
+                groups: groups.cloned().collect(),
+                ..original.clone()
+            });
+        }
+        Some(Box::new(original))
+    }
+
+    #[inline]
+    fn includes(&self, name: &Name) -> bool {
+        self.all.config().belongs_to(self.team, name)
+    }
 }

@@ -20,7 +20,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 use model::Name;
 
 use crate::{
-    Hooks, caller::Caller, directory::Directory, outbound::Outbound,
+    Hooks, caller::Caller, directory::ScopedDirectory, outbound::Outbound,
     remaining_chain::RemainingChain, stats::PolicyStats,
 };
 
@@ -33,8 +33,8 @@ pub const CONSUMER_HEADER: &str = "x-consumer";
 /// `headers` are the headers that will be forwarded. Hop-by-hop headers, `X-Forwarded-*` and
 /// identity headers of the client were already removed.
 pub struct Exchange<'a> {
-    /// The API keys and consumers of the config.
-    pub directory: &'a dyn Directory,
+    /// The API keys, consumers and groups of the running policy's owner.
+    pub directory: ScopedDirectory<'a>,
     /// The name of the route.
     pub route: &'a Name,
     /// The method.

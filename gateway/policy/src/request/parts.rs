@@ -13,7 +13,10 @@ use http::{HeaderMap, HeaderValue, Method};
 use model::Name;
 
 use crate::{
-    Exchange, Hooks, directory::Directory, outbound::Outbound, remaining_chain::EmptyChain,
+    Exchange, Hooks,
+    directory::{Directory, ScopedDirectory},
+    outbound::Outbound,
+    remaining_chain::EmptyChain,
     request::exchange::Counting,
 };
 
@@ -68,7 +71,7 @@ impl<'a> Exchange<'a> {
         hooks: &'a mut Hooks,
     ) -> Self {
         Self {
-            directory: environment.directory,
+            directory: ScopedDirectory::new(environment.directory),
             route: request.route,
             method: request.method,
             new_method: None,

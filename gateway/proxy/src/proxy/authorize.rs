@@ -334,6 +334,7 @@ pub(crate) async fn run_policies<'p, 'e>(
         let policy = grouped.for_groups(exchange.groups());
         let policy_name = || policy.name().as_str();
         let snapshot = policy.snapshot(exchange);
+        let hidden_caller = policy.enter(exchange);
         let mut step = |exchange: &mut Exchange<'e>, resume: Option<Resume>| {
             let decided = match resume {
                 Some(resume) => resume(exchange),
@@ -363,6 +364,9 @@ pub(crate) async fn run_policies<'p, 'e>(
             }
             Err(refusal) => Err(refusal),
         };
+        if let Some(caller) = hidden_caller {
+            exchange.caller = Some(*caller);
+        }
         if let Some(snapshot) = snapshot {
             snapshot.note_changes(policy.declaration(), exchange);
         }

@@ -397,3 +397,13 @@ fn a_team_is_only_suggested_its_own_names() {
     assert!(suggest(Scope::ALL).contains("web.u"));
     assert!(!suggest(PAY.scope()).contains("web.u"));
 }
+
+#[test]
+fn names_of_teams_do_not_conflict_with_aliases() {
+    let aliased = json!({"aliases": ["pay.c", "pay.new"]});
+    assert_eq!(refused(Kind::Consumer, "aliased", &aliased), "");
+
+    let config = with_owners().with_ops(&[put(Kind::Consumer, "aliased", &aliased)]);
+    let ops = vec![put(Kind::Consumer, "pay.new", &json!({}))];
+    assert!(check(&config, &change(&config, ops)).is_empty());
+}
