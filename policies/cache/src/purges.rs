@@ -29,6 +29,7 @@ const KIND_ROUTE: u8 = b'r';
 const KIND_URL: u8 = b'u';
 const KIND_PREFIX: u8 = b'p';
 const KIND_TAG: u8 = b't';
+const KIND_TEAM: u8 = b'o';
 
 /// The hash of a route, URL, prefix or tag that a purge can select. It is the same on all nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -60,6 +61,14 @@ impl Mark {
         Self::new(KIND_TAG, &[tag])
     }
 
+    /// Narrows this mark to the responses on the routes of one team.
+    pub(crate) fn within_team(self, team: &str) -> Self {
+        let mut bytes = vec![KIND_TEAM];
+        bytes.extend_from_slice(&self.0);
+        bytes.extend_from_slice(team.as_bytes());
+        Self(SipHasher13::new().hash(&bytes).as_bytes())
+    }
+
     fn new(kind: u8, parts: &[&str]) -> Self {
         let mut bytes = vec![kind];
         for part in parts {
@@ -69,8 +78,14 @@ impl Mark {
         Self(SipHasher13::new().hash(&bytes).as_bytes())
     }
 
-    /// Returns the marks of a response to a request for this URL.
-    pub(crate) fn of_response(route: &str, host: &str, path: &str, tags: &[String]) -> Box<[Self]> {
+    /// Returns the marks of a response to a request for this URL. `team` owns the route.
+    pub(crate) fn of_response(
+        team: Option<&str>,
+        route: &str,
+        host: &str,
+        path: &str,
+        tags: &[String],
+    ) -> Box<[Self]> {
         let page = Self::url(host, path);
         let path = path::equivalent(path);
         let slashes = path.match_indices('/').take(SEGMENTS_MAX);
@@ -78,6 +93,7 @@ impl Mark {
         let tags = tags.iter().map(|tag| Self::tag(tag));
         [Self::route(route), page]
             .into_iter()
+            .chain(team.map(|team| page.within_team(team)))
             .chain(prefixes)
             .chain(tags)
             .collect()
@@ -203,7 +219,7 @@ mod tests {
     use super::*;
 
     fn marks(path: &str) -> Box<[Mark]> {
-        Mark::of_response("r", "a.example", path, &["red".to_owned()])
+        Mark::of_response(None, "r", "a.example", path, &["red".to_owned()])
     }
 
     #[test]

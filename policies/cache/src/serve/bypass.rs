@@ -30,6 +30,7 @@ impl Cache {
         if !is_safe && !is_grpc {
             exchange.hooks.on_response(Invalidate {
                 cache: self.node.clone(),
+                team: exchange.directory.team_of(exchange.route).map(Box::from),
                 host: exchange.host.into(),
                 path: exchange.path.into(),
             });
@@ -79,6 +80,9 @@ impl Cache {
 #[derive(Debug)]
 struct Invalidate {
     cache: Arc<NodeCache>,
+    /// The team that owns the route. Its targets and steps can name any URL, so only the team's own
+    /// responses are removed.
+    team: Option<Box<str>>,
     host: Box<str>,
     path: Box<str>,
 }
@@ -103,7 +107,10 @@ impl ResponseHook for Invalidate {
             }
         }
 
-        for mark in marks {
+        for mut mark in marks {
+            if let Some(team) = &self.team {
+                mark = mark.within_team(team);
+            }
             self.cache.purges.add(mark, PurgeKind::Hard);
             // If the queue is full, the other nodes keep the page until it expires.
             if let Some(announcements) = self.cache.changed_pages.get() {

@@ -59,6 +59,8 @@ pub(super) struct StoreResponse {
     pub(super) policy: Arc<Cache>,
     pub(super) request: Request,
     pub(super) route: Name,
+    /// The team that owns the route.
+    pub(super) team: Option<Box<str>>,
     pub(super) host: Box<str>,
     pub(super) path: Box<str>,
     pub(super) method: Method,
@@ -414,7 +416,8 @@ impl StoreResponse {
         // The target may treat `x_a` like `x-a`, so vary on such spellings too.
         let spellings: Vec<HeaderName> = other_spellings(&self.headers, &vary).cloned().collect();
         vary.extend(spellings);
-        let marks = Mark::of_response(self.route.as_str(), &self.host, &self.path, &tags);
+        let team = self.team.as_deref();
+        let marks = Mark::of_response(team, self.route.as_str(), &self.host, &self.path, &tags);
         Ok(Accepted {
             storable,
             vary,
