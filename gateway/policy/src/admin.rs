@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures::{FutureExt, future::BoxFuture};
 use http::StatusCode;
 use model::{
-    Code, Purge,
+    Code, Purge, Scope,
     api::{self, Operation, ParseRequestError, PurgeResult, RequestBody, Signature},
     cluster::Role,
 };
@@ -35,6 +35,10 @@ pub trait AdminCaller: Send + Sync {
     /// Returns the caller's role. Hide the content of clients' requests unless
     /// [`Role::may_see_values`].
     fn role(&self) -> Role;
+
+    /// Returns the objects that the caller may see and change. An operation that declares
+    /// `admits_teams` must keep to them.
+    fn scope(&self) -> &Scope;
 
     /// Appends to the purge log in the caller's name, and waits as the parameter `wait` says.
     ///

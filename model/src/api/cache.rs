@@ -22,7 +22,7 @@ crate::operations! {
 
     /// Purge cached responses on all nodes.
     PurgeCache: POST "/v1/cache/purge", Operator, PurgeRequest => 200 PurgeResult,
-        common = &["timeout", "message", "wait"];
+        common = &["timeout", "message", "wait"], admits_teams = true;
 }
 
 /// A request that purges cached responses on all nodes.

@@ -8,7 +8,7 @@ use std::{convert::Infallible, sync::Arc};
 
 use http::StatusCode;
 use model::{
-    Code, Name, Purge,
+    Code, Name, Purge, Scope,
     api::{
         CacheReport, CacheUsage, GetCacheReport, GetStoredPages, PurgeCache, PurgeRequest,
         PurgeResult, StoredPage, StoredPages,
@@ -89,11 +89,31 @@ pub(crate) fn add_responders(
 }
 
 async fn purge(call: Call<PurgeCache>) -> Result<PurgeResult, Failure> {
+    let scope = call.caller.scope();
+    check_scope(scope, &call.body)?;
     let purges = parse_purges(&call.body)
         .map_err(|reason| bad_request(format!("{reason}; nothing was purged")))?;
-    reach::check(&call.cluster.config(), &call.body)
+    reach::check(&call.cluster.config(), scope, &call.body)
         .map_err(|reason| Failure::new(Code::NotFound, format!("nothing was purged: {reason}")))?;
     call.caller.purge(purges).await
+}
+
+/// Fails if a team selects responses by anything but their route.
+fn check_scope(scope: &Scope, request: &PurgeRequest) -> Result<(), Failure> {
+    let PurgeRequest {
+        tags,
+        urls,
+        prefixes,
+        routes: _,
+        soft: _,
+    } = request;
+    let has_only_routes = tags.is_empty() && urls.is_empty() && prefixes.is_empty();
+    if scope.is_all() || has_only_routes {
+        return Ok(());
+    }
+    let detail = "nothing was purged: a tag, URL or prefix can select the responses of other \
+                  owners, so a team can only purge with --route";
+    Err(Failure::new(Code::Denied, detail))
 }
 
 /// Returns the purges of a request.
@@ -269,6 +289,17 @@ mod tests {
                 .iter()
                 .all(|purge| purge.is_soft)
         );
+    }
+
+    #[test]
+    fn a_team_can_only_purge_by_route() {
+        let team = Scope::new(Name::new("pay").ok());
+        for field in ["tags", "urls", "prefixes", "routes"] {
+            let json = format!(r#"{{"{field}":["pay.a"]}}"#);
+            let request: PurgeRequest = serde_json::from_str(&json).unwrap();
+            assert!(check_scope(&Scope::ALL, &request).is_ok());
+            assert_eq!(check_scope(&team, &request).is_ok(), field == "routes");
+        }
     }
 
     #[test]

@@ -46,6 +46,13 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
         ..
     } = call;
 
+    // A conflict would tell a team that it has guessed the key of another owner.
+    if request.import.is_some() && !call.caller.scope.is_all() {
+        return Err(Refusal::denied(
+            "import: a team can't import keys: create a new key, or ask the platform",
+        ));
+    }
+
     // Another node may have just imported the same key.
     let config = match request.import {
         Some(_) => objects::fetch_newest_config(&node, &call).await?,
@@ -69,7 +76,7 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
         let existing = NewKey {
             id,
             key: String::new(),
-            warnings: unused_key_warnings(&node.catalog, &config),
+            warnings: unused_key_warnings(&node.catalog, &config, &request.consumer),
             revision: config.revision,
             lagging: Vec::new(),
         };
@@ -97,29 +104,31 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
         } else {
             credential
         },
-        warnings: unused_key_warnings(&node.catalog, &config),
+        warnings: unused_key_warnings(&node.catalog, &config, &key.consumer),
         revision: written.revision,
         lagging: written.lagging,
     })
 }
 
-/// Fails if the consumer is neither in `config` nor in the newest config.
+/// Fails if the caller sees the consumer neither in `config` nor in the newest config.
 async fn check_consumer(
     node: &Node,
     call: &Context,
     config: &Config,
     name: &Name,
 ) -> Result<(), Refusal> {
-    if config.get(Kind::Consumer, name).is_some() {
+    let scope = &call.caller.scope;
+    let is_in_scope = scope.includes(name.as_str());
+    if is_in_scope && config.get(Kind::Consumer, name).is_some() {
         return Ok(());
     }
 
     // This node may not have received the consumer yet.
     let newest = objects::fetch_newest_config(node, call).await?;
-    if newest.get(Kind::Consumer, name).is_none() {
+    if !is_in_scope || newest.get(Kind::Consumer, name).is_none() {
         return Err(Refusal::unknown_object(
             &newest,
-            &model::Scope::ALL,
+            scope,
             Kind::Consumer,
             name,
         ));
@@ -157,6 +166,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
         .ok_or_else(Refusal::not_in_cluster)?;
     let entry = config
         .get(Kind::Key, &old_id)
+        .filter(|_| config.is_visible(&call.caller.scope, Kind::Key, &old_id))
         .ok_or_else(|| Refusal::not_found(format!("there is no key {old_id}")))?;
     let mut old_key: model::Key = serde_json::from_slice(&entry.doc).map_err(|error| {
         Refusal::invalid(format!("this version can't read the key {old_id}: {error}"))
@@ -193,7 +203,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
     respond(&NewKey {
         id,
         key: credential,
-        warnings: unused_key_warnings(&node.catalog, &config),
+        warnings: unused_key_warnings(&node.catalog, &config, &replacement.consumer),
         revision,
         lagging,
     })
@@ -281,11 +291,13 @@ fn find_imported(
     }
 }
 
-/// Returns a warning if no route accepts API keys.
-fn unused_key_warnings(catalog: &Catalog, config: &Config) -> Vec<String> {
+/// Returns a warning if no route has a policy of the consumer's owner that accepts API keys.
+fn unused_key_warnings(catalog: &Catalog, config: &Config, consumer: &Name) -> Vec<String> {
+    let team = config.owner(consumer.as_str()).team();
     let mut key_policies = BTreeSet::new();
     for (name, entry) in &config.policies {
-        if let Some(declared) = catalog.credentials(name, &entry.spec)
+        if config.belongs_to(team, name)
+            && let Some(declared) = catalog.credentials(name, &entry.spec)
             && declared.accepts_api_keys
         {
             // A token issuer accepts keys at its own endpoints, without being attached to a route.
@@ -304,6 +316,12 @@ fn unused_key_warnings(catalog: &Catalog, config: &Config) -> Vec<String> {
         return Vec::new();
     }
 
+    if !config.teams.is_empty() {
+        let owner = config.owner(consumer.as_str());
+        return vec![format!(
+            "no route accepts this key: add an api-key policy of {owner} to a route"
+        )];
+    }
     let text = "no route asks for keys, so everybody can call them all: add a policy of the type \
                 api-key to a route";
     vec![text.to_owned()]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use model::{
-    Code, Purge,
+    Code, Purge, Scope,
     api::{Declaration, PurgeResult},
     cluster::{ClusterChange, ClusterOutcome, Role},
 };
@@ -62,6 +62,10 @@ struct Caller {
 impl AdminCaller for Caller {
     fn role(&self) -> Role {
         self.context.caller.role
+    }
+
+    fn scope(&self) -> &Scope {
+        &self.context.caller.scope
     }
 
     fn purge(&self, purges: Vec<Purge>) -> BoxFuture<'_, Result<PurgeResult, Failure>> {

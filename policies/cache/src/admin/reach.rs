@@ -1,7 +1,7 @@
 //! Refuses purges that can't match a cached response, because they are probably mistyped.
 
 use model::{
-    Config, Kind, Name, Route,
+    Config, Kind, Name, Route, Scope,
     api::PurgeRequest,
     route::PathMatch,
     suggest::{most_similar, unknown_object},
@@ -18,15 +18,17 @@ enum Extent {
 }
 
 /// Checks that each route in the purge has a cache, and that each URL can match such a route.
+/// Routes outside the scope count as missing.
 ///
 /// # Errors
 /// The message for the first name that matches nothing.
-pub(super) fn check(config: &Config, request: &PurgeRequest) -> Result<(), String> {
+pub(super) fn check(config: &Config, scope: &Scope, request: &PurgeRequest) -> Result<(), String> {
     for name in &request.routes {
         let route = config
             .routes
             .get(name)
-            .ok_or_else(|| unknown_object(config, &model::Scope::ALL, Kind::Route, name))?;
+            .filter(|_| scope.includes(name.as_str()))
+            .ok_or_else(|| unknown_object(config, scope, Kind::Route, name))?;
         if !has_cache(config, &route.spec) && !has_cached_step(config, &route.spec) {
             return Err(format!("the route {name} has no `cache` policy"));
         }
