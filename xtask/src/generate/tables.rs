@@ -6,6 +6,7 @@
 //! - `policies TYPE…`: these policy types, with the first sentence of their description.
 //! - `fields OBJECT [FIELD[=LINK]]…`: the fields of a policy type or another object.
 //! - `policy-order`: all policy types, in the order in which they run.
+//! - `team-policies`: the policy types that teams may have.
 //! - `operations`: all operations of the admin API.
 //! - `reasons`: all reasons for refusals and failures, by name.
 //! - `settings GROUP`: the settings with this heading in `gwnode run --help`.
@@ -92,8 +93,8 @@ impl<'d> Tables<'d> {
                 Some(("settings", group)) => self.settings(group)?,
                 Some(("metrics", patterns)) => self.metrics(patterns)?,
                 _ => bail!(
-                    "`{request}` must be `operations`, `policy-order`, `reasons`, `policies \
-                     TYPE…`, `fields OBJECT…`, `settings GROUP` or `metrics NAME…`"
+                    "`{request}` must be `operations`, `policy-order`, `team-policies`, `reasons`, \
+                     `policies TYPE…`, `fields OBJECT…`, `settings GROUP` or `metrics NAME…`"
                 ),
             };
             filled.push_str(&format!("{BEGIN}{request} -->\n\n{table}\n{END}{after}"));
