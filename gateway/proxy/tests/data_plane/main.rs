@@ -52,6 +52,7 @@ mod login;
 mod logins;
 mod mirror;
 mod panics;
+mod policy_owners;
 mod policy_reviews;
 mod provider_tokens;
 mod proxy;
