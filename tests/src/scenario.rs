@@ -79,6 +79,8 @@ impl Values {
 #[serde(deny_unknown_fields)]
 struct Step {
     apply: Option<Value>,
+    /// The team that owns the document. The default is the platform.
+    team: Option<String>,
     send: Option<String>,
     #[serde(default = "Step::host_default")]
     host: String,

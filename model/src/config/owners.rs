@@ -2,6 +2,7 @@
 
 use crate::{
     Config, Key, Kind, Name, Op, Owner, Scope,
+    controller::KubernetesOrigin,
     owner::{controller_of, team_prefix},
 };
 
@@ -26,6 +27,37 @@ impl Config {
         self.keys
             .get(name.as_str())
             .map_or(Owner::Platform, |key| self.owner(key.consumer.as_str()))
+    }
+
+    /// Returns the team whose requests a route or TCP route gets: its owner, or the team that has
+    /// its namespace in Kubernetes.
+    pub fn team_of_route(&self, name: &Name, origin: Option<&KubernetesOrigin>) -> Option<&Name> {
+        let (team, _) = match self.owner(name.as_str()) {
+            Owner::Platform => return None,
+            Owner::Team(team) => self.teams.get_key_value(team)?,
+            Owner::Controller(registry) => {
+                let (namespace, _) = origin?.name.split_once('/')?;
+                let mut teams = self.teams.iter();
+                teams.find(|(_, entry)| entry.spec.has_namespace(registry, namespace))?
+            }
+        };
+        Some(team)
+    }
+
+    /// Returns the routes of the selected teams and of their namespaces.
+    pub fn routes_of_teams(&self, is_selected: impl Fn(&Name) -> bool) -> Vec<&Name> {
+        let mut routes = Vec::new();
+        if !self.teams.keys().any(&is_selected) {
+            return routes;
+        }
+
+        for (name, entry) in &self.routes {
+            let team = self.team_of_route(name, entry.spec.kubernetes.as_deref());
+            if team.is_some_and(&is_selected) {
+                routes.push(name);
+            }
+        }
+        routes
     }
 
     /// Returns the team whose objects these operations change, if all of them have that owner.

@@ -12,6 +12,8 @@ pub struct Shares {
     hosts: HashMap<Box<str>, Prefixes>,
     /// The shares of wildcards, by their suffix: `.example` for `*.example`.
     wildcards: HashMap<Box<str>, Prefixes>,
+    /// The length of the longest prefix of any host, in bytes.
+    prefix_bytes_max: usize,
 }
 
 /// The shares of one host pattern.
@@ -36,6 +38,7 @@ impl Shares {
                 };
                 prefixes.teams.insert(prefix.into(), team.clone());
                 prefixes.bytes_max = prefixes.bytes_max.max(prefix.len());
+                shares.prefix_bytes_max = shares.prefix_bytes_max.max(prefix.len());
             }
         }
         shares
@@ -52,9 +55,40 @@ impl Shares {
             return Some(team);
         }
 
+        self.wildcards_for(host)
+            .find_map(|prefixes| prefixes.find_longest(path))
+    }
+
+    /// True if all requests for a host belong to this team, or to no team for `None`.
+    pub fn has_whole_host(&self, team: Option<&Name>, host: &str) -> bool {
+        for prefixes in self
+            .hosts
+            .get(host)
+            .into_iter()
+            .chain(self.wildcards_for(host))
+        {
+            if prefixes.teams.values().any(|holder| Some(holder) != team) {
+                return false;
+            }
+            // The share of a whole host leaves no request for less specific patterns.
+            if prefixes.teams.contains_key("") {
+                return true;
+            }
+        }
+        team.is_none()
+    }
+
+    /// Returns the beginning of a path that decides its team: the longest prefix, and one more
+    /// byte.
+    pub fn deciding_part<'p>(&self, path: &'p str) -> &'p str {
+        path.get(..=self.prefix_bytes_max).unwrap_or(path)
+    }
+
+    /// Returns the shares of the wildcards that match a host, the most specific first.
+    fn wildcards_for(&self, host: &str) -> impl Iterator<Item = &Prefixes> {
         // `*` must match at least one byte.
-        let mut dots = host.match_indices('.').filter(|(offset, _)| *offset > 0);
-        dots.find_map(|(offset, _)| self.wildcards.get(&host[offset..])?.find_longest(path))
+        let dots = host.match_indices('.').filter(|(offset, _)| *offset > 0);
+        dots.filter_map(move |(offset, _)| self.wildcards.get(&host[offset..]))
     }
 }
 

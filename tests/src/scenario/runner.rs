@@ -24,13 +24,22 @@ impl ScenarioRunner {
     /// Runs a scenario, and returns all differences from its expectations, by step.
     pub fn run(&self, scenario: &Scenario) -> Vec<String> {
         let mut keys = Vec::new();
-        let differences = self
+        let mut differences = self
             .run_with_keys(scenario, &mut keys)
             .unwrap_or_else(|error| vec![error]);
         for id in keys {
             self.cluster
                 .admin(0)
                 .must("DELETE", &format!("/v1/keys/{id}"), &Value::Null);
+        }
+
+        // The next scenario can only delete a team that has no objects.
+        for team in scenario
+            .steps
+            .iter()
+            .filter_map(|step| step.team.as_deref())
+        {
+            differences.extend(self.apply(&json!({"version": 1}), Some(team), true).err());
         }
         differences
     }
@@ -56,7 +65,7 @@ impl ScenarioRunner {
                 &json!({"value": value}),
             );
         }
-        self.apply(&scenario.with_values(&values)?.config, true)?;
+        self.apply(&scenario.with_values(&values)?.config, None, true)?;
         for (name, consumer) in &scenario.keys {
             let key = self.cluster.admin(0).must(
                 "POST",
@@ -74,7 +83,10 @@ impl ScenarioRunner {
                 (Some(send), None) => (&send[..], self.send(send, step, &log, &secret)),
                 (None, Some(document)) => (
                     "apply",
-                    self.apply(document, false).err().into_iter().collect(),
+                    self.apply(document, step.team.as_deref(), false)
+                        .err()
+                        .into_iter()
+                        .collect(),
                 ),
                 _ => (
                     "?",
@@ -91,13 +103,14 @@ impl ScenarioRunner {
         Ok(differences)
     }
 
-    /// Applies this document. With `prune`, everything else is deleted from the config.
-    fn apply(&self, document: &Value, prune: bool) -> Result<(), String> {
+    /// Applies this document. With `prune`, all other objects of its owner are deleted.
+    fn apply(&self, document: &Value, team: Option<&str>, prune: bool) -> Result<(), String> {
+        let path = match team {
+            Some(team) => format!("/v1/apply?wait=all&team={team}"),
+            None => "/v1/apply?wait=all".to_owned(),
+        };
         let body = json!({"document": document.to_string(), "prune": prune});
-        let answer = self
-            .cluster
-            .admin(0)
-            .ask("POST", "/v1/apply?wait=all", &body);
+        let answer = self.cluster.admin(0).ask("POST", &path, &body);
         let answer = answer.map_err(|error| error.to_string())?;
         let applied = answer.json();
         match (answer.status, &applied["lagging"]) {

@@ -45,7 +45,7 @@ impl Plan {
     /// proportional to the changes, with these exceptions:
     ///
     /// - All routes are examined if a policy or upstream was deleted, a policy has a new type or
-    ///   stage, or a requirement or secret has changed.
+    ///   stage, or a requirement, secret or team has changed.
     /// - All upstreams are examined if a certificate or secret has changed.
     /// - With `http_proxy`, a change of a route, policy or sink examines the references of all
     ///   routes, policies and sinks.

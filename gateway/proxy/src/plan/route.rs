@@ -6,6 +6,7 @@ mod conditions;
 pub(super) mod generated;
 mod kinds;
 mod rare;
+mod team;
 mod weighted;
 
 use std::sync::Arc;
@@ -178,6 +179,9 @@ impl CompiledRoute {
         }
         if spec.kubernetes.is_some() {
             rare.get_or_insert_default().is_generated = true;
+        }
+        if let Some(team) = kinds.config.team_of_route(name, spec.kubernetes.as_deref()) {
+            rare.get_or_insert_default().team = Some(team.clone());
         }
         if partial.is_some() {
             rare.get_or_insert_default().partial = partial;

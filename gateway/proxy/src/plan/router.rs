@@ -27,13 +27,14 @@ use gateway_core::message::{
     pattern::{SEGMENTS_MAX, Shape},
     reading::Reading,
 };
-use model::controller::KubernetesOrigin;
+use model::{Name, controller::KubernetesOrigin, team::Shares};
 use smallvec::SmallVec;
 
 use self::table::Table;
 use crate::plan::CompiledRoute;
 
 mod owner;
+mod shares;
 mod table;
 
 /// The maximum number of labels in a host name: 253 bytes have room for 127.
@@ -56,6 +57,8 @@ pub(crate) struct Router {
     next_host_id: u32,
     /// The cache of [`Self::is_owner`]. It is reset whenever the routes change.
     overlaps: Arc<owner::Overlaps>,
+    /// The shares of the teams, or `None` without teams.
+    shares: Option<Arc<Shares>>,
 }
 
 /// A host pattern.
@@ -65,7 +68,7 @@ struct Host {
     key: CompactString,
     /// Stands for the host in candidates and in the hashes of path patterns.
     id: u32,
-    /// The number of the host's routes that are not from Kubernetes.
+    /// The number of the host's routes that belong to the platform.
     user_route_count: u32,
     /// The shapes of the host's path patterns, sorted so that the highest precedence comes first.
     shapes: SmallVec<[ShapeCount; 2]>,
@@ -188,9 +191,9 @@ impl Bucket {
 }
 
 /// Returns the order of two matches whose hosts are equally specific: by path, then method,
-/// headers, query, rank in Kubernetes (other routes come first), age of the route, name of the
-/// route, and position in the route. Each match is given as its route and its index. The lesser
-/// match wins.
+/// headers, query, rank in Kubernetes (other routes come first), owner (the platform comes first),
+/// age of the route, name of the route, and position in the route. Each match is given as its route
+/// and its index. The lesser match wins.
 pub(crate) fn precedence(
     (a, a_index): (&CompiledRoute, usize),
     (b, b_index): (&CompiledRoute, usize),
@@ -216,6 +219,7 @@ pub(crate) fn precedence(
                 .map(KubernetesOrigin::rank)
                 .cmp(&b_origin.map(KubernetesOrigin::rank))
         })
+        .then_with(|| a.team().is_some().cmp(&b.team().is_some()))
         .then_with(|| a.created.cmp(&b.created))
         .then_with(|| a.name.cmp(&b.name))
         .then_with(|| a_index.cmp(&b_index))
@@ -231,6 +235,7 @@ impl Router {
             hash_builder,
             next_host_id: 0,
             overlaps: Arc::default(),
+            shares: None,
         }
     }
 
@@ -241,7 +246,8 @@ impl Router {
         reading: &Reading,
     ) -> Option<(&Arc<CompiledRoute>, usize)> {
         let segments = Segments::new(head.path);
-        let find = |key: &str| self.best_candidate(self.host(key)?, head, reading, &segments);
+        let team = self.team_of(head.host, head.path);
+        let find = |key: &str| self.best_candidate(self.host(key)?, head, team, reading, &segments);
 
         // A host with a leading dot must not be taken for the key of a wildcard.
         let exact_key = if head.host.starts_with('.') {
@@ -255,8 +261,8 @@ impl Router {
         Some((&candidate.route, candidate.match_index.into()))
     }
 
-    /// True if a route that is not from Kubernetes names this host exactly, or by a wildcard with
-    /// at least `suffix_bytes_min` bytes after `*.`.
+    /// True if a route of the platform names this host exactly, or by a wildcard with at least
+    /// `suffix_bytes_min` bytes after `*.`.
     pub(crate) fn has_user_route(&self, host: &str, suffix_bytes_min: usize) -> bool {
         // A key includes the leading dot, so it is one byte longer than its suffix.
         self.wildcard_keys(host)
@@ -298,6 +304,7 @@ impl Router {
         &'t self,
         host: &'t Host,
         head: &Head<'_>,
+        team: Option<&Name>,
         reading: &Reading,
         segments: &Segments<'_>,
     ) -> Option<&'t Candidate> {
@@ -305,6 +312,7 @@ impl Router {
         let is_match = |candidate: &&Candidate| {
             let matcher = candidate.matcher();
             candidate.host_id == host.id
+                && candidate.route.serves(team)
                 && matcher.path.matches(head.path)
                 && candidate.route.is_attached(head)
                 && matcher.matches_other_conditions(head, reading)
@@ -391,7 +399,7 @@ impl Router {
             let Some(host) = self.hosts.get_mut(key_hash, |host| host.key == key) else {
                 continue;
             };
-            if route.kubernetes().is_none() {
+            if route.belongs_to_platform() {
                 host.user_route_count += 1;
             }
 
@@ -422,7 +430,7 @@ impl Router {
             let Some(host) = self.hosts.get_mut(key_hash, |host| host.key == key) else {
                 continue;
             };
-            if route.kubernetes().is_none() {
+            if route.belongs_to_platform() {
                 host.user_route_count = host.user_route_count.saturating_sub(1);
             }
 

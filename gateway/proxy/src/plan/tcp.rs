@@ -27,6 +27,8 @@ use super::{route::Weighted, router::Router};
 pub(crate) struct CompiledTcpRoute {
     pub(crate) name: Name,
     pub(crate) spec: Arc<model::TcpRoute>,
+    /// The team that has its namespace in Kubernetes.
+    pub(crate) team: Option<Name>,
     /// The upstreams that get the connections.
     pub(crate) to: Weighted,
     /// State that is kept when the Plan changes.
@@ -44,6 +46,7 @@ impl CompiledTcpRoute {
         Self {
             name: name.clone(),
             spec: entry.spec.clone(),
+            team: None,
             to: Weighted::new(upstreams.map(|(name, weight)| (Some(name), weight.into()))),
             state: old.map_or_else(Arc::default, |old| old.state.clone()),
         }
@@ -64,6 +67,12 @@ impl CompiledTcpRoute {
             .kubernetes
             .as_ref()
             .is_none_or(|origin| origin.is_attached(route::Listener::ProxyTls, host))
+    }
+
+    /// False if the route is from Kubernetes, and a connection to the host can carry the requests
+    /// of another owner.
+    pub(crate) fn may_take(&self, host: &str, router: &Router) -> bool {
+        self.spec.kubernetes.is_none() || router.has_whole_host(self.team.as_ref(), host)
     }
 }
 
@@ -211,7 +220,8 @@ impl TcpRoutes {
         certificates: &Certificates,
         router: &Router,
     ) -> Option<&Arc<CompiledTcpRoute>> {
-        let (route, specificity) = self.for_listener(PROXY_TLS)?.best_match(host)?;
+        let may_take = |route: &CompiledTcpRoute| route.may_take(host.unwrap_or_default(), router);
+        let (route, specificity) = self.for_listener(PROXY_TLS)?.best_match(host, may_take)?;
         let is_generated = route.spec.kubernetes.is_some();
         let is_served_by_user = |host: &str| {
             certificates.has_user_managed_for(host) && router.has_user_route(host, specificity)
@@ -246,7 +256,8 @@ impl Listener {
 
     /// Returns the route for this server name (SNI), or for a client that sends none.
     pub(crate) fn for_host(&self, host: Option<&str>) -> Option<&Arc<CompiledTcpRoute>> {
-        self.best_match(host).map(|(route, _)| route)
+        // Only the TLS listener has routes from Kubernetes, so no share applies here.
+        self.best_match(host, |_| true).map(|(route, _)| route)
     }
 
     /// Returns the catch-all route.
@@ -256,7 +267,11 @@ impl Listener {
 
     /// Returns the route with the most specific pattern for this host, and how specific the pattern
     /// is.
-    fn best_match(&self, host: Option<&str>) -> Option<(&Arc<CompiledTcpRoute>, Specificity)> {
+    fn best_match(
+        &self,
+        host: Option<&str>,
+        may_take: impl Fn(&CompiledTcpRoute) -> bool,
+    ) -> Option<(&Arc<CompiledTcpRoute>, Specificity)> {
         // A host with a leading dot must not be taken for the key of a wildcard.
         let host = host
             .filter(|host| !host.starts_with('.'))
@@ -273,7 +288,9 @@ impl Listener {
 
         for (key, specificity) in keys {
             if let Some(routes) = self.by_host.get(key)
-                && let Some(route) = routes.iter().find(|route| route.is_attached(host))
+                && let Some(route) = routes
+                    .iter()
+                    .find(|route| route.is_attached(host) && may_take(route))
             {
                 return Some((route, specificity));
             }

@@ -272,6 +272,8 @@ fn policies_to_run<'p>(
     let inherited_limits = limiting_route
         .into_iter()
         .flat_map(Matched::policies)
+        // A team must not be able to block the logins and token requests of the platform.
+        .filter(move |name| plan.config.owner(name.as_str()).team().is_none())
         .filter_map(move |name| plan.policies.get(name))
         .filter(|policy| policy.stage == Stage::EarlyLimit)
         .map(|policy| Some(&**policy));

@@ -13,7 +13,7 @@ use crate::plan::{
 };
 
 impl Plan {
-    /// Compiles the changed routes, and the routes that a changed requirement concerns.
+    /// Compiles the changed routes, and the routes that a changed requirement or team concerns.
     pub(super) fn install_routes(&mut self, config: &Config, violations: &mut Violations) {
         let old = self.config.routes.clone();
         for item in old.diff(&config.routes) {
@@ -21,6 +21,10 @@ impl Plan {
                 Diff::Removed(name, _) => self.remove_route(name),
                 Diff::Put(name, _, entry) => self.put_route(name, entry, config, violations),
             }
+        }
+
+        if self.config.teams.diff(&config.teams).next().is_some() {
+            self.install_teams(config, violations);
         }
 
         let changed_requirements = required::changed(&self.config, config);
@@ -36,6 +40,28 @@ impl Plan {
                     .any(|spec| spec.concerns(&entry.spec))
             {
                 self.put_route(name, entry, config, violations);
+            }
+        }
+    }
+
+    /// Installs the shares, and compiles the routes and TCP routes whose namespace has another
+    /// team.
+    fn install_teams(&mut self, config: &Config, violations: &mut Violations) {
+        self.router.set_teams(&config.teams);
+        for (name, entry) in &config.routes {
+            let team = config.team_of_route(name, entry.spec.kubernetes.as_deref());
+            if self.routes.get(name).is_some_and(|old| old.team() != team) {
+                self.put_route(name, entry, config, violations);
+            }
+        }
+        for (name, entry) in &config.tcp_routes {
+            let team = config.team_of_route(name, entry.spec.kubernetes.as_deref());
+            if self
+                .tcp
+                .get(name)
+                .is_some_and(|old| old.team.as_ref() != team)
+            {
+                self.put_tcp_route(name, entry, config);
             }
         }
     }
@@ -125,10 +151,8 @@ impl Plan {
                 Diff::Removed(name, _) => self.tcp.remove(name),
                 Diff::Put(name, _, entry) => {
                     violations.extend(missing_upstreams(name, &entry.spec, config));
-                    let old = self.tcp.get(name).map(|old| &**old);
-                    let route = Arc::new(CompiledTcpRoute::compile(name, entry, old));
                     self.warn_of_missing_listeners(name, &entry.spec);
-                    self.tcp.insert(&route);
+                    self.put_tcp_route(name, entry, config);
                 }
             }
         }
@@ -138,6 +162,15 @@ impl Plan {
                 violations.extend(missing_upstreams(name, &entry.spec, config));
             }
         }
+    }
+
+    fn put_tcp_route(&mut self, name: &Name, entry: &Entry<model::TcpRoute>, config: &Config) {
+        let old = self.tcp.get(name).map(|old| &**old);
+        let mut route = CompiledTcpRoute::compile(name, entry, old);
+        route.team = config
+            .team_of_route(name, entry.spec.kubernetes.as_deref())
+            .cloned();
+        self.tcp.insert(&Arc::new(route));
     }
 
     fn warn_of_missing_listeners(&self, name: &Name, spec: &model::TcpRoute) {

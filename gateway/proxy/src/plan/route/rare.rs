@@ -61,6 +61,8 @@ pub(super) struct RareParts {
     pub(super) keeps_received_request: bool,
     /// True if the spec has `kubernetes`.
     pub(super) is_generated: bool,
+    /// See [`CompiledRoute::team`](super::CompiledRoute::team).
+    pub(super) team: Option<model::Name>,
     /// The requirements that hold for only some requests.
     pub(super) partial: Option<PartialRequirements>,
 }

@@ -88,6 +88,8 @@ impl Plan {
                 Some(format!("host: want {pattern}, have {host}"))
             } else if !route.is_attached(host.unwrap_or_default()) {
                 Some("not attached to a Gateway's listener that owns the host".to_owned())
+            } else if !route.may_take(host.unwrap_or_default(), &self.router) {
+                Some("its namespace does not own all requests for the host".to_owned())
             } else if !is_winner_listed && winner.is_some_and(|winner| winner.name == route.name) {
                 is_winner_listed = true;
                 None

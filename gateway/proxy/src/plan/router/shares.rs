@@ -1,0 +1,41 @@
+//! Finds the team that a request belongs to (ADR 0150).
+
+use std::sync::Arc;
+
+use gateway_core::message::{matcher::Head, path};
+use model::{Name, Objects, Team, team::Shares};
+
+use super::Router;
+use crate::plan::CompiledRoute;
+
+impl Router {
+    /// Replaces the shares of all teams.
+    pub(crate) fn set_teams(&mut self, teams: &Objects<Team>) {
+        self.shares = (!teams.is_empty()).then(|| Arc::new(Shares::new(teams)));
+    }
+
+    /// Returns the team of a request. `path` has no dot segments.
+    ///
+    /// All readings of a path have the same team. Otherwise a route with `raw_path` could take
+    /// `//pay` or `/pay%2Fcards` from the team that owns `/pay`.
+    #[inline]
+    pub(crate) fn team_of(&self, host: &str, path: &str) -> Option<&Name> {
+        let shares = self.shares.as_ref()?;
+        if path::has_readings(shares.deciding_part(path)) {
+            return shares.team_of(host, &path::fully_decoded(path));
+        }
+        shares.team_of(host, path)
+    }
+
+    /// False if the shares of the teams keep this request from the route.
+    pub(crate) fn may_take(&self, route: &CompiledRoute, head: &Head<'_>) -> bool {
+        route.serves(self.team_of(head.host, head.path))
+    }
+
+    /// True if all requests for a host belong to this team, or to no team for `None`.
+    pub(crate) fn has_whole_host(&self, team: Option<&Name>, host: &str) -> bool {
+        self.shares
+            .as_ref()
+            .is_none_or(|shares| shares.has_whole_host(team, host))
+    }
+}
