@@ -2,6 +2,7 @@
 
 mod alias;
 mod owners;
+mod team_part;
 
 use std::{fmt, ops::Bound, sync::Arc};
 

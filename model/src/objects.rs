@@ -63,6 +63,17 @@ impl<'a, T> Diff<'a, T> {
 }
 
 impl<T: 'static> Objects<T> {
+    /// Returns the objects with the selected names. Both maps share their entries.
+    pub(crate) fn filtered(&self, is_selected: impl Fn(&Name) -> bool) -> Self {
+        let mut selected = Self::default();
+        for (name, entry) in &self.map {
+            if is_selected(name) {
+                selected.map.insert(name.clone(), entry.clone());
+            }
+        }
+        selected
+    }
+
     /// Returns the object with this name.
     pub fn get(&self, name: &(impl Borrow<str> + ?Sized)) -> Option<&Entry<T>> {
         self.map.get::<str>(name.borrow()).map(downcast)

@@ -74,6 +74,11 @@ impl Requirement {
         self.route_coverage(route) != Coverage::None
     }
 
+    /// True if the requirement may hold for a request in this share.
+    pub(crate) fn concerns_share(&self, share: Share<'_>) -> bool {
+        self.coverage(share.region()) != Coverage::None
+    }
+
     /// Describes each share that has no effect, which is often a typing error.
     pub fn unused_shares(&self, routes: &Objects<Route>) -> Vec<String> {
         let mut warnings = Vec::new();
@@ -120,8 +125,7 @@ impl Requirement {
 
     /// True if `other` may hold for a request in this requirement's `for`.
     fn reaches(&self, other: &Self) -> bool {
-        self.for_shares()
-            .any(|share| other.coverage(share.region()) != Coverage::None)
+        self.for_shares().any(|share| other.concerns_share(share))
     }
 
     /// Returns the coverage that all hosts and matches of a route have in common, or else `Part`.

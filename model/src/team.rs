@@ -13,7 +13,7 @@ use crate::{
     Kind, Name,
     defaults::is_default,
     pattern,
-    requirement::{SHARES_MAX, contains_host},
+    requirement::{SHARES_MAX, Share, contains_host},
 };
 
 /// The maximum number of teams. One record of the history has a revision for each of them.
@@ -76,6 +76,17 @@ impl TeamUses {
 }
 
 impl Team {
+    /// Returns the entries of `owns`.
+    pub fn shares(&self) -> impl Iterator<Item = Share<'_>> {
+        self.owns.iter().map(|text| Share::parse(text))
+    }
+
+    /// True if a share of the team overlaps this host or wildcard.
+    pub fn has_share_on(&self, host: &str) -> bool {
+        self.shares()
+            .any(|share| contains_host(share.host, host) || contains_host(host, share.host))
+    }
+
     /// True if `namespaces` has this namespace of this registry.
     pub fn has_namespace(&self, registry: &str, namespace: &str) -> bool {
         self.namespaces

@@ -30,6 +30,7 @@ mod shared_keys;
 mod shared_limits;
 pub(crate) mod sinks;
 pub(crate) mod tcp;
+mod teams;
 mod underscores;
 mod warnings;
 

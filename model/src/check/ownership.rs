@@ -50,7 +50,8 @@ pub fn foreign_objects(config: &Config, document: &Document, owner: Owner<'_>) -
     let mut violations = Violations::default();
     for (kind, name) in document.objects.keys() {
         let actual = config.owner(name.as_str());
-        if actual != owner {
+        let is_closed_kind = owner.team().is_some() && !kind.is_for_teams();
+        if actual != owner || is_closed_kind {
             violations.set_object(*kind, name);
             violations.add("", describe_foreign(*kind, owner, actual));
         }

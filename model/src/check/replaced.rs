@@ -2,7 +2,7 @@
 //! them.
 
 use super::Violations;
-use crate::{Change, Config, Kind, Name, Route, Upstream, route::HeaderChanges};
+use crate::{Change, Config, Kind, Name, Route, Scope, Upstream, route::HeaderChanges};
 
 pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations) {
     check_sinks(after, change, violations);
@@ -18,7 +18,12 @@ fn check_routes(after: &Config, change: &Change, violations: &mut Violations) {
     };
     // A changed upstream can make the headers of any existing route ineffective.
     let names: Vec<&Name> = if change.put_names(Kind::Upstream).any(replaces_any) {
-        after.routes.keys().collect()
+        let scope = Scope::new(after.team_of_change(&change.ops));
+        after
+            .routes
+            .keys()
+            .filter(|name| scope.includes(name.as_str()))
+            .collect()
     } else {
         change.put_names(Kind::Route).collect()
     };

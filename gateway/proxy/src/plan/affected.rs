@@ -2,7 +2,7 @@
 //!
 //! `model::Dependencies` answers a wider question: it visits every route, and also follows
 //! upstreams and secrets. This search runs for each `apply`, so it visits all routes only if a
-//! policy or a requirement is affected.
+//! policy, a requirement or a team is affected.
 
 use std::{
     cell::RefCell,
@@ -84,7 +84,8 @@ fn find_changed_policies<'a>(
     policies
 }
 
-/// Returns the routes that `ops` put, and the routes that have one of the `changed_policies`.
+/// Returns the routes that `ops` put or whose team they change, and the routes that have one of the
+/// `changed_policies`.
 fn find_affected_routes<'c>(
     config: &'c Config,
     ops: &[Op],
@@ -95,7 +96,9 @@ fn find_affected_routes<'c>(
         return config.routes.iter().collect();
     }
 
-    let changed_routes: BTreeSet<&Name> = changed_names(ops, Kind::Route).collect();
+    let changed_teams: BTreeSet<&Name> = changed_names(ops, Kind::Team).collect();
+    let mut changed_routes: BTreeSet<&Name> = changed_names(ops, Kind::Route).collect();
+    changed_routes.extend(config.routes_of_teams(|team| changed_teams.contains(team)));
     if changed_policies.is_empty() {
         return changed_routes
             .iter()

@@ -25,6 +25,7 @@ use crate::plan::{
     passed_canary, required,
     route::{PolicyKinds, generated},
     sinks::Sinks,
+    teams,
 };
 
 /// The kinds of objects whose changes can break a policy that refers to them. For example, a secret
@@ -48,6 +49,32 @@ pub fn check(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violati
 
 /// Like [`check`], where `after` is `config` with the change applied.
 pub fn check_applied(
+    catalog: &Catalog,
+    config: &Config,
+    after: &Config,
+    change: &Change,
+) -> Vec<Violation> {
+    let violations = find_violations(catalog, config, after, change);
+    if violations.is_empty() {
+        return violations;
+    }
+    let Some(team) = config.team_of_change(&change.ops) else {
+        return violations;
+    };
+
+    // The whole config decides whether the change is valid, because the nodes must install it. The
+    // team's part decides what the errors say.
+    let old_part = config.part_for_team(&team, catalog);
+    let new_part = after.part_for_team(&team, catalog);
+    let visible = find_violations(catalog, &old_part, &new_part, change);
+    let redacted: BTreeSet<Violation> = violations
+        .into_iter()
+        .map(|violation| teams::redact(violation, &visible, &team))
+        .collect();
+    redacted.into_iter().collect()
+}
+
+fn find_violations(
     catalog: &Catalog,
     config: &Config,
     after: &Config,

@@ -221,7 +221,11 @@ impl<'p, 'c> Search<'p, 'c> {
             }
 
             let loss = claim.find_request(competitor, &claim.shared_paths(competitor), |head| {
-                if exceptions.iter().any(|exception| exception.matches(head)) {
+                let router = &self.plan.router;
+                let is_exception = exceptions.iter().any(|exception| {
+                    exception.matches(head) && router.may_take(exception.route, head)
+                });
+                if is_exception || !router.may_take(claim.route, head) {
                     return None;
                 }
                 self.describe_loss(claim, competitor, head)
@@ -256,7 +260,9 @@ impl<'p, 'c> Search<'p, 'c> {
             };
             let winner = self.plan.matched(&subpath_request)?;
             let name = &winner.route.name;
-            if claim.matches(&subpath_request) {
+            if claim.matches(&subpath_request)
+                || !self.plan.router.may_take(claim.route, &subpath_request)
+            {
                 return None;
             }
 
@@ -342,6 +348,10 @@ fn find_unreachable(
         };
         // The search ends at the first request that the route does get.
         let reached = claim.find_request(claim, claim.paths(), |head| {
+            // An example that has another owner says nothing about the route's own requests.
+            if !plan.router.may_take(claim.route, head) {
+                return Some(());
+            }
             let Some(winner) = plan.route(head).filter(is_taken) else {
                 return Some(());
             };

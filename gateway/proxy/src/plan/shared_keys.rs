@@ -14,16 +14,19 @@ pub(super) fn warnings(
     after: &Config,
     changed: &BTreeSet<(Kind, &Name)>,
 ) -> Vec<String> {
-    let changes_key_policy = changed
+    let changed_key_policy = changed
         .iter()
-        .any(|(kind, name)| *kind == Kind::Policy && key_use(catalog, after, name).is_some());
-    if !changes_key_policy {
+        .find(|(kind, name)| *kind == Kind::Policy && key_use(catalog, after, name).is_some());
+    let Some((_, changed_policy)) = changed_key_policy else {
         return Vec::new();
-    }
+    };
 
+    // A policy accepts only the keys of its owner's consumers.
+    let owner = after.owner(changed_policy.as_str());
     let key_policies: Vec<(&Name, CredentialUse)> = after
         .policies
         .keys()
+        .filter(|name| after.owner(name.as_str()) == owner)
         .filter_map(|name| Some((name, key_use(catalog, after, name)?)))
         .collect();
     let is_guarded = guarded_policies(catalog, after);

@@ -33,7 +33,17 @@ type Changed<'c> = BTreeSet<(Kind, &'c Name)>;
 impl Plan {
     /// Returns warning messages for a valid change. `after` is the config with the change applied.
     /// The most important warnings come first, because callers show only the first few.
+    ///
+    /// For the change of a team, only its part of the config is examined.
     pub fn warnings(&self, after: &Config, ops: &[Op]) -> Vec<String> {
+        let Some(team) = after.team_of_change(ops) else {
+            return self.find_warnings(after, ops);
+        };
+        let part = after.part_for_team(&team, &self.catalog);
+        self.part_for_team(&team).find_warnings(&part, ops)
+    }
+
+    fn find_warnings(&self, after: &Config, ops: &[Op]) -> Vec<String> {
         let changed: Changed<'_> = ops.iter().map(Op::target).collect();
         let affected = Affected::new(PolicyKinds::new(&self.catalog, after), ops, Some(self));
         let new_plan = LazyCell::new(|| self.with_routes_of(after));

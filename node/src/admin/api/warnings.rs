@@ -15,7 +15,7 @@ const WARNINGS_MAX: usize = 10;
 /// Returns the operations of a change that can cause warnings about routes, or that their policies
 /// need to compile.
 pub(super) fn routing_ops(ops: &[Op]) -> Vec<Op> {
-    const KINDS: [Kind; 9] = [
+    const KINDS: [Kind; 10] = [
         Kind::Route,
         Kind::TcpRoute,
         Kind::Upstream,
@@ -25,6 +25,7 @@ pub(super) fn routing_ops(ops: &[Op]) -> Vec<Op> {
         Kind::Group,
         Kind::Secret,
         Kind::Certificate,
+        Kind::Team,
     ];
 
     ops.iter()

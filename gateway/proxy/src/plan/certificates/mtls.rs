@@ -217,7 +217,10 @@ fn find_losses(old: &ConfigView<'_, '_>, new: &ConfigView<'_, '_>, problems: &mu
         let exposed_route = if is_explicit {
             None
         } else {
-            new.config.routes.iter().find(|(_, route)| {
+            new.config.routes.iter().find(|(route_name, route)| {
+                if !new.may_serve(route_name, host) {
+                    return false;
+                }
                 let matches_any_host = route.spec.hosts.is_empty();
                 names_host(&route.spec, host) || (matches_any_host && !successors.is_empty())
             })
@@ -258,6 +261,13 @@ impl<'a, 'c> ConfigView<'a, 'c> {
         }
     }
 
+    /// False if the route belongs to a team that has no share on this host or wildcard.
+    fn may_serve(&self, route: &Name, host: &str) -> bool {
+        let team = self.config.owner(route.as_str()).team();
+        team.and_then(|team| self.config.teams.get(team))
+            .is_none_or(|entry| entry.spec.has_share_on(host))
+    }
+
     /// Returns the policies that authenticate the requests of a route.
     fn authenticators(&self, route: &'c Route) -> Vec<&'c Name> {
         self.config
@@ -284,7 +294,9 @@ impl<'a, 'c> ConfigView<'a, 'c> {
         }
 
         let mut trusted: Vec<&HostCertificate<'c>> = Vec::new();
-        for host in self.hosts.of_route(&entry.spec) {
+        let mut hosts = self.hosts.of_route(&entry.spec);
+        hosts.retain(|host| self.may_serve(route, host));
+        for host in hosts {
             for certificate in self.hosts.candidates(host) {
                 let is_new = trusted
                     .iter()
@@ -313,7 +325,7 @@ impl<'a, 'c> ConfigView<'a, 'c> {
 
         let host = hosts
             .into_iter()
-            .filter(|host| self.hosts.requiring(host).is_some())
+            .filter(|host| self.hosts.requiring(host).is_some() && self.may_serve(name, host))
             .find(|host| has_exact_host(route, host) || !self.has_route_with_exact_host(host))?;
         Some(format!(
             "host {host} requires a client certificate, but its route {name} also takes host \

@@ -245,6 +245,7 @@ fn invent_probes<'p>(plan: &'p Plan, way: &'p Way<'p>, target_path: &str) -> Vec
     let conditions = meet_conditions(way.matcher);
     let mut hosts = hosts_to_examine(&plan.config, way.spec);
     hosts.retain(|host| route.hosts().any(|pattern| host_matches(pattern, host)));
+    hosts.retain(|host| route.serves(plan.router.team_of(host, &path)));
 
     let takes_way = |method: &Method, host: &str| {
         // If no value was found for a condition, the match is assumed to get the request.
