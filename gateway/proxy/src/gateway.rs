@@ -22,7 +22,7 @@ use gateway_core::{
 };
 use journal::DataDir;
 use model::{
-    Config, Name, Revision,
+    Config, Name, Revision, Scope,
     api::{
         ExplainRequest, Explanation, PolicyCounts, TargetHealthReport, TcpExplainRequest,
         TcpExplanation,
@@ -218,7 +218,7 @@ impl Gateway {
 
     /// Explains which route matches a request, why the other routes do not, and what its policies
     /// decide. If a config is given, it is used instead of the installed one. Values that `role`
-    /// may not see are hidden.
+    /// may not see are hidden, and so are the objects outside `scope`.
     ///
     /// The work runs on a blocking thread. The outer error means that this task has failed, and
     /// the inner error means that `config` is invalid.
@@ -227,6 +227,7 @@ impl Gateway {
         request: ExplainRequest,
         config: Option<Config>,
         role: Role,
+        scope: Scope,
     ) -> impl Future<Output = Result<Result<Explanation, CompileError>, JoinError>> + use<> {
         let mut plan = self.plan.load_full();
         let settings = self.settings.clone();
@@ -237,7 +238,7 @@ impl Gateway {
             // Unlike client requests, an explained request must not be counted.
             let mut plan = Plan::clone(&plan);
             plan.is_trial = true;
-            Ok(explain::explain(&plan, &settings, &request, role))
+            Ok(explain::explain(&plan, &settings, &request, role, &scope))
         })
     }
 

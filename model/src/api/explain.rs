@@ -9,7 +9,8 @@ use crate::{Name, Revision};
 crate::operations! {
     /// Explain which route would take a request, why the others don't, and what its policies
     /// decide.
-    Explain: POST "/v1/explain", Viewer, ExplainRequest => 200 Explanation, common = CONFIG_READ;
+    Explain: POST "/v1/explain", Viewer, ExplainRequest => 200 Explanation, common = CONFIG_READ,
+        admits_teams = true;
     /// Explain which TCP route would take a connection, and why the others don't.
     ExplainTcp: POST "/v1/explain/tcp", Viewer, TcpExplainRequest => 200 TcpExplanation;
 }
@@ -55,7 +56,8 @@ pub struct Explanation {
     /// is one, no route receives the requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tcp_route: Option<Name>,
-    /// The route that takes the request.
+    /// The route that takes the request. A team gets `platform` or `kubernetes` instead of the name
+    /// of another owner's route.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub route: Option<Name>,
     /// The headers that the gateway drops, because their names have `_` or other punctuation.

@@ -21,7 +21,7 @@ use gateway_core::{
 };
 use http::{HeaderMap, HeaderValue, Request};
 use model::{
-    Name,
+    Name, Scope,
     api::{ExplainRequest, ExplainedCaller, ExplainedPolicy, Explanation, PolicyResult},
     cluster::Role,
     credential,
@@ -54,10 +54,23 @@ pub(super) fn explain(
     settings: &Settings,
     request: &ExplainRequest,
     role: Role,
+    scope: &Scope,
 ) -> Explanation {
-    let mut explanation = plan.explain_for(request, role);
-    if explanation.tcp_route.is_none() && explanation.refused.is_none() {
+    let mut explanation = plan.explain_for(request, role, scope);
+    let is_route_visible = explanation
+        .route
+        .as_ref()
+        .is_some_and(|name| scope.includes(name.as_str()));
+    if is_route_visible && explanation.tcp_route.is_none() && explanation.refused.is_none() {
         explain_policies(plan, settings, request, &mut explanation);
+    }
+
+    // About a policy of the platform, a team learns only the decision.
+    for policy in &mut explanation.policies {
+        if !scope.includes(policy.name.as_str()) {
+            policy.why = None;
+            policy.caller = None;
+        }
     }
 
     if !role.may_see_values() {

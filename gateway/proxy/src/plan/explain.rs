@@ -18,13 +18,13 @@ use gateway_core::{
 };
 use http::{HeaderMap, HeaderValue, Method, header};
 use model::{
-    Name,
+    Name, Owner, Scope,
     api::{Candidate, ExplainRequest, ExplainedPolicy, Explanation, PolicyResult},
     cluster::Role,
     route::{Listener, Scheme},
 };
 
-use crate::plan::{CompiledRoute, Matched, Plan, paths::Unrouted, router};
+use crate::plan::{CompiledRoute, Matched, Plan, paths::Unrouted, router, teams::visible_name};
 
 /// The maximum number of candidates in an explanation.
 const CANDIDATES_MAX: usize = 100;
@@ -64,11 +64,17 @@ impl Plan {
     /// Explains how the gateway would handle a request, without the decisions of policies. This
     /// examines every route, so it is too slow for real traffic.
     pub fn explain(&self, request: &ExplainRequest) -> Explanation {
-        self.explain_for(request, Role::Operator)
+        self.explain_for(request, Role::Operator, &Scope::ALL)
     }
 
-    /// Like [`explain`](Self::explain), but hides config values that this role may not see.
-    pub(crate) fn explain_for(&self, request: &ExplainRequest, role: Role) -> Explanation {
+    /// Like [`explain`](Self::explain), but hides config values that this role may not see, and
+    /// the routes outside the scope.
+    pub(crate) fn explain_for(
+        &self,
+        request: &ExplainRequest,
+        role: Role,
+        scope: &Scope,
+    ) -> Explanation {
         let mut explanation = Explanation {
             revision: self.revision(),
             ..Explanation::default()
@@ -122,15 +128,24 @@ impl Plan {
         };
 
         match matched {
+            Some(matched) if !scope.includes(matched.route.name.as_str()) => {
+                explanation.route = Some(visible_name(&matched.route.name, scope));
+                explanation.action = Some("a route outside the team takes the request".to_owned());
+            }
             Some(matched) => self.explain_route(matched, &parsed, &path, role, &mut explanation),
             None => explanation.reason = Some(Reason::NoRoute.as_str().to_owned()),
         }
-        (explanation.candidates, explanation.candidates_left_out) = self.candidates(&head, role);
+        let hidden_winner = explanation
+            .route
+            .clone()
+            .filter(|name| !scope.includes(name.as_str()));
+        (explanation.candidates, explanation.candidates_left_out) =
+            self.candidates(&head, role, scope, hidden_winner);
         if parsed.arrival.listener == Listener::ProxyTls {
             let passthrough_route = self
                 .tcp
                 .for_tls(Some(host), &self.certificates, &self.router);
-            explanation.tcp_route = passthrough_route.map(|route| route.name.clone());
+            explanation.tcp_route = passthrough_route.map(|route| visible_name(&route.name, scope));
         }
         explanation.host.clone_from(host);
         explanation.path = path.into_owned();
@@ -211,8 +226,16 @@ impl Plan {
     }
 
     /// Returns the closest candidates in order of precedence, and the number of omitted ones.
-    fn candidates(&self, head: &Head<'_>, role: Role) -> (Vec<Candidate>, usize) {
+    /// `hidden_winner` stands for a route outside the scope that takes the request.
+    fn candidates(
+        &self,
+        head: &Head<'_>,
+        role: Role,
+        scope: &Scope,
+        hidden_winner: Option<Name>,
+    ) -> (Vec<Candidate>, usize) {
         let mut examined = self.examine(head);
+        examined.retain(|candidate| scope.includes(candidate.route.name.as_str()));
         // The distance decides which matches are kept, and the precedence how they are listed.
         examined.sort_by(|a, b| {
             a.distance
@@ -223,17 +246,19 @@ impl Plan {
         examined.truncate(CANDIDATES_MAX);
         examined.sort_by(ExaminedMatch::cmp_precedence);
 
+        let team = self.router.team_of(head.host, head.path);
         for candidate in &mut examined {
-            candidate.failure = candidate.explain_mismatch(head, role);
+            candidate.failure = candidate.explain_mismatch(head, team, role);
         }
 
         // The first match wins. Later ones are outranked.
         let mut matching = examined
             .iter_mut()
             .filter(|candidate| candidate.failure.is_none());
-        if let Some(winner) = matching.next() {
+        let winner = hidden_winner.or_else(|| Some(matching.next()?.route.name.clone()));
+        if let Some(winner) = winner {
             for candidate in matching {
-                candidate.failure = Some(format!("outranked by {}", winner.route.name));
+                candidate.failure = Some(format!("outranked by {winner}"));
             }
         }
 
@@ -247,7 +272,10 @@ impl Plan {
 
 impl ExaminedMatch<'_> {
     /// Returns why the request does not fit this match, or `None` if it does.
-    fn explain_mismatch(&self, head: &Head<'_>, role: Role) -> Option<String> {
+    fn explain_mismatch(&self, head: &Head<'_>, team: Option<&Name>, role: Role) -> Option<String> {
+        if !self.route.serves(team) {
+            return Some(format!("the request belongs to {}", Owner::from_team(team)));
+        }
         if !self.route.is_attached(head) {
             let listener = head.arrival.listener.as_str();
             let host = head.host;

@@ -11,13 +11,13 @@ use gateway_core::{
     observe::samples::RecentRequest,
 };
 use model::{
-    AccessList, Config, Name, PolicyCatalog, Route,
+    AccessList, Config, Name, PolicyCatalog, Route, Scope,
     api::{Reroute, Unprotected},
     objects::Diff,
 };
 use policy::Stage;
 
-use crate::plan::{Matched, Plan, affected::Affected, route::PolicyKinds};
+use crate::plan::{Matched, Plan, affected::Affected, route::PolicyKinds, teams::visible_name};
 
 /// The maximum number of (old route, new route) pairs in each list of a report.
 const PAIRS_MAX: usize = 100;
@@ -41,6 +41,18 @@ impl Plan {
     /// Only access policies, and routes that differ from this Plan, are compiled. Nothing is
     /// started.
     pub fn effects(&self, before: &Config, after: &Config, requests: &[RecentRequest]) -> Effects {
+        self.effects_in(&Scope::ALL, before, after, requests)
+    }
+
+    /// Like [`effects`](Self::effects), but counts only the requests in a scope, and hides the
+    /// names of other routes.
+    pub fn effects_in(
+        &self,
+        scope: &Scope,
+        before: &Config,
+        after: &Config,
+        requests: &[RecentRequest],
+    ) -> Effects {
         let has_same_policies = before.policies.ptr_eq(&after.policies);
         if has_same_policies && keeps_routing(before, after) {
             return Effects::default();
@@ -53,16 +65,24 @@ impl Plan {
             old_policies: Affected::new(PolicyKinds::new(&self.catalog, before), &[], None),
             new_policies: Affected::new(PolicyKinds::new(&self.catalog, after), &[], None),
             has_same_policies,
+            scope,
+            sampled_weight: 0.0,
             rerouted: BTreeMap::new(),
             unprotected: BTreeMap::new(),
         };
         for request in requests {
             comparison.add(request, Origin::Sampled);
         }
-        invented::for_each(before, after, |request| {
+
+        // Invented requests show the hosts and paths of the objects that they are made from.
+        let [old_part, new_part] = [before, after].map(|config| match scope.team() {
+            Some(team) => config.part_for_team(team, &self.catalog),
+            None => config.clone(),
+        });
+        invented::for_each(&old_part, &new_part, |request| {
             comparison.add(request, Origin::Invented)
         });
-        comparison.into_effects(requests.iter().map(RecentRequest::weight).sum())
+        comparison.into_effects()
     }
 
     /// Returns the route of a request, or `None` if it has none or is refused.
@@ -86,6 +106,9 @@ struct Comparison<'c> {
     old_policies: Affected<'c>,
     new_policies: Affected<'c>,
     has_same_policies: bool,
+    scope: &'c Scope,
+    /// The weight of all requests in the scope.
+    sampled_weight: f64,
     /// The requests that get another route, by old and new route. `None` stands for no route.
     rerouted: BTreeMap<(Option<Name>, Option<Name>), Tally>,
     /// The requests that lose a protection, by old and new route.
@@ -101,11 +124,19 @@ struct ProtectionLoss {
 
 impl Comparison<'_> {
     fn add(&mut self, request: &RecentRequest, origin: Origin) {
+        let scope = self.scope;
+        let is_in_scope = scope.is_all()
+            || request.with_head(|head| self.old.is_in_scope(head, scope)) == Some(true);
+        if !is_in_scope {
+            return;
+        }
+        self.sampled_weight += request.weight();
+
         let routes = request.with_head(|head| (self.old.matched(head), self.new.matched(head)));
         let Some((from, to)) = routes else { return };
 
-        let old_name = from.map(|matched| matched.route.name.clone());
-        let new_name = to.map(|matched| matched.route.name.clone());
+        let old_name = from.map(|matched| visible_name(&matched.route.name, scope));
+        let new_name = to.map(|matched| visible_name(&matched.route.name, scope));
         if origin == Origin::Sampled && old_name != new_name {
             let tally = self.rerouted.entry((old_name, new_name)).or_default();
             tally.add(request, origin);
@@ -123,15 +154,24 @@ impl Comparison<'_> {
             &protections(&self.new_policies, to),
         );
         if !lost.is_empty() {
-            let names = (from.route.name.clone(), to.route.name.clone());
+            let names = (
+                visible_name(&from.route.name, scope),
+                visible_name(&to.route.name, scope),
+            );
             let loss = self.unprotected.entry(names).or_default();
-            loss.policies.extend(lost);
+            // A team knows all policies of its own routes, also the shared and required ones.
+            if scope.includes(from.route.name.as_str()) {
+                loss.policies.extend(lost);
+            } else {
+                loss.policies
+                    .extend(lost.iter().map(|name| visible_name(name, scope)));
+            }
             loss.tally.add(request, origin);
         }
     }
 
-    /// `total` is the weight of all sampled requests.
-    fn into_effects(self, total: f64) -> Effects {
+    fn into_effects(self) -> Effects {
+        let total = self.sampled_weight;
         let reroutes = self
             .rerouted
             .into_iter()
@@ -162,6 +202,7 @@ impl Comparison<'_> {
 /// True if each request keeps its route, and the names of its policies.
 fn keeps_routing(before: &Config, after: &Config) -> bool {
     before.requirements.ptr_eq(&after.requirements)
+        && before.teams.diff(&after.teams).next().is_none()
         && before.routes.diff(&after.routes).all(|diff| match diff {
             Diff::Put(_, Some(old), new) => {
                 // The age of a route breaks ties in precedence.

@@ -1,12 +1,27 @@
 //! Keeps the objects and requests of other owners out of the reports for a team (ADR 0150).
 
 use ahash::RandomState;
+use gateway_core::message::{matcher::Head, path};
 use imbl::OrdMap;
-use model::{Name, Violation};
+use model::{Name, Scope, Violation, api::ExplainRequest};
 
-use crate::plan::{Plan, own_routes::OwnRoutes, router::Router};
+use crate::plan::{Plan, explain::ParsedRequest, own_routes::OwnRoutes, router::Router};
 
 impl Plan {
+    /// False if the scope is a team, and the request has another owner. An invalid request has no
+    /// owner.
+    pub fn may_explain(&self, request: &ExplainRequest, scope: &Scope) -> bool {
+        let parsed = ParsedRequest::read(request, &self.limits).ok();
+        parsed.is_none_or(|parsed| self.is_in_scope(&parsed.head(), scope))
+    }
+
+    /// True if a caller with this scope may see the request. Its path is as the client sent it.
+    pub(super) fn is_in_scope(&self, head: &Head<'_>, scope: &Scope) -> bool {
+        let normalised = path::normalise(head.path);
+        let path = normalised.as_deref().unwrap_or(head.path);
+        scope.is_all() || self.router.team_of(head.host, path) == scope.team()
+    }
+
     /// Returns the Plan of [`Config::part_for_team`](model::Config::part_for_team). It finds the
     /// routes of the team, but can't serve requests.
     pub(super) fn part_for_team(&self, team: &Name) -> Plan {
@@ -36,6 +51,20 @@ impl Plan {
     }
 }
 
+/// Returns the name of an object, or `platform` or `kubernetes` if it is outside the scope. No
+/// object of a team can have these names, because they have no dot.
+pub(super) fn visible_name(name: &Name, scope: &Scope) -> Name {
+    if scope.includes(name.as_str()) {
+        return name.clone();
+    }
+    let owner = if name.belongs_to_controller() {
+        "kubernetes"
+    } else {
+        "platform"
+    };
+    Name::new(owner).expect("is a valid name")
+}
+
 /// Returns a violation as a team may read it. `visible` are the violations of the same change in
 /// the team's part of the config.
 pub(super) fn redact(violation: Violation, visible: &[Violation], team: &Name) -> Violation {
@@ -63,3 +92,6 @@ pub(super) fn redact(violation: Violation, visible: &[Violation], team: &Name) -
             .to_owned(),
     }
 }
+
+#[cfg(test)]
+mod tests;

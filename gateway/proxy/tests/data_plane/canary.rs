@@ -174,7 +174,10 @@ async fn explain_names_the_version_that_a_request_gets() {
         let request =
             json!({"method": "GET", "url": "http://a/", "headers": [["x-user", user.to_string()]]});
         let request: ExplainRequest = serde_json::from_value(request).unwrap();
-        let explained = gateway.inner.explain(request, None, Role::Operator).await;
+        let explained = gateway
+            .inner
+            .explain(request, None, Role::Operator, model::Scope::ALL)
+            .await;
         let action = explained.unwrap().unwrap().action.unwrap();
         let version = ask(&mut client, "a", user).await.body;
         assert!(

@@ -51,7 +51,12 @@ async fn explain_with(
     };
     gateway
         .inner
-        .explain(request, config, model::cluster::Role::Operator)
+        .explain(
+            request,
+            config,
+            model::cluster::Role::Operator,
+            model::Scope::ALL,
+        )
         .await
         .unwrap()
         .unwrap()
@@ -433,9 +438,12 @@ async fn first_with_body(
         body: body.to_owned(),
         ..ExplainRequest::default()
     };
-    let explaining = gateway
-        .inner
-        .explain(request, None, model::cluster::Role::Viewer);
+    let explaining = gateway.inner.explain(
+        request,
+        None,
+        model::cluster::Role::Viewer,
+        model::Scope::ALL,
+    );
     explaining.await.unwrap().unwrap().policies.swap_remove(0)
 }
 

@@ -376,7 +376,10 @@ async fn preview(node: &Node, ops: Vec<Op>) -> Result<Preview, Vec<Violation>> {
         return Err(violations);
     }
 
-    let effects = reroutes::find(node, &config, ops).await.unwrap_or_default();
+    // Only the platform can guard a change.
+    let effects = reroutes::find(node, &model::Scope::ALL, &config, ops)
+        .await
+        .unwrap_or_default();
     Ok(Preview {
         moves: group_moves(&effects.reroutes),
         unprotected: effects.unprotected,

@@ -394,7 +394,7 @@ async fn undo(
             let warnings = warnings::deleted_routes(&past.config, &ops);
             // The preview fails while only one other node serves a guarded change. Ignore that,
             // because every node must be able to revert such a change.
-            let effects = super::reroutes::find(node, &past.config, ops)
+            let effects = super::reroutes::find(node, &call.caller.scope, &past.config, ops)
                 .await
                 .unwrap_or_default();
             let planned = WriteResult {

@@ -427,7 +427,10 @@ async fn preview(
     change: Change,
 ) -> Answer<WriteResult> {
     let mut violations = model::check::ownership(config, &change.ops, call.caller.scope.owner());
-    violations.extend(admission::violations(&node.catalog, config, &change));
+    // The other checks of a foreign object would tell a team about its owner's config.
+    if violations.is_empty() || call.caller.scope.is_all() {
+        violations.extend(admission::violations(&node.catalog, config, &change));
+    }
     if let Some(member) = node.member.get() {
         let cluster = member.consensus.cluster().borrow().clone();
         violations.extend(model::check::floating_ips_of_members(&change.ops, &cluster));
@@ -444,7 +447,7 @@ async fn preview(
 
     // Both searches compile the changed routes. The first one has its own thread.
     let finding_bypasses = warnings::bypasses(node, config, warnings::routing_ops(&change.ops));
-    let finding_effects = reroutes::find(node, config, change.ops);
+    let finding_effects = reroutes::find(node, &call.caller.scope, config, change.ops);
     let (bypasses, effects) = tokio::join!(finding_bypasses, finding_effects);
     warnings.extend(bypasses);
     let effects = effects?;

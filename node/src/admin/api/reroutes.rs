@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use gateway_proxy::{Effects, Gateway, MatchedNames, RecentRequest};
-use model::{Config, Kind, Op, Revision, api::Unprotected};
+use model::{Config, Kind, Op, Revision, Scope, api::Unprotected};
 
 use crate::{
     admin::server::Refusal,
@@ -16,7 +16,12 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the effects on requests if `ops` were applied to `config`. Fails while another node
 /// serves a change first, because only that node may compile the change.
-pub(crate) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Result<Effects, Refusal> {
+pub(crate) async fn find(
+    node: &Node,
+    scope: &Scope,
+    config: &Config,
+    ops: Vec<Op>,
+) -> Result<Effects, Refusal> {
     if !ops.iter().any(affects_requests) {
         return Ok(Effects::default());
     }
@@ -35,6 +40,10 @@ pub(crate) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Result<E
         .with_gateway(Gateway::plan)
         .map_err(|_| Refusal::draining())?;
     if let Some(revision) = plan.config().held_back {
+        if !scope.is_all() {
+            let detail = "the platform tries a change on one node: try again when it has ended";
+            return Err(raft::Error::Unconfirmed(detail.to_owned()).into());
+        }
         let detail = format!(
             "revision {revision} is on one node first, and only that node can preview a change. \
              Ask that node, or wait: see `gwctl rollout status`"
@@ -42,13 +51,14 @@ pub(crate) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Result<E
         return Err(raft::Error::Unconfirmed(detail).into());
     }
 
-    Ok(plan.effects(config, &after, &requests))
+    Ok(plan.effects_in(scope, config, &after, &requests))
 }
 
 /// Returns the requests that have lost a protection by `ops`, which were applied to `before` and
 /// have created `revision`.
 pub(super) async fn find_unprotected(
     node: &Node,
+    scope: &Scope,
     before: Arc<Config>,
     ops: Vec<Op>,
     revision: Revision,
@@ -73,6 +83,7 @@ pub(super) async fn find_unprotected(
         _ => Arc::new(before.with_ops(&ops)),
     };
     let old = before.clone();
+    let local_scope = scope.clone();
 
     // Most writes remove no protection, and must not wait for other nodes. So the others are only
     // asked if this node's own recent requests show a loss.
@@ -80,16 +91,22 @@ pub(super) async fn find_unprotected(
         .traffic
         .samples
         .recent_requests(&MatchedNames::new(&[&*old, &*new]));
-    let finding = panics::spawn_blocking(move || plan.effects(&old, &new, &requests).unprotected);
+    let finding = panics::spawn_blocking(move || {
+        plan.effects_in(&local_scope, &old, &new, &requests)
+            .unprotected
+    });
     let local = finding.await.unwrap_or_default();
     if local.is_empty() {
         return local;
     }
-    find(node, &before, ops)
+    find(node, scope, &before, ops)
         .await
         .map_or(local, |effects| effects.unprotected)
 }
 
 fn affects_requests(op: &Op) -> bool {
-    matches!(op.kind(), Kind::Route | Kind::Policy | Kind::Requirement)
+    matches!(
+        op.kind(),
+        Kind::Route | Kind::Policy | Kind::Requirement | Kind::Team
+    )
 }

@@ -5,11 +5,11 @@ mod record;
 use std::sync::Arc;
 
 use gateway_proxy::{
-    Catalog,
+    Catalog, Gateway,
     trial::{self, TrialError},
 };
 use model::{
-    Code, Config,
+    Code, Config, Scope,
     api::{Explain, Explanation, Trial, TryRequest},
     cluster::Role,
     document::Document,
@@ -93,6 +93,17 @@ async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
     } = call;
     let _explanation_permit = EXPLANATIONS.acquire().await;
 
+    let scope = call.caller.scope.clone();
+    let plan = node
+        .with_gateway(Gateway::plan)
+        .map_err(|_| Refusal::draining())?;
+    if !plan.may_explain(&request, &scope) {
+        return Err(Refusal::denied(format!(
+            "this request does not belong to {}: choose a host and a path in its `owns`",
+            scope.owner()
+        )));
+    }
+
     let mut config = None;
     // Declared here, so that the permits are held until the explanation is done.
     let mut _permits = None;
@@ -111,7 +122,7 @@ async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
     }
 
     let explaining =
-        node.with_gateway(|gateway| gateway.explain(request, config, call.caller.role));
+        node.with_gateway(|gateway| gateway.explain(request, config, call.caller.role, scope));
     let explanation = explaining
         .map_err(|_| Refusal::draining())?
         .await
@@ -129,7 +140,7 @@ async fn config_with(
     document: &str,
 ) -> Result<Config, Refusal> {
     let current = objects::config(node, call).await?;
-    let (config, uses) = apply_document(&node.catalog, &current, document)?;
+    let (config, uses) = apply_document(&node.catalog, &current, &call.caller.scope, document)?;
     record::record(
         node,
         call,
@@ -145,10 +156,17 @@ async fn config_with(
 fn apply_document(
     catalog: &Catalog,
     config: &Config,
+    scope: &Scope,
     document: &str,
 ) -> Result<(Config, Vec<SecretUse>), Refusal> {
     let document = Document::read(document).map_err(Refusal::violations)?;
-    let prune = false;
+    if !scope.is_all() {
+        Refusal::unless_empty(model::check::foreign_objects(
+            config,
+            &document,
+            scope.owner(),
+        ))?;
+    }
     let change = document.change(config);
     let violations = crate::cluster::admission::violations(catalog, config, &change);
     if !violations.is_empty() {
@@ -157,6 +175,12 @@ fn apply_document(
 
     let mut after = config.clone();
     after.apply(&change);
-    let uses = secrets::uses(config, &after, &change, catalog);
+    // A team can only explain, and has no object that would send a secret in an explanation. The
+    // list would name the secrets of shared policies and upstreams in errors.
+    let uses = if scope.is_all() {
+        secrets::uses(config, &after, &change, catalog)
+    } else {
+        Vec::new()
+    };
     Ok((after, uses))
 }

@@ -261,7 +261,13 @@ pub(crate) async fn submit(
 
     // Report the requests that have lost a protection. For a guarded write, that is already done.
     if result.changed && !result.guarded && may_compile {
-        let finding = reroutes::find_unprotected(node, before, routing_ops, result.revision);
+        let finding = reroutes::find_unprotected(
+            node,
+            &call.caller.scope,
+            before,
+            routing_ops,
+            result.revision,
+        );
         result.unprotected = Box::pin(finding).await;
     }
     Ok(result)

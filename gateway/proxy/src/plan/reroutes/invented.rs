@@ -1,7 +1,7 @@
 //! Invents requests for the routes that a change touches. With them, a plan finds lost protection
 //! on paths that nobody has called.
 //!
-//! A [`Share`] is a host and a path prefix that a requirement lists.
+//! A [`Share`] is a host and a path prefix that a requirement or a team lists.
 
 use std::collections::BTreeSet;
 
@@ -41,15 +41,18 @@ const RARE_VALUE: &str = "x-1.y";
 pub(super) fn for_each(before: &Config, after: &Config, mut visit: impl FnMut(&RecentRequest)) {
     let routes = touched_routes(before, after);
     // Both versions of a route usually get the same requests.
-    let has_same_requests =
-        |a: &&Route, b: &&Route| a.hosts == b.hosts && a.matches_or_any().eq(b.matches_or_any());
+    let has_same_requests = |(_, a): &(&Name, &Route), (_, b): &(&Name, &Route)| {
+        a.hosts == b.hosts && a.matches_or_any().eq(b.matches_or_any())
+    };
     for versions in routes.chunk_by(has_same_requests) {
-        visit_route(versions[0], None, None, &mut visit);
+        let (_, route) = versions[0];
+        visit_route(route, None, None, &mut visit);
     }
 
-    // The policies of a route change at the borders of its partial requirements.
-    let shares = routes.iter().flat_map(|&route| {
-        let shares = partial_shares(route, [before, after]);
+    // The policies of a route change at the borders of its partial requirements. The route of a
+    // team may get requests for only a part of its hosts and paths.
+    let shares = routes.iter().flat_map(|&(name, route)| {
+        let shares = partial_shares(name, route, [before, after]);
         shares.into_iter().map(move |share| (route, share))
     });
     for (route, Share { host, prefix }) in shares.take(SHARES_MAX) {
@@ -62,10 +65,20 @@ pub(super) fn for_each(before: &Config, after: &Config, mut visit: impl FnMut(&R
     }
 }
 
-/// Returns the shares of the requirements that cover only a part of the route in either config.
-fn partial_shares<'c>(route: &'c Route, configs: [&'c Config; 2]) -> BTreeSet<Share<'c>> {
+/// Returns the shares of the route's team, and of the requirements that cover only a part of the
+/// route, in either config.
+fn partial_shares<'c>(
+    name: &Name,
+    route: &'c Route,
+    configs: [&'c Config; 2],
+) -> BTreeSet<Share<'c>> {
     let mut shares = BTreeSet::new();
     for config in configs {
+        if let Some(team) = config.team_of_route(name, route.kubernetes.as_deref())
+            && let Some(entry) = config.teams.get(team)
+        {
+            shares.extend(entry.spec.shares());
+        }
         for required in config.policies_of(route).requirements {
             if required.is_partial {
                 shares.extend(required.spec.listed_shares());
@@ -75,14 +88,23 @@ fn partial_shares<'c>(route: &'c Route, configs: [&'c Config; 2]) -> BTreeSet<Sh
     shares
 }
 
-/// Returns both versions of the changed routes, and the routes with changed policies or
+/// Returns both versions of the changed routes, and the routes with changed teams, policies or
 /// requirements.
-fn touched_routes<'c>(before: &'c Config, after: &'c Config) -> Vec<&'c Route> {
+fn touched_routes<'c>(before: &'c Config, after: &'c Config) -> Vec<(&'c Name, &'c Route)> {
     let mut names: BTreeSet<&Name> = before
         .routes
         .diff(&after.routes)
         .map(|diff| diff.name())
         .collect();
+    let changed_teams: BTreeSet<&Name> = before
+        .teams
+        .diff(&after.teams)
+        .map(|diff| diff.name())
+        .collect();
+    for config in [before, after] {
+        names.extend(config.routes_of_teams(|team| changed_teams.contains(team)));
+    }
+
     let changed_policies: BTreeSet<&Name> = before
         .policies
         .diff(&after.policies)
@@ -109,9 +131,9 @@ fn touched_routes<'c>(before: &'c Config, after: &'c Config) -> Vec<&'c Route> {
     for name in names {
         let old = before.routes.get(name).map(|entry| &*entry.spec);
         let new = after.routes.get(name).map(|entry| &*entry.spec);
-        routes.extend(old);
+        routes.extend(old.map(|route| (name, route)));
         if new != old {
-            routes.extend(new);
+            routes.extend(new.map(|route| (name, route)));
         }
     }
     routes

@@ -1,0 +1,211 @@
+//! Tests of routing with teams, and of what a team learns about other owners.
+
+use gateway_core::observe::samples::RecentRequest;
+use model::{Change, Config, Kind, Op, cluster::Role, document::canonical};
+use serde_json::{Value, json};
+
+use super::*;
+
+fn put(kind: Kind, name: &str, spec: &Value) -> Op {
+    Op::Put {
+        kind,
+        name: Name::new(name).unwrap(),
+        doc: canonical(spec),
+    }
+}
+
+fn route(name: &str, prefix: &str, policies: &[&str]) -> Op {
+    let spec = json!({
+        "hosts": ["api.example"],
+        "match": [{"path": {"prefix": prefix}}],
+        "policies": policies,
+        "respond": {"status": 200},
+    });
+    put(Kind::Route, name, &spec)
+}
+
+fn apply(plan: &Plan, ops: &[Op]) -> Plan {
+    plan.install(&plan.config.with_ops(ops)).unwrap()
+}
+
+/// Returns a Plan with two teams on one host, and with these objects.
+fn plan_with(ops: &[Op]) -> Plan {
+    let teams = Config::default().with_ops(&[
+        put(Kind::Team, "pay", &json!({"owns": ["api.example/pay"]})),
+        put(Kind::Team, "web", &json!({"owns": ["api.example"]})),
+    ]);
+    Plan::empty().install(&teams.with_ops(ops)).unwrap()
+}
+
+fn pay() -> Scope {
+    Scope::new(Name::new("pay").ok())
+}
+
+fn get(url: &str) -> ExplainRequest {
+    ExplainRequest {
+        method: "GET".to_owned(),
+        url: format!("https://{url}"),
+        ..ExplainRequest::default()
+    }
+}
+
+#[test]
+fn no_spelling_of_a_path_leaves_its_share() {
+    let raw = json!({"raw_path": true, "respond": {"status": 200}});
+    let plan = plan_with(&[put(Kind::Route, "web.raw", &raw)]);
+    let is_routed = |path: &str| {
+        plan.explain(&get(&format!("api.example{path}")))
+            .route
+            .is_some()
+    };
+
+    for path in "/pay //pay/a /pay%2Fa /%70ay /%2570ay /pay;v/a /;v/pay /a/../pay".split(' ') {
+        assert!(!is_routed(path), "{path}");
+    }
+    for path in ["/", "/payment", "/a%2Fpay", "//a"] {
+        assert!(is_routed(path), "{path}");
+    }
+}
+
+#[test]
+fn routes_from_kubernetes_follow_the_team_of_their_namespace() {
+    let origin = json!({
+        "kind": "HTTPRoute", "name": "cards/a", "created_s": 1, "rule": 0,
+        "listeners": [{"listener": "proxy-tls", "attached": true}],
+    });
+    let spec = json!({"hosts": ["*.example"], "upstream": "u", "kubernetes": origin});
+    let before = plan_with(&[
+        put(
+            Kind::Upstream,
+            "u",
+            &json!({"targets": [{"address": "127.0.0.1:1"}]}),
+        ),
+        put(Kind::Route, "k8s.prod.cards.a", &spec),
+        put(Kind::TcpRoute, "k8s.prod.cards.a", &spec),
+    ]);
+    let team = json!({"owns": ["api.example/pay", "pay.example"], "namespaces": ["prod/cards"]});
+    let after = apply(&before, &[put(Kind::Team, "pay", &team)]);
+
+    for (plan, url, has_route, has_tcp_route) in [
+        (&before, "free.example/", true, true),
+        (&before, "api.example/pay", false, false),
+        (&after, "free.example/", false, false),
+        (&after, "api.example/", false, false),
+        (&after, "api.example/pay", true, false),
+        (&after, "pay.example/", true, true),
+    ] {
+        let explanation = plan.explain(&get(url));
+        assert_eq!(explanation.route.is_some(), has_route, "{url}");
+        assert_eq!(explanation.tcp_route.is_some(), has_tcp_route, "{url}");
+    }
+}
+
+#[test]
+fn equal_routes_of_other_owners_cause_no_warning() {
+    let keys = json!({"type": "api-key"});
+    let plan = plan_with(&[
+        put(Kind::Policy, "web.keys", &keys),
+        route("web.all", "/", &["web.keys"]),
+        route("old", "/pay/cards", &[]),
+    ]);
+    let ops = [
+        put(Kind::Policy, "pay.keys", &keys),
+        route("pay.all", "/", &[]),
+        route("pay.cards", "/pay/cards", &["pay.keys"]),
+    ];
+    let after = apply(&plan, &ops);
+    assert_eq!(plan.warnings(&after.config, &ops), Vec::<String>::new());
+
+    // The platform learns only of the copy that waits for its handover.
+    let losses = after.lost_requests(&after.routes.keys().collect());
+    assert!(
+        losses.iter().all(|lost| lost.route.as_str() == "pay.cards"),
+        "{losses:?}"
+    );
+}
+
+#[test]
+fn an_error_names_only_requirements_for_requests_of_the_team() {
+    let cors = json!({"type": "cors", "origins": ["https://a.example"]});
+    for (share, is_named) in [("api.example/pay/a", true), ("api.example/web", false)] {
+        let requirement = json!({"policies": ["marker"], "for": [share]});
+        let plan = plan_with(&[
+            put(Kind::Policy, "marker", &cors),
+            put(Kind::Requirement, "marker", &requirement),
+        ]);
+        let change = Change {
+            base: plan.revision(),
+            ops: vec![
+                put(Kind::Policy, "pay.cors", &cors),
+                route("pay.all", "/", &["pay.cors"]),
+            ],
+        };
+
+        let violations = crate::check(&plan.catalog, &plan.config, &change);
+        assert_eq!(violations[0].path, "routes.pay.all.policies");
+        assert_eq!(format!("{violations:?}").contains("marker"), is_named);
+    }
+}
+
+#[test]
+fn effects_count_only_requests_of_the_team_and_hide_other_names() {
+    let requests = ["/pay/cards", "/pay/bills", "/pay/../web", "/web"].map(|path| {
+        let request = json!({
+            "method": "GET", "host": "api.example", "path": path, "query": "", "headers": [],
+            "listener": "proxy", "port": 80, "is_trusted": false, "weight": 1.0,
+        });
+        serde_json::from_value::<RecentRequest>(request).unwrap()
+    });
+    let plan = plan_with(&[
+        put(Kind::Policy, "marker", &json!({"type": "api-key"})),
+        route("marker", "/", &["marker"]),
+    ]);
+    let after = plan
+        .config
+        .with_ops(&[route("pay.cards", "/pay/cards", &[])]);
+
+    let effects = plan.effects_in(&pay(), &plan.config, &after, &requests);
+    assert_eq!(effects.reroutes[0].share, 0.5);
+    assert_eq!(effects.unprotected[0].from.as_str(), "platform");
+    assert!(!format!("{effects:?}").contains("marker"), "{effects:?}");
+}
+
+#[test]
+fn a_smaller_share_can_remove_a_protection() {
+    let plan = plan_with(&[
+        put(Kind::Policy, "pay.keys", &json!({"type": "api-key"})),
+        route("pay.all", "/", &["pay.keys"]),
+        route("web.all", "/", &[]),
+    ]);
+    let team = put(Kind::Team, "pay", &json!({"owns": ["api.example/pay/v2"]}));
+    let effects = plan.effects(&plan.config, &plan.config.with_ops(&[team]), &[]);
+    assert_eq!(
+        effects.unprotected[0].to_string(),
+        "pay.all -> web.all loses the policy pay.keys"
+    );
+}
+
+#[test]
+fn a_team_explains_only_its_own_requests_and_routes() {
+    let plan = plan_with(&[
+        route("marker", "/pay", &[]),
+        route("pay.all", "/pay", &[]),
+        route("web.marker", "/", &[]),
+    ]);
+    let request = get("api.example/pay");
+    assert!(plan.may_explain(&request, &pay()));
+    assert!(!plan.may_explain(&get("api.example/pay/../web"), &pay()));
+
+    let for_team = plan.explain_for(&request, Role::Operator, &pay());
+    assert!(!format!("{for_team:?}").contains("marker"), "{for_team:?}");
+    assert_eq!(
+        for_team.candidates[0].failed.as_deref(),
+        Some("outranked by platform")
+    );
+
+    let for_platform = plan.explain(&request);
+    assert_eq!(
+        for_platform.candidates[2].failed.as_deref(),
+        Some("the request belongs to team pay")
+    );
+}
