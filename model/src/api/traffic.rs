@@ -30,7 +30,7 @@ crate::operations! {
         pub upstream: Option<String>,
         /// Only the requests that this node has served.
         pub node: Option<NodeId>,
-    }: GET "/v1/traffic", Viewer => 200 TrafficReport;
+    }: GET "/v1/traffic", Viewer => 200 TrafficReport, admits_teams = true;
 
     /// Show the traffic over time, for a chart.
     GetTrafficSeries {
@@ -45,7 +45,7 @@ crate::operations! {
         pub upstream: Option<String>,
         /// Only the requests that this node has served.
         pub node: Option<NodeId>,
-    }: GET "/v1/traffic/series", Viewer => 200 TrafficSeries;
+    }: GET "/v1/traffic/series", Viewer => 200 TrafficSeries, admits_teams = true;
 
     /// Show the admitted requests of all consumers, for billing.
     GetAdmittedRequests {
@@ -54,20 +54,20 @@ crate::operations! {
         pub period: TrafficPeriod,
         /// Only this consumer.
         pub consumer: Option<String>,
-    }: GET "/v1/traffic/admitted", Viewer => 200 AdmittedReport;
+    }: GET "/v1/traffic/admitted", Viewer => 200 AdmittedReport, admits_teams = true;
 
     /// Compare the traffic before and after a change of the config.
     CompareTraffic {
         /// The revision that the change has made.
         pub revision: Revision,
-    }: GET "/v1/traffic/compare", Viewer => 200 TrafficComparison;
+    }: GET "/v1/traffic/compare", Viewer => 200 TrafficComparison, admits_teams = true;
 
     /// List the routes without requests.
     ListUnusedRoutes {
         /// The length of the period until now. The default is 90d.
         #[serde(default, with = "OptionalText")]
         pub since: Option<Duration>,
-    }: GET "/v1/traffic/unused", Viewer => 200 UnusedRoutes;
+    }: GET "/v1/traffic/unused", Viewer => 200 UnusedRoutes, admits_teams = true;
 }
 
 /// The parameters that select a period of time.

@@ -5,6 +5,7 @@
 //! series. For a node that does not answer, the local *copies* of its daily summaries stand in.
 
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     ops::Range,
     sync::Arc,
@@ -13,7 +14,7 @@ use std::{
 
 use base::clock::Timestamp;
 use base64::{Engine, engine::general_purpose::STANDARD};
-use model::NodeId;
+use model::{NodeId, Scope};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use traffic::{By, Counts, Parts, Query, Summary};
@@ -104,6 +105,9 @@ pub(crate) struct Steps {
     pub(crate) routes: Vec<String>,
     /// Replaces `routes`: the steps have only totals, of the requests that pass this filter.
     pub(crate) filter: Option<StepFilter>,
+    /// Counts only the requests of the routes in this scope.
+    #[serde(default, skip_serializing_if = "Scope::is_all")]
+    pub(crate) scope: Scope,
 }
 
 /// Selects the requests of a time series.
@@ -136,6 +140,8 @@ impl StepFilter {
 pub(crate) struct Span {
     times_s: Range<u64>,
     parts: Parts,
+    #[serde(default, skip_serializing_if = "Scope::is_all")]
+    scope: Scope,
     /// For members that don't answer, also count days that only partly overlap the range.
     #[serde(skip)]
     has_overlapping_days: bool,
@@ -146,7 +152,16 @@ impl Span {
         Self {
             times_s,
             parts,
+            scope: Scope::ALL,
             has_overlapping_days: false,
+        }
+    }
+
+    /// Counts only the requests of the routes in this scope.
+    pub(crate) fn within(self, scope: &Scope) -> Self {
+        Self {
+            scope: scope.clone(),
+            ..self
         }
     }
 
@@ -158,6 +173,27 @@ impl Span {
             ..self
         }
     }
+}
+
+/// Returns the parts that [`restrict`] needs in order to return `parts`.
+fn parts_to_read(parts: Parts, scope: &Scope) -> Parts {
+    if scope.is_all() {
+        return parts;
+    }
+    Parts {
+        routes: true,
+        targets: true,
+        ..parts
+    }
+}
+
+/// Returns a stored summary with only the requests of the routes in the scope. This comes before
+/// any sum, so that other routes affect neither the totals nor the limits of rows.
+fn restrict<'s>(summary: &'s Summary, parts: Parts, scope: &Scope) -> Cow<'s, Summary> {
+    if scope.is_all() {
+        return Cow::Borrowed(summary);
+    }
+    Cow::Owned(summary.select_routes(parts, |route| scope.includes(route)))
 }
 
 impl Steps {
@@ -184,7 +220,14 @@ impl Steps {
         let needed_parts = query.as_ref().map_or(parts, Query::parts);
 
         let mut steps = BTreeMap::<u64, Counts>::new();
-        read(needed_parts, &mut |summary: &Summary| {
+        let stored_parts = parts_to_read(needed_parts, &self.scope);
+        read(stored_parts, &mut |stored: &Summary| {
+            let summary = &*restrict(stored, needed_parts, &self.scope);
+            // An empty step could tell a team when other owners had requests.
+            if !self.scope.is_all() && summary.requests() == 0 {
+                return;
+            }
+
             // Round down to the start of the step.
             let from_s = summary.from_s / length_s * length_s;
             let counts = steps.entry(from_s).or_default();
@@ -231,8 +274,15 @@ impl Traffic {
 
     /// Returns this node's totals, or `None` if it has no statistics for the span.
     fn summarize(&self, span: &Span) -> Option<Summary> {
-        let (counts, from_s) = self.sum(&span.times_s, span.parts);
-        let from_s = from_s?;
+        let mut counts = Counts::default();
+        let mut first_s = None::<u64>;
+        let stored_parts = parts_to_read(span.parts, &span.scope);
+        self.read(DAY_S, &span.times_s, stored_parts, &mut |stored| {
+            first_s = Some(first_s.unwrap_or(u64::MAX).min(stored.from_s));
+            counts.add(&restrict(stored, span.parts, &span.scope));
+        });
+
+        let from_s = first_s?;
         let period = Timestamp::range_from_secs(from_s..span.times_s.end.max(from_s));
         Some(counts.summary(period, span.parts))
     }
@@ -292,13 +342,14 @@ impl Traffic {
             let mut counts = Counts::default();
             let mut first_s = None;
             let mut is_partial = false;
+            let stored_parts = parts_to_read(span.parts, &span.scope);
             self.copies
-                .read(node, &span.times_s, span.parts, &mut |day| {
+                .read(node, &span.times_s, stored_parts, &mut |day| {
                     let is_counted = span.has_overlapping_days || is_within(day, &span.times_s);
                     // A day without requests only marks a gap.
                     if is_counted && day.requests() > 0 {
                         first_s.get_or_insert(day.from_s);
-                        counts.add(day);
+                        counts.add(&restrict(day, span.parts, &span.scope));
                     }
                     // Daily summaries have no samples, so a query for those is always incomplete.
                     is_partial |= !is_counted || span.parts.sampled || day.has_gap;
@@ -460,7 +511,8 @@ pub(crate) async fn installed_at(
 #[cfg(test)]
 mod tests {
     use base::clock::Timestamp;
-    use traffic::Record;
+    use model::Name;
+    use traffic::{NONE, Record, TargetResponse};
 
     use super::*;
     use crate::traffic::copies::Day;
@@ -541,6 +593,7 @@ mod tests {
                 length_s,
                 routes: Vec::new(),
                 filter: None,
+                scope: Scope::ALL,
             });
             TrafficQuestion {
                 sums: vec![Span::new(0..end_s, Parts::ALL); sums],
@@ -555,5 +608,60 @@ mod tests {
                 && is_allowed(1, 0, 300)
         );
         assert!(!is_allowed(300, DAY_S, DAY_S) && !is_allowed(1, MINUTE_S, 7 * DAY_S));
+    }
+
+    /// Returns a summary in which each route has a failed request of the same consumer and target.
+    fn summary_of(routes: &[&str], times_s: Range<u64>, parts: Parts) -> Summary {
+        let mut counts = Counts::new(&["timeout"]);
+        counts.install(7, Timestamp::from_secs(times_s.start));
+        for route in routes {
+            let record = Record {
+                route: counts.route_id(route),
+                consumer: counts.consumer_id("staff"),
+                upstream: counts.key_id("shared"),
+                status: 504,
+                code: 1,
+                ..Record::default()
+            };
+            counts.count(&record);
+            let response = TargetResponse::new(500, Duration::from_millis(2));
+            counts.count_attempt(record.route, "shared", "a:80", Some(response));
+            if *route == NONE {
+                counts.sampled.paths.add("/unknown", 1);
+            }
+        }
+        counts.summary(Timestamp::range_from_secs(times_s), parts)
+    }
+
+    #[test]
+    fn the_summary_of_a_team_does_not_depend_on_other_routes() {
+        let scope = Scope::new(Name::new("pay").ok());
+        let routes = ["web.a", "pay.a", "pay", "payroll.a", "pay.b", NONE];
+        for parts in [Parts::ALL, Parts::default()] {
+            let stored = summary_of(&routes, 0..60, parts_to_read(parts, &scope));
+            let alone = summary_of(&["pay.a", "pay.b"], 0..60, parts);
+            assert_eq!(*restrict(&stored, parts, &scope), alone);
+        }
+    }
+
+    #[test]
+    fn the_chart_of_a_shared_consumer_has_only_the_requests_of_the_team() {
+        let steps = Steps {
+            times_s: 0..120,
+            length_s: MINUTE_S,
+            routes: Vec::new(),
+            filter: Some(StepFilter {
+                route: None,
+                consumer: Some("staff".to_owned()),
+                upstream: None,
+            }),
+            scope: Scope::new(Name::new("pay").ok()),
+        };
+        let summaries = steps.add_up(|parts, each| {
+            each(&summary_of(&["pay.a", "web.a"], 0..60, parts));
+            each(&summary_of(&["web.a"], 60..120, parts));
+        });
+        let requests: Vec<u64> = summaries.iter().map(Summary::requests).collect();
+        assert_eq!(requests, [1]);
     }
 }

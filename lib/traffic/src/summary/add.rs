@@ -1,7 +1,32 @@
-//! Adds a summary to counts.
+//! Adds a summary to counts, in full or only for some routes.
 
-use super::Summary;
-use crate::Counts;
+use base::clock::Timestamp;
+
+use super::{Parts, Summary};
+use crate::{Counts, stats::Mergeable};
+
+impl Summary {
+    /// Returns these parts of the summary as if only the wanted routes had had requests. Samples
+    /// have no route, so they are left out.
+    ///
+    /// The totals are added up again, so `self` needs the parts `routes` and `targets`.
+    #[must_use]
+    pub fn select_routes(&self, parts: Parts, is_wanted: impl Fn(&str) -> bool) -> Self {
+        let mut counts = Counts::default();
+        counts.add_rows(self, is_wanted);
+
+        for (_, stats) in counts.routes.iter() {
+            counts.totals.stats.merge(stats);
+        }
+        for (_, target) in counts.targets.iter(&counts.keys) {
+            counts.totals.response_times.merge(&target.times);
+        }
+        for (revision, at_s) in self.totals.revisions.iter().zip(&self.totals.installed_s) {
+            counts.totals.install(*revision, *at_s);
+        }
+        counts.summary(Timestamp::range_from_secs(self.from_s..self.to_s), parts)
+    }
+}
 
 impl Counts {
     /// Adds the statistics of these routes and of their upstreams, and nothing else.
@@ -23,16 +48,25 @@ impl Counts {
     pub fn add(&mut self, summary: &Summary) {
         let codes = summary.totals.stats.code_ids(&mut self.codes);
         summary.totals.add_to(&mut self.totals, &codes);
-        self.add_routes(summary, |_| true);
+        self.add_rows(summary, |_| true);
         if let Some(sampled) = &summary.sampled {
             sampled.add_to(&mut self.sampled);
         }
+    }
+
+    /// Adds all rows that belong to these routes.
+    fn add_rows(&mut self, summary: &Summary, is_wanted: impl Fn(&str) -> bool) {
+        self.add_routes(summary, &is_wanted);
 
         if let Some(callers) = &summary.callers {
-            let routes = self.routes.names.intern_all(callers.routes.iter());
+            let routes: Vec<Option<u32>> = callers
+                .routes
+                .iter()
+                .map(|name| is_wanted(name).then(|| self.routes.intern(name)))
+                .collect();
             let consumers = self.consumers.intern_all(callers.consumers.iter());
             for (route, consumer, caller) in callers.rows(summary.to_s) {
-                if let Some(route) = routes.get(route)
+                if let Some(Some(route)) = routes.get(route)
                     && let Some(consumer) = consumers.get(consumer)
                 {
                     self.add_caller(*route, *consumer, &caller);
@@ -40,11 +74,11 @@ impl Counts {
             }
             callers
                 .failures
-                .add_to(&mut self.failures, &mut self.keys, |_| true);
+                .add_to(&mut self.failures, &mut self.keys, &is_wanted);
         }
 
         if let Some(targets) = &summary.targets {
-            targets.add_to(&mut self.targets, &mut self.keys, |_| true);
+            targets.add_to(&mut self.targets, &mut self.keys, &is_wanted);
         }
     }
 }

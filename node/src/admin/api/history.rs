@@ -137,12 +137,12 @@ pub(super) fn is_listed(past: &Past, revision: Revision, objects: Option<&[(Kind
 }
 
 /// True if a caller with this scope may see the change that has made this revision.
-fn is_visible(past: &Past, scope: &Scope, revision: Revision) -> bool {
+pub(super) fn is_visible(past: &Past, scope: &Scope, revision: Revision) -> bool {
     scope.is_all() || past.is_change_of(scope.owner(), revision)
 }
 
 /// Fails if a team asks for a revision that is not one of its changes.
-fn check_visible(past: &Past, scope: &Scope, revision: Revision) -> Result<(), Refusal> {
+pub(super) fn check_visible(past: &Past, scope: &Scope, revision: Revision) -> Result<(), Refusal> {
     if is_visible(past, scope, revision) {
         return Ok(());
     }

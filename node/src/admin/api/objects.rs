@@ -198,7 +198,7 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
             from_s: None,
             to_s,
         };
-        traffic::traffic_by_object(&node, kind, &period).await?
+        traffic::traffic_by_object(&node, &call.caller.scope, kind, &period).await?
     } else {
         Default::default()
     };

@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use base::clock::Timestamp;
 use model::{
-    Config, Kind, Name, NodeId, Revision,
+    Config, Kind, NodeId, Revision, Scope,
     api::{
         BusiestConsumer, FormerNode, GetTraffic, ListUnusedRoutes, Quantiles, TrafficPeriod,
         TrafficReport, TrafficRow, TrafficTotal, UnusedRoutes,
@@ -62,7 +62,7 @@ fn time_range_s(period: &TrafficPeriod, now_s: u64) -> Result<Range<u64>, Refusa
     Ok(from_s..to_s)
 }
 
-fn read_query(parameters: &GetTraffic) -> Result<Query, Refusal> {
+fn read_query(parameters: &GetTraffic, scope: &Scope) -> Result<Query, Refusal> {
     let by = parameters
         .by
         .as_deref()
@@ -79,15 +79,23 @@ fn read_query(parameters: &GetTraffic) -> Result<Query, Refusal> {
     query
         .check()
         .map_err(|error| Refusal::invalid(error.to_string()))?;
+    if query.parts().sampled && !scope.is_all() {
+        return Err(Refusal::denied(format!(
+            "by: requests by {} are not counted for each route, so they are closed to teams: use \
+             `gwctl tap`, or ask the platform",
+            query.by
+        )));
+    }
     Ok(query)
 }
 
 async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport> {
     let now_s = Timestamp::now().as_secs();
     let range_s = time_range_s(&call.parameters.period, now_s)?;
-    let query = read_query(&call.parameters)?;
+    let scope = &call.caller.scope;
+    let query = read_query(&call.parameters, scope)?;
     let member = &*node.member()?;
-    let span = Span::new(range_s.clone(), query.parts());
+    let span = Span::new(range_s.clone(), query.parts()).within(scope);
     let Answers {
         mut answers,
         mut silent,
@@ -97,7 +105,7 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
 
     let sum = sum_by_node(&answers);
     let config = member.consensus.config().borrow().clone();
-    check_label(&query, &config)?;
+    check_label(&query, &config, scope)?;
     let label_of_route = |route: &str| {
         let route = config.routes.get(route)?;
         route
@@ -117,7 +125,7 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
     let report = TrafficReport {
         from_s: earliest_recorded_s(&answers).unwrap_or(range_s.start),
         to_s: range_s.end.min(now_s),
-        total: total(&query, sum.counts(), &config)?,
+        total: total(&query, sum.counts(), &config, scope)?,
         by: query.by.to_string(),
         rows: table.rows.into_iter().map(to_traffic_row).collect(),
         more: table.more,
@@ -203,7 +211,12 @@ fn quantiles(quantiles: traffic::Quantiles) -> Quantiles {
 }
 
 /// Returns the sum of the requests that pass the filters. Refuses a filter whose name is not known.
-fn total(query: &Query, counts: &Counts, config: &Config) -> Result<TrafficTotal, Refusal> {
+fn total(
+    query: &Query,
+    counts: &Counts,
+    config: &Config,
+    scope: &Scope,
+) -> Result<TrafficTotal, Refusal> {
     let QueryTotal { tally, durations } = query.total(counts);
     let Tally {
         requests,
@@ -215,7 +228,7 @@ fn total(query: &Query, counts: &Counts, config: &Config) -> Result<TrafficTotal
     } = tally;
     // Without any requests, a name in the filter may be mistyped.
     if requests == 0 {
-        check_names(query, config)?;
+        check_names(query, config, scope)?;
     }
     Ok(TrafficTotal {
         requests,
@@ -286,6 +299,7 @@ fn to_traffic_row(source: Row) -> TrafficRow {
 /// Returns the traffic of each route or consumer in a period, and the nodes that did not answer.
 pub(super) async fn traffic_by_object(
     node: &Node,
+    scope: &Scope,
     kind: Kind,
     period: &TrafficPeriod,
 ) -> Result<(search::Traffic, Vec<NodeId>), Refusal> {
@@ -304,7 +318,7 @@ pub(super) async fn traffic_by_object(
     };
     let now_s = Timestamp::now().as_secs();
     let member = &*node.member()?;
-    let span = Span::new(time_range_s(period, now_s)?, query.parts());
+    let span = Span::new(time_range_s(period, now_s)?, query.parts()).within(scope);
     let Answers { answers, silent } = ask_for(&node.traffic, member, span).await;
 
     let sum = sum_by_node(&answers);
@@ -338,14 +352,19 @@ async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedR
     let now_s = Timestamp::now().as_secs();
     let from_s = now_s.saturating_sub(period_length_s(call.parameters.since, UNUSED_PERIOD_S));
     let member = &*node.member()?;
-    let span = Span::new(from_s..now_s + 1, Parts::ROUTES).with_overlapping_days();
+    let scope = &call.caller.scope;
+    let span = Span::new(from_s..now_s + 1, Parts::ROUTES)
+        .within(scope)
+        .with_overlapping_days();
     let Answers { answers, silent } = ask_for(&node.traffic, member, span).await;
 
     let counts = add_up(&answers, FIRST_SPAN);
     let recorded_since_s = earliest_recorded_s(&answers).unwrap_or(now_s).min(now_s);
     let config = member.consensus.config().borrow().clone();
-    let is_unused = |name: &&Name| counts.route(name.as_str()).is_none();
-    let routes = config.routes.keys().filter(is_unused).cloned().collect();
+    let routes = config
+        .visible_names(scope, Kind::Route)
+        .filter(|name| counts.route(name.as_str()).is_none())
+        .collect();
     reply::json(&UnusedRoutes {
         from_s: recorded_since_s.max(from_s),
         routes,

@@ -100,6 +100,19 @@ impl Refusal {
         Self::not_found(suggest::unknown_object(config, scope, kind, name))
     }
 
+    /// Fails in the same way for a missing object and for one outside the scope.
+    pub(crate) fn unless_visible(
+        config: &Config,
+        scope: &Scope,
+        kind: Kind,
+        name: &Name,
+    ) -> Result<(), Self> {
+        if config.is_visible(scope, kind, name) && config.get(kind, name).is_some() {
+            return Ok(());
+        }
+        Err(Self::unknown_object(config, scope, kind, name))
+    }
+
     /// Fails if there are violations.
     pub(crate) fn unless_empty(violations: Vec<Violation>) -> Result<(), Self> {
         if violations.is_empty() {

@@ -32,7 +32,8 @@ pub(super) async fn admitted_requests(
         ..Query::new(By::Consumer)
     };
     let member = &*node.member()?;
-    let span = Span::new(times_s.clone(), query.parts());
+    let scope = &call.caller.scope;
+    let span = Span::new(times_s.clone(), query.parts()).within(scope);
     let Answers { answers, silent } = ask_for(&node.traffic, member, span).await;
     let sum = sum_by_node(&answers);
     let rows = query
@@ -59,7 +60,7 @@ pub(super) async fn admitted_requests(
 
     let config = member.consensus.config().borrow().clone();
     if items.is_empty() {
-        check_names(&query, &config)?;
+        check_names(&query, &config, scope)?;
     }
     // Neither row is a consumer: `NONE` has the anonymous requests, and `OTHERS` the consumers that
     // the statistics could not keep by name.
@@ -69,7 +70,9 @@ pub(super) async fn admitted_requests(
     let view = View::new(&node, &call.caller, &config);
     let selected = query.consumer.as_deref();
     for (name, entry) in &config.consumers {
-        if selected.is_none_or(|selected| selected == name.as_str()) {
+        if scope.includes(name.as_str())
+            && selected.is_none_or(|selected| selected == name.as_str())
+        {
             items.entry(name.to_string()).or_default().labels = labels(&entry.spec, view);
         }
     }

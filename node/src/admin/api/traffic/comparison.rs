@@ -11,7 +11,10 @@ use traffic::{Counts, Harm, Parts, Symptom};
 
 use super::{committed_at_s, earliest_recorded_s};
 use crate::{
-    admin::server::{Answer, Call, Refusal, reply},
+    admin::{
+        api::history,
+        server::{Answer, Call, Refusal, reply},
+    },
     blame::Change,
     cluster::{member::Member, questions::Answers},
     node::Node,
@@ -39,6 +42,8 @@ pub(super) async fn compare(
     let Revision(revision) = call.parameters.revision;
     let member = &*node.member()?;
     let config_history = member.consensus.past();
+    let scope = &call.caller.scope;
+    history::check_visible(&config_history, scope, Revision(revision))?;
     let newest = config_history.config.revision;
     if Revision(revision) > newest {
         return Err(Refusal::not_found(format!(
@@ -67,8 +72,8 @@ pub(super) async fn compare(
         ..Parts::ROUTES
     };
     let sums = vec![
-        Span::new(before_range_s, parts),
-        Span::new(after_range_s.clone(), parts),
+        Span::new(before_range_s, parts).within(scope),
+        Span::new(after_range_s.clone(), parts).within(scope),
     ];
     // Query each node for its totals in both windows. `silent` lists the nodes that don't answer.
     let question = TrafficQuestion { sums, steps: None };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use model::{Config, Kind, Name};
+use model::{Config, Kind, Name, Scope};
 use traffic::Query;
 
 use crate::admin::server::Refusal;
@@ -10,9 +10,10 @@ use crate::admin::server::Refusal;
 /// The maximum number of labels that an error lists.
 const LISTED_LABELS_MAX: usize = 50;
 
-/// Refuses a filter that names no object of the config. Call this only if the filters match no
-/// request, because a deleted object can still have requests.
-pub(super) fn check_names(query: &Query, config: &Config) -> Result<(), Refusal> {
+/// Refuses a filter that names no object in the scope. Call this only if the filters match no
+/// request, because a deleted object can still have requests. So can a consumer or upstream of the
+/// platform on a team's routes.
+pub(super) fn check_names(query: &Query, config: &Config, scope: &Scope) -> Result<(), Refusal> {
     let filters = [
         (Kind::Route, &query.route),
         (Kind::Consumer, &query.consumer),
@@ -20,29 +21,23 @@ pub(super) fn check_names(query: &Query, config: &Config) -> Result<(), Refusal>
     ];
     for (kind, name) in filters {
         // `(none)` is a placeholder, not a name.
-        if let Some(name) = name.as_deref().and_then(|name| Name::new(name).ok())
-            && config.get(kind, &name).is_none()
-        {
-            return Err(Refusal::unknown_object(
-                config,
-                &model::Scope::ALL,
-                kind,
-                &name,
-            ));
+        if let Some(name) = name.as_deref().and_then(|name| Name::new(name).ok()) {
+            Refusal::unless_visible(config, scope, kind, &name)?;
         }
     }
     Ok(())
 }
 
-/// Refuses to group by a label that no route has.
-pub(super) fn check_label(query: &Query, config: &Config) -> Result<(), Refusal> {
+/// Refuses to group by a label that no route in the scope has.
+pub(super) fn check_label(query: &Query, config: &Config, scope: &Scope) -> Result<(), Refusal> {
     let Some(label) = query.by.label() else {
         return Ok(());
     };
     let labels: BTreeSet<&str> = config
         .routes
-        .values()
-        .flat_map(|route| route.spec.labels.keys())
+        .iter()
+        .filter(|(name, _)| scope.includes(name.as_str()))
+        .flat_map(|(_, route)| route.spec.labels.keys())
         .map(Name::as_str)
         .collect();
     if labels.contains(label) {
