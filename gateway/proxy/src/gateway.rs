@@ -293,20 +293,24 @@ impl Gateway {
 
     /// Returns the state of the targets of this upstream, or of all upstreams, on this node.
     pub fn targets(&self, upstream: Option<&Name>) -> TargetHealthReport {
-        self.find_targets(upstream, None)
+        self.find_targets(&Scope::ALL, upstream, None)
     }
 
-    /// Like [`Self::targets`]. `target` limits the result to an address or a DNS name.
+    /// Like [`Self::targets`], for the upstreams in the scope. `target` limits the result to an
+    /// address or a DNS name.
     pub fn find_targets(
         &self,
+        scope: &Scope,
         upstream: Option<&Name>,
         target: Option<&str>,
     ) -> TargetHealthReport {
         let plan = self.plan.load_full();
-        match upstream {
-            Some(name) => view::targets_health(plan.upstream(name).into_iter(), target),
-            None => view::targets_health(plan.upstreams.values(), target),
-        }
+        let mut upstreams: Vec<_> = match upstream {
+            Some(name) => plan.upstream(name).into_iter().collect(),
+            None => plan.upstreams.values().collect(),
+        };
+        upstreams.retain(|upstream| scope.includes(upstream.name.as_str()));
+        view::targets_health(upstreams.into_iter(), target)
     }
 
     /// Returns all listening sockets if [`Settings::handovers`] is set. A duplicate of one keeps it

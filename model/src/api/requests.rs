@@ -24,16 +24,16 @@ crate::operations! {
         pub status: Option<String>,
         /// The maximum number of requests: 50 by default, and 1,000 at most.
         pub limit: Option<usize>,
-    }: GET "/v1/requests", Viewer => 200 FailedRequests;
+    }: GET "/v1/requests", Viewer => 200 FailedRequests, admits_teams = true;
 
     /// Find a recent failed or refused request by its id.
     GetFailedRequest {
         /// The id of the request, or one of its `other_ids`. Several requests can have the same id.
         pub id: String,
-    }: GET "/v1/requests/{id}", Viewer => 200 FailedRequests;
+    }: GET "/v1/requests/{id}", Viewer => 200 FailedRequests, admits_teams = true;
 
     /// List the reasons for which the gateway refuses or fails requests, with their next steps.
-    ListReasons: GET "/v1/reasons", Viewer => 200 Items<ReasonHelp>;
+    ListReasons: GET "/v1/reasons", Viewer => 200 Items<ReasonHelp>, admits_teams = true;
 }
 
 impl ListFailedRequests {

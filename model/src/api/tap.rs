@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::{NodeId, duration::OptionalText, size};
+use crate::{NodeId, Scope, duration::OptionalText, size};
 
 crate::operations! {
     /// Stream the requests of all nodes as they end, as one JSON object per line.
@@ -22,7 +22,8 @@ crate::operations! {
         /// Show this much of each body, at most 64KiB. This needs the role operator.
         #[serde(default, with = "size::Text")]
         pub body: u64,
-    }: GET "/v1/tap", Viewer => 200 TapLine, media_type = "application/x-ndjson";
+    }: GET "/v1/tap", Viewer => 200 TapLine, media_type = "application/x-ndjson",
+        admits_teams = true;
 }
 
 /// Selects the requests that a tap shows.
@@ -34,6 +35,9 @@ pub struct TapFilter {
     pub headers: bool,
     /// How many bytes of each body to show.
     pub body_bytes: usize,
+    /// Only the requests of the routes in this scope.
+    #[serde(default, skip_serializing_if = "Scope::is_all")]
+    pub scope: Scope,
 }
 
 impl TapFilter {

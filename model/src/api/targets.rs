@@ -15,7 +15,7 @@ crate::operations! {
         pub upstream: Option<Name>,
         /// Only this target: `IP:PORT`, or a DNS name as in the config.
         pub target: Option<String>,
-    }: GET "/v1/health/targets", Viewer => 200 TargetHealthReport;
+    }: GET "/v1/health/targets", Viewer => 200 TargetHealthReport, admits_teams = true;
 
     /// Send no new requests to a target. Its open requests continue.
     DrainTarget {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use gateway_proxy::{MatchedNames, RecentRequest, TapBatch, TapError};
 use model::{
-    Name,
+    Name, Scope,
     api::{
         FailedRequest, ListFailedRequests, PolicyCounts, RefusedAttempt, TapFilter,
         TargetHealthReport,
@@ -44,7 +44,11 @@ async fn find_targets(
     question: FindTargets,
 ) -> Result<TargetHealthReport, String> {
     node.with_gateway(|gateway| {
-        gateway.find_targets(question.upstream.as_ref(), question.target.as_deref())
+        gateway.find_targets(
+            &question.scope,
+            question.upstream.as_ref(),
+            question.target.as_deref(),
+        )
     })
 }
 
@@ -132,7 +136,12 @@ async fn get_recent_requests(
 
 /// Asks for the failed and refused requests of clients that match a filter.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct GetFailures(pub(crate) ListFailedRequests);
+pub(crate) struct GetFailures {
+    #[serde(flatten)]
+    pub(crate) filter: ListFailedRequests,
+    #[serde(default, skip_serializing_if = "Scope::is_all")]
+    pub(crate) scope: Scope,
+}
 
 impl Question for GetFailures {
     const NAME: &'static str = "failed_requests";
@@ -143,7 +152,7 @@ async fn get_failures(
     node: Arc<Node>,
     question: GetFailures,
 ) -> Result<Vec<FailedRequest>, String> {
-    node.with_gateway(|gateway| gateway.failed_requests(&question.0))
+    node.with_gateway(|gateway| gateway.failed_requests(&question.filter, &question.scope))
 }
 
 /// Opens a tap, which captures live requests that match a filter, or keeps the tap alive.
@@ -211,4 +220,21 @@ impl Question for CloseTap {
 
 async fn close_tap(node: Arc<Node>, question: CloseTap) -> Result<(), String> {
     node.with_gateway(|gateway| gateway.close_tap(&question.id))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_a_team_the_query_for_failures_is_only_its_filter() {
+        let filter = ListFailedRequests {
+            limit: Some(3),
+            ..Default::default()
+        };
+        let released = serde_json::to_string(&filter).unwrap();
+        let question: GetFailures = serde_json::from_str(&released).unwrap();
+        assert!(question.scope.is_all());
+        assert_eq!(serde_json::to_string(&question).unwrap(), released);
+    }
 }

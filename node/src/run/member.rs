@@ -6,7 +6,10 @@ use std::{
 };
 
 use anyhow::Context;
-use model::cluster::{Cluster, ClusterChange};
+use model::{
+    Scope,
+    cluster::{Cluster, ClusterChange},
+};
 use raft::{Consensus, OnRefusal, Storage};
 use tokio::{net::TcpListener, sync::watch};
 use tokio_util::sync::CancellationToken;
@@ -403,8 +406,11 @@ async fn expire_leases(node: Arc<Node>, member: Arc<Member>) {
 /// Ends the drains of addresses that have left their upstream.
 async fn expire_drains(node: Arc<Node>, member: Arc<Member>) {
     let is_missing = |upstream: &model::Name, address: &str| {
-        let count = node
-            .with_gateway(|gateway| gateway.find_targets(Some(upstream), Some(address)).targets);
+        let count = node.with_gateway(|gateway| {
+            gateway
+                .find_targets(&Scope::ALL, Some(upstream), Some(address))
+                .targets
+        });
         count == Ok(0)
     };
     drains::expire(&member, is_missing).await;

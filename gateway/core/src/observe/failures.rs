@@ -13,7 +13,10 @@ use std::{
     sync::Arc,
 };
 
-use model::api::{FailedRequest, ListFailedRequests};
+use model::{
+    Scope,
+    api::{FailedRequest, ListFailedRequests},
+};
 use parking_lot::Mutex;
 
 pub use self::log::{log_failure, log_tcp_failure};
@@ -33,9 +36,9 @@ const PENDING_MAX: usize = 16 * BATCH_LEN;
 pub struct Failures(Mutex<FailureStore>);
 
 impl Failures {
-    /// Returns the newest requests that match the filter, without the id of the node.
-    pub fn list(&self, filter: &ListFailedRequests) -> Vec<FailedRequest> {
-        let mut failures = self.0.lock().find(filter);
+    /// Returns the newest requests in the scope that match the filter, without the id of the node.
+    pub fn list(&self, filter: &ListFailedRequests, scope: &Scope) -> Vec<FailedRequest> {
+        let mut failures = self.0.lock().find(filter, scope);
         failures.sort_by_key(|failure| Reverse(failure.at_ms));
         failures
             .iter()
@@ -168,7 +171,9 @@ mod tests {
     /// Returns the sorted ids of the requests that match a filter in JSON.
     fn ids(recorder: &FailureRecorder, filter: &str) -> String {
         recorder.flush();
-        let found = recorder.shared.list(&serde_json::from_str(filter).unwrap());
+        let found = recorder
+            .shared
+            .list(&serde_json::from_str(filter).unwrap(), &Scope::ALL);
         let mut ids: Vec<String> = found
             .into_iter()
             .map(|request| request.request_id)
@@ -280,5 +285,28 @@ mod tests {
         assert_eq!(recorder.pending.borrow().len(), PENDING_MAX);
         drop(reading);
         assert_eq!(ids(&recorder, r#"{"limit": 2}"#), "aa");
+    }
+
+    #[test]
+    fn a_team_finds_only_the_requests_of_its_routes() {
+        let recorder = FailureRecorder::new(Arc::default());
+        for route in ["pay.a", "web.a", "pay", ""] {
+            send(&recorder, ["same", route, "staff"], (500, None, 0));
+        }
+
+        let scope = Scope::new(Name::new("pay").ok());
+        for (filter, expected) in [
+            (r#"{"limit": 1}"#, "pay.a"),
+            (r#"{"id": "same"}"#, "pay.a"),
+            (r#"{"consumer": "staff"}"#, "pay.a"),
+            (r#"{"route": "web.a"}"#, ""),
+            (r#"{"route": "(none)"}"#, ""),
+        ] {
+            let found = recorder
+                .shared
+                .list(&serde_json::from_str(filter).unwrap(), &scope);
+            let routes: String = found.into_iter().map(|one| one.route.unwrap()).collect();
+            assert_eq!(routes, expected, "{filter}");
+        }
     }
 }

@@ -28,7 +28,8 @@ use crate::support::{
     timer::{self, CoarseInstant},
 };
 
-/// The maximum number of taps on a node.
+/// The maximum number of taps of the platform on a node. All teams together can have as many, so
+/// that they can't take the platform's slots.
 const TAPS_MAX: usize = 4;
 /// The memory budget of each tap for unread requests. One more budget of this size is shared by all
 /// taps for the bodies of running requests.
@@ -195,7 +196,10 @@ impl Taps {
         }
         let tap = Arc::new(Tap::new(id, filter, &self.policy_fields)?);
         self.update(|open_taps| {
-            if open_taps.len() >= TAPS_MAX {
+            let same_pool = open_taps
+                .iter()
+                .filter(|open| open.filter.scope.is_all() == filter.scope.is_all());
+            if same_pool.count() >= TAPS_MAX {
                 return Err(TapError::TooMany);
             }
             open_taps.push(tap.clone());
@@ -295,6 +299,10 @@ impl Tap {
 
     /// Queues a request if it meets the condition, and if the tap's limits allow it.
     fn record(&self, line: &Line<'_>) {
+        // This comes first, so that a condition never runs on the requests of other owners.
+        if !self.filter.scope.includes(line.route().unwrap_or_default()) {
+            return;
+        }
         if self.when.as_ref().is_some_and(|when| !when.matches(line)) {
             return;
         }
@@ -376,6 +384,7 @@ impl Tap {
 mod tests {
     use futures::FutureExt;
     use http::StatusCode;
+    use model::{Name, Scope};
 
     use super::*;
     use crate::observe::{Outcome, record::ExchangeRecord};
@@ -464,5 +473,42 @@ mod tests {
         assert!(
             open("running", 1).now_or_never().is_some() && open("new", 1).now_or_never().is_none()
         );
+    }
+
+    fn filter_of_team() -> TapFilter {
+        TapFilter {
+            scope: Scope::new(Name::new("pay").ok()),
+            ..TapFilter::default()
+        }
+    }
+
+    #[test]
+    fn the_tap_of_a_team_neither_shows_nor_counts_other_requests() {
+        let taps = Taps::new(false, Vec::new());
+        let tap = taps.begin("a", &filter_of_team()).unwrap();
+        for (route, requests) in [("web.a", 200), ("", 200), ("pay.a", 1)] {
+            let mut record = ExchangeRecord::example();
+            if let Ok(route) = Name::new(route) {
+                record.trail.set_route(&route, Default::default());
+            }
+            for _ in 0..requests {
+                taps.record(&Line::new(&record, &Outcome::default()).unwrap());
+            }
+        }
+
+        let batch = tap.read(&[]);
+        assert_eq!((batch.requests.len(), batch.skipped), (1, 0));
+        assert_eq!(batch.requests[0].line["route"], "pay.a");
+    }
+
+    #[test]
+    fn teams_cannot_take_the_taps_of_the_platform() {
+        let taps = Taps::new(false, Vec::new());
+        let filter = filter_of_team();
+        for id in ["a", "b", "c", "d"] {
+            taps.begin(id, &filter).unwrap();
+        }
+        assert_eq!(taps.begin("e", &filter).unwrap_err(), TapError::TooMany);
+        taps.begin("f", &TapFilter::default()).unwrap();
     }
 }

@@ -25,7 +25,7 @@ use gateway_core::{
 use http::{HeaderName, HeaderValue, Request};
 use http_body_util::Full;
 use model::{
-    Config, Entry, Name, Objects, Revision, Route,
+    Config, Entry, Name, Objects, Revision, Route, Scope,
     api::{ExplainRequest, ListFailedRequests, Trial, TrialRequest},
     route::{Listener, UpstreamCall, UpstreamCallMut},
 };
@@ -149,7 +149,9 @@ async fn run_untimed(
     let failures = gateway.server.shared.failures.clone();
     gateway.drain(Duration::ZERO).await;
     // The request has ended now, so its record is complete.
-    let failure_record = failures.list(&ListFailedRequests::default()).pop();
+    let failure_record = failures
+        .list(&ListFailedRequests::default(), &Scope::ALL)
+        .pop();
     let (policy, cause, reason) = failure_record
         .map(|record| (record.policy, record.cause, record.reason))
         .unwrap_or_default();

@@ -11,7 +11,7 @@ use gateway_core::{
     },
 };
 use model::{
-    Name,
+    Name, Scope,
     api::{FailedRequest, ListFailedRequests, TapFilter},
 };
 use tokio::{sync::oneshot, task::JoinHandle};
@@ -74,8 +74,13 @@ impl Gateway {
     }
 
     /// Returns the newest failed and refused requests that match the filter, without the node's id.
-    pub fn failed_requests(&self, filter: &ListFailedRequests) -> Vec<FailedRequest> {
-        self.server.shared.failures.list(filter)
+    /// A request is in the scope if its route is.
+    pub fn failed_requests(
+        &self,
+        filter: &ListFailedRequests,
+        scope: &Scope,
+    ) -> Vec<FailedRequest> {
+        self.server.shared.failures.list(filter, scope)
     }
 
     /// Returns the longest time since any worker last ran its event loop. Idle workers

@@ -110,7 +110,7 @@ async fn no_output_shows_the_credentials_of_a_request() {
         json!(
             gateway
                 .inner
-                .failed_requests(&serde_json::from_str("{}").unwrap())
+                .failed_requests(&serde_json::from_str("{}").unwrap(), &model::Scope::ALL)
         )
         .to_string()
     };

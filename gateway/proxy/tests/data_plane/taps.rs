@@ -117,9 +117,9 @@ async fn bodies_are_decompressed_but_not_shown_for_the_routes_that_issue_tokens(
         ],
     );
     let filter = TapFilter {
-        when: None,
         headers: true,
         body_bytes: 1_000,
+        ..TapFilter::default()
     };
     gateway.inner.open_tap("a", &filter).await.unwrap();
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use model::{
-    Name, Upstream,
+    Kind, Name, Upstream,
     api::{
         DrainTarget, GetTargetHealth, TargetHealth, TargetHealthReport, UndrainResult,
         UndrainTarget,
@@ -28,10 +28,17 @@ endpoints!(targets, drain, undrain);
 async fn targets(node: Arc<Node>, call: Call<GetTargetHealth>) -> Answer<TargetHealthReport> {
     let member = &*node.member()?;
     let GetTargetHealth { upstream, target } = call.parameters.clone();
+    let scope = call.caller.scope.clone();
+    let config = member.consensus.config().borrow().clone();
     if let Some(name) = &upstream {
-        find_upstream(member, name)?;
+        Refusal::unless_visible(&config, &scope, Kind::Upstream, name)?;
     }
-    let question = FindTargets { upstream, target };
+
+    let question = FindTargets {
+        upstream,
+        target,
+        scope,
+    };
     reply::json(&question.ask_all(member).await)
 }
 

@@ -4,7 +4,7 @@ use std::{cmp::Reverse, sync::Arc};
 
 use gateway_proxy::Reason;
 use model::{
-    StatusPattern,
+    Scope, StatusPattern,
     api::{
         FailedRequest, FailedRequests, GetFailedRequest, Items, ListFailedRequests, ListReasons,
         ReasonHelp,
@@ -24,7 +24,7 @@ endpoints!(list, get, reasons);
 const FILTER_BYTES_MAX: usize = 256;
 
 async fn list(node: Arc<Node>, call: Call<ListFailedRequests>) -> Answer<FailedRequests> {
-    reply::json(&find(&node, call.parameters.clone()).await?)
+    reply::json(&find(&node, &call.caller.scope, call.parameters.clone()).await?)
 }
 
 async fn get(node: Arc<Node>, call: Call<GetFailedRequest>) -> Answer<FailedRequests> {
@@ -33,7 +33,7 @@ async fn get(node: Arc<Node>, call: Call<GetFailedRequest>) -> Answer<FailedRequ
         id: Some(id.clone()),
         ..Default::default()
     };
-    let report = find(&node, filter).await?;
+    let report = find(&node, &call.caller.scope, filter).await?;
     if !report.items.is_empty() {
         return reply::json(&report);
     }
@@ -61,16 +61,27 @@ async fn reasons(_: Arc<Node>, _: Call<ListReasons>) -> Answer<Items<ReasonHelp>
 }
 
 /// Asks all nodes, and merges their answers.
-async fn find(node: &Node, filter: ListFailedRequests) -> Result<FailedRequests, Refusal> {
+async fn find(
+    node: &Node,
+    scope: &Scope,
+    filter: ListFailedRequests,
+) -> Result<FailedRequests, Refusal> {
     check(&filter)?;
     let items_max = filter.items_max();
-    let question = GetFailures(filter);
+    let question = GetFailures {
+        filter,
+        scope: scope.clone(),
+    };
     let member = &*node.member()?;
     let Answers { answers, silent } = member.ask(&question).await;
 
     let mut items = Vec::new();
     for (node_id, requests) in answers {
-        for request in requests {
+        for mut request in requests {
+            // The cause describes the rules of the policy, which a team may be unable to read.
+            if !scope.includes(request.policy.as_deref().unwrap_or_default()) {
+                request.cause = None;
+            }
             items.push(FailedRequest { node_id, ..request });
         }
     }

@@ -9,7 +9,7 @@ use gateway_proxy::{TapBatch, TapError};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use model::{
-    Code, NodeId,
+    Code, NodeId, Scope,
     api::{StartTap, TapFilter, TapLine, TapNotice, TappedRequest},
     event::MESSAGE_BYTES_MAX,
 };
@@ -45,7 +45,7 @@ type NodeAnswers = Answers<Result<TapBatch, TapError>>;
 
 /// Opens the tap on all nodes before it sends the response head.
 async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
-    let (filter, duration) = check(&call.parameters)?;
+    let (filter, duration) = check(&call.parameters, &call.caller.scope)?;
     if filter.shows_content() && !call.caller.role.may_see_values() {
         node.refusals.add(
             RefusalReason::RoleTooLow,
@@ -95,7 +95,7 @@ async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
 }
 
 /// Checks the limits of the parameters, and returns the filter and the duration of the tap.
-fn check(parameters: &StartTap) -> Result<(TapFilter, Duration), Refusal> {
+fn check(parameters: &StartTap, scope: &Scope) -> Result<(TapFilter, Duration), Refusal> {
     let invalid = |name: &str, reason: &str| Refusal::invalid(format!("{name}: {reason}"));
     let StartTap {
         when,
@@ -122,6 +122,7 @@ fn check(parameters: &StartTap) -> Result<(TapFilter, Duration), Refusal> {
         when,
         headers,
         body_bytes,
+        scope: scope.clone(),
     };
     Ok((filter, duration))
 }

@@ -192,6 +192,11 @@ impl<'e> Line<'e> {
         *self.time.get_or_init(Timestamp::now)
     }
 
+    /// Returns the name of the route, if one has matched.
+    pub(crate) fn route(&self) -> Option<&'e str> {
+        self.trail.route()
+    }
+
     /// True for a response with a server error.
     pub(super) fn is_error(&self) -> bool {
         self.outcome.status.as_u16() >= 500

@@ -12,7 +12,7 @@ use std::{
 use ahash::{HashMap, RandomState};
 use base::clock::Timestamp;
 use model::{
-    NodeId, StatusPattern,
+    NodeId, Scope, StatusPattern,
     api::{FailedRequest, ListFailedRequests, RequestAttempt},
 };
 use traffic::{NONE, Record, TARGET_ERROR};
@@ -301,12 +301,13 @@ impl FailureStore {
         }
     }
 
-    /// Returns the newest requests of each group that match the filter.
-    pub(super) fn find(&self, filter: &ListFailedRequests) -> Vec<Arc<Failure>> {
+    /// Returns the newest requests of each group that match the filter, for routes in the scope.
+    pub(super) fn find(&self, filter: &ListFailedRequests, scope: &Scope) -> Vec<Arc<Failure>> {
         let mut selected = Vec::new();
         for Group { failures, .. } in self.groups.values() {
             // Apart from the id, the filter reads only fields that the whole group shares.
             if let Some(oldest) = failures.front()
+                && scope.includes(oldest.route())
                 && oldest.is_selected(filter)
             {
                 let matching = failures
