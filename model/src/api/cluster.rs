@@ -14,7 +14,8 @@ use crate::{
 
 crate::operations! {
     /// Show the cluster as this node sees it.
-    GetCluster: GET "/v1/cluster", Viewer => 200 ClusterStatus, works_when_removed = true;
+    GetCluster: GET "/v1/cluster", Viewer => 200 ClusterStatus, works_when_removed = true,
+        admits_teams = true;
     /// Form a new cluster with this node.
     InitCluster: POST "/v1/cluster/init", Admin, InitRequest => 201 NewCluster,
         is_socket_only = true;

@@ -34,7 +34,7 @@ crate::operations! {
         pub policy: Option<Name>,
         /// Only the keys that count the requests of this consumer.
         pub consumer: Option<Name>,
-    }: GET "/v1/usage", Viewer => 200 QuotaReport;
+    }: GET "/v1/usage", Viewer => 200 QuotaReport, admits_teams = true;
 
     /// Reset the usage of quotas in the current period on all nodes.
     ResetQuotas: POST "/v1/usage/reset", Operator, KeySelection => 200 ResetResult,

@@ -13,23 +13,26 @@ use crate::{
 
 crate::operations! {
     /// Show the open change, all canaries and the default guard.
-    GetRollouts: GET "/v1/rollouts", Viewer => 200 RolloutStatus;
+    GetRollouts: GET "/v1/rollouts", Viewer => 200 RolloutStatus, admits_teams = true;
 
     /// Move the canary of a route to its next step.
     PromoteCanary {
         /// The name of the route.
         pub route: Name,
-    }: POST "/v1/rollouts/{route}/promote", Operator => 200 CanaryStatus, common = CLUSTER_WRITE;
+    }: POST "/v1/rollouts/{route}/promote", Operator => 200 CanaryStatus, common = CLUSTER_WRITE,
+        admits_teams = true;
     /// Send no more requests to the canary of a route.
     AbortCanary {
         /// The name of the route.
         pub route: Name,
-    }: POST "/v1/rollouts/{route}/abort", Operator => 200 CanaryStatus, common = CLUSTER_WRITE;
+    }: POST "/v1/rollouts/{route}/abort", Operator => 200 CanaryStatus, common = CLUSTER_WRITE,
+        admits_teams = true;
     /// Return the canary of a route to its first step.
     RestartCanary {
         /// The name of the route.
         pub route: Name,
-    }: POST "/v1/rollouts/{route}/restart", Operator => 200 CanaryStatus, common = CLUSTER_WRITE;
+    }: POST "/v1/rollouts/{route}/restart", Operator => 200 CanaryStatus, common = CLUSTER_WRITE,
+        admits_teams = true;
 
     /// Guard all changes that don't name their own guard.
     SetDefaultGuard: PUT "/v1/cluster/guard", Admin, DefaultGuard => 204, common = CLUSTER_WRITE;

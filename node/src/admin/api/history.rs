@@ -141,7 +141,7 @@ pub(super) fn is_visible(past: &Past, scope: &Scope, revision: Revision) -> bool
     scope.is_all() || past.is_change_of(scope.owner(), revision)
 }
 
-/// Fails if a team asks for a revision that is not one of its changes.
+/// Fails if a team asks for a revision that has not changed its objects.
 pub(super) fn check_visible(past: &Past, scope: &Scope, revision: Revision) -> Result<(), Refusal> {
     if is_visible(past, scope, revision) {
         return Ok(());

@@ -56,7 +56,7 @@ async fn report(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
         .map(|used| to_concurrency_item(used, view.me()))
         .collect();
     if items.is_empty() && in_flight.is_empty() {
-        check_names(member, &selection)?;
+        check_names(member, &call.caller.scope, &selection)?;
     }
     if !call.caller.role.may_see_values() {
         for item in &mut items {
@@ -79,22 +79,19 @@ async fn report(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
 
 /// Fails if the policy or consumer of a selection does not exist. Call it only if no key matches,
 /// because deleted objects can still have counts.
-pub(super) fn check_names(member: &Member, selection: &KeySelection) -> Result<(), Refusal> {
+pub(super) fn check_names(
+    member: &Member,
+    scope: &model::Scope,
+    selection: &KeySelection,
+) -> Result<(), Refusal> {
     let config = member.consensus.config().borrow().clone();
     let objects = [
         (Kind::Policy, &selection.policy),
         (Kind::Consumer, &selection.consumer),
     ];
     for (kind, name) in objects {
-        if let Some(name) = name
-            && config.get(kind, name).is_none()
-        {
-            return Err(Refusal::unknown_object(
-                &config,
-                &model::Scope::ALL,
-                kind,
-                name,
-            ));
+        if let Some(name) = name {
+            Refusal::unless_visible(&config, scope, kind, name)?;
         }
     }
     Ok(())

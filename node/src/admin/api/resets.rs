@@ -78,7 +78,7 @@ async fn reset(
 
     let keys = find_keys(member, selection, limit_type).await;
     let Some(last) = keys.last() else {
-        limits::check_names(member, selection)?;
+        limits::check_names(member, &call.caller.scope, selection)?;
         return Err(Refusal::not_found(limit_type.no_match_message()));
     };
     commit_resets(member, call, &options, &keys).await?;

@@ -25,14 +25,18 @@ endpoints!(status, promote, abort, restart, set_default, delete_default);
 /// Maximum number of retries after the leader has moved the same canary.
 const RETRIES: usize = 4;
 
-async fn status(node: Arc<Node>, _: Call<GetRollouts>) -> Answer<RolloutStatus> {
+async fn status(node: Arc<Node>, call: Call<GetRollouts>) -> Answer<RolloutStatus> {
     let member = &*node.member()?;
-    let (change, canaries) = rollout::status(member).await;
+    let scope = &call.caller.scope;
+    let (change, mut canaries) = rollout::status(member).await;
+    canaries.retain(|canary| scope.includes(canary.route.as_str()));
+
+    // Only the changes of the platform have guards.
     let default_guard = member.consensus.cluster().borrow().default_guard;
     reply::json(&RolloutStatus {
-        change,
+        change: change.filter(|_| scope.is_all()),
         canaries,
-        default_guard,
+        default_guard: default_guard.filter(|_| scope.is_all()),
     })
 }
 
@@ -90,12 +94,10 @@ async fn move_canary(
 ) -> Answer<CanaryStatus> {
     loop {
         let config = objects::fetch_newest_config(node, &call).await?;
+        Refusal::unless_visible(&config, &call.caller.scope, Kind::Route, route)?;
         let member = &*node.member()?;
         let Some(progress) = rollout::next_step(member, &config, route).await else {
-            return Err(match config.routes.get(route) {
-                Some(_) => Refusal::not_found(format!("route {route} has no canary")),
-                None => Refusal::unknown_object(&config, &model::Scope::ALL, Kind::Route, route),
-            });
+            return Err(Refusal::not_found(format!("route {route} has no canary")));
         };
 
         let progress =

@@ -32,7 +32,7 @@ endpoints!(status);
 /// Time limit for fetching the follower status from the leader.
 const FOLLOWERS_TIMEOUT: Duration = Duration::from_secs(1);
 
-async fn status(node: Arc<Node>, _: Call<GetCluster>) -> Answer<ClusterStatus> {
+async fn status(node: Arc<Node>, call: Call<GetCluster>) -> Answer<ClusterStatus> {
     let member = &*node.member()?;
     let (followers, pings) = tokio::join!(
         member.consensus.followers(FOLLOWERS_TIMEOUT),
@@ -44,6 +44,10 @@ async fn status(node: Arc<Node>, _: Call<GetCluster>) -> Answer<ClusterStatus> {
             entry.round_trip_ms = Some(millis(ping.round_trip));
             entry.transfer = ping.transfer;
         }
+    }
+    if !call.caller.scope.is_all() {
+        // An open change is always the platform's.
+        status.unconfirmed = None;
     }
     reply::json(&status)
 }

@@ -8,7 +8,7 @@ use std::{
 
 use ::limits::{Key, Limiter, Timestamp};
 use model::{
-    Config, NodeId, Usage,
+    Config, NodeId, Scope, Usage,
     api::{GetQuotas, KeySelection, NodeCount, QuotaReport, QuotaReportItem},
     usage::{QuotaUsage, period_key},
 };
@@ -39,7 +39,7 @@ async fn report(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
     let config = member.consensus.config().borrow().clone();
 
     let mut items = Vec::new();
-    for period in latest_periods(&committed, &selection, now_s) {
+    for period in latest_periods(&committed, &call.caller.scope, &selection, now_s) {
         let live = live_total(&member.limits.limiter, period.usage, now_s);
         items.push(to_quota_item(&period, live, now_s, &config));
     }
@@ -47,7 +47,7 @@ async fn report(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
 
     let keys = items.len();
     if keys == 0 {
-        limits::check_names(member, &selection)?;
+        limits::check_names(member, &call.caller.scope, &selection)?;
     }
     items.truncate(rows_max);
     if !call.caller.role.may_see_values() {
@@ -82,9 +82,11 @@ struct LatestPeriod<'u> {
     previous_total: Option<u64>,
 }
 
-/// Returns the latest period of each selected counter that has begun.
+/// Returns the latest period of each selected counter that has begun. A team gets only the counters
+/// of its own policies, because a shared policy also counts the requests of other owners.
 fn latest_periods<'u>(
     usage: &'u Usage,
+    scope: &Scope,
     selection: &KeySelection,
     now_s: u64,
 ) -> Vec<LatestPeriod<'u>> {
@@ -92,6 +94,7 @@ fn latest_periods<'u>(
     for used in usage.iter() {
         if used.is_quota()
             && used.begins_at().as_secs() <= now_s
+            && scope.includes(&used.policy)
             && selection.matches(&used.policy, &used.by)
         {
             by_counter
