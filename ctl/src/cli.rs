@@ -23,7 +23,9 @@ use crate::{
         requirement::RequirementSpec,
         revocation, rollout, route, rule_set, schema, secret, sink,
         sso::SsoSpec,
-        tap, targets, tcp_route, token, top, traffic, undo, upstream, usage, waf,
+        tap, targets, tcp_route,
+        team::TeamSpec,
+        token, top, traffic, undo, upstream, usage, waf,
     },
     failure::Failure,
     global::Global,
@@ -196,6 +198,9 @@ Examples:
     /// The cluster and its members.
     #[command(subcommand)]
     Cluster(cluster::Command),
+    /// Teams: owners of objects and requests that share the cluster.
+    #[command(subcommand)]
+    Team(Verbs<TeamSpec>),
     /// Tokens for the admin API.
     #[command(subcommand)]
     Token(token::Command),
@@ -350,6 +355,7 @@ impl Command {
             Command::Requests(requests) => requests.run(global).await,
             Command::Usage(usage) => usage.run(global).await,
             Command::Cluster(command) => command.run(global).await,
+            Command::Team(verb) => verb.run(global).await,
             Command::Token(command) => command.run(global).await,
             Command::Sso(verb) => verb.run(global).await,
             Command::Login(command) => command.run(global).await,
@@ -507,6 +513,7 @@ mod tests {
             "tcp-route add db --listener postgres --to 10.0.1.11:5432 --set idle_timeout=2h",
             "tcp-route explain db.example --listener proxy-tls",
             "apply -f - --prune --dry-run --wait all",
+            "plan -f - --prune --keep consumers,tcp-routes --keep groups --team pay",
             "cache purge --tag a --tag b --url https://api.example/x --soft --wait all",
             "route set a --guard off --detach",
             "route delete a --guard off",
@@ -551,6 +558,8 @@ mod tests {
             "cluster join",
             "cluster join a:1",
             "cache purge --soft",
+            "apply -f - --keep consumers",
+            "apply -f - --prune --keep keys",
         ] {
             let words =
                 std::iter::once("gwctl").chain(line.split(' ').filter(|word| !word.is_empty()));

@@ -22,7 +22,10 @@ use http::{HeaderMap, HeaderName, Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use model::api::{CommonParameters, NoBody, Operation};
+use model::{
+    Name,
+    api::{CommonParameters, GetSession, NoBody, Operation, TEAM_PARAMETER},
+};
 use resolver::Resolver;
 use rustls_pki_types::{CertificateDer, ServerName, pem::PemObject};
 use serde::de::DeserializeOwned;
@@ -63,6 +66,8 @@ pub(crate) struct Client {
     /// True if the client polls the cluster's status during a slow change, and keeps waiting while
     /// the status shows progress.
     watches_status: bool,
+    /// The team that each request names. The token of a team needs none.
+    team: Option<Name>,
 }
 
 enum Transport {
@@ -126,6 +131,7 @@ impl Client {
             addresses: Addresses::default(),
             timeout,
             watches_status: true,
+            team: None,
         }
     }
 
@@ -177,12 +183,28 @@ impl Client {
             addresses: Addresses::new(context.addresses.clone()),
             timeout,
             watches_status,
+            team: None,
         })
     }
 
     /// Replaces the timeout for a response.
     pub(crate) fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
+    }
+
+    /// Makes all requests act as this team.
+    pub(crate) fn with_team(self, team: Option<Name>) -> Self {
+        Self { team, ..self }
+    }
+
+    /// True if `--team` or the token limits this client to a team. Check this before an optional
+    /// request that is closed to teams, because the audit log would list it as refused.
+    pub(crate) async fn acts_as_team(&self) -> Result<bool, Failure> {
+        if self.team.is_some() {
+            return Ok(true);
+        }
+        let session = Box::pin(self.call(&GetSession {})).await?;
+        Ok(session.team.is_some())
     }
 
     /// Turns off status polling, for a token that is not allowed to read the cluster's status.
@@ -304,6 +326,10 @@ impl Client {
         read: impl AsyncFn(Response<Incoming>) -> Result<Result<T, Failure>, String>,
     ) -> Result<T, Failure> {
         self.check_socket_path()?;
+        // Operations that are closed to teams also get the parameter, so that they fail.
+        if let Some(team) = &self.team {
+            call.add_parameter(TEAM_PARAMETER, team.as_str());
+        }
         if call.is_write() {
             self.prepare_write(&mut call)?;
         }
@@ -363,9 +389,8 @@ impl Client {
         call.headers.push((header, random_hex()?));
 
         if self.timeout < NODE_TIMEOUT && !call.path.contains("timeout=") {
-            let separator = if call.path.contains('?') { '&' } else { '?' };
             let timeout = model::duration::format(node_timeout(self.timeout));
-            call.path.push_str(&format!("{separator}timeout={timeout}"));
+            call.add_parameter("timeout", &timeout);
         }
         Ok(())
     }

@@ -41,6 +41,7 @@ pub(crate) mod sso;
 pub(crate) mod tap;
 pub(crate) mod targets;
 pub(crate) mod tcp_route;
+pub(crate) mod team;
 pub(crate) mod token;
 pub(crate) mod top;
 pub(crate) mod traffic;

@@ -4,7 +4,7 @@ use std::{path::PathBuf, sync::OnceLock, time::Duration};
 
 use base::secret::Form;
 use clap::Args;
-use model::api::WaitFor;
+use model::{Name, api::WaitFor};
 
 use crate::{
     client::{
@@ -47,6 +47,10 @@ pub(crate) struct Global {
     /// Use the local socket of a node on this machine, which needs no token.
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) socket: Option<PathBuf>,
+    /// Act as this team: see and change only its objects. For `token create` and `login`, the team
+    /// of the new token.
+    #[arg(long, global = true, env = "PHALANX_TEAM", value_name = "NAME")]
+    pub(crate) team: Option<Name>,
     /// Output format. Tables fit the terminal; `wide` shows them whole.
     #[arg(short, long, global = true, value_enum, default_value_t)]
     pub(crate) output: Format,
@@ -79,6 +83,11 @@ impl Global {
     /// Returns a client for the node or cluster that the options, environment variables and context
     /// select. If they select none, it uses the node on this machine.
     pub(crate) fn client(&self) -> Result<Client, Failure> {
+        Ok(self.client_without_team()?.with_team(self.team.clone()))
+    }
+
+    /// Like [`Global::client`], but ignores `--team`.
+    pub(crate) fn client_without_team(&self) -> Result<Client, Failure> {
         if let Some(socket) = &self.socket {
             return Ok(Client::socket(socket.clone(), self.timeout));
         }

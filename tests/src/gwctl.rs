@@ -49,6 +49,7 @@ impl Gwctl {
             "PHALANX_ADDRESS",
             "PHALANX_TOKEN",
             "PHALANX_CA",
+            "PHALANX_TEAM",
             "PHALANX_JOIN_TOKEN",
             "COLUMNS",
             "SUDO_USER",

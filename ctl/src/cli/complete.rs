@@ -24,8 +24,8 @@ const VARIABLE: &str = "GWCTL_COMPLETE";
 const NAMES_MAX: usize = 100;
 /// The timeout for a request, because the user is waiting for the suggestions.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Options that select a cluster.
-const CLUSTER_OPTIONS: [&str; 3] = ["--context", "--socket", "--address"];
+/// Options that select a cluster, or a team in it.
+const CLUSTER_OPTIONS: [&str; 4] = ["--context", "--socket", "--address", "--team"];
 
 /// Prints the suggestions and exits, if a completion script started this process.
 pub(crate) fn complete_if_requested() {

@@ -28,7 +28,7 @@ const GROUPS: [(&str, &str); 5] = [
     ),
     (
         "Cluster",
-        "cluster floating-ip token sso login logout context audit",
+        "cluster floating-ip team token sso login logout context audit",
     ),
 ];
 /// Command names of other tools, separated by spaces, each with the commands to suggest instead.

@@ -20,6 +20,12 @@ impl RawCall {
     pub(super) fn is_write(&self) -> bool {
         self.method != Method::GET
     }
+
+    /// Appends a parameter to the query. The value must need no percent-encoding.
+    pub(super) fn add_parameter(&mut self, name: &str, value: &str) {
+        let separator = if self.path.contains('?') { '&' } else { '?' };
+        self.path.push_str(&format!("{separator}{name}={value}"));
+    }
 }
 
 /// A request for an operation that responds with a `T`.

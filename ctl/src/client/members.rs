@@ -20,6 +20,10 @@ async fn try_update_contexts(client: &Client, status: &ClusterStatus) -> Result<
     if status.removed {
         return Ok(());
     }
+    // On the local socket, the CA must be fetched, which is closed to teams.
+    if client.is_local() && client.team.is_some() {
+        return Ok(());
+    }
 
     let ca = trusted_ca(client).await?;
     let path = path()?;

@@ -1,7 +1,10 @@
 //! `gwctl apply` and `gwctl plan`: apply a document as one atomic change, or show its changes.
 
 use clap::Args;
-use model::api::{self, ApplyRequest};
+use model::{
+    Kind,
+    api::{self, ApplyRequest},
+};
 use model_files::MergedDocument;
 
 use crate::{
@@ -23,9 +26,33 @@ struct Document {
     file: Vec<String>,
     #[command(flatten)]
     values: ValueOptions,
-    /// Delete all objects that are not in the document, except keys and certificates.
+    /// Delete all objects that are not in the document, except keys, certificates and the objects
+    /// of other owners.
     #[arg(long)]
     prune: bool,
+    /// With --prune: delete no objects of this kind, such as `consumers`. Separate several with
+    /// commas.
+    #[arg(
+        long,
+        value_name = "KIND",
+        value_delimiter = ',',
+        value_parser = parse_kept_kind,
+        requires = "prune"
+    )]
+    keep: Vec<Kind>,
+}
+
+/// Parses the plural of a kind that documents have.
+fn parse_kept_kind(text: &str) -> Result<Kind, String> {
+    let kinds = Kind::ALL.into_iter().filter(|kind| kind.is_in_documents());
+    let plural = text.replace('-', "_");
+    kinds
+        .clone()
+        .find(|kind| kind.plural() == plural)
+        .ok_or_else(|| {
+            let choices: Vec<&str> = kinds.map(Kind::plural).collect();
+            format!("the kind must be one of {}", choices.join(", "))
+        })
 }
 
 impl Document {
@@ -35,7 +62,7 @@ impl Document {
         let request = ApplyRequest {
             document: json.unwrap_or_default(),
             prune: self.prune,
-            keep: Vec::new(),
+            keep: self.keep.clone(),
             dry_run: false,
         };
         Ok((request, origins))
@@ -60,6 +87,7 @@ fn announce_cluster(global: &Global) -> Result<Client, Failure> {
 #[command(before_help = "\
 Examples:
   gwctl apply -f config/ --prune
+  gwctl apply -f config/ --prune --keep consumers
   gwctl apply -f config/ --guard 5m
   gwctl apply -f config/ --guard 5m --one-node-first=gw-2 --detach")]
 pub(crate) struct Apply {
@@ -68,7 +96,9 @@ pub(crate) struct Apply {
     /// Only show the changes, without applying them.
     #[arg(long)]
     dry_run: bool,
-    /// Apply the document only if the configuration is still at this revision, which `plan` prints.
+    /// Apply the document only if your objects are unchanged since this revision, which `plan`
+    /// prints.
+    /// Changes of keys and of other owners' objects don't count.
     #[arg(long, value_name = "REVISION")]
     base: Option<u64>,
     #[command(flatten)]

@@ -9,7 +9,7 @@ use model::{
 
 use crate::{
     client::NodeNames,
-    command::history::{EventOptions, describe_objects},
+    command::history::{EventOptions, describe_objects, format_author},
     failure::Failure,
     global::Global,
     output::{
@@ -72,7 +72,7 @@ fn describe(report: &AuditReport, now_ms: u64) -> String {
     Columns::new(&report.items)
         .column("NUMBER", |event| event.number)
         .column("TIME", |event| format_time(event.at_ms, now_ms))
-        .column("BY", |event| &event.author)
+        .column("BY", format_author)
         .column("FROM", |event| format_source(&event.action))
         .column("REQUEST", |event| &event.action.request)
         .column("OBJECTS", subject)

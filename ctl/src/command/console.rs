@@ -80,6 +80,10 @@ impl Console {
         // Fail early, instead of in the browser, if no node is reachable.
         client.download(&GetConsole {}).await?;
         client.call(&GetCluster {}).await?;
+        if client.acts_as_team().await? {
+            return Err(Failure::unauthenticated("the console is closed to teams")
+                .hint("use a token of the platform, without --team"));
+        }
 
         let (listener, port) = browser::listen().await?;
         let proxy = Proxy {

@@ -159,6 +159,14 @@ impl Diff {
     }
 }
 
+/// Formats the author of an event, for example `ana` or `ci (team pay)`.
+pub(crate) fn format_author(event: &Event) -> String {
+    match &event.action.team {
+        Some(team) => format!("{} (team {team})", event.author),
+        None => event.author.clone(),
+    }
+}
+
 /// Describes the objects of an event, for example `create 3 routes, update upstream orders`.
 pub(crate) fn describe_objects(event: &Event) -> String {
     if event.objects_total > OBJECTS_MAX {
@@ -199,7 +207,7 @@ fn describe(report: &HistoryReport, now_ms: u64) -> String {
     let mut table = Columns::new(&report.items)
         .column("REVISION", |event| event.revision.unwrap_or_default())
         .column("TIME", |event| format_time(event.at_ms, now_ms))
-        .column("BY", |event| &event.author)
+        .column("BY", format_author)
         .column("CHANGED", describe_objects);
     let has_verdicts = report
         .items
@@ -253,7 +261,7 @@ pub(crate) fn describe_change(change: &ChangeReport) -> String {
     let revision = event.revision.unwrap_or_default();
     let mut text = format!(
         "revision {revision} by {}, {}\n",
-        sanitize(&event.author),
+        sanitize(&format_author(event)),
         format_time(event.at_ms, Timestamp::now().as_millis())
     );
     if !event.action.message.is_empty() {
@@ -410,6 +418,14 @@ REVISION  TIME    BY   CHANGED  GUARD     MESSAGE
             describe_objects(&change),
             "create 2 routes, update route b, delete group trial"
         );
+    }
+
+    #[test]
+    fn an_author_has_a_team_only_if_the_event_has_one() {
+        let mut change = event(1, &[("route", "pay.cards")], "");
+        assert_eq!(format_author(&change), "ana");
+        change.action.team = Some(Name::new("pay").unwrap());
+        assert_eq!(format_author(&change), "ana (team pay)");
     }
 
     #[test]

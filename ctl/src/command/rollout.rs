@@ -49,7 +49,14 @@ impl Command {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let call = match self {
             Self::Status => {
-                let status = global.client()?.call(&GetRollouts {}).await?;
+                let client = global.client()?;
+                let status = client.call(&GetRollouts {}).await?;
+                // A team can't see the platform's change, so "No open change" could be wrong.
+                if client.acts_as_team().await? {
+                    return output::print(global.output, &status, |status| {
+                        format::describe_canaries(&status.canaries)
+                    });
+                }
                 return output::print(global.output, &status, format::status);
             }
             Self::Promote(action) => action.into_call(|route| PromoteCanary { route }),

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::Role;
+use crate::{Name, cluster::Role};
 
 crate::operations! {
     /// Show the name and the role of the caller. If the caller is unknown, the status is 204.
@@ -47,6 +47,9 @@ pub struct Session {
     pub name: String,
     /// The role of the caller.
     pub role: Role,
+    /// The team of the caller's token, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<Name>,
     /// True if the caller has a session cookie, and so can log out.
     pub has_cookie: bool,
     /// The name of the context. Only `gwctl console` adds it.

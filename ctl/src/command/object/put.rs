@@ -413,8 +413,26 @@ impl<S: Spec> Writer<'_, S> {
             keep: Vec::new(),
             dry_run: false,
         };
-        let call = Call::new(&Apply {}, &request, &self.parameters()).if_match(Some(revision));
+        let parameters = CommonParameters {
+            team: self.fetch_team().await,
+            ..self.parameters()
+        };
+        let call = Call::new(&Apply {}, &request, &parameters).if_match(Some(revision));
         Ok(PreparedWrite { call, document })
+    }
+
+    /// Fetches the team that owns the object, unless `--team` names one. The platform needs no
+    /// `--team` for a single object, but a request with a document must name the team.
+    async fn fetch_team(&self) -> Option<Name> {
+        if self.global.team.is_some() {
+            return None;
+        }
+        let (prefix, _) = self.name.split_once('.')?;
+        // This also fails if the node is too old to know teams.
+        let team = Box::pin(fetch_existing(self.client, Kind::Team, prefix))
+            .await
+            .ok()?;
+        Some(team.name)
     }
 
     /// Fetches the revision of the whole config, which each page of a list has.
@@ -503,7 +521,10 @@ impl<S: Spec> Writer<'_, S> {
             keep: Vec::new(),
             dry_run: true,
         };
-        let parameters = self.options.write_options.parameters(self.global);
+        let parameters = CommonParameters {
+            team: self.fetch_team().await,
+            ..self.options.write_options.parameters(self.global)
+        };
         let call = Call::new(&Apply {}, &request, &parameters);
         let planned = match self.client.send(call).await {
             Ok(planned) => planned,

@@ -31,7 +31,7 @@ pub(super) fn status(status: &RolloutStatus) -> String {
 }
 
 /// Formats the states of the canaries, their notes, and their traffic.
-fn describe_canaries(canaries: &[CanaryStatus]) -> String {
+pub(super) fn describe_canaries(canaries: &[CanaryStatus]) -> String {
     if canaries.is_empty() {
         return "No canaries\n".to_owned();
     }

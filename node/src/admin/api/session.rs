@@ -68,6 +68,7 @@ fn describe(call: Context, has_cookie: bool) -> Answer<Session> {
     let session = Session {
         name: call.caller.label,
         role: call.caller.role,
+        team: call.caller.scope.team().cloned(),
         has_cookie,
         context: None,
     };
