@@ -184,6 +184,11 @@ impl Role {
     pub fn may_see_values(self) -> bool {
         self >= Self::Operator
     }
+
+    /// True if the token of a team can have this role.
+    pub fn is_for_teams(self) -> bool {
+        matches!(self, Self::Viewer | Self::Operator)
+    }
 }
 
 /// A token for the admin API.

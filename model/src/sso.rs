@@ -66,6 +66,25 @@ pub struct SsoGrant {
     pub when: String,
     /// The role of the token. It can't be `registrar`.
     pub role: Role,
+    /// The grant counts only for `gwctl login --team` with this team. The role must then be
+    /// `viewer` or `operator`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-level" = 2))]
+    pub team: Option<Name>,
+}
+
+impl SsoGrant {
+    /// Returns the role that this grant gives to a login for `team`, or for the platform.
+    pub fn role_for(&self, team: Option<&Name>) -> Option<Role> {
+        // A grant without a team also counts for each team, because the platform reaches them all.
+        if self.team.is_some() && self.team.as_ref() != team {
+            return None;
+        }
+        match team {
+            Some(_) => Some(self.role.min(Role::Operator)),
+            None => Some(self.role),
+        }
+    }
 }
 
 /// How to connect to a provider.

@@ -26,6 +26,7 @@ use crate::{
 Examples:
   gwctl login --address gw1.corp:9000 --ca ca.pem
   gwctl login --sso corp --no-browser
+  gwctl login --team pay
   echo \"$ID_TOKEN\" | gwctl login --jwt-file -
 
 The new token replaces the token in the context of the cluster. To keep that token, name a new
@@ -52,7 +53,8 @@ impl Login {
         let mut context = merge(contexts.contexts.get(&name), &options)?;
 
         let client = Client::anonymous(&context, global.timeout)?;
-        let request = self.authenticate(&client).await?;
+        let mut request = self.authenticate(&client).await?;
+        request.team.clone_from(&global.team);
         let login = client.call_with(&LogIn {}, &request).await?;
 
         context.token = login.token;
@@ -70,15 +72,20 @@ impl Login {
 
         let label = login.label;
         let role = format!("{:?}", login.role).to_lowercase();
-        let summary = json!({
+        let mut summary = json!({
             "context": name,
             "label": label,
             "role": role,
             "expires_at_ms": login.expires_at_ms,
         });
+        let mut in_team = String::new();
+        if let Some(team) = &global.team {
+            summary["team"] = json!(team);
+            in_team = format!(" in team {team}");
+        }
         output::print(global.output, &summary, |_| {
             format!(
-                "Logged in as {} with the role {role}.\nContext: {}\nExpires: {}\n",
+                "Logged in as {} with the role {role}{in_team}.\nContext: {}\nExpires: {}\n",
                 sanitize(&label),
                 sanitize(&name),
                 format_expiry(login.expires_at_ms),

@@ -44,11 +44,15 @@ For pipelines, write `audience: [NAME]` in place of `client`.";
 
     fn cells(spec: &Value) -> Vec<String> {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let roles = spec["grants"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .map(|grant| text(&grant["role"]));
+        let roles =
+            spec["grants"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .map(|grant| match grant["team"].as_str() {
+                    Some(team) => format!("{} (team {team})", text(&grant["role"])),
+                    None => text(&grant["role"]),
+                });
         vec![
             text(&spec["issuer"]),
             text(&spec["client"]["id"]),

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use crate::{
     client::{
-        self, Client,
+        self,
         context::{Context, line},
         members,
     },
@@ -86,7 +86,7 @@ fn is_loopback(address: &str) -> bool {
 /// Commands for admin tokens.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Create a token, which is shown only once.
+    /// Create a token, which is shown only once. With --team, it is limited to that team.
     #[command(visible_alias = "issue")]
     Create {
         /// Role of the token.
@@ -115,7 +115,6 @@ pub(crate) enum Command {
 impl Command {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let client = global.client()?;
         match self {
             Self::Create {
                 role,
@@ -126,13 +125,14 @@ impl Command {
                 let request = AdminTokenRequest {
                     role: role.into(),
                     upstream,
+                    team: global.team.clone(),
                     label,
                     ttl,
                 };
-                create(global, &client, &request).await
+                create(global, &request).await
             }
             Self::List => {
-                let tokens = client.call(&ListAdminTokens {}).await?;
+                let tokens = global.client()?.call(&ListAdminTokens {}).await?;
                 output::print(global.output, &tokens, |tokens| {
                     output::tokens::format_table(&tokens.items)
                 })
@@ -141,23 +141,22 @@ impl Command {
                 let delete = DeleteAdminToken {
                     id: parse_name(&id)?.to_string(),
                 };
-                client.call(&delete).await?;
+                global.client()?.call(&delete).await?;
                 output::write(&format!("The admin token {id} was deleted.\n"))
             }
         }
     }
 }
 
-async fn create(
-    global: &Global,
-    client: &Client,
-    request: &AdminTokenRequest,
-) -> Result<(), Failure> {
+async fn create(global: &Global, request: &AdminTokenRequest) -> Result<(), Failure> {
+    // `--team` names the team of the new token, and not of the caller.
+    let client = global.client_without_team()?;
+
     // Fetch the addresses and the CA first. The token is shown only once, so nothing may fail
     // between its creation and its output.
-    let status = status::fetch(client).await?;
+    let status = status::fetch(&client).await?;
     let addresses = client.addresses.updated(&client.addresses.order(), &status);
-    let ca = members::fetch_ca(client).await?;
+    let ca = members::fetch_ca(&client).await?;
 
     let NewAdminToken { id, token } = client.call_with(&CreateAdminToken {}, request).await?;
     let context = line::encode(&Context {

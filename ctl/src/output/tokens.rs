@@ -20,11 +20,12 @@ pub(crate) fn format_table(tokens: &[TokenInfo]) -> String {
         .text()
 }
 
-/// Formats the role, for example `viewer` or `registrar (jobs)`.
+/// Formats the role, for example `viewer`, `operator (team pay)` or `registrar (jobs)`.
 fn format_role(token: &TokenInfo) -> Option<String> {
     let role = format!("{:?}", token.role?).to_lowercase();
-    match &token.upstream {
-        Some(upstream) => Some(format!("{role} ({upstream})")),
-        None => Some(role),
+    match (&token.upstream, &token.team) {
+        (Some(upstream), _) => Some(format!("{role} ({upstream})")),
+        (None, Some(team)) => Some(format!("{role} (team {team})")),
+        (None, None) => Some(role),
     }
 }

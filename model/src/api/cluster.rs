@@ -159,6 +159,9 @@ pub struct AdminTokenRequest {
     /// For the role `registrar`: the upstream whose targets the token may register.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upstream: Option<Name>,
+    /// For the roles `viewer` and `operator`: the team to which the token is limited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<Name>,
     /// The name of the owner, for the audit log.
     pub label: String,
     /// How long the token is valid, for example `30d`. By default, the token never expires.
@@ -185,6 +188,9 @@ pub struct TokenInfo {
     /// The upstream of a registrar.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upstream: Option<Name>,
+    /// The team to which an admin token is limited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<Name>,
     /// The name of the owner.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub label: String,

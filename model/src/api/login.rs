@@ -12,7 +12,7 @@ crate::operations! {
     LogIn: POST "/v1/login", Public, LoginRequest => 200 NewLogin,
         is_login = true, creates_secret = true, body_bytes_max = 32 << 10;
     /// Delete the token of this request, if it came from a login. Other tokens stay valid.
-    LogOut: DELETE "/v1/login", Viewer => 204;
+    LogOut: DELETE "/v1/login", Viewer => 204, admits_teams = true;
 }
 
 /// The identity providers at which people can log in.
@@ -60,6 +60,9 @@ pub struct LoginRequest {
     /// The parameter `iss` that came with the code. Send it whenever there is one (RFC 9207).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub iss: Option<String>,
+    /// The team to which the token is limited. Without it, only grants without a team count.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<Name>,
 }
 
 /// Omits the fields, which are secrets.

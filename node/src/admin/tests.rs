@@ -480,6 +480,7 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
     }
 
     Box::pin(login::only_valid_proofs_get_tokens(&data)).await;
+    Box::pin(login::grants_of_a_team_count_only_for_that_team(&data)).await;
 
     // The node stops cleanly after a signal.
     kill_process(getpid(), Signal::TERM).unwrap();

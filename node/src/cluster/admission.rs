@@ -6,7 +6,7 @@ use gateway_proxy::Catalog;
 use model::{
     Change, Config, Name, Op, PolicyCatalog, Violation,
     check::{NeedsAdmin, VIOLATIONS_MAX},
-    cluster::ClusterChange,
+    cluster::{ClusterChange, Login},
     feature::{FEATURE_LEVEL, FeatureLevel, supported_level},
     schema::Marks,
 };
@@ -125,6 +125,12 @@ fn cluster_change_level(change: &ClusterChange) -> FeatureLevel {
         ClusterChange::Freeze { .. } if supported_level() > FEATURE_LEVEL => {
             FeatureLevel::from_number(supported_level().into())
         }
+        // Version 0.2.0 would ignore the team, and let the token reach all objects.
+        ClusterChange::PutAdminToken { token, .. }
+        | ClusterChange::LogIn {
+            login: Login { token, .. },
+            ..
+        } if token.team.is_some() => FeatureLevel::from_number(2),
         ClusterChange::Form { .. }
         | ClusterChange::Admit { .. }
         | ClusterChange::Update { .. }
@@ -341,6 +347,24 @@ mod tests {
             level(json!({"type": "quota", "limit": {"requests": 1, "per": "day"}})),
             1
         );
+    }
+
+    #[test]
+    fn tokens_and_logins_need_level_2_only_with_a_team() {
+        for (team, level) in [(None, 1), (Some("pay"), 2)] {
+            let token = json!({"digest": "", "role": "viewer", "label": "ci", "team": team});
+            let login = json!({"token": token, "sso": "corp", "sso_changed": 1, "number": 0});
+            let put = ClusterChange::PutAdminToken {
+                id: String::new(),
+                token: serde_json::from_value(token).unwrap(),
+            };
+            let log_in = ClusterChange::LogIn {
+                id: String::new(),
+                login: serde_json::from_value(login).unwrap(),
+            };
+            assert_eq!(cluster_change_level(&put).level, level);
+            assert_eq!(cluster_change_level(&log_in).level, level);
+        }
     }
 
     #[test]

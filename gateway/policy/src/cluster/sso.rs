@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use futures::future::BoxFuture;
-use model::{Code, Config, Name, Sso, cluster::Role};
+use model::{Code, Config, Name, Sso, cluster::Role, sso::SsoGrant};
 
 /// Checks logins against the `sso` objects of a config. `client` is the sender's address, for
 /// limits.
@@ -77,6 +77,16 @@ pub struct Verified {
     pub sso: Name,
     /// The claim `email`, or else `sub`. It can have any length and any characters.
     pub who: String,
-    /// The highest role of the true grants.
-    pub role: Option<Role>,
+    /// The grants whose condition is true.
+    pub grants: Vec<SsoGrant>,
+}
+
+impl Verified {
+    /// Returns the highest role that the grants give to a login for `team`, or for the platform.
+    pub fn role(&self, team: Option<&Name>) -> Option<Role> {
+        self.grants
+            .iter()
+            .filter_map(|grant| grant.role_for(team))
+            .max()
+    }
 }

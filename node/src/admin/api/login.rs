@@ -6,11 +6,11 @@ use base::{address::network, clock::Timestamp};
 use futures::future::join_all;
 use http::{HeaderValue, header};
 use model::{
-    Code, Name,
+    Code, Name, Owner,
     api::{
         ListLoginProviders, LogIn, LogOut, LoginProvider, LoginProviders, LoginRequest, NewLogin,
     },
-    cluster::{ClusterChange, Login},
+    cluster::{AdminToken, ClusterChange, Login},
     event::Action,
     sso::{PERSON_LIFETIME, PIPELINE_LIFETIME},
 };
@@ -73,6 +73,7 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
         ..
     } = call;
     let member = node.member()?;
+    let team = body.team.clone();
     let proof = read_proof(body)?;
     check_still_allowed(&member, &call)?;
 
@@ -83,18 +84,24 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
     let verified = single_sign_on(&node)?
         .verify(&config, &proof, client, &admit_code)
         .await;
-    let Verified { sso, who, role } =
-        verified.map_err(|LoginError { code, detail }| match code {
-            Code::Exhausted => Refusal::from_code(code, detail),
-            _ => refuse(&node, &call, None, code, detail),
-        })?;
+    let verified = verified.map_err(|LoginError { code, detail }| match code {
+        Code::Exhausted => Refusal::from_code(code, detail),
+        _ => refuse(&node, &call, None, code, detail),
+    })?;
 
-    let label = label(&sso, &who);
-    let Some((entry, role)) = config.sso.get(&sso).zip(role) else {
-        let text =
-            format!("no grant of the sso {sso} is true for {label}: ask an admin of the cluster");
+    let label = label(&verified.sso, &verified.who);
+    let role = verified.role(team.as_ref());
+    let Some((entry, role)) = config.sso.get(&verified.sso).zip(role) else {
+        let text = describe_missing_grant(&verified, &label, team.as_ref());
         return Err(refuse(&node, &call, Some(&label), Code::Denied, text));
     };
+    // Only a client with a grant for the team learns whether that team exists.
+    if let Some(team) = &team
+        && !config.teams.contains_key(team)
+    {
+        let text = format!("there is no team {team}: ask an admin of the cluster");
+        return Err(refuse(&node, &call, Some(&label), Code::Denied, text));
+    }
     if !node.logins.admit_token(&label, &proof, Instant::now()) {
         let text = "there are too many logins, or too many with this JWT: try again in a minute";
         return Err(Refusal::from_code(Code::Exhausted, text));
@@ -109,8 +116,8 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
     let expires_at = Timestamp::now() + lifetime;
     let stored = token.stored(role, label.clone(), Some(expires_at));
     let login = Login {
-        token: stored,
-        sso,
+        token: AdminToken { team, ..stored },
+        sso: verified.sso,
         sso_changed: entry.changed,
         // The cluster assigns the number when it stores the login.
         number: 0,
@@ -128,6 +135,18 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
         expires_at_ms: expires_at.as_millis(),
     })?;
     Ok(reply.with_header(header::CACHE_CONTROL, HeaderValue::from_static("no-store")))
+}
+
+/// Returns the error for a login without a role. It names only teams of the client's own grants.
+fn describe_missing_grant(verified: &Verified, label: &str, team: Option<&Name>) -> String {
+    let sso = &verified.sso;
+    let Some(granted) = verified.grants.iter().find_map(|grant| grant.team.as_ref()) else {
+        return format!(
+            "no grant of the sso {sso} is true for {label}: ask an admin of the cluster"
+        );
+    };
+    let owner = Owner::from_team(team);
+    format!("the sso {sso} grants {label} no role for {owner}: use `gwctl login --team {granted}`")
 }
 
 async fn log_out(node: Arc<Node>, call: Call<LogOut>) -> Answer<()> {
@@ -155,6 +174,7 @@ fn read_proof(request: LoginRequest) -> Result<Proof, Refusal> {
         nonce,
         redirect_uri,
         iss,
+        team: _,
     } = request;
     match (sso, jwt, code, verifier, nonce, redirect_uri) {
         (sso, Some(jwt), None, None, None, None) => Ok(Proof::Jwt { sso, jwt }),

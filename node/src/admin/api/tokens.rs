@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use base::clock::Timestamp;
 use model::{
+    Kind, Name,
     api::{
         CreateAdminToken, CreateJoinToken, DeleteAdminToken, DeleteJoinToken, Items,
         ListAdminTokens, ListJoinTokens, NewAdminToken, NewJoinToken, TokenInfo,
@@ -11,9 +12,12 @@ use model::{
     cluster::{AdminToken, ClusterChange, Role},
 };
 
-use super::cluster;
+use super::{
+    cluster,
+    write::{WriteOptions, catch_up},
+};
 use crate::{
-    admin::server::{Answer, Call, Refusal, reply},
+    admin::server::{Answer, Call, Context, Refusal, reply},
     identity,
     node::Node,
     tokens,
@@ -52,6 +56,7 @@ async fn list_join(node: Arc<Node>, _: Call<ListJoinTokens>) -> Answer<Items<Tok
         id: id.clone(),
         role: None,
         upstream: None,
+        team: None,
         label: String::new(),
         expires_at_ms: Some(token.expires_at_ms),
         uses_left: Some(token.uses_left),
@@ -112,6 +117,7 @@ async fn list_admin(node: Arc<Node>, _: Call<ListAdminTokens>) -> Answer<Items<T
         id: id.clone(),
         role: Some(token.role),
         upstream: token.upstream.clone(),
+        team: token.team.clone(),
         label: token.label.clone(),
         expires_at_ms: token.expires_at_ms,
         uses_left: None,
@@ -143,6 +149,9 @@ async fn create_admin(node: Arc<Node>, call: Call<CreateAdminToken>) -> Answer<N
             "labels that begin with `kubernetes:` are for controllers: choose another",
         ));
     }
+    if let Some(team) = &request.team {
+        check_team(&node, &call, team, request.role).await?;
+    }
 
     let expires_at_ms =
         parse_ttl_ms(request.ttl.as_deref())?.map(|ttl| Timestamp::now().as_millis() + ttl);
@@ -150,6 +159,7 @@ async fn create_admin(node: Arc<Node>, call: Call<CreateAdminToken>) -> Answer<N
     let expires_at = expires_at_ms.map(Timestamp::from_millis);
     let stored = AdminToken {
         upstream: request.upstream,
+        team: request.team,
         ..token.stored(request.role, request.label, expires_at)
     };
     let change = ClusterChange::PutAdminToken {
@@ -163,6 +173,30 @@ async fn create_admin(node: Arc<Node>, call: Call<CreateAdminToken>) -> Answer<N
         id: token.id.clone(),
         token: token.text(),
     })
+}
+
+/// Fails if the team can't get a token with this role. The state machine also refuses an unknown
+/// team, but only after the proposal has required a higher feature level.
+async fn check_team(node: &Node, call: &Context, team: &Name, role: Role) -> Result<(), Refusal> {
+    if !role.is_for_teams() {
+        return Err(Refusal::invalid(format!(
+            "role must be viewer or operator for a token of team {team}"
+        )));
+    }
+
+    let member = &*node.member()?;
+    let timeout = WriteOptions::read(call)?.timeout();
+    catch_up(member, call, timeout).await?;
+    let config = member.consensus.config().borrow().clone();
+    if config.teams.contains_key(team) {
+        return Ok(());
+    }
+    Err(Refusal::unknown_object(
+        &config,
+        &call.caller.scope,
+        Kind::Team,
+        team,
+    ))
 }
 
 async fn delete_admin(node: Arc<Node>, call: Call<DeleteAdminToken>) -> Answer<()> {

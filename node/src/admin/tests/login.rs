@@ -76,6 +76,10 @@ async fn invalid_objects_are_refused(data: &Path, sso: &Value) {
             json!([{"when": "request.path == '/'", "role": "admin"}]),
         ),
         ("grants", json!([{"when": "'platform'", "role": "admin"}])),
+        (
+            "grants",
+            json!([{"when": "true", "role": "admin", "team": "pay"}]),
+        ),
         ("tls", json!({})),
         ("client", json!({"id": "people", "secret": "none"})),
     ] {
@@ -125,6 +129,46 @@ async fn codes_go_only_to_their_provider(data: &Path, issuer: &str) {
     }
     // This code passes the check, but the provider has no token endpoint.
     assert_eq!(redeem("ci", Some(issuer)).await.0, 503);
+}
+
+pub(super) async fn grants_of_a_team_count_only_for_that_team(data: &Path) {
+    let key = Ed25519KeyPair::generate().unwrap();
+    let issuer = start_provider(&key).await;
+    let grants = json!([
+        {"when": "claims.sub == 'ana'", "role": "admin"},
+        {"when": "claims.sub == 'bo'", "role": "viewer", "team": "pay"},
+    ]);
+    let sso = json!({"issuer": issuer, "audience": ["prod"], "grants": grants});
+    for (path, spec) in [
+        ("/v1/sso/corp", sso),
+        ("/v1/teams/pay", json!({})),
+        ("/v1/teams/web?wait=all", json!({})),
+    ] {
+        assert_eq!(send(data, Method::PUT, path, spec).await.0, 200, "{path}");
+    }
+
+    let tokens = count(data, "/v1/tokens").await;
+    let exp = Timestamp::now().as_secs() + 3_600;
+    for (sub, team, field, expected) in [
+        ("bo", Some("pay"), "role", "viewer"),
+        ("bo", None, "detail", "gwctl login --team pay"),
+        ("bo", Some("web"), "detail", "no role for team web"),
+        ("bo", Some("none"), "detail", "no role for team none"),
+        ("ana", Some("pay"), "role", "operator"),
+        ("ana", Some("none"), "detail", "there is no team none"),
+    ] {
+        let claims = json!({"iss": issuer, "aud": "prod", "sub": sub, "exp": exp});
+        let mut body = json!({"jwt": sign(&key, "EdDSA", &claims)});
+        if let Some(team) = team {
+            body["team"] = json!(team);
+        }
+        let (_, response) = send(data, Method::POST, "/v1/login", body).await;
+        assert!(response[field].to_string().contains(expected), "{response}");
+    }
+    assert_eq!(count(data, "/v1/tokens").await, tokens + 2);
+
+    send(data, Method::DELETE, "/v1/teams/pay?wait=all", Value::Null).await;
+    assert_eq!(count(data, "/v1/tokens").await, tokens);
 }
 
 pub(super) async fn only_valid_proofs_get_tokens(data: &Path) {

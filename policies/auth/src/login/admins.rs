@@ -9,7 +9,7 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 use base::{clock::Timestamp, log_limit::LogLimit};
 use expression::{COST_ON_WORKER, Program, Value};
 use futures::{FutureExt, future::BoxFuture};
-use model::{Code, Config, Name, Sso, cluster::Role, sso::SsoGrant};
+use model::{Code, Config, Name, Sso, sso::SsoGrant};
 use parking_lot::Mutex;
 use policy::{
     Reason,
@@ -162,14 +162,14 @@ fn display_name(claims: &Value) -> Option<String> {
     nonempty_claim("email").or_else(|| nonempty_claim("sub"))
 }
 
-/// Returns the highest role among the grants whose condition is true. The conditions are compiled
-/// on each call, which only a verified login can cause.
-fn highest_granted_role(sso: &Sso, claims: &Value) -> Option<Role> {
+/// Returns the grants whose condition is true. The conditions are compiled on each call, which
+/// only a verified login can cause.
+fn true_grants(sso: &Sso, claims: &Value) -> Vec<SsoGrant> {
     sso.grants
         .iter()
         .filter(|grant| grant_applies(grant, claims))
-        .map(|grant| grant.role)
-        .max()
+        .cloned()
+        .collect()
 }
 
 /// True if the condition of a grant holds. A condition that fails to compile or run grants nothing.
@@ -180,7 +180,7 @@ fn grant_applies(grant: &SsoGrant, claims: &Value) -> bool {
     })
 }
 
-/// Derives the admin's name and role from the claims of a verified token.
+/// Derives the admin's name and grants from the claims of a verified token.
 fn identify_admin(name: &Name, sso: &Sso, claims: &Value) -> Result<Verified, LoginError> {
     let claims = &without_unverified(claims.clone());
     let who = display_name(claims)
@@ -188,7 +188,7 @@ fn identify_admin(name: &Name, sso: &Sso, claims: &Value) -> Result<Verified, Lo
     Ok(Verified {
         sso: name.clone(),
         who,
-        role: highest_granted_role(sso, claims),
+        grants: true_grants(sso, claims),
     })
 }
 
@@ -383,12 +383,18 @@ impl SingleSignOn for AdminLogins {
 
 #[cfg(test)]
 mod tests {
+    use model::cluster::Role;
     use serde_json::json;
 
     use super::*;
 
     fn claims(json: &serde_json::Value) -> Value {
         Value::from_json(json.to_string()).unwrap()
+    }
+
+    fn highest_granted_role(sso: &Sso, claims: &Value) -> Option<Role> {
+        let name = Name::new("corp").unwrap();
+        identify_admin(&name, sso, claims).unwrap().role(None)
     }
 
     #[test]
@@ -420,7 +426,7 @@ mod tests {
                 "{given}"
             );
             assert_eq!(
-                login.and_then(|login| login.role).is_some(),
+                login.and_then(|login| login.role(None)).is_some(),
                 name == Some("a@b"),
                 "{given}"
             );
@@ -439,9 +445,8 @@ mod tests {
             json!("ex-platform"),
             json!(["a"]),
         ];
-        let granted = groups.map(|groups| {
-            highest_granted_role(&sso, &claims(&json!({"groups": groups}))).is_some()
-        });
+        let granted =
+            groups.map(|groups| !true_grants(&sso, &claims(&json!({"groups": groups}))).is_empty());
         assert_eq!(granted, [true, true, false, false]);
     }
 

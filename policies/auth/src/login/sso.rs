@@ -93,7 +93,10 @@ fn check_grant(sso: &Sso, grant: &SsoGrant, path: &str, violations: &mut Violati
         Err(problems) => violations.add_problems(&when_path, &problems),
     }
 
-    if grant.role == Role::Registrar {
+    if grant.team.is_some() && !grant.role.is_for_teams() {
+        let message = "must be viewer or operator, because the grant has a team";
+        violations.add(format!("{path}.role"), message.to_owned());
+    } else if grant.role == Role::Registrar {
         let message = "must be viewer, operator or admin. A registrar needs `gwctl token create`";
         violations.add(format!("{path}.role"), message.to_owned());
     }

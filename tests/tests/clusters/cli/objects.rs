@@ -222,6 +222,47 @@ fn a_mistyped_name_creates_nothing() {
 }
 
 #[test]
+fn everyday_commands_of_a_team_send_no_refused_request() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_cluster, gwctl) = formed(dir.path());
+    gwctl.must("team add pay --owns pay.example --target 10.2.0.0/16");
+    gwctl.fails(
+        "token create --role admin --team pay --label ci",
+        1,
+        "viewer or operator",
+    );
+    gwctl.fails(
+        "token create --role viewer --team web --label ci",
+        3,
+        "no team web",
+    );
+    let created = gwctl.json("token create --role operator --team pay --label ci");
+    assert!(gwctl.must("token list").contains("operator (team pay)"));
+    let added = gwctl.feed("context add pay", created["context"].as_str().unwrap());
+    assert_eq!(added.code, 0, "{added:?}");
+
+    // For single objects, the platform needs no `--team`.
+    gwctl.must("route add pay.cards --host pay.example --to http://10.2.0.7:80");
+    for line in [
+        "route set pay.cards --to http://10.2.0.8:80",
+        "team list",
+        "history",
+        "traffic",
+        "requests",
+        "rollout status",
+        "cluster status",
+    ] {
+        gwctl.must(&format!("{line} --context pay"));
+        gwctl.must(&format!("{line} --team pay"));
+    }
+    let refused = gwctl.json("audit --refused");
+    assert!(refused["items"].as_array().unwrap().is_empty(), "{refused}");
+
+    gwctl.fails("console --no-browser --context pay", 7, "closed to teams");
+    gwctl.fails("doctor --team pay", 7, "closed to teams");
+}
+
+#[test]
 fn the_examples_in_help_texts_work_and_do_no_harm() {
     let dir = tempfile::tempdir().unwrap();
     let (_cluster, gwctl) = formed(dir.path());
@@ -247,6 +288,7 @@ fn the_examples_in_help_texts_work_and_do_no_harm() {
             format!("policies: {{shield: {{type: body-limit, max: 1MiB}}, staff: {auth}}}"),
         ),
         ("floating-ip", String::new()),
+        ("team", String::new()),
         // The last kind, because its examples create a key, which can't be pruned.
         ("consumer", "groups: {gold: {}, beta: {}}".to_owned()),
     ] {
