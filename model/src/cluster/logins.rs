@@ -3,7 +3,7 @@
 //! A user logs in through single sign-on, which an `sso` object in the config sets up. The *label*
 //! of the token identifies the user.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use imbl::{OrdMap, ordmap::DiffItem};
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ use crate::{Name, Revision};
 
 /// The maximum number of tokens from logins.
 const LOGINS_MAX: usize = 10_000;
-/// The maximum number of such tokens with the same label.
+/// The maximum number of such tokens with the same label and team.
 const PER_LABEL_MAX: usize = 100;
 
 /// An admin token from a login.
@@ -76,14 +76,15 @@ impl Logins {
 
     /// Adds a new login, and deletes the logins that have expired at `at_ms`. At a limit, the
     /// oldest token with the same label is deleted, or else the oldest of all. So a user who logs
-    /// in again and again loses only their own tokens.
+    /// in again and again loses only their own tokens. If the list is full, only the owner with the
+    /// most logins loses one.
     pub(crate) fn add(&mut self, id: &str, login: &Login, at_ms: u64) {
         self.retain(|old| {
             old.token
                 .expires_at_ms
                 .is_none_or(|expiry_ms| at_ms < expiry_ms)
         });
-        if let Some(evicted) = self.login_to_evict(&login.token.label) {
+        if let Some(evicted) = self.login_to_evict(&login.token) {
             self.remove(&evicted);
         }
 
@@ -100,17 +101,39 @@ impl Logins {
         highest.map_or(0, |number| number.saturating_add(1))
     }
 
-    /// Returns the id of the login that must make room for a new login with this label, if any.
-    fn login_to_evict(&self, label: &str) -> Option<String> {
-        let with_label = || self.iter().filter(|(_, login)| login.token.label == label);
-        if self.0.len() < LOGINS_MAX && with_label().count() < PER_LABEL_MAX {
+    /// Returns the id of the login that must make room for a login with this token, if any.
+    fn login_to_evict(&self, new: &AdminToken) -> Option<String> {
+        let is_same_user = |token: &AdminToken| token.label == new.label && token.team == new.team;
+        let same_user = self.iter().filter(|(_, login)| is_same_user(&login.token));
+        if same_user.count() >= PER_LABEL_MAX {
+            return self.oldest(is_same_user);
+        }
+        if self.0.len() < LOGINS_MAX {
             return None;
         }
 
-        let (oldest, _) = with_label()
+        // A team's pipelines may be able to choose their labels, and so to fill the list.
+        let team = self.team_with_most_logins();
+        self.oldest(|token| token.team.as_ref() == team && is_same_user(token))
+            .or_else(|| self.oldest(|token| token.team.as_ref() == team))
+    }
+
+    /// Returns the id of the oldest login whose token is a candidate.
+    fn oldest(&self, is_candidate: impl Fn(&AdminToken) -> bool) -> Option<String> {
+        self.iter()
+            .filter(|(_, login)| is_candidate(&login.token))
             .min_by_key(|(_, login)| login.number)
-            .or_else(|| self.iter().min_by_key(|(_, login)| login.number))?;
-        Some(oldest.clone())
+            .map(|(id, _)| id.clone())
+    }
+
+    /// Returns the team that has the most logins, or `None` if the platform has more.
+    fn team_with_most_logins(&self) -> Option<&Name> {
+        let mut counts: BTreeMap<Option<&Name>, usize> = BTreeMap::new();
+        for (_, login) in self.iter() {
+            *counts.entry(login.token.team.as_ref()).or_default() += 1;
+        }
+        let (team, _) = counts.into_iter().max_by_key(|(_, count)| *count)?;
+        team
     }
 
     /// Returns the ids whose logins differ in `newer`, each with its new login, or `None` if
@@ -173,6 +196,26 @@ mod tests {
         assert!(logins.get("ana").is_some() && logins.get("100").is_none());
         logins.add("late", &login("eve", 0), 1_000);
         assert_eq!(logins.iter().count(), 1);
+    }
+
+    #[test]
+    fn a_team_that_fills_the_list_loses_only_its_own_logins() {
+        let of_team = |label: &str, number: u64| {
+            let mut login = login(label, number);
+            login.token.team = Some(Name::new("pay").unwrap());
+            login
+        };
+        let mut full = Logins::default();
+        full.insert("ana".to_owned(), login("ana", 0));
+        for number in 1..LOGINS_MAX as u64 {
+            full.insert(format!("pay{number}"), of_team(&number.to_string(), number));
+        }
+
+        let mut logins = full.clone();
+        logins.add("a", &of_team("eve", 0), 0);
+        logins.add("b", &of_team("ana", 0), 0);
+        logins.add("c", &login("ana", 0), 0);
+        assert_eq!(deleted(&full, &logins), ["pay1", "pay2", "pay3"]);
     }
 
     #[test]
