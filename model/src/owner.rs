@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Name;
+use crate::{Name, Revision};
 
 /// The beginning of the names that belong to controllers. The name of the registry follows.
 pub const CONTROLLER_PREFIX: &str = "k8s.";
@@ -34,6 +34,14 @@ impl<'n> Owner<'n> {
         match self {
             Self::Team(team) => Some(team),
             Self::Platform | Self::Controller(_) => None,
+        }
+    }
+
+    /// Returns the command that shows how the objects of this owner have changed since a revision.
+    pub fn diff_command(self, since: Revision) -> String {
+        match self.team() {
+            Some(team) => format!("gwctl diff {since} --team {team}"),
+            None => format!("gwctl diff {since}"),
         }
     }
 

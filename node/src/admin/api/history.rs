@@ -474,8 +474,9 @@ pub(super) async fn describe_since(
 
     let descriptions: Vec<String> = changes.iter().map(|event| describe(event)).collect();
     format!(
-        ". Changed since then: {}. See `gwctl diff {base}`",
-        descriptions.join("; ")
+        ". Changed since then: {}. See `{}`",
+        descriptions.join("; "),
+        call.caller.scope.owner().diff_command(base)
     )
 }
 

@@ -283,7 +283,8 @@ impl Past {
                 if !has_same_doc(before, current.as_ref()) {
                     return Err(conflict(format!(
                         "{kind} {name} was changed again in revision {source}, so nothing was \
-                         reverted. Revert revision {source} first, or see `gwctl diff {revision}`"
+                         reverted. Revert revision {source} first, or see `{}`",
+                        self.config.owner(name.as_str()).diff_command(revision)
                     )));
                 }
                 undone_by = undone_by.max(Some(source));
