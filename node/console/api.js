@@ -93,7 +93,7 @@ const get = (path, query) => request("GET", path, { query });
  * @param {string} method
  * @param {string} path
  * @param {unknown} body
- * @param {WriteOptions} options
+ * @param {WriteOptions & Query} options
  * @returns {Promise<Api.WriteResult>}
  */
 function write(method, path, body, { base, ...query } = {}) {
@@ -141,8 +141,8 @@ export const problems = () => pendingProblems ??= get("problems").finally(() => 
 /** @param {string} route */
 export const acceptTraffic = (route) => request("POST", `problems/${segment(route)}/accept`);
 
-/** @param {string} [upstream] @returns {Promise<Api.TargetHealthReport>} */
-export const targets = (upstream) => get("health/targets", { upstream });
+/** @param {string} [upstream] @param {string} [team] @returns {Promise<Api.TargetHealthReport>} */
+export const targets = (upstream, team) => get("health/targets", { upstream, team });
 
 /** @param {Query} query @returns {Promise<Api.FailedRequests>} */
 export const failedRequests = (query) => get("requests", query);
@@ -203,11 +203,13 @@ export const refusals = () => get("audit/refused", { limit: 500 });
 /** @param {{method: string, url: string, headers: string[][], body?: string}} body @returns {Promise<Api.Explanation>} */
 export const explain = (body) => request("POST", "explain", { body });
 
-/** Without options, nothing is changed. @param {string} document @param {WriteOptions} [options] */
-export const apply = (document, options) => write("POST", "apply", { document, dry_run: !options }, options);
+/** Without options, nothing is changed. @param {string} document @param {string} [team] @param {WriteOptions} [options] */
+export const apply = (document, team, options) =>
+  write("POST", "apply", { document, dry_run: !options }, { ...options, team });
 
-/** Without options, nothing is changed. @param {"revert" | "rollback"} how @param {number} revision @param {WriteOptions} [options] */
-export const undo = (how, revision, options) => write("POST", how, { revision, dry_run: !options }, options);
+/** Without options, nothing is changed. @param {"revert" | "rollback"} how @param {number} revision @param {string} [team] @param {WriteOptions} [options] */
+export const undo = (how, revision, team, options) =>
+  write("POST", how, { revision, dry_run: !options }, { ...options, team });
 
 /** @param {number} revision */
 export const confirm = (revision) => request("POST", "confirm", { body: { revision } });

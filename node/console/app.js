@@ -7,7 +7,7 @@ import { sentence, time } from "./parts/format.js";
 import { frame, openFinder } from "./parts/frame.js";
 import { isOpen } from "./parts/problems.js";
 import { loadRollouts } from "./parts/rollouts.js";
-import { coalesce, events, go, known, parameter } from "./state.js";
+import { chosenTeam, coalesce, events, go, known, parameter } from "./state.js";
 
 /** @import { Child } from "./parts/dom.js" */
 
@@ -67,11 +67,17 @@ async function loadProblems() {
   draw();
 }
 
+async function loadTeams() {
+  // During an upgrade, gwctl may reach a node that does not know teams.
+  const teams = await api.list("teams", { limit: 500 }).catch(() => undefined);
+  if (teams) known.teams = new Map(teams.items.map((team) => [team.name, team]));
+}
+
 async function loadCluster() {
   // Each key in a filter loads the page, but says nothing new about the cluster.
   if (document.activeElement?.matches("input") && Date.now() - clusterLoadedAt < REFRESH_MS) return;
   loadProblems();
-  const [cluster] = await Promise.all([api.cluster(), loadRollouts()]).catch((error) => {
+  const [cluster] = await Promise.all([api.cluster(), loadRollouts(), loadTeams()]).catch((error) => {
     // gwctl and proxies respond with 502 if they reach no node.
     const isOffline = error instanceof api.Failure && [0, 502].includes(error.status);
     known.offlineSince = isOffline ? known.offlineSince ?? Date.now() / 1000 : undefined;
@@ -93,6 +99,8 @@ async function load() {
     known.session ??= await api.session();
     if (!known.session) return await showLogin(loginFailure);
     const cluster = loadCluster();
+    // The page can only filter by a known team.
+    if (parameter("team") && !chosenTeam()) await cluster;
     // The head of the page is also up to date if the page itself fails.
     const [page] = await Promise.allSettled([loadPage(), cluster]);
     await cluster;

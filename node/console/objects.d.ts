@@ -47,6 +47,7 @@ export interface Specs {
   requirements: object;
   floating_ips: object;
   registries: object;
+  teams: Api.Team;
   certificates: ShownCertificate;
   secrets: object;
   schemas: ShownFiles;

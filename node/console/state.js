@@ -11,6 +11,8 @@ export const known = {
   session: undefined,
   /** @type {Api.ClusterStatus | undefined} */
   cluster: undefined,
+  /** The teams by name. @type {Map<string, Api.Item<Api.Team>>} */
+  teams: new Map(),
   /** The open problems. @type {Api.FoundProblem[]} */
   problems: [],
   /** @type {Api.RolloutStatus | undefined} */
@@ -67,6 +69,9 @@ export function coalesce(task) {
 
 /** A parameter of the URL, or an empty text. @param {string} name */
 export const parameter = (name) => new URLSearchParams(location.search).get(name) ?? "";
+
+/** The team by which lists are filtered, if it exists. */
+export const chosenTeam = () => known.teams.get(parameter("team"))?.name;
 
 /**
  * The range that `from` and `to` of the URL name, in seconds since 1970. Without `to`, it ends now.

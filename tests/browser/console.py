@@ -441,6 +441,34 @@ def edits_yaml_safely(ana):
     ana.check_log(412, 422)
 
 
+def filters_by_team_and_edits_its_route(ana):
+    ana.open("?page=routes", "Routes")
+    expect(ana.page.locator("main")).not_to_contain_text(re.compile("owner", re.I))
+    apply({"teams": {"web": {"owns": ["web.example"], "uses": {"policies": ["keys"]}}}}, "a team")
+    document = {"version": 1, "routes": {"web.home": {"hosts": ["web.example"], "respond": {"status": 200}}}}
+    revision = json.loads(shell("gwctl apply -f - --team web --wait all -o json", json.dumps(document)))["revision"]
+    ana.refresh()
+    ana.sees("Platform")
+    ana.reach("combobox", "Team")
+    ana.page.keyboard.press("End")
+    expect(ana.page.locator("td[data-name=Owner]")).to_have_text(["web"])
+    assert ana.parameter("team") == "web"
+    ana.check_barriers()
+    ana.press("web.home", "link")
+    expect(ana.page.locator("h1")).to_have_text("web.home Team web")
+    ana.begin("Edit")
+    expect(ana.dialog.locator("[name=policy]")).to_have_count(1)
+    ana.press("keys", "checkbox")
+    ana.press("Review")
+    assert " --team web " in apply_reviewed(ana, "+ policies: [keys]")
+    ana.close_dialog()
+    ana.open(f"?page=revision&revision={revision}", f"Revision {revision}")
+    ana.begin("Roll back to here")
+    assert apply_reviewed(ana, "policies: [keys]") == f"gwctl rollback {revision} --team web -m 'by ana'"
+    ana.close_dialog()
+    shell("gwctl route delete web.home --wait all")
+
+
 def guards_a_change_and_confirms_it(ana, key):
     change = ana.page.get_by_role("region", name="Open change")
     with traffic("/orders", key):
@@ -652,6 +680,7 @@ def every_page():
         ana.check_log(404)
         deletes_a_consumer_with_its_keys(ana)
         edits_yaml_safely(ana)
+        filters_by_team_and_edits_its_route(ana)
         ana.check_log()
         ana.check_types()
         viewer = Visitor(browser, CLUSTER["page_of_gwctl"])

@@ -1,14 +1,15 @@
 // The lists of policies, certificates, and the objects that have no entry in the menu.
 
 import * as api from "../api.js";
-import { card, changeButton, heading, named, PLURALS, tabs } from "../parts/blocks.js";
+import { card, changeButton, heading, named, PLURALS, tabs, TEAM_KINDS } from "../parts/blocks.js";
 import { CHANGED } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
 import { count, gwctl, plural } from "../parts/format.js";
 import { loadCertificates, loadTokens } from "../parts/inventory.js";
 import { summary } from "../parts/objects.js";
+import { hasTeams, ownerColumn, ownerOf, teamFilter } from "../parts/owners.js";
 import { search, table } from "../parts/table.js";
-import { parameter } from "../state.js";
+import { chosenTeam, parameter } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
 /** @import { Column } from "../parts/table.js" */
@@ -25,6 +26,7 @@ const TABS = {
   schema: "Schemas",
   rule_set: "Rule sets",
   revocation: "Revocations",
+  team: "Teams",
   token: "Tokens",
 };
 /** @type {Record<string, string>} */
@@ -41,12 +43,13 @@ const ADDED_BY = {
 };
 
 const kind = () => Object.hasOwn(KINDS, parameter("kind")) ? parameter("kind") : "policy";
+const team = () => TEAM_KINDS.includes(kind()) ? chosenTeam() : undefined;
 
 export const title = () => KINDS[kind()];
 export const command = () =>
   gwctl(
     [kind().replace("_", "-"), kind() === "certificate" ? "expiry" : "list"],
-    PLURALS[kind()] ? { filter: search().q, sort: search().sort } : {},
+    { ...PLURALS[kind()] && { filter: search().q, sort: search().sort }, team: team() },
   );
 
 /** @type {Column<Api.Item>} */
@@ -98,7 +101,10 @@ async function loadColumns(kind) {
 /** @param {string} kind */
 async function loadObjects(kind) {
   const path = PLURALS[kind] ?? /** @type {keyof Api.Specs} */ (`${kind}s`);
-  const [{ items, total }, columns] = await Promise.all([api.list(path, search()), loadColumns(kind)]);
+  const [{ items, total }, columns] = await Promise.all([
+    api.list(path, { ...search(), team: team() }),
+    loadColumns(kind),
+  ]);
   return () =>
     table({
       label: KINDS[kind],
@@ -107,7 +113,11 @@ async function loadObjects(kind) {
       key: (item) => item.name,
       filter: kind === "policy" ? "keys or type:rate-limit" : "a part of the name",
       empty: "There are none yet.",
-      columns: [{ name: "Name", field: "name", cell: (item) => named(item.kind, item.name) }, ...columns],
+      columns: [
+        { name: "Name", field: "name", cell: (item) => named(item.kind, item.name) },
+        ...TEAM_KINDS.includes(kind) ? ownerColumn(ownerOf) : [],
+        ...columns,
+      ],
     });
 }
 
@@ -119,6 +129,7 @@ export async function load() {
       : chosen === "token"
       ? loadTokens()
       : loadObjects(chosen));
+  const { team: _, ...withoutTeams } = TABS;
   const label = chosen === "policy" ? "Add a policy" : "Apply a document";
   return () => [
     heading(
@@ -126,9 +137,10 @@ export async function load() {
       ADDED_BY[chosen]
         ? ["To add one, use ", h("code", {}, ADDED_BY[chosen]), "."]
         : !TABS[chosen] && "Authentication, limits and other rules for the requests of routes.",
+      TEAM_KINDS.includes(chosen) && teamFilter(),
       PLURALS[chosen] && changeButton(label, (forms) => forms.editYaml(undefined, chosen), "primary"),
     ),
-    TABS[chosen] && tabs("config", TABS, chosen),
+    TABS[chosen] && tabs("config", hasTeams() || chosen === "team" ? TABS : withoutTeams, chosen),
     card("", list()),
   ];
 }

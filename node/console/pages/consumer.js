@@ -22,6 +22,7 @@ import { parameter, timeOptions, timeRange } from "../state.js";
 import { ending } from "./consumers.js";
 import { reason } from "./route.js";
 import { trafficTable } from "../parts/columns.js";
+import { withOwner } from "../parts/owners.js";
 
 /** @import * as Api from "../types.d.ts" */
 
@@ -46,7 +47,7 @@ export async function load() {
   const { groups, disabled, labels } = consumer.spec;
   return () => [
     heading(
-      [name, " ", disabled && badge("warn", "disabled")],
+      [withOwner(name), " ", disabled && badge("warn", "disabled")],
       [
         groups
           ? ["Consumer in ", joined(groups.map((name) => named("group", name)))]

@@ -6,8 +6,9 @@ import { figures } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
 import { gwctl, relative } from "../parts/format.js";
 import { loadLimits, usage } from "../parts/limits.js";
+import { ownerColumn, ownerOf, teamFilter } from "../parts/owners.js";
 import { search, tableCard } from "../parts/table.js";
-import { fixedRange, timeOptions, timeRange } from "../state.js";
+import { chosenTeam, fixedRange, timeOptions, timeRange } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
 
@@ -17,12 +18,17 @@ const SOON_S = 7 * 86400;
 export const title = () => "Consumers";
 export const command = () =>
   fixedRange()
-    ? gwctl(["traffic"], { by: "consumer", ...timeOptions() })
-    : gwctl(["consumer", "list"], { traffic: timeRange(), filter: search().q, sort: search().sort });
+    ? gwctl(["traffic"], { by: "consumer", ...timeOptions(), team: chosenTeam() })
+    : gwctl(["consumer", "list"], {
+      traffic: timeRange(),
+      filter: search().q,
+      sort: search().sort,
+      team: chosenTeam(),
+    });
 
 export async function load() {
   const [{ items, total }, limitsOf] = await Promise.all([
-    api.list("consumers", { ...search(), traffic: timeRange() }),
+    api.list("consumers", { ...search(), traffic: timeRange(), team: chosenTeam() }),
     loadLimits(),
   ]);
   const keys = await api.list("keys", { q: `consumer=${items.map((item) => item.name)}`, limit: 10000 });
@@ -31,6 +37,7 @@ export async function load() {
     heading(
       "Consumers",
       "API clients, their keys, and how close they are to their limits.",
+      teamFilter(),
       changeButton("Add a consumer", (forms) => forms.editConsumer(), "primary"),
     ),
     tableCard("", {
@@ -49,6 +56,7 @@ export async function load() {
             { name, spec },
           ) => [named("consumer", name), " ", spec.disabled && badge("warn", "disabled")],
         },
+        ...ownerColumn(ownerOf),
         {
           name: "Groups",
           field: "group",

@@ -4,11 +4,12 @@ import * as api from "../api.js";
 import { card, changeButton, heading, tabs } from "../parts/blocks.js";
 import { EVENT } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
-import { time } from "../parts/format.js";
+import { gwctl, time } from "../parts/format.js";
+import { isByController, ownerColumn, ownerOfChange, teamFilter } from "../parts/owners.js";
 import { problemBadge, titleOf } from "../parts/problems.js";
-import { isByController, isReverted, verdictCell } from "../parts/rollouts.js";
+import { isReverted, verdictCell } from "../parts/rollouts.js";
 import { table } from "../parts/table.js";
-import { link, parameter } from "../state.js";
+import { chosenTeam, link, parameter } from "../state.js";
 
 const KINDS = { "": "Changes", audit: "Audit log", refused: "Refused requests" };
 
@@ -17,19 +18,23 @@ const kind = () => ["audit", "refused"].includes(parameter("kind")) ? parameter(
 export const docs = "docs/recipes/history.md";
 export const title = () => "History";
 export const command = () =>
-  ({ audit: "gwctl audit", refused: "gwctl audit --refused" })[kind()] ?? "gwctl history";
+  ({ audit: "gwctl audit", refused: "gwctl audit --refused" })[kind()] ??
+    gwctl(["history"], { team: chosenTeam() });
 
 export async function load() {
   const list = await ({ audit, refused }[kind()] ?? changes)();
   return () => [
-    heading("History", "Who has changed what, and what happened afterwards."),
+    heading("History", "Who has changed what, and what happened afterwards.", !kind() && teamFilter()),
     tabs("history", KINDS, kind()),
     card("", list()),
   ];
 }
 
 async function changes() {
-  const [history, { problems }] = await Promise.all([api.history({ limit: 500 }), api.problems()]);
+  const [history, { problems }] = await Promise.all([
+    api.history({ limit: 500, team: chosenTeam() }),
+    api.problems(),
+  ]);
   const rows = history.items.map((event) => ({
     ...event,
     problem: problems.find(({ revision }) => revision && revision === event.revision),
@@ -47,6 +52,7 @@ async function changes() {
         when,
         who,
         { ...why, cell: (event) => event.guard ? [event.message, verdictCell(event)] : event.message },
+        ...ownerColumn(ownerOfChange, "owner"),
         changed,
         {
           name: "Problem",

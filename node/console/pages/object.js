@@ -1,4 +1,4 @@
-// One upstream, policy, requirement, group, TCP route, sink or floating IP.
+// One upstream, policy, requirement, group, TCP route, sink, floating IP or team.
 
 import * as api from "../api.js";
 import { card, heading, joined, named, PLURALS } from "../parts/blocks.js";
@@ -6,6 +6,7 @@ import { charts } from "../parts/chart.js";
 import { h } from "../parts/dom.js";
 import { count, gwctl, sentence } from "../parts/format.js";
 import { actions, configAndHistory } from "../parts/objects.js";
+import { withOwner } from "../parts/owners.js";
 import { loadActivity } from "../parts/policy.js";
 import { isAbout, problemList } from "../parts/problems.js";
 import { link, parameter, timeRange } from "../state.js";
@@ -16,6 +17,12 @@ const USERS = { upstream: "routes", policy: "routes", group: "consumers" };
 
 export const title = () => parameter("name");
 export const command = () => gwctl([parameter("kind").replace("_", "-"), "get", title()]);
+
+/** Links to the lists of a team. @param {string} team */
+const teamLinks = (team) =>
+  ["routes", "consumers", "upstreams", "config", "requests"].map((page) =>
+    h("a", { href: link({ page, team }) }, page === "config" ? "policies" : page)
+  );
 
 export async function load() {
   const [kind, name] = [parameter("kind"), title()];
@@ -34,8 +41,9 @@ export async function load() {
   const problems = report.problems.filter((problem) => isAbout(problem, kind, name));
   const more = users ? users.total - users.items.length : 0;
   return () => [
-    heading(name, [
+    heading(kind === "team" ? name : withOwner(name), [
       sentence(kind.replace("tcp_", "TCP ")),
+      kind === "team" && [" See its ", joined(teamLinks(name)), "."],
       users?.total === 0 && ` No ${page} use it.`,
       users?.items[0] &&
       [

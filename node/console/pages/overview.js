@@ -147,7 +147,13 @@ function changes(events) {
           "div",
           {},
           h("p", {}, event.message?.replaceAll(" %", "\u00a0%") ?? objectsOf(event)),
-          h("p", { class: "quiet" }, `${event.author}, ${relative(event.at_ms / 1000)}`),
+          h(
+            "p",
+            { class: "quiet" },
+            event.author,
+            event.team && ` for team ${event.team}`,
+            `, ${relative(event.at_ms / 1000)}`,
+          ),
         ),
       )
     ),

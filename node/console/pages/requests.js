@@ -4,8 +4,9 @@ import * as api from "../api.js";
 import { card, field, heading, legend, named, notice } from "../parts/blocks.js";
 import { h } from "../parts/dom.js";
 import { duration, gwctl, relative, sentence } from "../parts/format.js";
+import { teamFilter } from "../parts/owners.js";
 import { table } from "../parts/table.js";
-import { go, link, parameter } from "../state.js";
+import { chosenTeam, go, link, parameter } from "../state.js";
 import { requestLine, status } from "./request.js";
 
 /** The parameters of the URL, with an example of each. */
@@ -16,12 +17,16 @@ const filters = () => Object.fromEntries(Object.keys(FILTERS).map((name) => [nam
 
 export const docs = "docs/reference/monitoring.md";
 export const title = () => "Requests";
-export const command = () => gwctl(["requests"], filters());
+export const command = () => gwctl(["requests"], { ...filters(), team: chosenTeam() });
 
 /** A mistyped name is an error, but the requests of a deleted object can still be listed. */
 async function find() {
   const filter = filters();
-  const found = await api.failedRequests({ ...filter, limit: Number(parameter("limit")) || REQUESTS_MAX });
+  const found = await api.failedRequests({
+    ...filter,
+    team: chosenTeam(),
+    limit: Number(parameter("limit")) || REQUESTS_MAX,
+  });
   for (const kind of /** @type {const} */ (["route", "consumer"])) {
     // Placeholders such as "(none)" name no object.
     if (found.items.length === 0 && /^[^(]/.test(filter[kind])) await api.object(`${kind}s`, filter[kind]);
@@ -39,6 +44,7 @@ export async function load() {
     heading(
       "Requests",
       "Recent failed and refused requests, the newest first. To find one, paste its id into the search.",
+      teamFilter(),
     ),
     card("", form()),
     found instanceof Error

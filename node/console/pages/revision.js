@@ -6,7 +6,8 @@ import { nameColumn, REFUSED_BAD, shareCell } from "../parts/columns.js";
 import { diff } from "../parts/diff.js";
 import { h } from "../parts/dom.js";
 import { count, duration, gwctl, plural, time } from "../parts/format.js";
-import { isByController, verdictCard } from "../parts/rollouts.js";
+import { isByController, ownerOfChange, withOwner } from "../parts/owners.js";
+import { verdictCard } from "../parts/rollouts.js";
 import { known, parameter } from "../state.js";
 import { tableCard } from "../parts/table.js";
 
@@ -40,9 +41,9 @@ export async function load() {
   }
   return () => [
     heading(
-      title(),
+      withOwner(title(), ownerOfChange(event)),
       [`By ${event.author} at ${time(event.at_ms / 1000)}`, event.message && `: “${event.message}”`],
-      changeButton("Roll back to here", (forms) => forms.undo("rollback", revision)),
+      changeButton("Roll back to here", (forms) => forms.undo("rollback", revision, event.team)),
       !isByController(event) && changeButton("Revert", (forms) => forms.undo("revert", revision), "primary"),
     ),
     verdict(),

@@ -15,6 +15,7 @@ import {
   paths,
   policiesOf,
 } from "../parts/objects.js";
+import { withOwner } from "../parts/owners.js";
 import { problemList } from "../parts/problems.js";
 import { canaryCard } from "../parts/rollouts.js";
 import { table } from "../parts/table.js";
@@ -56,7 +57,7 @@ export async function load() {
   const policies = policiesOf(route).map(({ name, note }) => [named("policy", name), note]);
   return () => [
     heading(
-      route.name,
+      withOwner(route.name),
       [
         h("code", {}, `${hosts(spec).join(", ")} ${paths(spec).join(", ")}`),
         " → ",

@@ -6,8 +6,9 @@ import { CHANGED, figures } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
 import { gwctl } from "../parts/format.js";
 import { destination, hosts, origin, paths, policiesOf } from "../parts/objects.js";
+import { ownerColumn, ownerOf, teamFilter } from "../parts/owners.js";
 import { search, tableCard } from "../parts/table.js";
-import { fixedRange, timeOptions, timeRange } from "../state.js";
+import { chosenTeam, fixedRange, timeOptions, timeRange } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
 
@@ -17,20 +18,28 @@ const ORDER = "-requests";
 export const docs = "docs/reference/routes.md";
 export const title = () => "Routes";
 export const command = () =>
-  fixedRange()
-    ? gwctl(["traffic"], timeOptions())
-    : gwctl(["route", "list"], { traffic: timeRange(), filter: search().q, sort: search(ORDER).sort });
+  fixedRange() ? gwctl(["traffic"], { ...timeOptions(), team: chosenTeam() }) : gwctl(["route", "list"], {
+    traffic: timeRange(),
+    filter: search().q,
+    sort: search(ORDER).sort,
+    team: chosenTeam(),
+  });
 
 /** A line that may be cut off. Its tooltip has the whole text. @param {string[]} texts @param {string} style */
 const line = (texts, style) =>
   texts.length > 0 && h("div", { class: style, title: texts.join("\n") }, texts.join(", "));
 
 export async function load() {
-  const { items, total } = await api.list("routes", { ...search(ORDER), traffic: timeRange() });
+  const { items, total } = await api.list("routes", {
+    ...search(ORDER),
+    traffic: timeRange(),
+    team: chosenTeam(),
+  });
   return () => [
     heading(
       "Routes",
       "Which requests the gateway accepts, and where it forwards them.",
+      teamFilter(),
       changeButton("Add a route", (forms) => forms.editRoute(), "primary"),
     ),
     tableCard("", {
@@ -52,6 +61,7 @@ export async function load() {
             line(Object.entries(spec.labels ?? {}).map((label) => label.join("=")), "quiet"),
           ],
         },
+        ...ownerColumn(ownerOf),
         {
           name: "Path and host",
           field: "path",

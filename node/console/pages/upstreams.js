@@ -5,8 +5,9 @@ import { badge, card, changeButton, copyable, heading, notice } from "../parts/b
 import { figures, nameColumn } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
 import { count, gwctl, plural, span } from "../parts/format.js";
+import { ownerColumn, ownerOf, teamFilter } from "../parts/owners.js";
 import { table } from "../parts/table.js";
-import { timeRange } from "../state.js";
+import { chosenTeam, timeRange } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
 
@@ -14,7 +15,7 @@ import { timeRange } from "../state.js";
 
 export const docs = "docs/reference/upstreams.md";
 export const title = () => "Upstreams";
-export const command = () => "gwctl targets";
+export const command = () => gwctl(["targets"], { team: chosenTeam() });
 
 /** @param {Api.TargetHealth[]} targets @param {Api.TrafficReport} traffic @returns {Target[]} */
 function withTraffic(targets, { rows }) {
@@ -36,7 +37,10 @@ export async function loadTargets(upstreams) {
 }
 
 export async function load() {
-  const [{ items, targets, out, empty = [] }, traffic] = await Promise.all([api.targets(), loadTraffic()]);
+  const [{ items, targets, out, empty = [] }, traffic] = await Promise.all([
+    api.targets(undefined, chosenTeam()),
+    loadTraffic(),
+  ]);
   const rows = withTraffic(items, traffic);
   const drained = items.filter((item) => item.state === "drained").length;
   const state = out === 0 ? "The servers behind the routes. All targets are available." : [
@@ -45,11 +49,16 @@ export async function load() {
     drained > 0 && `Drained: ${plural(drained, "target")}.`,
   ];
   return () => [
-    heading("Upstreams", [
-      state,
-      targets > items.length &&
-      ` Only ${count(items.length)} are listed here; the search finds all upstreams.`,
-    ], changeButton("Add an upstream", (forms) => forms.editYaml(undefined, "upstream"), "primary")),
+    heading(
+      "Upstreams",
+      [
+        state,
+        targets > items.length &&
+        ` Only ${count(items.length)} are listed here; the search finds all upstreams.`,
+      ],
+      teamFilter(),
+      changeButton("Add an upstream", (forms) => forms.editYaml(undefined, "upstream"), "primary"),
+    ),
     card("", targetTable({ rows, empty }, "orders, state:ejected or p99>100")),
   ];
 }
@@ -107,6 +116,7 @@ export function targetTable({ rows, empty }, filter) {
 function rowTable(rows, filter) {
   const upstream = nameColumn("upstream", (/** @type {typeof rows[number]} */ row) => row.upstream);
   const source = { name: "Source", field: "source", value: (/** @type {Target} */ row) => row.source };
+  const owner = ownerColumn((/** @type {Target} */ row) => ownerOf({ name: row.upstream }), "owner");
   const hasUpstream = filter || rows.some((row) => row.upstream !== rows[0].upstream);
   return table({
     label: "Targets",
@@ -116,6 +126,7 @@ function rowTable(rows, filter) {
     empty: "There are no targets.",
     columns: [
       ...(hasUpstream ? [upstream] : []),
+      ...(filter ? owner : []),
       { name: "Target", field: "target", style: "code", value: (row) => row.target },
       ...(rows.some((row) => !["config", "dns"].includes(row.source ?? "config")) ? [source] : []),
       {

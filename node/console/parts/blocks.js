@@ -1,6 +1,6 @@
 // The small pieces of which pages are made.
 
-import { known, link } from "../state.js";
+import { chosenTeam, known, link } from "../state.js";
 import { h, svg } from "./dom.js";
 
 /** @import { Child } from "./dom.js" */
@@ -115,7 +115,11 @@ export function tabs(page, titles, chosen) {
     "nav",
     { class: "tabs", "aria-label": "Parts of this page" },
     Object.entries(titles).map(([kind, title]) =>
-      h("a", { href: link({ page, kind }), "aria-current": kind === chosen && "page" }, title)
+      h(
+        "a",
+        { href: link({ page, kind, team: chosenTeam() }), "aria-current": kind === chosen && "page" },
+        title,
+      )
     ),
   );
 }
@@ -132,7 +136,11 @@ export const PLURALS = {
   requirement: "requirements",
   floating_ip: "floating_ips",
   registry: "registries",
+  team: "teams",
 };
+
+/** The kinds with a list whose objects a team can own. */
+export const TEAM_KINDS = ["route", "consumer", "upstream", "policy", "group", "secret", "schema"];
 
 /** The kinds whose page has the name of the kind. */
 const OWN_PAGES = ["route", "consumer", "node"];

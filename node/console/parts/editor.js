@@ -1,9 +1,11 @@
 // The YAML editor. Its examples and its list of fields come from the node's schema of the config.
 
 import * as api from "../api.js";
-import { address, field, PLURALS, withCode } from "./blocks.js";
-import { Dialog, propose } from "./change.js";
+import { chosenTeam } from "../state.js";
+import { address, field, PLURALS, TEAM_KINDS, withCode } from "./blocks.js";
+import { Dialog, propose, textOf } from "./change.js";
 import { h } from "./dom.js";
+import { hasTeams, teamOptions } from "./owners.js";
 import { planDocument } from "./plans.js";
 import { yaml } from "./yaml.js";
 
@@ -88,32 +90,41 @@ function numbered(lines) {
   return h("div", { class: "editor" }, numbers, area);
 }
 
+/** The team that a new object is for, unless the user chooses another owner. @param {string} kind */
+const defaultTeam = (kind) => TEAM_KINDS.includes(kind) ? chosenTeam() : undefined;
+
 /**
  * @param {string} title
- * @param {{kind: string, name?: string, spec?: object}} start the content of the editor
+ * @param {{kind: string, name?: string, spec?: object, created?: number}} start the content of the editor
  * @param {string} hint
- * @param {(document: string) => ReturnType<typeof planDocument>} plan
+ * @param {(document: string, team?: string) => ReturnType<typeof planDocument>} plan
  */
-async function edit(title, { kind, name, spec = {} }, hint, plan) {
+async function edit(title, { kind, name, spec = {}, created }, hint, plan) {
   const type = "type" in spec ? spec.type : undefined;
   const plural = PLURALS[kind] ?? "";
   const lines = name ? yaml({ [plural]: { [name]: type ? { type, ...spec } : spec } }) : [`${plural}:`, "  "];
   const schema = await schemaOf(kind, type);
   const fields = [
     field("YAML", numbered(["version: 1", ...lines]), `${hint} See ${DOCS[kind] ?? "docs/start/config.md"}.`),
+    hasTeams() && !created &&
+    field(
+      "Owner",
+      h("select", { name: "team" }, teamOptions("Platform", defaultTeam(kind))),
+      "The names of a team's objects begin with its name and a dot",
+    ),
     schema && reference(kind === "policy" ? `${type ?? plural}` : plural.replace("tcp_", "TCP "), schema),
   ];
-  propose(title, fields, (data) => plan(String(data.get("document"))));
+  propose(title, fields, (data) => plan(String(data.get("document")), textOf(data, "team") || undefined));
 }
 
 const COMMAND = "gwctl apply -f document.yaml";
 
 /** Adds an object that begins as an example. @param {string} title @param {string} kind @param {{type?: string}} spec */
 function addExample(title, kind, spec) {
-  const name = `my-${spec.type ?? kind}`;
+  const name = [defaultTeam(kind), `my-${spec.type ?? kind}`].filter((part) => part).join(".");
   const hint = `Replace the name ${name} and the values of the example with your own.`;
-  edit(title, { kind, name, spec }, hint, async (document) => {
-    const plan = await planDocument(document, COMMAND);
+  edit(title, { kind, name, spec }, hint, async (document, team) => {
+    const plan = await planDocument(document, COMMAND, undefined, team);
     const own = plan.steps.filter((step) => step.kind === kind);
     const old = own.find((step) => step.verb === "update");
     if (old) throw new Error(`The ${kind} ${old.name} exists already. Choose another name.`);
@@ -171,6 +182,6 @@ function editDocument(start, item) {
     item ? `Edit ${item.kind.replace("_", "-")} ${item.name}` : "Apply a document",
     start,
     "Each object in this document is created or replaced. All others stay.",
-    (document) => planDocument(document, COMMAND, item),
+    (document, team) => planDocument(document, COMMAND, item, team),
   );
 }

@@ -1,7 +1,7 @@
 // The changes that the console can make.
 
 import * as api from "../api.js";
-import { known, link } from "../state.js";
+import { chosenTeam, known, link } from "../state.js";
 import { address, field, PLURALS, withCode } from "./blocks.js";
 import { checkbox, input, propose, select, textOf, wordsOf } from "./change.js";
 import { h } from "./dom.js";
@@ -12,6 +12,7 @@ import { checkIsNew, effects, planDocument } from "./plans.js";
 export { showFailure } from "./change.js";
 export { editYaml } from "./editor.js";
 export { addException, finishCanary, purge, renew, steerCanary } from "./operations.js";
+import { belongsToController, hasTeams, teamOf } from "./owners.js";
 
 /** @import * as Api from "../types.d.ts" */
 
@@ -26,10 +27,11 @@ const orNothing = (list) => list.length ? list : undefined;
 
 /** @param {string | undefined} name @param {string} placeholder */
 function nameField(name, placeholder) {
+  const team = chosenTeam();
   return !name &&
     field(
       "Name",
-      input("name", { placeholder, required: true }),
+      input("name", { placeholder, value: team && `${team}.`, required: true }),
       "Lower-case letters and digits, with - _ . between them",
     );
 }
@@ -38,12 +40,35 @@ function nameField(name, placeholder) {
  * The first objects of a kind. Without them, a form is still useful.
  * @template {keyof Api.Specs} Kind
  * @param {Kind} kind
+ * @param {api.Query} query
  */
-const itemsOf = (kind, q = "") =>
-  api.list(kind, { q, limit: CHOICES_MAX }).then((list) => list.items, () => []);
+const itemsOf = (kind, query) =>
+  api.list(kind, { limit: CHOICES_MAX, ...query }).then((list) => list.items, () => []);
 
-/** @param {keyof Api.Specs} kind */
-const namesOf = async (kind) => (await itemsOf(kind)).map((item) => item.name);
+/**
+ * The first objects of a team, or of the platform.
+ * @template {keyof Api.Specs} Kind
+ * @param {Kind} kind
+ * @param {string | undefined} team
+ */
+async function ownItems(kind, team, q = "") {
+  if (team || !hasTeams()) return itemsOf(kind, { q, team });
+  // The admin API has no filter for the platform.
+  const all = await itemsOf(kind, { q, limit: 10_000 });
+  return all.filter((item) => !item.team && !belongsToController(item.name)).slice(0, CHOICES_MAX);
+}
+
+/**
+ * The first objects that a route of a team, or of the platform, may name.
+ * @template {"policies" | "upstreams"} Kind
+ * @param {Kind} kind
+ * @param {string | undefined} team
+ */
+async function usableItems(kind, team) {
+  const uses = known.teams.get(team ?? "")?.spec.uses?.[kind]?.slice(0, CHOICES_MAX);
+  const lists = await Promise.all([ownItems(kind, team), uses ? itemsOf(kind, { q: `name=${uses}` }) : []]);
+  return lists.flat();
+}
 
 /**
  * @param {string} legend
@@ -131,9 +156,9 @@ function newPolicies(route, data, hasKeys) {
   }));
 }
 
-/** Says where clients send an API key. */
-async function keyAdvice() {
-  const policies = await itemsOf("policies", "type=api-key");
+/** Says where a consumer sends its API key. @param {string} consumer */
+async function keyAdvice(consumer) {
+  const policies = await ownItems("policies", teamOf(consumer), "type=api-key");
   const byPlace = Map.groupBy(policies, ({ spec }) => {
     if (spec.in === "bearer") return "the header `Authorization: Bearer KEY`";
     const [[kind, name]] = Object.entries(spec.in ?? { header: "x-api-key" });
@@ -181,10 +206,11 @@ export function upstreamOf(texts, routeSetsHost) {
 /** Adds a route, or changes the most common fields of one. Other fields stay. @param {Api.Item<Api.Route>} [item] */
 export async function editRoute(item) {
   const old = item?.spec ?? {};
+  const team = item ? item.team : chosenTeam();
   const [first, own, upstreams] = await Promise.all([
-    itemsOf("policies"),
-    old.policies ? itemsOf("policies", `name=${old.policies}`) : [],
-    namesOf("upstreams"),
+    usableItems("policies", team),
+    old.policies ? itemsOf("policies", { q: `name=${old.policies}` }) : [],
+    usableItems("upstreams", team),
   ]);
   const policies = new Map([...own, ...first].map(({ name, spec }) => [name, spec]));
   const hasKeys = (/** @type {string[]} */ names) =>
@@ -223,7 +249,7 @@ export async function editRoute(item) {
       }),
       "The URLs of servers, or the name of an upstream",
     ),
-    h("datalist", { id: "upstreams" }, upstreams.map((value) => h("option", { value }))),
+    h("datalist", { id: "upstreams" }, upstreams.map(({ name }) => h("option", { value: name }))),
     shortcuts(hasKeys(old.policies ?? [])),
     choices("Existing policies", "policy", [...policies.keys()], old.policies, describe),
     labelField(old.labels, "team=shop"),
@@ -273,10 +299,9 @@ export async function editRoute(item) {
     };
     const plan = await planDocument(
       JSON.stringify(document),
-      [...added.map((one) => one.command), gwctl(["route", item ? "set" : "add", name], options)].join(
-        " && ",
-      ),
+      [...added.map((one) => one.command), gwctl(["route", item ? "set" : "add", name], options)],
       item,
+      teamOf(name),
     );
     return { ...plan, next: item ? undefined : address("route", name) };
   });
@@ -285,9 +310,10 @@ export async function editRoute(item) {
 /** Adds a consumer, or changes one. @param {Api.Item<Api.Consumer>} [item] */
 export async function editConsumer(item) {
   const old = item?.spec ?? {};
+  const groups = await ownItems("groups", item ? item.team : chosenTeam());
   const fields = [
     nameField(item?.name, "acme"),
-    choices("Groups", "group", await namesOf("groups"), old.groups),
+    choices("Groups", "group", groups.map((group) => group.name), old.groups),
     labelField(old.labels, "customer=C-4711"),
     item && checkbox("Refuse all requests of this consumer", { name: "disabled", checked: old.disabled }),
   ];
@@ -309,7 +335,7 @@ export async function editConsumer(item) {
     ];
     const command = gwctl(words, { group, label, remove });
     const document = JSON.stringify({ version: 1, consumers: { [name]: consumer } });
-    const plan = await planDocument(document, command, item);
+    const plan = await planDocument(document, command, item, teamOf(name));
     return { ...plan, next: item ? undefined : address("consumer", name) };
   });
 }
@@ -334,7 +360,7 @@ export function issueKey(consumer) {
     }];
     return {
       steps,
-      advice: await keyAdvice(),
+      advice: await keyAdvice(consumer),
       command: gwctl(["key", "create"], key),
       make: (options) => api.issueKey(key, options),
     };
@@ -362,7 +388,7 @@ export function rotateKey({ name, spec: { consumer, label } }) {
       ];
       return {
         steps,
-        advice: await keyAdvice(),
+        advice: await keyAdvice(consumer),
         command: gwctl(["key", "rotate", name], { overlap }),
         make: (options) => api.rotateKey(name, overlap, options),
       };
@@ -392,13 +418,16 @@ export function remove({ kind, name, changed }) {
   });
 }
 
-/** @param {"revert" | "rollback"} how @param {number} revision */
-export function undo(how, revision) {
-  const title = how === "revert" ? `Revert revision ${revision}` : `Roll back to revision ${revision}`;
+/** @param {"revert" | "rollback"} how @param {number} revision @param {string} [team] the team to roll back */
+export function undo(how, revision, team) {
+  const owner = team ? ` team ${team}` : hasTeams() ? " the platform" : "";
+  const title = how === "revert"
+    ? `Revert revision ${revision}`
+    : `Roll back${owner} to revision ${revision}`;
   propose(title, undefined, async () => ({
-    ...effects(await api.undo(how, revision)),
-    command: gwctl([how, revision]),
-    canWait: known.rollouts?.change?.revision !== revision,
-    make: (options) => api.undo(how, revision, options),
+    ...effects(await api.undo(how, revision, team)),
+    command: gwctl([how, revision], { team }),
+    canWait: !team && known.rollouts?.change?.revision !== revision,
+    make: (options) => api.undo(how, revision, team, options),
   }));
 }

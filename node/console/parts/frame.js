@@ -1,7 +1,7 @@
 // What surrounds every page: the menu, the state of the cluster, the search and the time.
 
 import * as api from "../api.js";
-import { known, link, nodeName, parameter } from "../state.js";
+import { chosenTeam, known, link, nodeName, parameter } from "../state.js";
 import { badge, copyable, icon, notice } from "./blocks.js";
 import { h } from "./dom.js";
 import { plural, sentence } from "./format.js";
@@ -92,7 +92,10 @@ function menu() {
       {},
       MENU.map((entry) => {
         const [page, title, picture, kind] = entry;
-        const attributes = { href: link({ page, kind }), "aria-current": entry === current && "page" };
+        const attributes = {
+          href: link({ page, kind, team: chosenTeam() }),
+          "aria-current": entry === current && "page",
+        };
         return h("a", attributes, icon(picture), title);
       }),
     ),

@@ -5,6 +5,7 @@ import { known } from "../state.js";
 import { badge, changeButton } from "./blocks.js";
 import { h } from "./dom.js";
 import { plural, relative, sentence, span, time } from "./format.js";
+import { hasTeams } from "./owners.js";
 import { table } from "./table.js";
 
 /** @import * as Api from "../types.d.ts" */
@@ -118,6 +119,7 @@ export async function loadTokens() {
     return () => h("p", { class: "empty" }, "Only admins may list tokens.");
   }
   const lists = await Promise.all([api.tokens("tokens"), api.tokens("cluster/tokens")]);
+  const team = { name: "Team", field: "team", value: (/** @type {Api.TokenInfo} */ token) => token.team };
   return () =>
     table({
       label: "Tokens",
@@ -133,6 +135,7 @@ export async function loadTokens() {
           field: "role",
           value: ({ role, uses_left = 0 }) => role ?? `joins ${plural(uses_left, "more node")}`,
         },
+        ...hasTeams() ? [team] : [],
         {
           name: "Expiry",
           field: "expiry",

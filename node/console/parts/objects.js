@@ -3,6 +3,7 @@
 import { card, changeButton, joined, named } from "./blocks.js";
 import { EVENT } from "./columns.js";
 import { h } from "./dom.js";
+import { belongsToController } from "./owners.js";
 import { canaryBadge } from "./rollouts.js";
 import { yaml } from "./yaml.js";
 import { tableCard } from "./table.js";
@@ -80,7 +81,7 @@ export const origin = ({ kubernetes }) => kubernetes ? [`from ${kubernetes.kind}
 
 /** The buttons that every object has, unless a controller owns it. @param {Api.Item} item */
 export function actions(item) {
-  if (item.name.startsWith("k8s.")) return [];
+  if (belongsToController(item.name)) return [];
   return [
     changeButton("Edit YAML", (forms) => forms.editYaml(item)),
     changeButton("Delete", (forms) => forms.remove(item)),
@@ -89,15 +90,18 @@ export function actions(item) {
 
 /** The config of an object beside its changes. @param {Api.Item} item @param {Api.HistoryReport} history */
 export function configAndHistory(item, history) {
+  const isTeam = item.kind === "team";
   return h(
     "div",
     { class: "columns" },
-    tableCard("History", {
+    tableCard(isTeam ? "History of its objects" : "History", {
       label: "History",
       rows: history.items,
       key: (event) => event.number,
       columns: EVENT,
-      empty: "The last change is older than the history.",
+      empty: isTeam
+        ? "The history has no change of this team."
+        : "The last change is older than the history.",
     }),
     card("Config", h("pre", { class: "inside" }, yaml(item.spec).join("\n"))),
   );

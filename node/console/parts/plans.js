@@ -9,15 +9,22 @@ import { PLURALS } from "./blocks.js";
 /**
  * Asks the node what a document would change.
  * @param {string} document
- * @param {string} command
+ * @param {string | string[]} commands
  * @param {Api.Item} [item] the object with which the form was filled
+ * @param {string} [team] the team that owns all objects in the document
  * @returns {Promise<Plan>}
  */
-export async function planDocument(document, command, item) {
-  const result = await api.apply(document);
+export async function planDocument(document, commands, item, team = item?.team) {
+  const result = await api.apply(document, team);
   // After the plan, so that no change slips through: `base` guards against later ones.
   if (item) await checkIsUnchanged(item);
-  return { ...effects(result), command, canWait: true, make: (options) => api.apply(document, options) };
+  return {
+    ...effects(result),
+    command: [commands].flat().map((command) => team ? `${command} --team ${team}` : command).join(" && "),
+    // The document of a team can't open a change.
+    canWait: !team,
+    make: (options) => api.apply(document, team, options),
+  };
 }
 
 /** The parts of a plan that a dry run reports. @param {Api.WriteResult} result */

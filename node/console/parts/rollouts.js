@@ -281,6 +281,3 @@ export function canaryCard(route) {
     }),
   );
 }
-
-/** True for a revision that can't be reverted, because a controller has made it. @param {{author: string}} event */
-export const isByController = ({ author }) => author.startsWith("kubernetes:");

@@ -11,7 +11,7 @@ const HEADER: &str = "\
 export * from \"./objects.d.ts\";
 ";
 /// The objects of the config whose fields the console reads.
-const OBJECTS: [&str; 3] = ["Consumer", "Key", "Route"];
+const OBJECTS: [&str; 4] = ["Consumer", "Key", "Route", "Team"];
 
 /// Returns the types of all JSON responses and of [`OBJECTS`], with the types that they refer to.
 pub(super) fn types(openapi: &Value) -> String {

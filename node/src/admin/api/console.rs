@@ -37,7 +37,7 @@ static FILES: &[(&str, &[u8])] = files! {
     "parts/blocks.js" "parts/change.js" "parts/chart.js" "parts/columns.js"
     "parts/diff.js" "parts/dom.js"
     "parts/finder.js" "parts/format.js" "parts/forms.js" "parts/frame.js" "parts/limits.js"
-    "parts/objects.js" "parts/table.js" "parts/yaml.js"
+    "parts/objects.js" "parts/owners.js" "parts/table.js" "parts/yaml.js"
     "parts/problems.js" "parts/range.js" "parts/rollouts.js" "parts/sso.js"
     "parts/editor.js" "parts/inventory.js" "parts/operations.js" "parts/plans.js" "parts/policy.js"
     "pages/cluster.js" "pages/config.js" "pages/consumer.js" "pages/consumers.js" "pages/explain.js"
@@ -225,7 +225,7 @@ mod tests {
             .iter()
             .map(|file| file.gzip.as_ref().unwrap().len())
             .sum();
-        assert!(bytes < 99_000, "{bytes} bytes");
+        assert!(bytes < 102_000, "{bytes} bytes");
     }
 
     #[test]
