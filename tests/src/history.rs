@@ -38,7 +38,7 @@ pub enum Condition {
     Always,
     /// The route has this value. Only for writes of one route.
     Is(Value),
-    /// The config is at this revision.
+    /// No route has changed since this revision.
     Base(u64),
 }
 

@@ -16,7 +16,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
     let commits = commits(history, &mut problems);
     gaps(history, &commits, &mut problems);
     real_time(history, &mut problems);
-    bases(history, &mut problems);
+    bases(history, &commits, &mut problems);
     contents(history, &commits, &history.operations, &mut problems);
     problems
 }
@@ -109,9 +109,27 @@ fn real_time(history: &History, problems: &mut Vec<String>) {
     }
 }
 
-/// Checks that a write with a base revision created the next revision, and that the config had
+/// True for a write of other objects than the clients' routes, such as an API key.
+fn writes_no_route(operation: &Operation) -> bool {
+    matches!(&operation.action, Action::Write { values, .. } if values.is_empty())
+}
+
+/// True if no route has changed between `base` and `revision`. New keys are no conflict for a base.
+fn follows(history: &History, commits: &Commits<'_>, base: u64, revision: u64) -> bool {
+    let keeps_routes = |between: u64| match commits.get(&between) {
+        Some(commit) => writes_no_route(commit),
+        None => history
+            .operations
+            .iter()
+            .any(|other| other.has_unknown_outcome() && writes_no_route(other)),
+    };
+    let is_same_epoch = base / EPOCH_STRIDE == revision / EPOCH_STRIDE;
+    is_same_epoch && revision > base && (base + 1..revision).all(keeps_routes)
+}
+
+/// Checks that a write with a base revision was the next change of routes, and that the config had
 /// changed if the write was rejected for its base.
-fn bases(history: &History, problems: &mut Vec<String>) {
+fn bases(history: &History, commits: &Commits<'_>, problems: &mut Vec<String>) {
     for operation in &history.operations {
         let Action::Write {
             only_if: Condition::Base(base),
@@ -121,7 +139,7 @@ fn bases(history: &History, problems: &mut Vec<String>) {
             continue;
         };
         match operation.outcome {
-            Outcome::Committed(revision) if revision != base + 1 => {
+            Outcome::Committed(revision) if !follows(history, commits, base, revision) => {
                 problems.push(format!("{operation} does not follow its base revision"))
             }
             Outcome::ConditionFailed => {

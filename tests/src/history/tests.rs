@@ -102,6 +102,14 @@ fn consistent_histories_have_no_violations() {
                 Outcome::ConditionFailed
             ),
             read_all((240, 250), 6, &[("a", 8), ("b", 9)]),
+            // A new key is no conflict.
+            write_if((260, 270), &[], Condition::Always, Outcome::Committed(7)),
+            write_if(
+                (280, 290),
+                &[("a", Some(10))],
+                Condition::Base(6),
+                Outcome::Committed(8)
+            ),
         ]),
         Vec::<String>::new()
     );
