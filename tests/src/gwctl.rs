@@ -38,6 +38,26 @@ impl Gwctl {
         }
     }
 
+    /// Writes a context file with this token and all nodes of the cluster into the folder.
+    pub fn with_token(dir: &Path, cluster: &Cluster, token: &str) -> Self {
+        let addresses: Value = cluster
+            .nodes
+            .iter()
+            .map(|node| node.admin_tls.to_string())
+            .collect();
+        let ca = &cluster.formed["ca_certificate"];
+        let file = format!(
+            "current = \"test\"\n[contexts.test]\naddresses = {addresses}\ntoken = \"{token}\"\n\
+             ca = {ca}\n"
+        );
+
+        let gwctl = Self::new(dir);
+        std::fs::write(&gwctl.contexts, file).expect("write the contexts");
+        let private = std::fs::Permissions::from_mode(0o600);
+        std::fs::set_permissions(&gwctl.contexts, private).expect("make them private");
+        gwctl
+    }
+
     /// Returns a `gwctl` command with these arguments, without settings from the environment of the
     /// test.
     pub fn command(&self, line: &str) -> Command {
@@ -122,16 +142,7 @@ impl Gwctl {
 /// cluster.
 pub fn formed(dir: &Path) -> (Cluster, Gwctl) {
     let cluster = Cluster::form(1);
-    let gwctl = Gwctl::new(dir);
-    let text = |name: &str| Value::from(cluster.formed[name].as_str().expect("text")).to_string();
-    let token = text("admin_token");
-    let ca = text("ca_certificate");
-    let file = format!(
-        "current = \"test\"\n[contexts.test]\naddresses = [\"{}\"]\ntoken = {token}\nca = {ca}\n",
-        cluster.nodes[0].admin_tls,
-    );
-    std::fs::write(&gwctl.contexts, file).expect("write the contexts");
-    let private = std::fs::Permissions::from_mode(0o600);
-    std::fs::set_permissions(&gwctl.contexts, private).expect("make them private");
+    let token = cluster.formed["admin_token"].as_str().expect("a token");
+    let gwctl = Gwctl::with_token(dir, &cluster, token);
     (cluster, gwctl)
 }

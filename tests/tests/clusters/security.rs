@@ -1,4 +1,4 @@
-//! Logins, roles, secrets and encryption, and attacks on a cluster.
+//! Logins, roles, teams, secrets and encryption, and attacks on a cluster.
 
 mod admin_sso;
 mod attackers;
@@ -9,4 +9,5 @@ mod key_revocation;
 mod roles;
 mod secret_rotation;
 mod stolen_node;
+mod teams;
 mod viewers;

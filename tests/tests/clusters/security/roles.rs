@@ -15,6 +15,27 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned, crypto:
 use rustls_pki_types::{CertificateDer, ServerName, pem::PemObject};
 use serde_json::{Value, json};
 
+/// Connects to an admin port, and trusts only this CA.
+pub(super) fn connect(
+    ca: &str,
+    address: SocketAddr,
+) -> io::Result<BufReader<StreamOwned<ClientConnection, TcpStream>>> {
+    let mut roots = RootCertStore::empty();
+    let ca = CertificateDer::from_pem_slice(ca.as_bytes()).expect("a certificate");
+    roots.add(ca).expect("a CA");
+    let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+        .with_safe_default_protocol_versions()
+        .expect("the provider supports them")
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let session = ClientConnection::new(Arc::new(config), ServerName::from(address.ip()));
+    let session = session.expect("a TLS client");
+
+    let stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(http::TIMEOUT))?;
+    Ok(BufReader::new(StreamOwned::new(session, stream)))
+}
+
 /// A client that trusts only this CA, and sends this token, if any.
 struct Client<'a> {
     ca: &'a str,
@@ -29,17 +50,7 @@ impl Client<'_> {
         target: &str,
         body: &Value,
     ) -> io::Result<Answer> {
-        let mut roots = RootCertStore::empty();
-        let ca = CertificateDer::from_pem_slice(self.ca.as_bytes()).expect("a certificate");
-        roots.add(ca).expect("a CA");
-        let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-            .with_safe_default_protocol_versions()
-            .expect("the provider supports them")
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        let session = ClientConnection::new(Arc::new(config), ServerName::from(address.ip()));
-        let session = session.expect("a TLS client");
-        let mut stream = BufReader::new(StreamOwned::new(session, TcpStream::connect(address)?));
+        let mut stream = connect(self.ca, address)?;
         let bearer = self.token.map(|token| format!("Bearer {token}"));
         let headers: Vec<_> = bearer
             .iter()

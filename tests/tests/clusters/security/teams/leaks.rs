@@ -1,0 +1,156 @@
+//! No operation of the admin API shows a team the data of another owner, or lets it change them.
+
+mod cases;
+mod site;
+
+use std::collections::BTreeSet;
+
+use phalanx_tests::until_true;
+use serde_json::Value;
+
+use self::site::{Request, Site};
+
+/// Stands in the names, values, paths and messages of the platform and of the other team.
+const MARKER: &str = "hush";
+
+const TEAM_KINDS: [&str; 8] = [
+    "routes",
+    "upstreams",
+    "policies",
+    "consumers",
+    "groups",
+    "keys",
+    "secrets",
+    "schemas",
+];
+
+/// The platform finds the marker in these responses, so a team would have a chance to.
+const CONTROLS: [&str; 19] = [
+    "/v1/routes",
+    "/v1/routes/husk.cards",
+    "/v1/keys",
+    "/v1/secrets",
+    "/v1/schemas",
+    "/v1/teams",
+    "/v1/config",
+    "/v1/history",
+    "/v1/diff?from=1",
+    "/v1/rollouts",
+    "/v1/health/targets",
+    "/v1/usage",
+    "/v1/usage?policy=shared",
+    "/v1/requests",
+    "/v1/traffic",
+    "/v1/traffic?by=label:tier",
+    "/v1/traffic/admitted",
+    "/v1/traffic?by=consumer",
+    "/v1/tap",
+];
+
+fn marked_words(text: &str) -> BTreeSet<&str> {
+    text.split(|c: char| !c.is_alphanumeric() && !".-".contains(c))
+        .filter(|word| word.contains(MARKER))
+        .map(|word| word.trim_end_matches('.'))
+        .collect()
+}
+
+/// True if the response has a word with the marker that the request did not have.
+fn has_leak(request: &Request, response: &str) -> bool {
+    let sent = format!("{} {}", request.target, request.body);
+    !marked_words(response).is_subset(&marked_words(&sent))
+}
+
+/// True if the operation has the parameter `team`, and is not for a kind that teams can't have.
+fn is_open(paths: &Value, method: &str, path: &str) -> bool {
+    let parameters = paths[path][method]["parameters"].as_array().unwrap();
+    if !parameters
+        .iter()
+        .any(|parameter| parameter["name"] == "team")
+    {
+        return false;
+    }
+
+    let resource = path.split('/').nth(2).unwrap_or_default();
+    let is_kind = paths.get(format!("/v1/{resource}/{{name}}")).is_some();
+    !is_kind || TEAM_KINDS.contains(&resource) || (resource == "teams" && method == "get")
+}
+
+/// Calls an open operation with all its cases, and returns the problems.
+fn check_open(site: &Site, method: &str, path: &str) -> Vec<String> {
+    let mut problems = Vec::new();
+    let mut refusals = Vec::new();
+    let requests = cases::requests(site, method, path);
+    for request in &requests {
+        let (status, text) = site.send(&site.pay.token, method, request);
+        let exchange = format!(
+            "{method} {} {}: {status} {text}",
+            request.target, request.body
+        );
+        let is_expected = request
+            .status
+            .map_or(status < 500, |expected| status == expected);
+        if has_leak(request, &text) {
+            problems.push(format!("leak in {exchange}"));
+        } else if !is_expected {
+            problems.push(format!("wrong status of {exchange}"));
+        }
+        if status >= 300 {
+            refusals.push(exchange);
+        }
+    }
+
+    if refusals.len() == requests.len() {
+        problems.push(format!(
+            "{method} {path} needs a case that succeeds: {refusals:#?}"
+        ));
+    }
+    problems
+}
+
+/// Returns a request for this path, with a value for each placeholder.
+fn fill_in(path: &str) -> Request {
+    let segments = path.split('/').map(|segment| match segment {
+        "{name}" | "{route}" => "pay.cards",
+        _ if segment.starts_with('{') => "1",
+        _ => segment,
+    });
+    Request::new(&segments.collect::<Vec<_>>().join("/"))
+}
+
+#[test]
+fn no_operation_shows_a_team_the_data_of_another_owner() {
+    let site = Site::start();
+    for target in CONTROLS {
+        let request = Request::new(target);
+        until_true(
+            &format!("the platform finds the marker in {target}"),
+            || {
+                let (_, text) = site.send(&site.platform.token, "GET", &request);
+                has_leak(&request, &text)
+            },
+        );
+    }
+    let before = site.foreign_state();
+
+    let mut problems = Vec::new();
+    let description = site.read("/openapi.json");
+    let paths = &description["paths"];
+    for (path, methods) in paths.as_object().unwrap() {
+        for (key, operation) in methods.as_object().unwrap() {
+            let method = key.to_uppercase();
+            if is_open(paths, key, path) {
+                problems.extend(check_open(&site, &method, path));
+                continue;
+            }
+
+            let request = fill_in(path);
+            let (status, text) = site.send(&site.pay.token, &method, &request);
+            let is_public = operation["x-phalanx-role"].is_null();
+            if has_leak(&request, &text) || (!is_public && status != 403) {
+                problems.push(format!("{method} {path} is not closed: {status} {text}"));
+            }
+        }
+    }
+    assert!(problems.is_empty(), "{}", problems.join("\n\n"));
+    assert_eq!(site.foreign_state(), before);
+}

@@ -1,0 +1,199 @@
+//! The tasks of the recipes, with their documents and commands. Only addresses are replaced.
+
+use std::{fs, path::Path};
+
+use phalanx_tests::{
+    Origin,
+    gwctl::{Gwctl, formed},
+    until_true,
+};
+use serde_json::json;
+
+use super::{HOST, apply, document, fixed_route, get, log_in, route, wait_for_status};
+use crate::cli::doc_examples::blocks;
+
+const TEAMS: &str = include_str!("../../../../../docs/recipes/teams.md");
+const GITOPS: &str = include_str!("../../../../../docs/recipes/gitops.md");
+
+/// Returns the first code block in this language after a heading.
+fn example(page: &str, heading: &str, language: &str) -> String {
+    let (_, section) = page.split_once(&format!("## {heading}")).unwrap();
+    let block = blocks(section)
+        .into_iter()
+        .find(|block| block.language == language);
+    block.unwrap().text
+}
+
+/// Runs the commands after a heading with the files in `dir`, and returns their output.
+fn follow(gwctl: &Gwctl, dir: &Path, page: &str, heading: &str) -> String {
+    let mut printed = String::new();
+    for line in example(page, heading, "sh").lines() {
+        let command = line.split('#').next().unwrap();
+        let (pipe, arguments) = command.split_once("gwctl ").unwrap();
+        let ran = match pipe.split('\'').nth(1) {
+            Some(input) => gwctl.feed(arguments, input),
+            None => gwctl.run(&arguments.replace("-f ", &format!("-f {}/", dir.display()))),
+        };
+        assert_eq!(ran.code, 0, "{line}: {ran:?}");
+        printed.push_str(&ran.out);
+    }
+    printed
+}
+
+fn find_credential(printed: &str, prefix: &str) -> String {
+    let found = printed
+        .split_whitespace()
+        .find(|word| word.starts_with(prefix));
+    found
+        .unwrap_or_else(|| panic!("no {prefix} in {printed}"))
+        .to_owned()
+}
+
+/// Saves `platform.yaml` and `pay.yaml`.
+fn write_documents(dir: &Path, origin: &Origin) {
+    for (file, heading) in [
+        ("platform.yaml", "Create a team"),
+        ("pay.yaml", "Publish an API"),
+    ] {
+        let text = example(TEAMS, heading, "yaml")
+            .replace("10.2.0.0/16", "127.0.0.0/8")
+            .replace("10.2.0.7:8080", &origin.address.to_string());
+        fs::write(dir.join(file), text).unwrap();
+    }
+}
+
+#[test]
+fn a_team_is_created_publishes_an_api_and_is_deleted() {
+    let folder = tempfile::tempdir().unwrap();
+    let dir = folder.path();
+    let (cluster, platform) = formed(dir);
+    let origin = Origin::start();
+    write_documents(dir, &origin);
+
+    assert_eq!(cluster.admin(0).status()["feature_level"], 1);
+    let token = find_credential(&follow(&platform, dir, TEAMS, "Create a team"), "gwa1.");
+    assert_eq!(cluster.admin(0).status()["feature_level"], 2);
+    let home = tempfile::tempdir().unwrap();
+    let pay = Gwctl::with_token(home.path(), &cluster, &token);
+
+    // The platform and another team have a route and a key too.
+    apply(
+        &platform,
+        json!({
+            "teams": {"web": {"owns": [HOST]}},
+            "consumers": {"acme": {}},
+            "routes": {"status": fixed_route("/status", 202)},
+        }),
+    );
+    let web = log_in(&cluster, &platform, "web");
+    let protected = json!({"policies": ["web.keys"], "respond": {"status": 201}});
+    apply(
+        &web,
+        json!({
+            "consumers": {"web.acme": {}},
+            "policies": {"web.keys": {"type": "api-key"}},
+            "routes": {
+                "web.all": route("/", protected),
+            },
+        }),
+    );
+    let web_key = web.json("key create --consumer web.acme");
+    let platform_key = platform.json("key create --consumer acme");
+    apply(
+        &pay,
+        json!({"routes": {"pay.old": fixed_route("/pay/old", 200)}}),
+    );
+
+    let key = find_credential(&follow(&pay, dir, TEAMS, "Publish an API"), "gw_live_");
+    wait_for_status(&cluster, "/pay/cards", Some(&key), 200);
+    for (path, key, status) in [
+        ("/pay/cards", None, 401),
+        ("/pay/cards", web_key["key"].as_str(), 401),
+        ("/pay/cards", platform_key["key"].as_str(), 401),
+        ("/pay/old", None, 404),
+        ("/", web_key["key"].as_str(), 201),
+        ("/", Some(key.as_str()), 401),
+        ("/status", None, 202),
+    ] {
+        assert_eq!(
+            get(&cluster, path, key).status,
+            status,
+            "{path} with {key:?}"
+        );
+    }
+    assert_eq!(origin.served(), 1);
+
+    until_true("the requests are counted", || {
+        platform.must("traffic").contains("web.all") && pay.must("traffic").contains("pay.cards")
+    });
+    let traffic = pay.json("traffic");
+    assert_eq!(traffic["rows"].as_array().unwrap().len(), 1, "{traffic}");
+    assert_eq!(traffic["total"]["requests"], traffic["rows"][0]["requests"]);
+
+    follow(&platform, dir, TEAMS, "Delete a team");
+    pay.fails("route list", 7, "token");
+    assert!(!platform.must("token list").contains("pay-ci"));
+    web.must("route get web.all");
+
+    // A new team with the same name does not bring the token back.
+    apply(&platform, json!({"teams": {"pay": {}}}));
+    pay.fails("route list", 7, "token");
+}
+
+#[test]
+fn a_route_is_handed_over_and_the_platform_does_not_prune_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let dir = folder.path();
+    let (cluster, platform) = formed(dir);
+    write_documents(dir, &Origin::start());
+    follow(&platform, dir, TEAMS, "Create a team");
+
+    let old_route = json!({"routes": {"cards": fixed_route("/pay/cards", 202)}});
+    apply(&platform, old_route.clone());
+    follow(&platform, dir, TEAMS, "Hand a route over");
+    wait_for_status(&cluster, "/pay/cards", None, 401);
+
+    // The platform's route wins, even if it is the newer one.
+    apply(&platform, old_route);
+    assert_eq!(get(&cluster, "/pay/cards", None).status, 202);
+    platform.must(&format!(
+        "apply -f {}/platform.yaml --prune --wait all",
+        dir.display()
+    ));
+    assert_eq!(get(&cluster, "/pay/cards", None).status, 401);
+    assert!(!platform.must("export").contains("pay.cards"));
+    assert!(platform.must("export --team pay").contains("pay.cards"));
+}
+
+#[test]
+fn a_pipeline_keeps_the_customers_of_a_shop_without_a_team() {
+    let folder = tempfile::tempdir().unwrap();
+    let dir = folder.path();
+    let (cluster, gwctl) = formed(dir);
+    let write_config = |status: u16| {
+        let fields = json!({"policies": ["keys"], "respond": {"status": status}});
+        let sections = json!({
+            "policies": {"keys": {"type": "api-key"}},
+            "routes": {"shop": route("/shop", fields)},
+        });
+        fs::write(dir.join("config/shop.json"), document(sections)).unwrap();
+    };
+    fs::create_dir(dir.join("config")).unwrap();
+    write_config(200);
+    apply(&gwctl, json!({"routes": {"old": fixed_route("/old", 200)}}));
+
+    follow(&gwctl, dir, GITOPS, "Keep customers out of Git");
+    gwctl.must("consumer get acme");
+    gwctl.fails("route get old", 3, "there is no route old");
+
+    // Customers, keys and secrets that are newer than the plan are no conflict.
+    write_config(201);
+    let flags = format!("-f {}/config --prune --keep consumers", dir.display());
+    let plan = gwctl.json(&format!("plan {flags}"));
+    gwctl.must("consumer add globex");
+    let key = gwctl.json("key create --consumer globex");
+    assert_eq!(gwctl.feed("secret set stock", "value").code, 0);
+    gwctl.must(&format!("apply {flags} --base {}", plan["revision"]));
+    wait_for_status(&cluster, "/shop", key["key"].as_str(), 201);
+    assert_eq!(cluster.admin(0).status()["feature_level"], 1);
+}
