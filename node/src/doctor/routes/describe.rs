@@ -290,7 +290,7 @@ fn describe_unexplained(incident: &Incident, route: &Name, rise: &str) -> FoundP
 fn suggest_command(incident: &Incident, route: &Name) -> String {
     let harm = incident.harm();
     if let Some(change) = &incident.change {
-        return format!("gwctl diff {}", change.revision);
+        return format!("gwctl history {}", change.revision);
     }
     if let Some(consumer) = &harm.consumer {
         return format!("gwctl requests --consumer {consumer}");
