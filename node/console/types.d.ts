@@ -229,6 +229,7 @@ export type Event = {
   request_id?: string;
   revision?: Revision;
   role?: Role;
+  team?: string;
   token_id?: string;
   tool: Tool;
 };
@@ -398,7 +399,7 @@ export type Key = {
   pepper?: number;
 };
 
-export type Kind = "upstream" | "policy" | "group" | "consumer" | "route" | "key" | "certificate" | "tcp_route" | "secret" | "revocation" | "rotating_key" | "schema" | "rule_set" | "sink" | "requirement" | "floating_ip" | "sso" | "registry";
+export type Kind = "upstream" | "policy" | "group" | "consumer" | "route" | "key" | "certificate" | "tcp_route" | "secret" | "revocation" | "rotating_key" | "schema" | "rule_set" | "sink" | "requirement" | "floating_ip" | "sso" | "registry" | "team";
 
 export type KubernetesOrigin = {
   created_s: number;
@@ -545,6 +546,7 @@ export type Object = {
   partly_required?: Array<string>;
   required_policies?: Array<string>;
   spec: unknown;
+  team?: string;
   traffic?: TrafficRow;
 };
 
@@ -686,6 +688,7 @@ export type RefusedAttempt = {
   request: string;
   request_id?: string;
   role?: Role;
+  team?: string;
   token_id?: string;
   tool: Tool;
 };
@@ -842,6 +845,7 @@ export type Session = {
   has_cookie: boolean;
   name: string;
   role: Role;
+  team?: string;
 };
 
 export type Severity = "critical" | "warning";
@@ -994,11 +998,25 @@ export type TcpExplanation = {
   route?: string;
 };
 
+export type Team = {
+  namespaces?: Array<string>;
+  owns?: Array<string>;
+  targets?: Array<string>;
+  uses?: TeamUses;
+};
+
+export type TeamUses = {
+  groups?: Array<string>;
+  policies?: Array<string>;
+  upstreams?: Array<string>;
+};
+
 export type TokenInfo = {
   expires_at_ms?: number;
   id: string;
   label?: string;
   role?: Role;
+  team?: string;
   upstream?: string;
   uses_left?: number;
 };
