@@ -148,7 +148,7 @@ Examples:
   gwctl revert 42
   gwctl revert 42 --yes -m \"the new target was too slow\"")]
     Revert(undo::Undo),
-    /// Restore the whole configuration of an earlier revision.
+    /// Restore the configuration of an earlier revision, for the platform or one team.
     #[command(before_help = "\
 Examples:
   gwctl rollback 41

@@ -4,6 +4,7 @@ use clap::Args;
 use model::{Revision, api::ExportConfig};
 
 use crate::{
+    command::team::note_omitted_teams,
     failure::Failure,
     global::Global,
     output::{self, Format},
@@ -24,12 +25,15 @@ impl Export {
             revision: self.revision.map(Revision),
             format: None,
         };
-        let document = global.client()?.call(&export).await?;
+        let client = global.client()?;
+        let document = client.call(&export).await?;
         let format = if global.output == Format::Table {
             Format::Yaml
         } else {
             global.output
         };
-        output::print(format, &document, ToString::to_string)
+        output::print(format, &document, ToString::to_string)?;
+        note_omitted_teams(&client, "export").await;
+        Ok(())
     }
 }

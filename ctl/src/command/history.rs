@@ -15,7 +15,7 @@ use model::{
 };
 
 use crate::{
-    command::rollout,
+    command::{rollout, team::note_omitted_teams},
     failure::Failure,
     global::Global,
     output::{
@@ -154,8 +154,11 @@ impl Diff {
             from: Revision(self.from),
             to: self.to.map(Revision),
         };
-        let diff = global.client()?.call(&diff).await?;
-        output::print(global.output, &diff, describe_diff)
+        let client = global.client()?;
+        let diff = client.call(&diff).await?;
+        output::print(global.output, &diff, describe_diff)?;
+        note_omitted_teams(&client, "diff").await;
+        Ok(())
     }
 }
 

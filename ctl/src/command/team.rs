@@ -1,10 +1,35 @@
 //! `gwctl team`: options for teams, and the columns of the list.
 
 use clap::Args;
-use model::Kind;
+use model::{Kind, api::ListObjects};
 use serde_json::Value;
 
-use crate::{command::object::Spec, failure::Failure, input::field, output::table::join_strings};
+use crate::{
+    client::Client,
+    command::object::Spec,
+    failure::Failure,
+    input::field,
+    output::{self, table::join_strings},
+};
+
+/// Notes that `command` has left out the objects of teams, if the cluster has teams and the caller
+/// acts as the platform. Errors are ignored, because the command itself has succeeded.
+pub(crate) async fn note_omitted_teams(client: &Client, command: &str) {
+    let list = ListObjects {
+        limit: Some(1),
+        ..ListObjects::new(Kind::Team)
+    };
+    let Ok(teams) = Box::pin(client.call(&list)).await else {
+        return;
+    };
+    if teams.items.is_empty() || client.acts_as_team().await.unwrap_or(true) {
+        return;
+    }
+
+    output::note(&format!(
+        "This {command} leaves out the objects of teams. For a team's objects, add `--team NAME`."
+    ));
+}
 
 /// The options for a team.
 #[derive(Debug, Args)]

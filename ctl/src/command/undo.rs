@@ -8,7 +8,10 @@ use model::{
 
 use crate::{
     client::Call,
-    command::write::{GuardOptions, WriteOptions},
+    command::{
+        team::note_omitted_teams,
+        write::{GuardOptions, WriteOptions},
+    },
     failure::Failure,
     global::Global,
     output::{
@@ -37,9 +40,11 @@ impl Undo {
         self.run(global, Revert {}, "Revert").await
     }
 
-    /// Restores the whole config of an earlier revision.
+    /// Restores all objects of one owner to an earlier revision.
     pub(crate) async fn roll_back(self, global: &Global) -> Result<(), Failure> {
-        self.run(global, Rollback {}, "Roll back").await
+        self.run(global, Rollback {}, "Roll back").await?;
+        note_omitted_teams(&global.client()?, "rollback").await;
+        Ok(())
     }
 
     /// Shows the plan and prompts with `verb`, unless `--yes` is given. Then makes the change.

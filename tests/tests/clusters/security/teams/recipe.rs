@@ -163,6 +163,14 @@ fn a_route_is_handed_over_and_the_platform_does_not_prune_it() {
     assert_eq!(get(&cluster, "/pay/cards", None).status, 401);
     assert!(!platform.must("export").contains("pay.cards"));
     assert!(platform.must("export --team pay").contains("pay.cards"));
+
+    for command in ["export", "diff 1", "rollback 1 --yes"] {
+        let note = "leaves out the objects of teams";
+        let as_platform = platform.run(command);
+        assert!(as_platform.err.contains(note), "{as_platform:?}");
+        let as_team = platform.run(&format!("{command} --team pay"));
+        assert!(!as_team.err.contains(note), "{as_team:?}");
+    }
 }
 
 #[test]
