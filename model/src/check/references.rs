@@ -485,7 +485,10 @@ fn still_used_message(kind: Kind, name: &Name, reference: &Reference) -> String 
     let target = &reference.name;
     let advice = if kind == Kind::Key {
         // Documents have no keys.
-        format!("first run `gwctl key revoke --consumer {target}`")
+        format!(
+            "to delete the consumer, first run `gwctl key revoke --consumer {target}`. To keep \
+             it with `--prune`, add `--keep consumers`"
+        )
     } else if !name.belongs_to_controller() {
         "remove the reference first, or in the same change".to_owned()
     } else if reference.kind == Kind::Registry {

@@ -200,6 +200,8 @@ fn a_pipeline_keeps_the_customers_of_a_shop_without_a_team() {
     let plan = gwctl.json(&format!("plan {flags}"));
     gwctl.must("consumer add globex");
     let key = gwctl.json("key create --consumer globex");
+    let without_keep = format!("plan -f {}/config --prune", dir.display());
+    gwctl.fails(&without_keep, 1, "add `--keep consumers`");
     assert_eq!(gwctl.feed("secret set stock", "value").code, 0);
     gwctl.must(&format!("apply {flags} --base {}", plan["revision"]));
     wait_for_status(&cluster, "/shop", key["key"].as_str(), 201);
