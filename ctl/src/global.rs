@@ -49,7 +49,7 @@ pub(crate) struct Global {
     pub(crate) socket: Option<PathBuf>,
     /// Act as this team: see and change only its objects. For `token create` and `login`, the team
     /// of the new token.
-    #[arg(long, global = true, env = "PHALANX_TEAM", value_name = "NAME")]
+    #[arg(long, global = true, value_name = "NAME")]
     pub(crate) team: Option<Name>,
     /// Output format. Tables fit the terminal; `wide` shows them whole.
     #[arg(short, long, global = true, value_enum, default_value_t)]

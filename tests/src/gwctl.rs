@@ -69,7 +69,6 @@ impl Gwctl {
             "PHALANX_ADDRESS",
             "PHALANX_TOKEN",
             "PHALANX_CA",
-            "PHALANX_TEAM",
             "PHALANX_JOIN_TOKEN",
             "COLUMNS",
             "SUDO_USER",

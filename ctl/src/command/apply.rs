@@ -97,8 +97,7 @@ pub(crate) struct Apply {
     #[arg(long)]
     dry_run: bool,
     /// Apply the document only if your objects are unchanged since this revision, which `plan`
-    /// prints.
-    /// Changes of keys and of other owners' objects don't count.
+    /// prints. Changes of keys and of other owners' objects don't count.
     #[arg(long, value_name = "REVISION")]
     base: Option<u64>,
     #[command(flatten)]
