@@ -153,7 +153,7 @@ Examples:
 Examples:
   gwctl rollback 41
   gwctl rollback 41 --confirm-within 5m")]
-    Rollback(undo::Undo),
+    Rollback(undo::RollBack),
     /// Show the audit log: changes, tokens, backups and refused requests.
     #[command(before_help = "\
 Examples:
@@ -337,7 +337,7 @@ impl Command {
             Command::History(command) => command.run(global).await,
             Command::Diff(command) => command.run(global).await,
             Command::Revert(command) => command.revert(global).await,
-            Command::Rollback(command) => command.roll_back(global).await,
+            Command::Rollback(command) => command.run(global).await,
             Command::Confirm(command) => command.run(global).await,
             Command::Rollout(command) => command.run(global).await,
             Command::Audit(command) => command.run(global).await,

@@ -43,7 +43,7 @@ struct Document {
 }
 
 /// Parses the plural of a kind that documents have.
-fn parse_kept_kind(text: &str) -> Result<Kind, String> {
+pub(super) fn parse_kept_kind(text: &str) -> Result<Kind, String> {
     let kinds = Kind::ALL.into_iter().filter(|kind| kind.is_in_documents());
     let plural = text.replace('-', "_");
     kinds

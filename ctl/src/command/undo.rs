@@ -2,13 +2,14 @@
 
 use clap::Args;
 use model::{
-    Revision,
+    Kind, Revision,
     api::{self, ConfirmRequest, Operation, Revert, Rollback, UndoRequest, WriteResult},
 };
 
 use crate::{
     client::Call,
     command::{
+        apply::parse_kept_kind,
         team::note_omitted_teams,
         write::{GuardOptions, WriteOptions},
     },
@@ -37,14 +38,7 @@ pub(crate) struct Undo {
 impl Undo {
     /// Undoes one change.
     pub(crate) async fn revert(self, global: &Global) -> Result<(), Failure> {
-        self.run(global, Revert {}, "Revert").await
-    }
-
-    /// Restores all objects of one owner to an earlier revision.
-    pub(crate) async fn roll_back(self, global: &Global) -> Result<(), Failure> {
-        self.run(global, Rollback {}, "Roll back").await?;
-        note_omitted_teams(&global.client()?, "rollback").await;
-        Ok(())
+        self.run(global, Revert {}, "Revert", &[]).await
     }
 
     /// Shows the plan and prompts with `verb`, unless `--yes` is given. Then makes the change.
@@ -53,6 +47,7 @@ impl Undo {
         global: &Global,
         operation: impl Operation<Body = UndoRequest, Response = WriteResult>,
         verb: &str,
+        keep: &[Kind],
     ) -> Result<(), Failure> {
         let client = global.client()?;
         let revision = Revision(self.revision);
@@ -63,6 +58,7 @@ impl Undo {
         if !self.yes {
             let plan = build_call(UndoRequest {
                 revision,
+                keep: keep.to_vec(),
                 dry_run: true,
             });
             let planned = client.send(plan).await?;
@@ -78,10 +74,32 @@ impl Undo {
 
         let call = build_call(UndoRequest {
             revision,
+            keep: keep.to_vec(),
             dry_run: false,
         });
         let applied = client.send(call.if_match(base_revision)).await?;
         self.guard_options.report(global, &applied).await
+    }
+}
+
+/// The options of `gwctl rollback`.
+#[derive(Debug, Args)]
+pub(crate) struct RollBack {
+    #[command(flatten)]
+    undo: Undo,
+    /// Leave the objects of these kinds as they are, such as `consumers`.
+    #[arg(long, value_name = "KIND", value_delimiter = ',', value_parser = parse_kept_kind)]
+    keep: Vec<Kind>,
+}
+
+impl RollBack {
+    /// Restores the objects of one owner to an earlier revision.
+    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+        self.undo
+            .run(global, Rollback {}, "Roll back", &self.keep)
+            .await?;
+        note_omitted_teams(&global.client()?, "rollback").await;
+        Ok(())
     }
 }
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CLUSTER_WRITE, CONFIG_READ, CONFIG_WRITE, Counts, Step, WriteResult};
 use crate::{
-    Name, NodeId, Revision,
+    Kind, Name, NodeId, Revision,
     duration::OptionalText,
     event::{Action, Event},
     rollout::GuardReport,
@@ -154,6 +154,9 @@ pub struct DiffReport {
 pub struct UndoRequest {
     /// The revision.
     pub revision: Revision,
+    /// For a rollback: leave the objects of these kinds as they are.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub keep: Vec<Kind>,
     /// Only return the changes, without making them.
     #[serde(default)]
     pub dry_run: bool,

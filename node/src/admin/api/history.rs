@@ -338,7 +338,7 @@ impl Undo {
                 ),
                 Self::Rollback => format!(
                     "consumer {consumer} did not exist at revision {revision}, but has \
-                     {keys}. Nothing was changed. Revoke them first, or use `gwctl revert`"
+                     {keys}. Nothing was changed. Add `--keep consumers`, or use `gwctl revert`"
                 ),
             };
             return Err(Refusal::from_code(Code::Invalid, detail));
@@ -348,6 +348,11 @@ impl Undo {
 }
 
 async fn revert(node: Arc<Node>, call: Call<Revert>) -> Answer<WriteResult> {
+    if !call.body.keep.is_empty() {
+        return Err(Refusal::invalid(
+            "a change is reverted as a whole: leave out keep",
+        ));
+    }
     undo(&node, call.context, call.body, Undo::Revert).await
 }
 
@@ -362,7 +367,11 @@ async fn undo(
     request: UndoRequest,
     undo: Undo,
 ) -> Answer<WriteResult> {
-    let UndoRequest { revision, dry_run } = request;
+    let UndoRequest {
+        revision,
+        keep,
+        dry_run,
+    } = request;
     call.action.message = undo.message(revision);
     // The cluster's default guard does not apply to an undo.
     call.common.guard.get_or_insert(GuardChoice::Off);
@@ -378,7 +387,9 @@ async fn undo(
         if undo == Undo::Revert {
             check_visible(&past, &call.caller.scope, revision)?;
         }
-        let (mut ops, differences) = undo.plan(&past, call.caller.scope.owner(), revision)?;
+        let (mut ops, mut differences) = undo.plan(&past, call.caller.scope.owner(), revision)?;
+        ops.retain(|op| !keep.contains(&op.kind()));
+        differences.retain(|difference| !keep.contains(&difference.kind));
         keys::delete_expired(&past.config, &mut ops);
         undo.check_keys(&past.config, &ops, revision)?;
 
@@ -414,6 +425,7 @@ async fn undo(
         let edit = Edit {
             ops,
             base: Some(requested_base.unwrap_or(current)),
+            keep: keep.clone(),
             reverts_unconfirmed: reverts_unconfirmed.then_some(revision),
             ..Edit::default()
         };

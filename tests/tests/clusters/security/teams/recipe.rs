@@ -205,5 +205,10 @@ fn a_pipeline_keeps_the_customers_of_a_shop_without_a_team() {
     assert_eq!(gwctl.feed("secret set stock", "value").code, 0);
     gwctl.must(&format!("apply {flags} --base {}", plan["revision"]));
     wait_for_status(&cluster, "/shop", key["key"].as_str(), 201);
+
+    let rollback = format!("rollback {} --yes", plan["revision"]);
+    gwctl.fails(&rollback, 1, "`--keep consumers`");
+    gwctl.must(&format!("{rollback} --keep consumers"));
+    wait_for_status(&cluster, "/shop", key["key"].as_str(), 200);
     assert_eq!(cluster.admin(0).status()["feature_level"], 1);
 }
