@@ -81,7 +81,13 @@ impl Files {
         };
         let mut violations =
             admin::document_violations(catalog, &before, &document, parse_errors.clone());
-        violations.extend(model::check::ownership(&before, &ops, Owner::Platform));
+        // `before` has no teams. So the files of the platform and of teams can be checked together,
+        // and only the names of controllers are refused.
+        violations.extend(model::check::foreign_objects(
+            &before,
+            &document,
+            Owner::Platform,
+        ));
 
         let errors: Vec<String> = violations
             .into_iter()
@@ -141,6 +147,24 @@ mod tests {
             *error = error.replace(&prefix, "");
         }
         report
+    }
+
+    #[test]
+    fn the_objects_of_a_team_are_checked_against_its_definition() {
+        let errors = |uses: &str| {
+            let text = format!(
+                "version: 1
+teams:
+  pay: {{owns: [api.example], uses: {{policies: [{uses}]}}}}
+policies:
+  staff: {{type: api-key}}
+routes:
+  pay.cards: {{policies: [staff], respond: {{status: 200}}}}"
+            );
+            check(&text).errors.concat()
+        };
+        assert_eq!(errors("staff"), "");
+        assert!(errors("").contains("not in its `uses.policies`"));
     }
 
     #[test]
