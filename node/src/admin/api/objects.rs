@@ -438,7 +438,7 @@ async fn preview(
     Refusal::unless_empty(violations)?;
 
     let (counts, steps) = steps::describe(View::new(node, &call.caller, config), &change.ops);
-    let mut warnings = warnings::deleted_routes(config, &change.ops);
+    let mut warnings = warnings::losses_of_owners(config, &change.ops);
     // Only a warning, so that users can plan an edited copy of the config file that this node
     // serves before they save it.
     let overwritten = node.served.lock().find_overwritten(config, &change.ops);

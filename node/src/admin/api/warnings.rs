@@ -1,10 +1,11 @@
 //! Warnings about changes that are accepted: objects that have no effect because of the settings of
-//! this node, rules that clients can bypass, routes that a controller will delete, and members that
-//! were not waited for.
+//! this node, rules that clients can bypass, routes and requests that other owners lose, and
+//! members that were not waited for.
 
 use gateway_proxy::Gateway;
 use model::{
-    Config, Kind, Name, Op, Registry, Route, TcpRoute, cluster::Cluster, tcp_route::PROXY_TLS,
+    Config, Kind, Name, Op, Registry, Route, TcpRoute, cluster::Cluster, requirement::Share,
+    tcp_route::PROXY_TLS, team::Shares,
 };
 
 use crate::{node::Node, settings::Settings};
@@ -60,9 +61,46 @@ pub(super) fn certificates(node: &Node, before: &Config, ops: &[Op]) -> Vec<Stri
     warnings
 }
 
+/// Returns the warnings about the routes and requests that these operations take from other owners.
+/// `before` is the config without the operations.
+pub(super) fn losses_of_owners(before: &Config, ops: &[Op]) -> Vec<String> {
+    let mut warnings = deleted_routes(before, ops);
+    warnings.extend(inherited_shares(before, ops));
+    warnings
+}
+
+/// Returns a warning for each share of a team that another team gets.
+fn inherited_shares(before: &Config, ops: &[Op]) -> Vec<String> {
+    let team_ops: Vec<Op> = ops
+        .iter()
+        .filter(|op| op.kind() == Kind::Team)
+        .cloned()
+        .collect();
+    if team_ops.is_empty() {
+        return Vec::new();
+    }
+
+    let shares = Shares::new(&before.with_ops(&team_ops).teams);
+    let mut warnings = Vec::new();
+    for (team, entry) in &before.teams {
+        for Share { host, prefix } in entry.spec.shares() {
+            if let Some(heir) = shares.team_of(host, prefix)
+                && heir != team
+            {
+                warnings.push(format!(
+                    "the requests for {host}{prefix} pass from team {team} to team {heir}, with \
+                     the credentials that clients still send"
+                ));
+            }
+        }
+    }
+    warnings.truncate(WARNINGS_MAX);
+    warnings
+}
+
 /// Returns a warning for each Kubernetes controller that these operations turn off, if that deletes
-/// routes. `before` is the config without the operations.
-pub(super) fn deleted_routes(before: &Config, ops: &[Op]) -> Vec<String> {
+/// routes.
+fn deleted_routes(before: &Config, ops: &[Op]) -> Vec<String> {
     let mut warnings = Vec::new();
     for name in ops.iter().filter_map(disabled_controller) {
         let route_names = before.routes.keys().chain(before.tcp_routes.keys());
@@ -232,6 +270,21 @@ mod tests {
                 .contains("port 443")
         );
         assert!(missing_listeners(&settings, &on_port(settings.proxy.port())).is_empty());
+    }
+
+    #[test]
+    fn a_share_that_passes_to_another_team_is_warned_of() {
+        let team = |name: &str, owns: &[&str]| Op::Put {
+            kind: Kind::Team,
+            name: Name::new(name).unwrap(),
+            doc: document::canonical(&json!({"owns": owns})),
+        };
+        let teams = [team("pay", &["a.example/pay"]), team("web", &["a.example"])];
+        let before = Config::default().with_ops(&teams);
+
+        let warnings = losses_of_owners(&before, &[team("pay", &[])]).concat();
+        assert!(warnings.contains("a.example/pay pass from team pay to team web"));
+        assert!(losses_of_owners(&before, &[team("web", &[])]).is_empty());
     }
 
     #[test]

@@ -431,7 +431,7 @@ fn name_objects(ops: &[Op]) -> Vec<String> {
 fn find_early_warnings(node: &Node, member: &Member, ops: &[Op]) -> Vec<String> {
     let mut warnings = warnings::missing_listeners(&node.settings, ops);
     let before = member.consensus.config().borrow().clone();
-    warnings.extend(warnings::deleted_routes(&before, ops));
+    warnings.extend(warnings::losses_of_owners(&before, ops));
     warnings.extend(warnings::certificates(node, &before, ops));
     warnings
 }
