@@ -4,7 +4,7 @@ use std::{cmp::Reverse, sync::Arc};
 
 use gateway_proxy::Reason;
 use model::{
-    Scope, StatusPattern,
+    Config, Scope, StatusPattern,
     api::{
         FailedRequest, FailedRequests, GetFailedRequest, Items, ListFailedRequests, ListReasons,
         ReasonHelp,
@@ -75,9 +75,13 @@ async fn find(
     let member = &*node.member()?;
     let Answers { answers, silent } = member.ask(&question).await;
 
+    let config = member.consensus.config().borrow().clone();
     let mut items = Vec::new();
     for (node_id, requests) in answers {
         for mut request in requests {
+            if predates_team(&request, &config, scope) {
+                continue;
+            }
             // The cause describes the rules of the policy, which a team may be unable to read.
             if !scope.includes(request.policy.as_deref().unwrap_or_default()) {
                 request.cause = None;
@@ -88,6 +92,18 @@ async fn find(
     items.sort_by_key(|request| Reverse(request.at_ms));
     items.truncate(items_max);
     Ok(FailedRequests { items, silent })
+}
+
+/// True if the request was served before the caller's team was created. Its route then had another
+/// owner, despite its prefix.
+fn predates_team(request: &FailedRequest, config: &Config, scope: &Scope) -> bool {
+    let Some(name) = scope.team() else {
+        return false;
+    };
+    config
+        .teams
+        .get(name)
+        .is_none_or(|team| request.revision < team.created)
 }
 
 /// Refuses filters that no request can match, because an empty list would suggest that all is well.

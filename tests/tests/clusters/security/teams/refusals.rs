@@ -172,6 +172,27 @@ fn the_objects_of_a_team_stay_within_its_bounds() {
 }
 
 #[test]
+fn a_new_team_sees_no_earlier_requests_with_its_prefix() {
+    let company = Company::form();
+    let platform = &company.platform;
+    apply(
+        platform,
+        json!({"routes": {"old.a": fixed_route("/old", 500)}}),
+    );
+    assert_eq!(get(&company.cluster, "/old", None).status, 500);
+    until_true("the request is recorded", || {
+        platform.must("requests -o json").contains("old.a")
+    });
+
+    platform.must("route delete old.a");
+    apply(
+        platform,
+        json!({"teams": {"old": {"owns": ["old.example"]}}}),
+    );
+    assert_eq!(platform.json("requests --team old")["items"], json!([]));
+}
+
+#[test]
 fn closed_commands_are_denied_and_foreign_objects_do_not_exist() {
     let company = Company::form();
     let Company {
