@@ -84,6 +84,7 @@ impl PolicyType for ApiKey {
         let source = spec.source.compile("in", &mut violations);
         if let Some(allow) = &spec.allow {
             allow.check(&mut violations);
+            allow.check_owners(context, &mut violations);
         }
         let identity = shared.compile(context.name, &mut violations);
         let source = violations.require(source)?;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use model::Name;
-use policy::Violations;
+use model::{Kind, Name};
+use policy::{BuildContext, Purpose, Violations};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -26,6 +26,37 @@ impl Allow {
         if self.groups.is_empty() && self.consumers.is_empty() {
             let message = "would refuse every request: name groups or consumers";
             violations.add("allow", message.to_owned());
+        }
+    }
+
+    /// Reports the names of other owners in the policy of a team. The names are not references,
+    /// because the objects need not exist.
+    pub(crate) fn check_owners(&self, context: BuildContext<'_>, violations: &mut Violations) {
+        // A stored policy must still be served after a group was removed from `uses`.
+        if context.purpose != Purpose::Check {
+            return;
+        }
+        let Some(config) = context.config else {
+            return;
+        };
+        let owner = config.owner(context.name.as_str());
+        let Some(team) = owner.team() else {
+            return;
+        };
+
+        for (kind, names) in [
+            (Kind::Group, &self.groups),
+            (Kind::Consumer, &self.consumers),
+        ] {
+            for name in names {
+                if config.belongs_to(Some(team), name) || config.uses(owner, kind).contains(name) {
+                    continue;
+                }
+                let message = format!(
+                    "{name} is no {kind} of team {team}: name one that begins with `{team}.`"
+                );
+                violations.add(format!("allow.{}", kind.plural()), message);
+            }
         }
     }
 
