@@ -61,6 +61,7 @@ pub fn boundaries(after: &Config, change: &Change, catalog: &dyn PolicyCatalog) 
         match kind {
             Kind::Route if let Some(route) = after.routes.get(&name) => {
                 bounds.check_route(&route.spec, &shares, &mut violations);
+                check_timeouts(&bounds.team.uses.upstreams, &route.spec, &mut violations);
             }
             Kind::Upstream if let Some(upstream) = after.upstreams.get(&name) => {
                 bounds.check_upstream(&upstream.spec, &mut violations);
@@ -179,6 +180,24 @@ fn check_uses(config: &Config, kind: Kind, name: &Name, violations: &mut Violati
     }
 }
 
+/// Checks that the route of a team sets no timeout for an upstream of the platform. Timeouts count
+/// against the health of targets, so a short one could eject them for all owners.
+fn check_timeouts(shared: &[Name], route: &Route, violations: &mut Violations) {
+    let is_shared = |upstream: &Name| shared.contains(upstream);
+    let message = "a team can't set a timeout for an upstream of the platform, because timeouts \
+                   eject its targets for all routes: remove it, or ask the platform";
+
+    let has_timeout = route.timeout.request.or(route.timeout.attempt).is_some();
+    if has_timeout && route.calls().any(|call| is_shared(call.upstream)) {
+        violations.add("timeout", message);
+    }
+    for (name, step) in route.compose.iter().flat_map(|compose| &compose.steps) {
+        if step.timeout.is_some() && is_shared(&step.upstream) {
+            violations.add(format_args!("compose.steps.{name}.timeout"), message);
+        }
+    }
+}
+
 fn check_policy_type(policy_type: &str, catalog: &dyn PolicyCatalog) -> Result<(), String> {
     if catalog.is_closed_to_teams(policy_type) {
         return Err(format!(
@@ -254,9 +273,8 @@ impl TeamBounds<'_> {
 
     fn has_request_in(&self, region: Region<'_>, shares: &Shares) -> bool {
         self.team
-            .owns
-            .iter()
-            .filter_map(|share| Share::parse(share).narrow_to(region))
+            .shares()
+            .filter_map(|share| share.narrow_to(region))
             .any(|part| shares.team_of(part.host, part.prefix) == Some(self.name))
     }
 

@@ -210,6 +210,14 @@ fn a_team_has_only_some_kinds_and_fields() {
 }
 
 #[test]
+fn a_team_sets_timeouts_only_for_its_own_upstreams() {
+    for (upstream, paths) in [("pay.u", ""), ("u", "routes.pay.x.timeout")] {
+        let route = json!({"upstream": upstream, "timeout": {"attempt": "1ms"}});
+        assert_eq!(refused(Kind::Route, "pay.x", &route), paths);
+    }
+}
+
+#[test]
 fn the_targets_of_a_team_lie_within_its_bounds() {
     for (target, is_allowed) in [
         (json!({"address": "10.2.9.9:80"}), true),
