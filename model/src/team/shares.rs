@@ -5,6 +5,9 @@ use ahash::HashMap;
 use super::Team;
 use crate::{Name, Objects, requirement::Share};
 
+/// The path of HTTP-01 challenges (RFC 8555, section 8.3).
+const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
+
 /// The shares of all teams. The time of a look-up does not depend on their number.
 #[derive(Debug, Clone, Default)]
 pub struct Shares {
@@ -49,6 +52,15 @@ impl Shares {
     ///
     /// A wildcard as `host` stands for the names below it that have no share of their own.
     pub fn team_of(&self, host: &str, path: &str) -> Option<&Name> {
+        let team = self.most_specific(host, path)?;
+        // The answer to a challenge earns a certificate for all paths of the host.
+        if path.starts_with(ACME_CHALLENGES) && !self.has_whole_host(Some(team), host) {
+            return None;
+        }
+        Some(team)
+    }
+
+    fn most_specific(&self, host: &str, path: &str) -> Option<&Name> {
         if let Some(prefixes) = self.hosts.get(host)
             && let Some(team) = prefixes.find_longest(path)
         {

@@ -357,6 +357,12 @@ fn a_request_belongs_to_the_most_specific_host_and_then_path() {
         ("a.b.pay.example", "/pay/cards", Some("pay")),
         ("pay.example", "/pay/cards", Some("wide")),
         ("pay.example", "/pay", None),
+        ("api.example", "/.well-known/acme-challenge/a", None),
+        (
+            "a.pay.example",
+            "/.well-known/acme-challenge/a",
+            Some("pay"),
+        ),
         (".pay.example", "/", None),
     ] {
         assert_eq!(
