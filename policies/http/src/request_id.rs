@@ -55,7 +55,7 @@ impl PolicyType for RequestId {
     const SHADOW: Shadow = Shadow::Absent;
     type Spec = Spec;
 
-    fn build(spec: Spec, _: BuildContext<'_>) -> BuildResult {
+    fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let Spec {
             header,
             accept,
@@ -68,6 +68,11 @@ impl PolicyType for RequestId {
             let message =
                 "needs another header: X-Request-Id is only accepted from trusted proxies";
             violations.add("accept", message.to_owned());
+        }
+        if !is_default && context.team().is_some() {
+            let message = "a team can only use X-Request-Id, because the id replaces the header \
+                           before required policies read it";
+            violations.add("header", message.to_owned());
         }
         if !response && is_default {
             let message = "the policy would do nothing: targets always get X-Request-Id";

@@ -43,6 +43,11 @@ pub struct BuildContext<'a> {
 }
 
 impl BuildContext<'_> {
+    /// Returns the team that owns the policy.
+    pub fn team(&self) -> Option<&str> {
+        self.config?.owner(self.name.as_str()).team()
+    }
+
     /// True for requests from gwctl. No browser gets the response, so sessions must stay valid.
     pub fn is_trial(self) -> bool {
         matches!(self.purpose, Purpose::Trial | Purpose::Explain)

@@ -60,9 +60,6 @@ impl CompiledPolicy {
         let is_before_cache =
             policy_type.is_some_and(|policy_type| policy_type.stage < Stage::Cache);
         let has_unseen_dependence = is_before_cache && declaration.dependence != Dependence::None;
-        let team = context
-            .config
-            .and_then(|config| config.owner(context.name.as_str()).team());
         Self {
             name: context.name.clone(),
             inner,
@@ -74,7 +71,7 @@ impl CompiledPolicy {
             counts_reasons: policy_type.is_some_and(|policy_type| {
                 matches!(policy_type.stage, Stage::Authenticate | Stage::Authorize)
             }),
-            team: team.map(Box::from),
+            team: context.team().map(Box::from),
             authorizes: policy_type
                 .is_some_and(|policy_type| policy_type.stage == Stage::Authorize),
         }

@@ -46,6 +46,7 @@ pub trait PolicyType: 'static {
     ///   Those don't cover the [overrides](Self::OVERRIDABLE) of groups.
     /// - Add routes, or set a caller that is not from the [directory](crate::Exchange::directory).
     /// - Send the request to a server before all required policies have run.
+    /// - Overwrite an arbitrary header before the required access checks and limits have run.
     const IS_FOR_TEAMS: bool = false;
     /// Set if a route can have at most one such policy. Types with the same text exclude each other
     /// too. The text completes the error message: "has more than one policy *of type cache*".

@@ -127,11 +127,13 @@ fn the_objects_of_a_team_stay_within_its_bounds() {
     let signed = json!({"when": "hex.encode(hmac.sha256(secret('web.token'), 'a')) == 'a'"});
     let authorize = json!({"type": "authorize", "allow": [signed]});
     let keys = json!({"type": "api-key", "allow": {"consumers": ["acme"]}});
+    let id = json!({"type": "request-id", "header": "x-tenant"});
     let jwt = json!({"type": "jwt", "issuer": "https://idp.corp", "audience": ["a"]});
     let registered = json!({"targets": [{"registered": ["10.0.0.0/8"]}]});
     for (kind, spec, field, rule) in [
         ("policies", authorize, "allow[0]", "no secret of team pay"),
         ("policies", keys, "allow", "no consumer of team pay"),
+        ("policies", id, "header", "a team can only use"),
         ("policies", jwt, "type", "a team can't have"),
         (
             "upstreams",
