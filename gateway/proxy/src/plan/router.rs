@@ -69,7 +69,7 @@ struct Host {
     /// Stands for the host in candidates and in the hashes of path patterns.
     id: u32,
     /// The number of the host's routes that belong to the platform.
-    user_route_count: u32,
+    platform_route_count: u32,
     /// The shapes of the host's path patterns, sorted so that the highest precedence comes first.
     shapes: SmallVec<[ShapeCount; 2]>,
 }
@@ -102,7 +102,7 @@ impl Host {
         Self {
             key: key.into(),
             id,
-            user_route_count: 0,
+            platform_route_count: 0,
             shapes: SmallVec::new(),
         }
     }
@@ -263,13 +263,13 @@ impl Router {
 
     /// True if a route of the platform names this host exactly, or by a wildcard with at least
     /// `suffix_bytes_min` bytes after `*.`.
-    pub(crate) fn has_user_route(&self, host: &str, suffix_bytes_min: usize) -> bool {
+    pub(crate) fn has_platform_route(&self, host: &str, suffix_bytes_min: usize) -> bool {
         // A key includes the leading dot, so it is one byte longer than its suffix.
         self.wildcard_keys(host)
             .filter(|key| key.len() > suffix_bytes_min)
             .chain([host])
             .filter_map(|key| self.host(key))
-            .any(|entry| entry.user_route_count > 0)
+            .any(|entry| entry.platform_route_count > 0)
     }
 
     /// Returns the keys of the wildcards that would match a host, longest first: `.b.c` and `.c`
@@ -400,7 +400,7 @@ impl Router {
                 continue;
             };
             if route.belongs_to_platform() {
-                host.user_route_count += 1;
+                host.platform_route_count += 1;
             }
 
             for (match_index, matcher) in (0u16..).zip(&route.matches) {
@@ -431,7 +431,7 @@ impl Router {
                 continue;
             };
             if route.belongs_to_platform() {
-                host.user_route_count = host.user_route_count.saturating_sub(1);
+                host.platform_route_count = host.platform_route_count.saturating_sub(1);
             }
 
             for matcher in &route.matches {

@@ -224,7 +224,7 @@ impl TcpRoutes {
         let (route, specificity) = self.for_listener(PROXY_TLS)?.best_match(host, may_take)?;
         let is_generated = route.spec.kubernetes.is_some();
         let is_served_by_user = |host: &str| {
-            certificates.has_user_managed_for(host) && router.has_user_route(host, specificity)
+            certificates.has_user_managed_for(host) && router.has_platform_route(host, specificity)
         };
         if is_generated && host.is_some_and(is_served_by_user) {
             return None;
