@@ -172,31 +172,42 @@ impl Comparison<'_> {
 
     fn into_effects(self) -> Effects {
         let total = self.sampled_weight;
+        let scope = self.scope;
         let reroutes = self
             .rerouted
             .into_iter()
             .map(|((from, to), tally)| Reroute {
-                from,
-                to,
                 samples: tally.samples,
                 share: tally.share(total),
-                examples: tally.into_examples(),
+                examples: visible_examples(tally, [from.as_ref(), to.as_ref()], scope),
+                from,
+                to,
             });
         let unprotected = self
             .unprotected
             .into_iter()
             .map(|((from, to), loss)| Unprotected {
-                from,
-                to,
                 policies: loss.policies.into_iter().collect(),
                 share: loss.tally.share(total),
-                examples: loss.tally.into_examples(),
+                examples: visible_examples(loss.tally, [Some(&from), Some(&to)], scope),
+                from,
+                to,
             });
         Effects {
             reroutes: most_frequent(reroutes.collect(), |pair| pair.share),
             unprotected: most_frequent(unprotected.collect(), |pair| pair.share),
         }
     }
+}
+
+/// Returns the examples for an old and a new route. A team gets no real requests that the route of
+/// another owner may have served.
+fn visible_examples(tally: Tally, routes: [Option<&Name>; 2], scope: &Scope) -> Vec<String> {
+    let mut routes = routes.into_iter().flatten();
+    if tally.samples > 0 && !routes.all(|route| scope.includes(route.as_str())) {
+        return Vec::new();
+    }
+    tally.into_examples()
 }
 
 /// True if each request keeps its route, and the names of its policies.

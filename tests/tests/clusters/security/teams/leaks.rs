@@ -47,9 +47,10 @@ const CONTROLS: [&str; 19] = [
     "/v1/tap",
 ];
 
+/// Returns the words with the marker, from the marker on. An error puts the kind before a name.
 fn marked_words(text: &str) -> BTreeSet<&str> {
     text.split(|c: char| !c.is_alphanumeric() && !".-".contains(c))
-        .filter(|word| word.contains(MARKER))
+        .filter_map(|word| Some(&word[word.find(MARKER)?..]))
         .map(|word| word.trim_end_matches('.'))
         .collect()
 }
@@ -60,19 +61,12 @@ fn has_leak(request: &Request, response: &str) -> bool {
     !marked_words(response).is_subset(&marked_words(&sent))
 }
 
-/// True if the operation has the parameter `team`, and is not for a kind that teams can't have.
-fn is_open(paths: &Value, method: &str, path: &str) -> bool {
-    let parameters = paths[path][method]["parameters"].as_array().unwrap();
-    if !parameters
+/// True if the operation has the parameter `team`.
+fn is_open(operation: &Value) -> bool {
+    let parameters = operation["parameters"].as_array().unwrap();
+    parameters
         .iter()
         .any(|parameter| parameter["name"] == "team")
-    {
-        return false;
-    }
-
-    let resource = path.split('/').nth(2).unwrap_or_default();
-    let is_kind = paths.get(format!("/v1/{resource}/{{name}}")).is_some();
-    !is_kind || TEAM_KINDS.contains(&resource) || (resource == "teams" && method == "get")
 }
 
 /// Calls an open operation with all its cases, and returns the problems.
@@ -138,7 +132,7 @@ fn no_operation_shows_a_team_the_data_of_another_owner() {
     for (path, methods) in paths.as_object().unwrap() {
         for (key, operation) in methods.as_object().unwrap() {
             let method = key.to_uppercase();
-            if is_open(paths, key, path) {
+            if is_open(operation) {
                 problems.extend(check_open(&site, &method, path));
                 continue;
             }
