@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use crate::{Config, Kind, Name, Revision, config::StoredObject};
+use crate::{Config, Key, Kind, Name, Revision, config::StoredObject};
 
 /// An atomic transaction in the Raft log: either all operations are applied, or none.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -143,6 +143,40 @@ impl Config {
             ops: ops.to_vec(),
         });
         after
+    }
+
+    /// Returns the team whose objects these operations change, if all of them have that owner.
+    pub fn team_of_change(&self, ops: &[Op]) -> Option<Name> {
+        if self.teams.is_empty() {
+            return None;
+        }
+
+        let mut names = ops.iter().flat_map(|op| self.deciding_names(op));
+        let scope = self.owner(names.next()?.as_str()).scope();
+        let team = scope.team()?;
+        names
+            .all(|name| scope.includes(name.as_str()))
+            .then(|| team.clone())
+    }
+
+    /// Returns the names that decide whose object an operation changes. For an API key, these are
+    /// its old and its new consumer.
+    pub(crate) fn deciding_names(&self, op: &Op) -> Vec<Name> {
+        let (kind, name) = op.target();
+        if kind != Kind::Key {
+            return vec![name.clone()];
+        }
+
+        let mut consumers = Vec::new();
+        if let Some(old) = self.keys.get(name.as_str()) {
+            consumers.push(old.consumer.clone());
+        }
+        if let Op::Put { doc, .. } = op
+            && let Ok(new) = serde_json::from_slice::<Key>(doc)
+        {
+            consumers.push(new.consumer);
+        }
+        consumers
     }
 
     /// Returns true if the document is new or has changed.

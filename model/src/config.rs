@@ -2,7 +2,6 @@
 
 mod alias;
 mod owners;
-mod team_part;
 
 use std::{fmt, ops::Bound, sync::Arc};
 
