@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use gateway_proxy::{Catalog, Plan};
 use model::{
     Config, Kind, Name, Op, Owner, Violation,
-    check::outside_references,
+    check::{VIOLATIONS_MAX, outside_references},
     document::{self, Document},
 };
 use serde::Serialize;
@@ -23,7 +23,7 @@ const STAND_IN: &str = "user:$2y$05$............................................
 pub(crate) struct Report {
     /// All errors, each with its file and line.
     pub(crate) errors: Vec<String>,
-    /// The warnings of `apply`. Empty if there are errors.
+    /// The warnings of `apply`, also if there are errors.
     pub(crate) warnings: Vec<String>,
     /// The objects that the documents name, but can't contain.
     pub(crate) must_exist: BTreeSet<NamedObject>,
@@ -79,8 +79,7 @@ impl Files {
         let is_error = |violation: &Violation| {
             !ignored_fields.contains(violation.path.as_str()) || parse_errors.contains(violation)
         };
-        let mut violations =
-            admin::document_violations(catalog, &before, &document, parse_errors.clone());
+        let mut violations = all_violations(catalog, &before, &document, &ops, &parse_errors);
         // `before` has no teams. So the files of the platform and of teams can be checked together,
         // and only the names of controllers are refused.
         violations.extend(model::check::foreign_objects(
@@ -94,11 +93,9 @@ impl Files {
             .filter(is_error)
             .map(|violation| origins.locate_error(&violation.to_string()))
             .collect();
-        let warnings = if errors.is_empty() {
-            Plan::new(catalog.clone()).warnings(&after, &ops)
-        } else {
-            Vec::new()
-        };
+        // An upgraded cluster still serves the stored objects that are now refused, so their
+        // warnings matter too.
+        let warnings = Plan::new(catalog.clone()).warnings(&after, &ops);
         Report {
             errors,
             warnings,
@@ -106,6 +103,41 @@ impl Files {
             objects: document.objects.len(),
         }
     }
+}
+
+/// Returns the violations of `ops`, which put the objects of `document` that `stored` lacks.
+///
+/// One check stops at [`VIOLATIONS_MAX`]. So with many violations, each half of the objects is
+/// checked again, as if the other half were stored.
+fn all_violations(
+    catalog: &Catalog,
+    stored: &Config,
+    document: &Document,
+    ops: &[Op],
+    parse_errors: &[Violation],
+) -> Vec<Violation> {
+    let mut violations =
+        admin::document_violations(catalog, stored, document, parse_errors.to_vec());
+    // Follow-up errors are removed after the truncation, so a shorter list can be incomplete too.
+    let is_complete = violations.len() < parse_errors.len() + VIOLATIONS_MAX / 2;
+    if is_complete || ops.len() < 2 {
+        return violations;
+    }
+
+    let (first, second) = ops.split_at(ops.len() / 2);
+    for (half, other_half) in [(first, second), (second, first)] {
+        let stored = stored.with_ops(other_half);
+        violations.extend(all_violations(
+            catalog,
+            &stored,
+            document,
+            half,
+            parse_errors,
+        ));
+    }
+    violations.sort();
+    violations.dedup();
+    violations
 }
 
 /// Returns the operations that create each secret in `objects` with the value [`STAND_IN`].
@@ -220,6 +252,54 @@ routes:
             .map(|object| object.name.as_str())
             .collect();
         assert_eq!(names, ["client", "hook", "htpasswd", "shop", "crs"]);
+    }
+
+    #[test]
+    fn an_old_export_gets_all_errors_and_all_open_regexes_in_one_run() {
+        const PAIRS: usize = 150;
+        let mut export = json!({
+            "version": 1,
+            "upstreams": {"app": {"targets": [{"address": "a.example:80"}]}},
+            "policies": {
+                "users": {"type": "basic", "users": {"secret": "htpasswd"}},
+                "contract": {"type": "validate", "schema": "shop"},
+                "slots": {"type": "concurrency", "limit": 1, "on_partition": "share"},
+            },
+        });
+        for number in 0..PAIRS {
+            export["routes"][format!("admin-{number}")] = json!({
+                "match": [{"path": {"prefix": format!("/{number}/admin")}}],
+                "policies": ["users", "contract", "slots"],
+                "upstream": "app",
+            });
+            export["routes"][format!("open-{number}")] = json!({
+                "match": [{"path": {"regex": format!("/{number}/admin/[0-9]+")}}],
+                "respond": {"status": 200, "body": "$host"},
+            });
+        }
+
+        let report = check(&format!("{export:#}"));
+        // Each `$host` is refused, and so is `share`.
+        assert_eq!(report.errors.len(), PAIRS + 1, "{report:?}");
+        let open_regexes = report
+            .warnings
+            .iter()
+            .filter(|warning| warning.contains("but goes to route open-"));
+        assert_eq!(open_regexes.count(), PAIRS, "{report:?}");
+    }
+
+    #[test]
+    fn errors_are_not_truncated() {
+        let routes = VIOLATIONS_MAX / 10 + 1;
+        let mut export = json!({"version": 1});
+        for route in 0..routes {
+            let matches: Vec<_> = (0..10)
+                .map(|path| json!({"path": {"prefix": format!("/{route}/{path}/*")}}))
+                .collect();
+            export["routes"][format!("r{route}")] =
+                json!({"match": matches, "respond": {"status": 200}});
+        }
+        assert_eq!(check(&format!("{export:#}")).errors.len(), routes * 10);
     }
 
     #[test]

@@ -59,7 +59,8 @@ impl Plan {
         if !affected.routes.is_empty() {
             let selected = affected.routes.iter().map(|(name, _)| *name).collect();
             let lost = outranked::find(&new_plan, &affected, &selected);
-            warnings.extend(capped(&lost).map(LostRequests::warning));
+            // Not capped: before an upgrade, `gwnode check` must name every lost protection.
+            warnings.extend(lost.iter().map(LostRequests::warning));
         }
 
         warnings.extend(self.policy_warnings(&affected, ops, &changed, || &*new_plan));
