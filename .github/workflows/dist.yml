@@ -1,5 +1,5 @@
-# Builds and tests a release, and keeps its files as an artifact of the run. It uses no cache, so
-# that a release depends only on the sources. RELEASING.md says how to publish the files.
+# Builds and tests a release. For a tag, it also signs the files and makes a draft release: see
+# RELEASING.md. It uses no cache, so that a release depends only on the sources.
 name: Dist
 
 on:
@@ -9,6 +9,15 @@ on:
 
 permissions:
   contents: read
+
+# Two runs must not write the same draft.
+concurrency:
+  group: dist-${{ github.ref }}
+
+defaults:
+  run:
+    # Naming the shell turns on pipefail.
+    shell: bash
 
 jobs:
   linux:
@@ -38,6 +47,7 @@ jobs:
             target/dist/phalanx*
             target/dist/SHA256SUMS
           if-no-files-found: error
+          overwrite: true
 
   macos:
     strategy:
@@ -60,9 +70,56 @@ jobs:
           name: part-macos-${{ matrix.arch }}
           path: target/dist/gwctl
           if-no-files-found: error
+          overwrite: true
+
+  docs:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - name: Build the site
+        run: |
+          # docs/theme/search.js depends on the internals of mdBook, so the version is fixed.
+          micromamba create --yes --prefix "$RUNNER_TEMP/mdbook" --channel conda-forge mdbook=0.5.2
+          "$RUNNER_TEMP/mdbook/bin/mdbook" build docs
+          mkdir target/site
+          cd target/site
+          tar -czf phalanx-docs.tar.gz -C .. --transform 's/^book/phalanx-docs/' book
+          sha256sum phalanx-docs.tar.gz > SHA256SUMS
+      - uses: actions/upload-artifact@v4
+        with:
+          name: part-docs
+          path: target/site
+          if-no-files-found: error
+          overwrite: true
+      - name: Take the release notes from the changelog
+        if: github.ref_type == 'tag'
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          awk -v version="$version" '/^## / { found = ($2 == version); next } found' \
+            CHANGELOG.md > notes.md
+          if ! grep -q '[^[:space:]]' notes.md; then
+            echo "::error::CHANGELOG.md has no text under '## $version': see RELEASING.md."
+            exit 1
+          fi
+          # Point relative links to the files of the tag.
+          base=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME
+          sed -i -E -e 's|\]\(#|](CHANGELOG.md#|g' -e "s|\]\(([^):]+)\)|]($base/\1)|g" notes.md
+      - uses: actions/upload-artifact@v4
+        if: github.ref_type == 'tag'
+        with:
+          name: notes
+          path: notes.md
+          if-no-files-found: error
+          overwrite: true
 
   collect:
-    needs: [linux, macos]
+    needs: [linux, macos, docs]
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     permissions: {}
@@ -86,6 +143,7 @@ jobs:
           name: phalanx-unsigned
           path: dist
           if-no-files-found: error
+          overwrite: true
 
   # Only this job gets the key. It must not check out the repository or run anything from the
   # artifact, because the build script of any dependency could then read the key.
@@ -109,8 +167,8 @@ jobs:
           sha256sum --check --strict SHA256SUMS
           rm -f SHA256SUMS.sig
           if [ -z "$KEY" ]; then
-            echo "::warning::The secret RELEASE_SIGNING_KEY is not set, so the release is not signed."
-            exit 0
+            echo "::error::Set the secret RELEASE_SIGNING_KEY, and re-run this job: see RELEASING.md."
+            exit 1
           fi
           trap 'rm -f "$RUNNER_TEMP/key"' EXIT
           (umask 077 && printf '%s\n' "$KEY" > "$RUNNER_TEMP/key")
@@ -120,3 +178,54 @@ jobs:
           name: phalanx
           path: dist
           if-no-files-found: error
+          overwrite: true
+
+  # Only this job may write to the repository. Like `sign`, it must run no code of the repository.
+  draft:
+    needs: sign
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: phalanx
+          path: dist
+      - uses: actions/download-artifact@v4
+        with:
+          name: notes
+      - name: Check the files
+        working-directory: dist
+        run: |
+          ssh-keygen -Y check-novalidate -n file -s SHA256SUMS.sig < SHA256SUMS
+          sha256sum --check --strict SHA256SUMS
+      - name: Make the draft release
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+          TAG: ${{ github.ref_name }}
+        run: |
+          commit=$(gh api "repos/$GH_REPO/commits/tags/$TAG" --jq .sha)
+          if [ "$commit" != "$GITHUB_SHA" ]; then
+            echo "::error::The tag $TAG has moved to $commit. Use the run for that commit."
+            exit 1
+          fi
+
+          is_draft=$(gh api --paginate "repos/$GH_REPO/releases" \
+            --jq '.[] | select(.tag_name == env.TAG) | .draft')
+          if [ "$is_draft" = true ]; then
+            gh release delete "$TAG" --yes
+          elif [ -n "$is_draft" ]; then
+            echo "::error::$TAG is already published, or has several drafts. Nothing was changed."
+            exit 1
+          fi
+
+          is_prerelease=false
+          if [[ $TAG == *-* ]]; then
+            is_prerelease=true
+          fi
+          # A failed upload can leave a draft without the signature, so the real title comes last.
+          gh release create "$TAG" dist/* --draft --verify-tag --prerelease="$is_prerelease" \
+            --notes-file notes.md --title "Incomplete: do not publish"
+          gh release edit "$TAG" --draft --title "Phalanx ${TAG#v}"
