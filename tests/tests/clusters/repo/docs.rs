@@ -1,5 +1,6 @@
 //! Links in Markdown files lead somewhere, every page of docs/ is in the site's table of contents,
-//! source files that the docs name exist, and release files have the version of the workspace.
+//! pages are short, source files that the docs name exist, and release files have the version of
+//! the workspace.
 
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
@@ -9,6 +10,9 @@ pub(super) const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 /// Folders and files to skip.
 const SKIPPED: [&str; 3] = ["target", "corpus", "node_modules"];
+
+/// The maximum length of a page, as `wc -w` counts it.
+const PAGE_WORDS_MAX: usize = 4_000;
 
 /// Adds the path of each file under `folder` whose name ends with `ending`, relative to the
 /// repository.
@@ -133,6 +137,33 @@ fn every_page_of_docs_is_in_the_table_of_contents() {
     pages.remove(Path::new("docs/SUMMARY.md"));
     let unlisted: Vec<_> = pages.difference(&listed).collect();
     assert!(unlisted.is_empty(), "docs/SUMMARY.md lacks {unlisted:?}");
+}
+
+#[test]
+fn pages_are_short_unless_they_are_mostly_generated() {
+    let mut pages = BTreeSet::new();
+    find_files(Path::new(""), ".md", &mut pages).unwrap();
+    pages.remove(Path::new("CHANGELOG.md"));
+
+    let mut too_long = Vec::new();
+    for page in &pages {
+        let text = fs::read_to_string(Path::new(ROOT).join(page)).unwrap();
+        let words = text.split_whitespace().count();
+        let generated_words: usize = text
+            .split("\n<!-- generated:")
+            .skip(1)
+            .filter_map(|rest| rest.split_once("<!-- end -->"))
+            .map(|(table, _)| table.split_whitespace().count())
+            .sum();
+        if words > PAGE_WORDS_MAX && generated_words <= words / 2 {
+            too_long.push(format!("{}: {words}", page.display()));
+        }
+    }
+    assert!(
+        too_long.is_empty(),
+        "these pages have more than {PAGE_WORDS_MAX} words, so split them by task:\n{}",
+        too_long.join("\n")
+    );
 }
 
 #[test]
