@@ -126,7 +126,7 @@ impl<'p> Claim<'p> {
         let is_path_inside = match self.path() {
             // Until 0.2.0, a regex below a prefix got no requests, so it may be a forgotten route
             // rather than a deliberate exception.
-            PathPattern::Regex(_) if wider.path().prefix().is_some() && !wider.denies() => false,
+            PathPattern::Regex(_) if wider.path().prefix().is_some() => false,
             PathPattern::Regex(_) => self.paths().iter().all(is_inside),
             // An exact path inside a wider pattern is always deliberate.
             PathPattern::Exact(_) if !matches!(wider.path(), PathPattern::Exact(_)) => return true,

@@ -126,8 +126,10 @@ fn a_route_that_takes_protected_requests_is_named_with_an_example() {
             "{found}"
         );
     }
-    let found = warnings(&["prefix=/internal status=403", "host=a.example"]);
-    assert!(found.contains("does not refuse it"), "{found}");
+    for open in ["host=a.example", "regex=/internal/report[0-9]+"] {
+        let found = warnings(&["prefix=/internal status=403", open]);
+        assert!(found.contains("does not refuse it"), "{open}: {found}");
+    }
 }
 
 #[test]
