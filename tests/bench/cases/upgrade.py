@@ -1,0 +1,380 @@
+"""Upgrades three nodes of the previous release under traffic, goes back, and upgrades again.
+
+The commands come from docs/recipes/upgrade.md. Only the package manager is replaced: by a restart
+of the node and its announcer with the other binaries. In each mixed state, the trial lifts the
+freeze, and makes changes under an old and a new leader. At the end, it uses a new feature.
+
+The first run builds the previous release from its commit, in about 10 minutes. A smoke run only
+restarts one node, with the same build.
+"""
+import collections
+import contextlib
+import functools
+import http.client
+import json
+import os
+import re
+import shlex
+import signal
+import subprocess
+import time
+from pathlib import Path
+
+from harness import ROOT
+from harness.backends import Backend
+from harness.lan import FLOATING_IP, PORT, enter_namespace, network
+from harness.nodes import GWNODE, ONE_WORKER, Node, find_leader, form_cluster, route
+from harness.processes import Process, check, enter, repeating, run, temporary_file, temporary_path, until
+from harness.report import show
+from harness.sizes import add_size, size
+
+# The previous release (0.2.0), routes that only it accepts, and a feature that it lacks.
+OLD_COMMIT = "7fc6aefdc7cbfa777688a4d28e9883c048b00026"
+REFUSED_ROUTES = {
+    "wildcard": route("/users/:id"),
+    "variable": route("/variable", respond={"status": 200, "headers": {"x-host": "$host"}}),
+    "shared": route("/shared", policies=["shared"]),
+}
+REFUSED_POLICIES = {"shared": {"type": "rate-limit", "on_partition": "share", "limit": {"requests": 999, "per": "1s"}}}
+NEW_FEATURE = "team", "add", "pay", "--owns", "pay.example"
+
+NEW = GWNODE.parent
+RECIPE = ROOT / "docs/recipes/upgrade.md"
+BRIDGE_IP = "192.0.2.1"
+# Each client sends at most this share of its limit.
+LIMIT_PER_S, LOAD = 10, 0.8
+SMALL_LIMIT = 12
+
+FAILED = "failed requests outside the node that restarts"
+FALSE_429 = "false 429s from upgraded nodes"
+LOST_CHANGES = "lost changes"
+LOST_KEYS = "lost keys and revocations"
+WRONG_USAGE = "lost or doubled quota usage"
+LOST_CANARY = "lost steps of the canary"
+NOT_ENFORCED = "limits that are not enforced"
+FAULTS = FAILED, FALSE_429, LOST_CHANGES, LOST_KEYS, WRONG_USAGE, LOST_CANARY, NOT_ENFORCED
+
+
+def add_options(parser):
+    parser.add_argument("--old", type=Path, default=size(None, NEW), metavar="FOLDER",
+                        help="gwnode and gwctl of the previous release (default: build them)")
+    add_size(parser, "--seconds", 12, 0, "how long the traffic continues after each restart")
+
+
+def prepare(options):
+    # The build comes first, because the namespace has no access to the Internet.
+    old = (options.old or build_old_release()).absolute()
+    enter_namespace(options)
+    return (old,)
+
+
+def build_old_release():
+    """Returns the folder with a debug build of the previous release."""
+    target = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / f"release-{OLD_COMMIT[:8]}"
+    if not all((target / "debug" / name).exists() for name in ("gwnode", "gwctl")):
+        source = temporary_path("source")
+        run("git", "clone", "--shared", "--no-checkout", ROOT, source)
+        run("git", "checkout", OLD_COMMIT, cwd=source)
+        subprocess.run(["cargo", "build", "--locked", "--bin", "gwnode", "--bin", "gwctl", "--target-dir", target],
+                       cwd=source, check=True)
+    return target / "debug"
+
+
+def get(address, path, key=""):
+    """Returns the status and the body of a request on a new connection."""
+    with contextlib.closing(http.client.HTTPConnection(address, PORT, timeout=30)) as client:
+        client.request("GET", path, headers={"x-api-key": key})
+        response = client.getresponse()
+        return response.status, response.read()
+
+
+class Server(Node):
+    """A node with a data key and an announcer. `build` is the folder with their binaries."""
+
+    def __init__(self, machine, build):
+        self.build, self.address = build, machine.address
+        # When the last restart ended. Infinite during a restart.
+        self.ready_at = 0
+        self.bin = temporary_path("bin")
+        self.bin.symlink_to(build)
+        socket = temporary_path("announcer")
+        self.announcer = Process(*machine.prefix, self.bin / "gwnode", "announcer", "--socket", socket,
+                                 "--allow", f"{FLOATING_IP}/32")
+        key = temporary_file("data-key", os.urandom(32).hex())
+        key.chmod(0o600)
+        # On a busy machine, a debug build can stall for longer than the default of `takeover_after`.
+        super().__init__(*ONE_WORKER, "--announcer", socket, "--takeover-after", "5s", "--data-key-file", key,
+                         program=self.bin / "gwnode", host=machine, port=PORT, proxy_ip="0.0.0.0")
+
+    def replace(self, build):
+        """Stops the node, and restarts the announcer with another build, in the order of the systemd units."""
+        self.ready_at = float("inf")
+        self.stop(signal.SIGTERM)
+        check(self.popen.returncode == 0, f"{self.address} has stopped with status {self.popen.returncode}")
+        self.announcer.stop(signal.SIGTERM)
+        self.build = build
+        self.bin.unlink()
+        self.bin.symlink_to(build)
+        self.announcer.start()
+
+    def follow(self, heading, old, statuses=(0,)):
+        """Runs the first block of commands below a heading of the recipe. Returns the last output."""
+        block = re.search(rf"^## {heading}\n.*?^```sh\n(.*?)^```", RECIPE.read_text(), re.M | re.S)[1]
+        folder = temporary_path("home")
+        folder.mkdir()
+        # Without the user's contexts and variables, gwctl can reach only this node.
+        environment = {"PATH": f"{self.bin}:{os.environ['PATH']}", "PHALANX_DATA": self.data, "HOME": folder}
+        packages = {"./phalanx_old.deb": old, "./phalanx_new.deb": NEW}
+
+        for line in block.replace("sudo ", "").replace("/var/lib/phalanx", str(self.data)).splitlines():
+            match shlex.split(line, comments=True):
+                case ["apt", "install", *_, package]:
+                    self.replace(packages[package])
+                    self.start()
+                case ["dpkg-deb", "--extract", package, target]:
+                    (folder / target / "usr").mkdir(parents=True)
+                    (folder / target / "usr/bin").symlink_to(packages[package])
+                case _:
+                    done = run("sh", "-ec", line, cwd=folder, env=environment, statuses=statuses, timeout=360)
+                    # The first command after an installation waits until the node is ready.
+                    self.ready_at = min(self.ready_at, time.monotonic())
+        return done.stdout + done.stderr
+
+
+def start_upstream(body):
+    async def respond(_request):
+        return 200, {}, body
+
+    return {"targets": [{"address": f"{BRIDGE_IP}:{Backend(respond, (BRIDGE_IP, 0)).port}"}]}
+
+
+def limit(kind, requests, per):
+    return {"type": kind, "by": "consumer", "limit": {"requests": requests, "per": per}}
+
+
+class Trial:
+    """A cluster of the build `old`, its clients, and the state that it must keep."""
+
+    def __init__(self, old):
+        self.old = old
+        self.nodes = [Server(machine, old) for machine in enter(network())]
+        self.first = self.nodes[0]
+        form_cluster(self.nodes)
+
+        # The nodes that each client uses in turn. None is the floating IP.
+        self.clients = {f"node-{n}": [node] for n, node in enumerate(self.nodes)}
+        self.clients |= {"all-nodes": self.nodes, "floating": [None]}
+        self.outcomes = {client: collections.Counter() for client in self.clients}
+        self.faults = []
+        # The kind of fault, the path, the key and the status of requests that each node must answer so.
+        self.expected = []
+        self.configure()
+
+    def expect(self, condition, fault, details):
+        if not condition:
+            self.faults.append(fault)
+            print(f"  {fault}: {details}", flush=True)
+
+    def configure(self):
+        consumers = [*self.clients, "spent", "half-spent", "greedy"]
+        self.first.apply(
+            floating_ips={"public": {"ip": FLOATING_IP}},
+            consumers={name: {} for name in consumers},
+            upstreams={"stable": start_upstream(b"stable"), "canary": start_upstream(b"canary")},
+            policies={
+                "keys": {"type": "api-key"},
+                "short": limit("rate-limit", LIMIT_PER_S, "1s"),
+                # The counts of such a window survive a restart.
+                "long": limit("rate-limit", LIMIT_PER_S * 10, "10s"),
+                "plan": limit("quota", 1_000_000, "month"),
+                "small-quota": limit("quota", SMALL_LIMIT, "month"),
+                "small-rate": limit("rate-limit", SMALL_LIMIT, "1h"),
+            },
+            routes={
+                "api": route("/api", policies=["keys", "short", "long", "plan"], upstream="stable",
+                             canary={"upstream": "canary", "steps": [5, 50, 100], "every": "24h",
+                                     "by": {"header": "x-api-key"}}),
+                "key": route("/key", policies=["keys"]),
+                "quota": route("/quota", policies=["keys", "small-quota"]),
+                "rate": route("/rate", policies=["keys", "small-rate"]),
+            })
+        if self.old != NEW:
+            self.first.apply(routes=REFUSED_ROUTES, policies=REFUSED_POLICIES)
+            for spec in REFUSED_ROUTES.values():
+                self.expected.append((LOST_CHANGES, spec["match"][0]["path"]["exact"], "", 200))
+        self.first.gwctl("rollout", "promote", "api")
+        self.keys = {name: self.first.issue_key(name)["key"] for name in consumers}
+
+        self.spend("/quota", "spent", SMALL_LIMIT)
+        self.spend("/quota", "half-spent", SMALL_LIMIT // 2)
+        self.expected.append((WRONG_USAGE, "/quota", self.keys["spent"], 429))
+        until(lambda: get(FLOATING_IP, "/key"))
+
+    def spend(self, path, consumer, count):
+        """Gets `count` requests admitted, on all nodes in turn. Version 0.2.0 may refuse the last ones at first."""
+        for n in range(count):
+            until(lambda: get(self.nodes[n % 3].address, path, self.keys[consumer])[0] == 200)
+
+    def send(self, client):
+        """Sends the next request of a client, without a retry. Returns its duration in seconds."""
+        outcomes, nodes = self.outcomes[client], self.clients[client]
+        node = nodes[outcomes.total() % len(nodes)]
+        start = time.monotonic()
+        try:
+            status, body = get(node.address if node else FLOATING_IP, "/api", self.keys[client])
+        except (OSError, http.client.HTTPException) as error:
+            status, body = None, error
+
+        details = f"client {client}, {node.address if node else FLOATING_IP}: {status} {body!r}"
+        if status == 200:
+            outcome = "admitted"
+        elif status == 429:
+            senders = [node] if node else [node for node in self.nodes if node.host.is_holder()] or self.nodes
+            is_old = all(sender.build != NEW for sender in senders)
+            self.expect(is_old, FALSE_429, details)
+            outcome = "429 from an old node" if is_old else "429 from an upgraded node"
+        elif node and start < node.ready_at:
+            outcome = "refused during a restart" if isinstance(body, ConnectionRefusedError) else "failed in a restart"
+        else:
+            self.expect(False, FAILED, details)
+            outcome = "failed"
+        outcomes[outcome] += 1
+
+        # A fixed schedule would exceed the limit when it catches up.
+        seconds = time.monotonic() - start
+        time.sleep(max(0, 1 / (LIMIT_PER_S * LOAD) - seconds))
+        return seconds
+
+    @contextlib.contextmanager
+    def traffic(self):
+        start = time.monotonic()
+        with contextlib.ExitStack() as stack:
+            times = {client: stack.enter_context(repeating(functools.partial(self.send, client), 0))
+                     for client in self.clients}
+            yield
+        allowed = (time.monotonic() - start) * LIMIT_PER_S
+        for client, outcomes in self.outcomes.items():
+            show(f"{client}: at {outcomes.total() / allowed:.0%} of its limit, slowest {max(times[client]):.1f} s",
+                 ", ".join(f"{count:,} {outcome}" for outcome, count in outcomes.most_common()))
+
+    def check_export(self):
+        output = self.first.follow("Check your config", self.old, statuses=(0,) if self.old == NEW else (0, 1))
+        if self.old != NEW:
+            for name in REFUSED_ROUTES:
+                check(re.search(rf"(routes|policies)\W{name}", output), f"`gwnode check` misses `{name}`:\n{output}")
+
+    def roll(self, heading, seconds):
+        for done, node in enumerate(self.nodes[:size(3, 1)], 1):
+            roles = ["the leader" if node is find_leader(self.nodes) else "a follower"]
+            roles += ["with the floating IP"] * node.host.is_holder()
+            show(heading, f"{node.address}, {' '.join(roles)}")
+            node.follow(heading, self.old)
+            self.check_state()
+            time.sleep(seconds)
+            if done < len(self.nodes):
+                # The next node to restart is once the leader, and once a follower.
+                pair = [node, self.nodes[done]]
+                self.change_while_mixed(pair if done == 1 else pair[::-1])
+
+    def change_while_mixed(self, pair):
+        """Makes each of an old and a new node the leader, and makes changes through the other node."""
+        refusal = self.first.gwctl("consumer", "add", "frozen", statuses=range(10))
+        self.expect(refusal.returncode and "upgrade" in refusal.stderr, LOST_CHANGES, "the freeze has ended")
+        self.first.gwctl("cluster", "unfreeze")
+        for leader, follower in pair, pair[::-1]:
+            if find_leader(self.nodes) is not leader:
+                follower.gwctl("cluster", "transfer", str(leader.call("GET", "/v1/cluster")["node_id"]))
+                until(lambda: find_leader(self.nodes) is leader)
+            for build in {self.old, NEW}:
+                self.change(follower, build)
+            if self.old != NEW:
+                for node in pair:
+                    refusal = run(NEW / "gwctl", "--socket", node.socket, *NEW_FEATURE, statuses=range(1, 10))
+                    check(node.build != NEW or "upgrade node" in refusal.stderr, f"unclear: {refusal.stderr}")
+        self.first.gwctl("cluster", "freeze", "upgrade")
+        self.check_state()
+
+    def change(self, node, build):
+        """Adds a route and two keys with the gwctl of `build`, and revokes one of the keys."""
+        def gwctl(*arguments, **options):
+            return run(build / "gwctl", "--socket", node.socket, *arguments, "--wait", "all", **options).stdout
+
+        name = f"change-{len(self.expected)}"
+        document = {"version": 1, "routes": {name: route(f"/{name}")}, "consumers": {name: {}}}
+        gwctl("apply", "-f", "-", input=json.dumps(document))
+        kept, revoked = (json.loads(gwctl("key", "create", "--consumer", name, "-o", "json")) for _ in range(2))
+        gwctl("key", "revoke", revoked["id"])
+        self.expected += [(LOST_CHANGES, f"/{name}", "", 200), (LOST_KEYS, "/key", kept["key"], 200),
+                          (LOST_KEYS, "/key", revoked["key"], 401)]
+
+    def check_state(self):
+        for node in self.nodes:
+            for fault, path, key, expected in self.expected:
+                status, _ = get(node.address, path, key)
+                self.expect(status == expected, fault, f"{node.address}{path}: {status} instead of {expected}")
+            [canary] = node.call("GET", "/v1/rollouts")["canaries"]
+            self.expect((canary["state"], canary["percent"]) == ("running", 50), LOST_CANARY, canary)
+
+    def use_new_feature(self):
+        """Raises the feature level. Then the old build must refuse to start, and must not damage the data."""
+        self.first.gwctl(*NEW_FEATURE, "--wait", "all")
+        node = self.nodes[-1]
+        node.replace(self.old)
+        # systemd does not restart a node after these exit codes.
+        message = run(*node.command, statuses=(2, 78), timeout=60).stderr.splitlines()[-1]
+        show("the old build, after the use of a new feature", message)
+        check("install version" in message, "the old build does not say which version to install")
+        node.follow("Upgrade node by node", self.old)
+        self.check_state()
+
+    def check_usage(self):
+        """Compares the quota usage that each node reports with the responses that the clients got."""
+        def differences():
+            for node in self.nodes:
+                report = node.call("GET", "/v1/usage?policy=plan")
+                used = {row["by"]: row["used"] for row in report["items"]}
+                for client, outcomes in self.outcomes.items():
+                    excess = used.get(f"consumer {client}", 0) - outcomes["admitted"]
+                    if not 0 <= excess <= outcomes["failed"] + outcomes["failed in a restart"]:
+                        yield f"{node.address} counts {excess:+} for client {client}"
+
+        # Nodes store their counts every 5 s.
+        with contextlib.suppress(RuntimeError):
+            until(lambda: not any(differences()), 30)
+        for difference in differences():
+            self.expect(False, WRONG_USAGE, difference)
+
+    def check_limits(self):
+        """Checks that all nodes together admit the rest of a quota and of a rate limit, and no more."""
+        for path, consumer, rest in ("/quota", "half-spent", SMALL_LIMIT // 2), ("/rate", "greedy", SMALL_LIMIT):
+            admitted = 0
+            for node in self.nodes * (rest // 3 + 2):
+                admitted += get(node.address, path, self.keys[consumer])[0] == 200
+                # Lets the counts reach the other nodes. A smoke run must not depend on that.
+                time.sleep(size(0.3, 0))
+            is_enforced = size(admitted == rest, admitted >= rest)
+            self.expect(is_enforced, NOT_ENFORCED, f"{path} admits {admitted} requests instead of {rest}")
+
+
+def upgrade(options, old):
+    trial = Trial(old)
+    with trial.traffic():
+        time.sleep(options.seconds)
+        trial.check_export()
+        trial.first.follow("Freeze and back up", old)
+        trial.roll("Upgrade node by node", options.seconds)
+        if old != NEW:
+            trial.roll("Go back", options.seconds)
+            trial.roll("Upgrade node by node", options.seconds)
+        trial.first.follow("When all nodes are upgraded", old)
+        if old != NEW:
+            trial.use_new_feature()
+    trial.check_usage()
+    trial.check_limits()
+
+    for fault in FAULTS:
+        show(fault, trial.faults.count(fault))
+    check(not trial.faults, "the upgrade was not free of faults")
+
+
+PARTS = [upgrade]
