@@ -127,6 +127,9 @@ def add_examples():
             document.setdefault(kind, {})[name] = spec
     gwctl("apply -f - -m examples", json.dumps(document))
     gwctl("revocation add --issuer https://a1 --subject ana --ttl 30d")
+    gwctl("team add pay --owns pay.example --target 127.0.0.0/8")
+    gwctl("route add pay.cards --team pay --host pay.example --to http://127.0.0.1:1")
+    gwctl("token create --role operator --team pay --label pay-ci")
 
 
 def fill(proxy):
