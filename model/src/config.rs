@@ -17,6 +17,7 @@ use crate::{
     Sink, Sso, TcpRoute, Team, Upstream,
     claims::{self, Claims},
     key::{Keys, StoredKey},
+    objects::Diff,
     removed,
     requirement::RoutePolicies,
     rollout::Canaries,
@@ -239,7 +240,7 @@ impl Config {
     /// progress of canaries are also the newer ones.
     #[must_use]
     pub fn with_callers_of(&self, newer: &Self) -> Self {
-        Self {
+        let mut merged = Self {
             keys: newer.keys.clone(),
             consumers: newer.consumers.clone(),
             consumer_aliases: newer.consumer_aliases.clone(),
@@ -250,7 +251,17 @@ impl Config {
             leases: newer.leases.clone(),
             canaries: newer.canaries.clone(),
             ..self.clone()
+        };
+
+        // The consumers of a team that only one config has would get the wrong owner.
+        for diff in self.teams.diff(&newer.teams) {
+            if let Diff::Removed(team, _) | Diff::Put(team, None, _) = diff {
+                for consumer in newer.names_with_prefix(Kind::Consumer, team) {
+                    merged.remove(Kind::Consumer, &consumer);
+                }
+            }
         }
+        merged
     }
 
     /// True if this policy is a rate limit or quota of `tokens`. All limits of a policy have one
