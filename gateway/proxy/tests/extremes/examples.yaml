@@ -96,6 +96,8 @@ examples:
     - {policies: [limited], for: [a1/a], except: [a1/a/b]}
   floating_ips:
     - {ip: 192.0.2.100}
+  teams:
+    - {namespaces: [a1/a1]}
   sinks:
     - {type: otlp, upstream: a1, logs: {omit: [path]}, traces: {percent: 100}}
     - {type: otlp, upstream: a1, logs: {}, headers: {a1: {secret: a1}}}
