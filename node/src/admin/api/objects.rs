@@ -68,15 +68,6 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Returns a stored object. An object of another team is reported as if it did not exist.
-    pub(super) fn find(self, kind: Kind, name: &Name) -> Result<StoredObject, Refusal> {
-        let scope = &self.caller.scope;
-        self.config
-            .get(kind, name)
-            .filter(|_| self.config.is_visible(scope, kind, name))
-            .ok_or_else(|| Refusal::unknown_object(self.config, scope, kind, name))
-    }
-
     /// Returns an object with its secrets redacted.
     pub(super) fn show(self, kind: Kind, name: &Name, stored: &StoredObject) -> Object {
         let mut spec: Value = serde_json::from_slice(&stored.doc).unwrap_or_default();
@@ -264,7 +255,7 @@ async fn get(node: Arc<Node>, call: Call<GetObject>) -> Answer<Object> {
     } = call;
     let config = config(&node, &call).await?;
     let view = View::new(&node, &call.caller, &config);
-    let stored = view.find(kind, &name)?;
+    let stored = Refusal::unless_visible(&config, &call.caller.scope, kind, &name)?;
     let object = view.show(kind, &name, &stored);
     reply::tagged(&object, stored.changed, config.revision)
 }
@@ -384,7 +375,7 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
     }
 
     let expect = write::read_preconditions(&call.headers, kind, &name)?;
-    let find = |config: &Config| View::new(&node, &call.caller, config).find(kind, &name);
+    let find = |config: &Config| Refusal::unless_visible(config, &call.caller.scope, kind, &name);
     let mut before = find(&*config(&node, &call).await?).ok();
     // A mistyped name is an error, but this node may not have received the object yet. The answer
     // to a precondition would tell a team whether another owner has the object.

@@ -12,6 +12,7 @@ use model::{
     Code, Config, Kind, Name, Revision, Scope, Violation,
     api::{Declaration, Problem},
     cluster::REJOIN_ADVICE,
+    config::StoredObject,
     suggest,
 };
 use policy::admin::Failure;
@@ -100,17 +101,17 @@ impl Refusal {
         Self::not_found(suggest::unknown_object(config, scope, kind, name))
     }
 
-    /// Fails in the same way for a missing object and for one outside the scope.
+    /// Returns a stored object. An object outside the scope is reported as if it did not exist.
     pub(crate) fn unless_visible(
         config: &Config,
         scope: &Scope,
         kind: Kind,
         name: &Name,
-    ) -> Result<(), Self> {
-        if config.is_visible(scope, kind, name) && config.get(kind, name).is_some() {
-            return Ok(());
-        }
-        Err(Self::unknown_object(config, scope, kind, name))
+    ) -> Result<StoredObject, Self> {
+        config
+            .get(kind, name)
+            .filter(|_| config.is_visible(scope, kind, name))
+            .ok_or_else(|| Self::unknown_object(config, scope, kind, name))
     }
 
     /// Fails if there are violations.
