@@ -104,7 +104,7 @@ impl Scope {
 }
 
 /// Returns the text before the first dot. If a team has that name, it owns the object.
-pub(crate) fn team_prefix(name: &str) -> Option<&str> {
+pub fn team_prefix(name: &str) -> Option<&str> {
     name.split_once('.').map(|(prefix, _)| prefix)
 }
 

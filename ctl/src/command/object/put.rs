@@ -15,6 +15,7 @@ use model::{
         Apply, ApplyRequest, CommonParameters, ListObjects, NoBody, Object, ObjectSpec, PutObject,
         WriteResult,
     },
+    owner::team_prefix,
 };
 use serde_json::{Value, json};
 
@@ -427,7 +428,7 @@ impl<S: Spec> Writer<'_, S> {
         if self.global.team.is_some() {
             return None;
         }
-        let (prefix, _) = self.name.split_once('.')?;
+        let prefix = team_prefix(self.name)?;
         // This also fails if the node is too old to know teams.
         let team = Box::pin(fetch_existing(self.client, Kind::Team, prefix))
             .await

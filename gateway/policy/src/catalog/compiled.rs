@@ -8,7 +8,7 @@ use gateway_core::{
     message::{oauth::ProviderOutage, reason::Reason, refusal::Refusal},
     support::DIAGNOSTIC,
 };
-use model::Name;
+use model::{Name, owner::team_prefix};
 
 use crate::{
     BuildContext, CONSUMER_HEADER, Declaration, Dependence, Exchange, Policy, Shadow, Stage,
@@ -126,8 +126,8 @@ impl CompiledPolicy {
         exchange.directory.team =
             self.team
                 .as_deref()
-                .map(|team| match route.as_str().split_once('.') {
-                    Some((prefix, _)) if prefix == team => prefix,
+                .map(|team| match team_prefix(route.as_str()) {
+                    Some(prefix) if prefix == team => prefix,
                     _ => "",
                 });
 
