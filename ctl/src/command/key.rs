@@ -23,6 +23,7 @@ use crate::{
     input::{clean_secret, parse_name, read},
     output::{
         self, Format,
+        number::quantity,
         table::{Columns, optional},
         time::{format_date, format_expiry, format_span},
     },
@@ -177,9 +178,10 @@ async fn import_keys(
             Ok(imported) => last = Some(imported),
             Err(mut failure) => {
                 failure.text = format!(
-                    "key {} of {total}: {}; {index} keys were imported",
+                    "key {} of {total}: {}; imported {} before it",
                     index + 1,
-                    failure.text
+                    failure.text,
+                    quantity(index, "key")
                 );
                 return Err(failure);
             }
@@ -189,11 +191,8 @@ async fn import_keys(
         return Err(Failure::usage(format!("{file}: the file contains no keys")));
     };
 
-    let noun = if total == 1 { "key" } else { "keys" };
-    output::write(&format!(
-        "Imported {total} {noun} of {}.\n",
-        options.consumer
-    ))?;
+    let imported = quantity(total, "key");
+    output::write(&format!("Imported {imported} of {}.\n", options.consumer))?;
     output::warn(&last.warnings);
     // Nodes apply changes in order, so a node with the last key has all of them.
     check_lagging(&last.lagging)
@@ -233,7 +232,7 @@ async fn revoke_all(
     for key in &keys {
         delete(global, client, Kind::Key, key.name.as_str(), write_options).await?;
     }
-    output::write(&format!("{} keys were revoked.\n", keys.len()))
+    output::write(&format!("Revoked {}.\n", quantity(keys.len(), "key")))
 }
 
 async fn list_keys(global: &Global, client: &Client) -> Result<(), Failure> {

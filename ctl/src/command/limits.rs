@@ -71,6 +71,7 @@ fn format_usage(report: &LimitReport, names: &NodeNames) -> String {
     let node = names.name(report.node_id);
     let sharing = match (report.partitioned, report.nodes) {
         (true, 1) => format!("node {node} reaches no other node, {CONSEQUENCE}"),
+        (true, 2) => format!("node {node} reaches only 1 other node, {CONSEQUENCE}"),
         (true, nodes) => format!(
             "node {node} reaches only {} other nodes, {CONSEQUENCE}",
             nodes - 1

@@ -256,8 +256,9 @@ fn find_or_create<'a>(
     let field = if let Some(length) = parent.as_array().map(Vec::len) {
         let Some(index) = item_index(parent, name).filter(|index| *index < length) else {
             let text = format!("{full_path}: the list has no item {name}");
-            let hint =
-                format!("the list has {length} items, numbered from 0; to add an item, use --add");
+            let hint = format!(
+                "indexes start at 0, and the length is {length}; to add an item, use --add"
+            );
             return Err(Failure::usage(text).hint(hint));
         };
         &mut parent[index]

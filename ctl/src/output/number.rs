@@ -13,6 +13,12 @@ pub(crate) fn count(number: u64) -> String {
     text
 }
 
+/// Formats a number with a noun whose plural ends in `s`: `1 key`, `2 keys`.
+pub(crate) fn quantity(number: usize, noun: &str) -> String {
+    let ending = if number == 1 { "" } else { "s" };
+    format!("{number} {noun}{ending}")
+}
+
 /// Formats a fraction from 0 to 1 as a percentage.
 pub(crate) fn share(share: f64) -> String {
     format!("{:.1} %", share * 100.0)
@@ -47,5 +53,16 @@ pub(crate) fn size(bytes: u64) -> String {
     match units.iter().find(|(unit, _)| bytes >= *unit) {
         Some((unit, name)) => format!("{:.1} {name}", bytes as f64 / *unit as f64),
         None => format!("{bytes} B"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_quantity_of_one_is_singular() {
+        let texts = [0, 1, 2].map(|number| quantity(number, "key"));
+        assert_eq!(texts, ["0 keys", "1 key", "2 keys"]);
     }
 }
