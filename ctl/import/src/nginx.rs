@@ -128,7 +128,8 @@ impl Nginx<'_> {
         });
         if let Some(lenient_headers) = lenient_headers {
             let text = "to forward headers with `_` or `.`, set on each node: \
-                        `underscores_in_headers: on`";
+                        `underscores_in_headers: on`. Then check the conditions from `if` and \
+                        `map`: `$http_a_b` reads only the header `a-b`, and not `a_b`";
             self.output.report_step(&lenient_headers.position, text);
         }
     }

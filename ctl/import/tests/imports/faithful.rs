@@ -80,6 +80,7 @@ fn headers_with_underscores_need_a_setting_on_each_node() {
             reports(&imported, "`underscores_in_headers: on`"),
             is_reported
         );
+        assert_eq!(reports(&imported, "and not `a_b`"), is_reported);
     }
 }
 
