@@ -87,7 +87,7 @@ impl Undo {
 pub(crate) struct RollBack {
     #[command(flatten)]
     undo: Undo,
-    /// Leave the objects of these kinds as they are, such as `consumers`.
+    /// Don't change the objects of these kinds, such as `consumers`.
     #[arg(long, value_name = "KIND", value_delimiter = ',', value_parser = parse_kept_kind)]
     keep: Vec<Kind>,
 }

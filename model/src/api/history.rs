@@ -154,7 +154,7 @@ pub struct DiffReport {
 pub struct UndoRequest {
     /// The revision.
     pub revision: Revision,
-    /// For a rollback: leave the objects of these kinds as they are.
+    /// For a rollback: leave the objects of these kinds unchanged.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keep: Vec<Kind>,
     /// Only return the changes, without making them.

@@ -218,7 +218,7 @@ fn objects(site: &Site, method: &str, path: &str, kind: &str) -> Vec<Request> {
     all
 }
 
-/// Returns documents whose routes overlap those of other owners, or name their objects.
+/// Returns documents whose routes overlap the routes of other owners, or name their objects.
 fn probing_documents() -> Vec<String> {
     let mut routes = Vec::new();
     for prefix in ["/", "/pay", "/pay/inner", "/pay/nested"] {
