@@ -2,6 +2,8 @@
 
 pub(crate) mod source;
 
+use std::collections::BTreeMap;
+
 use gateway_core::message::changes::Dependence;
 use http::HeaderName;
 use model::Name;
@@ -45,6 +47,9 @@ pub struct Declaration {
     /// The facts about the caller that the policy can set. With `None`, a policy that authenticates
     /// may set all of them, and another policy sets none.
     pub gives: Option<Vec<CallerFact>>,
+    /// The only claims that sessions store, by the name of the policy that drops all others: this
+    /// policy, or one to which it delegates. `apply` warns if an expression reads another claim.
+    pub session_claims: BTreeMap<Name, Vec<String>>,
     /// The facts about the caller that the policy uses. `apply` warns if no earlier policy gives
     /// one.
     pub needs: Vec<CallerFact>,

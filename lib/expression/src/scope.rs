@@ -1,6 +1,6 @@
 //! The names that an expression may use.
 
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeSet, fmt, sync::Arc};
 
 /// A name in a [`Scope`], such as `body` or `request.method`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -9,6 +9,7 @@ pub struct Name {
     index: usize,
     is_lookup: bool,
     pub(crate) key: Option<Box<str>>,
+    pub(crate) members: BTreeSet<Box<str>>,
 }
 
 impl Name {
@@ -36,6 +37,17 @@ impl Name {
     /// `accept` for `request.headers['accept']`.
     pub fn key(&self) -> Option<&str> {
         self.key.as_deref()
+    }
+
+    /// Returns the members of a value that an expression reads or tests by a fixed name: `tier` for
+    /// `caller.claims.tier`.
+    pub fn members(&self) -> impl Iterator<Item = &str> {
+        self.members.iter().map(|member| &**member)
+    }
+
+    /// True if both names stand for the same value, or for the same entry of a lookup.
+    pub(crate) fn is_same_value(&self, other: &Self) -> bool {
+        self.index == other.index && self.key == other.key
     }
 }
 
@@ -137,6 +149,7 @@ impl Scope {
             index,
             is_lookup,
             key: None,
+            members: BTreeSet::new(),
         });
         self
     }

@@ -281,8 +281,9 @@ fn distance_to_slash<'p>(bytes: impl Iterator<Item = &'p u8>) -> usize {
 /// Adds the names that a program reads, each once.
 pub(crate) fn add_names(names: &mut Vec<Name>, program: &Program) {
     for name in program.names() {
-        if !names.contains(name) {
-            names.push(name.clone());
+        match names.iter().position(|known| known.is_same_value(name)) {
+            Some(index) => names[index].members.extend(name.members.iter().cloned()),
+            None => names.push(name.clone()),
         }
     }
 }

@@ -164,6 +164,10 @@ fn merge_declarations(policies: &[Arc<CompiledPolicy>], otherwise: Otherwise) ->
     let facts: Option<Vec<_>> = members.iter().map(|member| member.gives.clone()).collect();
     Declaration {
         gives: facts.map(|facts| facts.concat()),
+        session_claims: members
+            .iter()
+            .flat_map(|member| member.session_claims.clone())
+            .collect(),
         credentials: members
             .iter()
             .flat_map(|member| member.credentials.clone())

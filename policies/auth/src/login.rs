@@ -55,7 +55,7 @@ use self::{
     metrics::{LOGINS, LoginCounts},
     refresh::Refreshes,
     seal::{Purpose, Sealer},
-    session::{Rules, Session},
+    session::{ALWAYS_STORED_CLAIMS, Rules, Session},
     site::Site,
     spec::Spec,
     tokens::RelyingParty,
@@ -229,7 +229,14 @@ impl Policy for LoginPolicy {
     }
 
     fn declare(&self) -> Declaration {
-        self.0.identity.declare(&self.0.sources)
+        let login = &self.0;
+        let mut declaration = login.identity.declare(&login.sources);
+        if let Some(mut claims) = login.rules.claims.clone() {
+            claims.extend(ALWAYS_STORED_CLAIMS.map(str::to_owned));
+            let name = login.identity.name().clone();
+            declaration.session_claims.insert(name, claims);
+        }
+        declaration
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {

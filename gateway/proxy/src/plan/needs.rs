@@ -154,6 +154,41 @@ fn find_missing(
             "needs `{variable}`, which no earlier policy sets: add a policy that {advice}"
         ));
     }
+    find_dropped_claims(affected, route, reader, variables)
+}
+
+/// Describes the claims among these variables that the sessions of an earlier policy don't store.
+/// Another policy may give them to other callers, but a deny rule still misses the sessions.
+fn find_dropped_claims(
+    affected: &Affected<'_>,
+    route: &Route,
+    reader: Option<&Name>,
+    variables: &[expression::Name],
+) -> Option<String> {
+    let claims: BTreeSet<&str> = variables
+        .iter()
+        .filter(|variable| variable.as_str() == "caller.claims")
+        .flat_map(expression::Name::members)
+        .collect();
+    if claims.is_empty() {
+        return None;
+    }
+
+    for name in earlier_policies(affected, route, reader) {
+        let Some(policy) = affected.policy(&name) else {
+            continue;
+        };
+        for (login, stored) in &policy.declaration().session_claims {
+            let mut dropped: Vec<&str> = claims.iter().copied().collect();
+            dropped.retain(|claim| !stored.iter().any(|kept| kept.as_str() == *claim));
+            if !dropped.is_empty() {
+                return Some(format!(
+                    "reads claims that policy {login} drops: add {} to its `session.claims`",
+                    dropped.join(", ")
+                ));
+            }
+        }
+    }
     None
 }
 
@@ -165,14 +200,22 @@ fn is_provided(
     reader: Option<&Name>,
     fact: CallerFact,
 ) -> bool {
+    earlier_policies(affected, route, reader)
+        .iter()
+        .map(|name| affected.policy(name))
+        .any(|policy| policy.is_none_or(|policy| policy.may_give(fact)))
+}
+
+/// Returns the policies of a route that can run before `reader`.
+fn earlier_policies(affected: &Affected<'_>, route: &Route, reader: Option<&Name>) -> Vec<Name> {
     let policies = affected.kinds.config.policies_of(route);
     let names = affected.kinds.sort(policies.names());
     names
         .iter()
         .take_while(|name| Some(*name) != reader)
         .filter(|name| reader.is_none_or(|reader| policies.can_meet(name, reader)))
-        .map(|name| affected.policy(name))
-        .any(|policy| policy.is_none_or(|policy| policy.may_give(fact)))
+        .cloned()
+        .collect()
 }
 
 /// Returns a warning for each policy that needs HTTP/2 to an upstream without it.

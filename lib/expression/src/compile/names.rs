@@ -36,11 +36,9 @@ impl<'c> Compiler<'c> {
             }
             resolution => {
                 let collection = self.value_of(resolution, collection.span);
-                Code::Compare(
-                    Relation::In,
-                    Box::new((self.compile_tree(key), collection)),
-                    span,
-                )
+                let key = self.compile_tree(key);
+                self.record_member(&collection, &key);
+                Code::Compare(Relation::In, Box::new((key, collection)), span)
             }
         }
     }
@@ -98,7 +96,10 @@ impl<'c> Compiler<'c> {
         span: Span,
     ) -> Resolution {
         let code = match parent {
-            Resolution::Value(parent) => Code::Member(Box::new(parent), name.into(), span),
+            Resolution::Value(parent) => {
+                self.record_member(&parent, &Code::Constant(name.into()));
+                Code::Member(Box::new(parent), name.into(), span)
+            }
             Resolution::Lookup(index) => {
                 let key = Box::new(Code::Constant(name.into()));
                 self.compile_entry(index, key, span)
@@ -121,6 +122,7 @@ impl<'c> Compiler<'c> {
         match parent {
             Resolution::Value(parent) => {
                 let key = self.compile_tree(key);
+                self.record_member(&parent, &key);
                 wrap_if_optional(index_code(parent, key, span), is_optional)
             }
             Resolution::Lookup(index) => {
@@ -227,11 +229,27 @@ impl<'c> Compiler<'c> {
             name.key = key.as_text().map(Box::from);
         }
 
-        if let Some(position) = self.names.iter().position(|recorded| *recorded == name) {
+        if let Some(position) = self
+            .names
+            .iter()
+            .position(|recorded| recorded.is_same_value(&name))
+        {
             return position;
         }
         self.names.push(name);
         self.names.len() - 1
+    }
+
+    /// Records that the expression reads the member `key`, if `parent` is a name of the scope.
+    fn record_member(&mut self, parent: &Code, key: &Code) {
+        if let Code::Optional(parent) = parent {
+            self.record_member(parent, key);
+        } else if let Code::Fact(index, _) = parent
+            && let Code::Constant(key) = key
+            && let Some(member) = key.as_text()
+        {
+            self.names[*index].members.insert(Box::from(member));
+        }
     }
 }
 

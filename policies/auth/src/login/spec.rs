@@ -167,8 +167,6 @@ impl OwnFields for Spec {
 
 impl Spec {
     /// Refuses fields without effect. The expressions of the policy read `used_claims`.
-    ///
-    /// A review sees only one policy, so it misses a dropped claim that another policy reads.
     pub(super) fn review(&self, used_claims: &[String], review: &mut Review) {
         let session = &self.session;
         // A short `lifetime` with the default `idle` is no error.

@@ -273,6 +273,52 @@ fn an_expression_of_a_route_that_lacks_a_fact_causes_a_warning() {
 }
 
 #[test]
+fn a_claim_that_a_login_drops_causes_a_warning() {
+    let login = |claims: &[&str]| {
+        json!({"policies": {"staff": {
+            "type": "login",
+            "issuer": "https://login.example",
+            "client": {"id": "a", "secret": "s"},
+            "session": {"claims": claims},
+        }}})
+    };
+    let any_of = json!({"type": "any-of", "policies": ["people", "staff"]});
+    let mut config = config(&[login(&["email"]), json!({"policies": {"anyone": any_of}})]);
+    let ops = vec![Op::Put {
+        kind: Kind::Secret,
+        name: Name::new("s").unwrap(),
+        doc: model::document::canonical(&json!({"value": "hush"})),
+    }];
+    config.apply(&Change {
+        base: config.revision,
+        ops,
+    });
+
+    let warning = "reads claims that policy staff drops: add tier to its `session.claims`";
+    for (policy, when, expected) in [
+        ("staff", "has(caller.claims.tier)", warning),
+        ("staff", "'tier' in caller.claims", warning),
+        ("staff", "caller.claims['tier'] == 'a'", warning),
+        ("staff", "caller.?claims.?tier.orValue(false)", warning),
+        ("anyone", "has(caller.claims.tier)", warning),
+        ("staff", "caller.claims.email == caller.claims.sub", ""),
+        ("people", "has(caller.claims.tier)", ""),
+    ] {
+        let mut document = route(&[policy, "block"], "h1");
+        document["policies"] = json!({"block": {"type": "authorize", "deny": [{"when": when}]}});
+        assert_says(&config, &change(&config, &document), expected);
+    }
+
+    let mut document = route(&["staff"], "h1");
+    document["routes"]["r"]["request"] =
+        json!({"headers": {"set": {"x-a": "{caller.claims.email} {caller.claims.tier}"}}});
+    assert_says(&config, &change(&config, &document), warning);
+
+    config.apply(&change(&config, &route(&["staff", "tier"], "h1")));
+    assert_says(&config, &change(&config, &login(&["name"])), warning);
+}
+
+#[test]
 fn a_change_of_another_object_can_take_a_fact_away() {
     let listed = config(&[route(&["either", "no-acme"], "h1")]);
     let member = json!({"policies": {"apps": jwt("hide", true.into())}});
