@@ -7,11 +7,13 @@
 use std::sync::LazyLock;
 
 use regex::Regex;
+use serde_json::Value;
 
 use crate::{
-    Route, TextOrSecret,
+    Kind, PolicyCatalog, Route, TextOrSecret, Violation,
+    object_schema::TextKind,
     route::{PathMatch, ValueMatch},
-    template,
+    schema, template,
 };
 
 /// Matches the path parameters of other routers: `/:id`, `{id}`, `<id>` and `/[id]`.
@@ -35,7 +37,7 @@ static PLACEHOLDER_IN_REGEX: LazyLock<Regex> = LazyLock::new(|| compile("/:[A-Za
 /// - `request.query.page == 1`
 static FUTILE_COMPARISON: LazyLock<Regex> = LazyLock::new(|| {
     compile(
-        r#"(?x) request\. (?:
+        r#"(?x) (?:^|[^.A-Za-z0-9_]) request\. (?:
               (?<method> method \s* (?:[=!]=|in\s*\[) \s* ['"]
                   (?:get|head|post|put|patch|delete|options) )
             | (?<range> address \s* (?:[=!]=|in\s*\[) \s* ['"] [^'"]* [/*] )
@@ -167,13 +169,48 @@ pub fn check_regex(regex: &str) -> Result<(), ForeignSyntaxError> {
     })
 }
 
+/// Returns a warning for each expression in the JSON document of an object that has a comparison
+/// whose result is always the same. The paths are relative to the object.
+pub fn expression_warnings(kind: Kind, doc: &[u8], catalog: &dyn PolicyCatalog) -> Vec<Violation> {
+    // Following the schema is slow, and few objects need it.
+    let has_expressions = matches!(kind, Kind::Route | Kind::Policy | Kind::Sink);
+    if !has_expressions || !String::from_utf8_lossy(doc).contains("request.") {
+        return Vec::new();
+    }
+
+    let object: Value = serde_json::from_slice(doc).unwrap_or_default();
+    let schema = match kind {
+        Kind::Policy => object["type"]
+            .as_str()
+            .and_then(|name| catalog.schema(name)),
+        _ => Some(schema::for_kind(kind)),
+    };
+    let Some(schema) = schema else {
+        return Vec::new();
+    };
+
+    let mut warnings = Vec::new();
+    let root = schema.root(&object);
+    root.walk(&mut String::new(), &object, &mut |path, field, value| {
+        if matches!(field.text_kind(), TextKind::Expression)
+            && let Some(message) = value.as_str().and_then(condition_warning)
+        {
+            warnings.push(Violation {
+                path: path.to_owned(),
+                message: message.to_owned(),
+            });
+        }
+    });
+    warnings
+}
+
 /// Returns a warning for a condition with a comparison whose result is always the same.
-pub fn condition_warning(expression: &str) -> Option<&'static str> {
+fn condition_warning(expression: &str) -> Option<&'static str> {
     let captures = FUTILE_COMPARISON.captures(expression)?;
     Some(if captures.name("method").is_some() {
         "methods are case-sensitive: write upper case"
     } else if captures.name("range").is_some() {
-        "an address never equals a range: use `addresses`"
+        "an address never equals a range: use `addresses` in `authorize`, or an `ip` policy"
     } else if captures.name("glob").is_some() {
         "`*` is not a wildcard here: use startsWith or endsWith without it"
     } else {

@@ -11,7 +11,7 @@ use std::{collections::BTreeSet, str, sync::Arc};
 use base::cidr::Cidr;
 use expression::{Failure, Program, Scope};
 use http::{HeaderValue, Method, header};
-use model::{Kind, Name, check::foreign_syntax, policy::Reference};
+use model::{Kind, Name, policy::Reference};
 use policy::{
     BodyUse, BuildContext, BuildResult, Declaration, Exchange, FieldNames, Policy, PolicyType,
     Reason, Refusal, Review, Stage, Verdict, Violations,
@@ -181,19 +181,11 @@ fn parse_method(text: &str) -> Result<Method, String> {
 
 impl RuleSpec {
     /// Reports values that would match no request.
-    ///
-    /// Only this policy checks the comparisons in its expressions. The check is a heuristic, and
-    /// matters most here: a deny rule that never matches lets requests pass.
     fn review(&self, path: &str, review: &mut Review) {
         review.refuse_unused_methods(
             &format!("{path}.methods"),
             self.methods.as_deref().unwrap_or_default(),
         );
-        if let Some(when) = &self.when
-            && let Some(message) = foreign_syntax::condition_warning(when)
-        {
-            review.warn(format!("{path}.when"), message);
-        }
 
         // A scope that looks like a pattern or a list is probably an error. It only gets a warning,
         // because some providers issue such scopes.

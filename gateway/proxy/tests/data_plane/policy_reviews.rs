@@ -141,12 +141,31 @@ fn a_value_that_is_rarely_meant_literally_causes_a_warning() {
             "deny: [{when: request.query.debug == 1}]",
             "deny[0].when",
         ),
+        (
+            "type: transform",
+            "request: {when: request.method == 'delete'}",
+            "request.when",
+        ),
         ("type: body-limit", "max: 0", "max"),
     ] {
         let warnings = review(common, fields).warnings;
         assert_eq!(warnings.len(), 1, "{fields}: {warnings:?}");
         assert_eq!(warnings[0].path, format!("policies.p.{path}"));
     }
+}
+
+#[test]
+fn a_condition_of_a_route_that_is_never_true_causes_a_warning() {
+    let config = Config::default();
+    let upstreams = r#"[{upstream: a}, {upstream: b, when: 'request.method == "delete"'}]"#;
+    let ops = change(
+        &config,
+        &format!("routes: {{r: {{upstreams: {upstreams}}}}}"),
+    )
+    .ops;
+    let review = policies_standard::standard().review(&config.with_ops(&ops), &ops);
+    assert_eq!(review.warnings.len(), 1, "{review:?}");
+    assert_eq!(review.warnings[0].path, "routes.r.upstreams[1].when");
 }
 
 #[test]
@@ -167,6 +186,10 @@ fn similar_fields_that_work_are_accepted() {
         (
             "type: authorize",
             "deny: [{when: request.method == 'PUT' && int(request.query.a) == 1}]",
+        ),
+        (
+            "type: transform",
+            "request: {when: body.request.method == 'get'}",
         ),
         ("type: cache", "query: {ignore: ['utm_*']}"),
         (
