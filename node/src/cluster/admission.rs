@@ -4,7 +4,8 @@ use std::{collections::BTreeSet, sync::OnceLock};
 
 use gateway_proxy::Catalog;
 use model::{
-    Change, Config, Name, Op, PolicyCatalog, Violation,
+    Change, Config, Kind, Name, Op, PolicyCatalog, Sink, Violation,
+    api::ProblemKind,
     check::{NeedsAdmin, VIOLATIONS_MAX},
     cluster::{ClusterChange, Login},
     feature::{FEATURE_LEVEL, FeatureLevel, supported_level},
@@ -108,14 +109,46 @@ impl Admission for Checks {
 
     fn feature_level(&self, command: &Command) -> FeatureLevel {
         match command {
-            Command::Change(change) => self
-                .marks
-                .get_or_init(|| Marks::new(&self.catalog.schemas()))
-                .feature_level(&change.ops),
+            Command::Change(change) => {
+                let marks = self
+                    .marks
+                    .get_or_init(|| Marks::new(&self.catalog.schemas()));
+                let level = marks.feature_level(&change.ops);
+                if change.ops.iter().any(ignores_level_2_problem) {
+                    return level.max(FeatureLevel::from_number(2));
+                }
+                level
+            }
             Command::Cluster(change) => cluster_change_level(change),
             Command::Usage(_) => FeatureLevel::first_release(),
         }
     }
+}
+
+/// True if the operation stores a sink that ignores a problem unknown to version 0.2.0. That
+/// version can't install such a config. The schema has no mark for this, because `ignore` is text.
+fn ignores_level_2_problem(op: &Op) -> bool {
+    let Op::Put {
+        kind: Kind::Sink,
+        doc,
+        ..
+    } = op
+    else {
+        return false;
+    };
+    let Ok(sink) = serde_json::from_slice::<Sink>(doc) else {
+        return false;
+    };
+
+    let problems = [
+        ProblemKind::LimitKeysFull,
+        ProblemKind::LimitRefuses,
+        ProblemKind::RouteBypassed,
+    ];
+    let names = problems.map(ProblemKind::as_str);
+    sink.ignore
+        .iter()
+        .any(|name| names.contains(&name.as_str()))
 }
 
 /// Returns the level of a change. The match has no default, so that each new change gets a level.
@@ -263,7 +296,7 @@ fn is_duplicate(violation: &Violation, reported: &BTreeSet<(String, String)>) ->
 
 #[cfg(test)]
 mod tests {
-    use model::{Kind, Revision, document};
+    use model::{Revision, document};
     use serde_json::json;
 
     use super::*;
@@ -347,6 +380,23 @@ mod tests {
             level(json!({"type": "quota", "limit": {"requests": 1, "per": "day"}})),
             1
         );
+    }
+
+    #[test]
+    fn a_webhook_needs_level_2_only_to_ignore_a_new_problem() {
+        let checks = Checks::new(policies_standard::standard(), Membership::default(), None);
+        for (problem, level) in [("FewFiles", 1), ("LimitRefuses", 2)] {
+            let sink = json!({"type": "webhook", "upstream": "chat", "ignore": [problem]});
+            let command = Command::Change(Change {
+                base: Revision(0),
+                ops: vec![Op::Put {
+                    kind: Kind::Sink,
+                    name: Name::new("chat").unwrap(),
+                    doc: document::canonical(&sink),
+                }],
+            });
+            assert_eq!(checks.feature_level(&command).level, level, "{problem}");
+        }
     }
 
     #[test]
