@@ -64,6 +64,11 @@ pub struct Declaration {
     /// The upstreams that the policy itself calls with HTTP/2. They must be among its references,
     /// and `apply` requires `protocol: http2` of them.
     pub http2_upstreams: Vec<Name>,
+    /// The request headers that the policy sets or adds, besides `identity_headers`. If the policy
+    /// is required, the routes of teams can't change headers of either list.
+    pub written_request_headers: Vec<HeaderName>,
+    /// The request headers that the policy removes or replaces, besides credentials.
+    pub removed_request_headers: Vec<HeaderName>,
     /// The headers that the policy writes into responses. `cors` exposes them.
     pub response_headers: Vec<HeaderName>,
     /// The request headers that distinguish all responses of the route. They are added to `Vary`.

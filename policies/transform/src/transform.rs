@@ -218,6 +218,18 @@ impl Policy for Transform {
     fn declare(&self) -> Declaration {
         let mappings = self.request.iter().chain(&self.response);
         Declaration {
+            written_request_headers: self
+                .request
+                .iter()
+                .flat_map(|mapping| mapping.written_headers())
+                .cloned()
+                .collect(),
+            removed_request_headers: self
+                .request
+                .iter()
+                .flat_map(|mapping| mapping.removed_headers())
+                .cloned()
+                .collect(),
             response_headers: self
                 .response
                 .iter()

@@ -8,6 +8,7 @@
 //! in which a target could interpret the path.
 
 pub(super) mod bypasses;
+pub(super) mod headers;
 pub(super) mod ways;
 
 use std::sync::Arc;

@@ -193,6 +193,11 @@ impl Mapping {
         self.headers.written()
     }
 
+    /// Returns the headers that the mapping removes or sets.
+    pub(super) fn removed_headers(&self) -> &[http::HeaderName] {
+        self.headers.removed()
+    }
+
     /// True if the mapping changes bodies.
     pub(super) fn changes_body(&self) -> bool {
         !matches!(self.body, BodyChange::None) || self.formats.changes_format()
