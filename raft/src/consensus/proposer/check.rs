@@ -389,13 +389,14 @@ impl ProjectedState<'_> {
     ///
     /// From [`PER_ROLE_LEVEL`] on, the records of lower roles can't displace the records of admins.
     /// Raising the level prevents a downgrade, so this happens only once the history is nearly
-    /// full.
+    /// full. It also waits during a freeze, with which an admin keeps a downgrade possible.
     fn audit_level(&self, proposal: &Proposal, levels: &Levels) -> FeatureLevel {
         let is_by_lower_role = proposal
             .action()
             .is_some_and(|action| action.role != Some(Role::Admin));
         let level = FeatureLevel::from_number(PER_ROLE_LEVEL.into());
         if is_by_lower_role
+            && self.cluster.freeze.is_none()
             && self.past.history.is_nearly_full()
             && levels.check(&level, self.cluster).is_ok()
         {

@@ -350,35 +350,43 @@ async fn a_removal_is_checked_against_an_earlier_one_whose_caller_gave_up() {
     group.net.close();
 }
 
+/// Makes a change with an audit record of this role.
+async fn act(leader: &Consensus, role: Role, change: ClusterChange) {
+    let action = Some(Action {
+        role: Some(role),
+        ..Action::of_cluster("", String::new())
+    });
+    let request = Request {
+        action,
+        ..cluster_request(change)
+    };
+    leader
+        .proposer()
+        .request(request, Conditions::default(), LONG)
+        .await
+        .unwrap();
+}
+
+/// Adds more records of a registrar than the audit log can hold.
+async fn flood_audit_log(leader: &Consensus) {
+    for _ in 0..=crate::EVENTS_MAX / 200 {
+        let records = (0..200).map(|_| act(leader, Role::Registrar, ClusterChange::Record));
+        futures::future::join_all(records).await;
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_flood_of_a_registrar_raises_the_feature_level_before_it_displaces_audit_records() {
     seed(0);
     let group = Group::new(Settings::default());
     group.form().await;
     let leader = group.running().remove(0).1.consensus;
-    let record = |role| {
-        let action = Some(Action {
-            role: Some(role),
-            ..Action::of_cluster("", String::new())
-        });
-        let request = Request {
-            action,
-            ..cluster_request(ClusterChange::Record)
-        };
-        leader
-            .proposer()
-            .request(request, Conditions::default(), LONG)
-    };
 
-    record(Role::Admin).await.unwrap();
-    record(Role::Registrar).await.unwrap();
+    act(&leader, Role::Admin, ClusterChange::Record).await;
+    act(&leader, Role::Registrar, ClusterChange::Record).await;
     assert_eq!(leader.cluster().borrow().feature_level.level, 1);
 
-    for _ in 0..=crate::EVENTS_MAX / 200 {
-        futures::future::try_join_all((0..200).map(|_| record(Role::Registrar)))
-            .await
-            .unwrap();
-    }
+    flood_audit_log(&leader).await;
     assert_eq!(leader.cluster().borrow().feature_level.level, 2);
     assert!(
         leader
@@ -387,5 +395,26 @@ async fn a_flood_of_a_registrar_raises_the_feature_level_before_it_displaces_aud
             .events()
             .any(|event| event.action.role == Some(Role::Admin))
     );
+    group.net.close();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_audit_log_raises_the_feature_level_only_after_a_freeze() {
+    seed(0);
+    let group = Group::new(Settings::default());
+    group.form().await;
+    let leader = group.running().remove(0).1.consensus;
+    let freeze = ClusterChange::Freeze {
+        reason: "upgrade".into(),
+        by: "ana".into(),
+    };
+
+    act(&leader, Role::Admin, freeze).await;
+    flood_audit_log(&leader).await;
+    assert_eq!(leader.cluster().borrow().feature_level.level, 1);
+
+    act(&leader, Role::Admin, ClusterChange::Unfreeze).await;
+    act(&leader, Role::Registrar, ClusterChange::Record).await;
+    assert_eq!(leader.cluster().borrow().feature_level.level, 2);
     group.net.close();
 }
