@@ -4,17 +4,15 @@
 //! A [`Claim`] is one match of a route on one of its hosts. Its competitors are the claims that may
 //! match the same requests. A protection is a policy that controls access. Only problems that
 //! involve a selected route, usually a changed one, are reported.
-//!
-//! An overlap of two regexes is missed if no invented request matches both. An exact comparison
-//! could take exponential time.
 
 mod claim;
+mod intersection;
 mod overlaps;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use gateway_core::message::matcher::Head;
-use model::{Name, route::PathMatch};
+use model::Name;
 
 use self::{claim::Claim, overlaps::ClaimIndex};
 use crate::plan::{
@@ -220,7 +218,8 @@ impl<'p, 'c> Search<'p, 'c> {
                 break;
             }
 
-            let loss = claim.find_request(competitor, &claim.shared_paths(competitor), |head| {
+            let paths = self.find_shared_paths(claim, competitor);
+            let loss = claim.find_request(competitor, &paths, |head| {
                 let router = &self.plan.router;
                 let is_exception = exceptions.iter().any(|exception| {
                     exception.matches(head) && router.may_take(exception.route, head)
@@ -235,12 +234,24 @@ impl<'p, 'c> Search<'p, 'c> {
         losses
     }
 
+    /// Returns paths that both claims match. Mixing their examples is fast, but a path for two
+    /// regexes may need the literals of both in any order.
+    fn find_shared_paths(&mut self, claim: &Claim<'_>, competitor: &Claim<'_>) -> Vec<String> {
+        let mut paths = claim.shared_paths(competitor);
+        if paths.is_empty()
+            && let Some((first, second)) = claim.regex().zip(competitor.regex())
+        {
+            let mut tried = 0;
+            paths.extend(intersection::find_path(first, second, &mut tried));
+            self.steps += STEPS_PER_PATH * tried;
+        }
+        paths
+    }
+
     /// Reports a protected regex that ends with a word, such as `/v[0-9]+/admin`, if the paths
     /// below it go to a route without its protection. In other proxies, it would match them too.
     fn find_open_subpath(&self, claim: &Claim<'_>) -> Option<LostRequests> {
-        let Some(PathMatch::Regex(regex)) = &claim.spec.path else {
-            return None;
-        };
+        let regex = claim.regex()?;
         let (_, last_segment) = regex.rsplit_once('/')?;
         // Alternatives of words count too, as in `/(admin|staff)`.
         let ends_with_word = last_segment
@@ -315,7 +326,7 @@ impl<'p, 'c> Search<'p, 'c> {
         );
         Some(LostRequests {
             open_route: Some(competitor.route.name.clone()),
-            is_by_regex: competitor.is_regex(),
+            is_by_regex: competitor.regex().is_some(),
             ..LostRequests::new(claim, what, advice)
         })
     }
@@ -380,9 +391,7 @@ fn find_unreachable(
 /// Reports a regex without operators, such as `/admin`. In nginx, Kong and Traefik, it also matches
 /// longer paths. It is valid, unlike `^/admin`, whose lone anchor shows that a prefix is meant.
 fn find_plain_regex(claim: &Claim<'_>) -> Option<LostRequests> {
-    let Some(PathMatch::Regex(regex)) = &claim.spec.path else {
-        return None;
-    };
+    let regex = claim.regex()?;
     // Neither the flag that ignores case nor an escaped dot counts as an operator.
     let path = regex.trim_start_matches("(?i)").replace(r"\.", ".");
     let is_literal = |c: char| c.is_ascii_alphanumeric() || "/-_.".contains(c);

@@ -10,7 +10,7 @@ use gateway_core::message::{
 use http::Method;
 use model::{
     cluster::Role,
-    route::{Listener, Match, ValueMatch},
+    route::{Listener, Match, PathMatch, ValueMatch},
 };
 
 use crate::plan::{
@@ -82,8 +82,12 @@ impl<'p> Claim<'p> {
         &self.matcher().path
     }
 
-    pub(super) fn is_regex(&self) -> bool {
-        matches!(self.path(), PathPattern::Regex(_))
+    /// Returns the regular expression for the path, if the match has one.
+    pub(super) fn regex(&self) -> Option<&'p str> {
+        match &self.spec.path {
+            Some(PathMatch::Regex(regex)) => Some(regex),
+            _ => None,
+        }
     }
 
     /// True if the route closes these paths with a fixed 4xx response. A fallback route doesn't

@@ -115,6 +115,16 @@ fn a_route_that_takes_protected_requests_is_named_with_an_example() {
             r"regex=.*\.(css|png|js)",
             "GET /admin/",
         ),
+        (
+            "regex=/api/v[0-9]+/admin/.*",
+            r"regex=/api/v1/.*\.json",
+            "GET /api/v1/admin/",
+        ),
+        (
+            "regex=/[^/]+/private/.*",
+            r"regex=/files/.*\.pdf",
+            "GET /files/private/",
+        ),
     ] {
         let found = warnings(&[&format!("{protected} policy=keys"), open]);
         assert!(
