@@ -125,6 +125,11 @@ fn a_route_that_takes_protected_requests_is_named_with_an_example() {
             r"regex=/files/.*\.pdf",
             "GET /files/private/",
         ),
+        (
+            "regex=/(admin|staff)/.*",
+            "regex=/admin/pub/.*",
+            "GET /admin/pub/",
+        ),
     ] {
         let found = warnings(&[&format!("{protected} policy=keys"), open]);
         assert!(
@@ -166,6 +171,7 @@ fn exceptions_and_equally_protected_routes_are_quiet() {
             "template=/users/{id}/{tab} policy=keys",
             "template=/users/{id}/avatar",
         ],
+        &["regex=/admin/.* policy=keys", "regex=/admin/pub/.*"],
         &["policy=keys", "host=docs.example"],
         &[
             r"regex=.*/\..* status=403",
