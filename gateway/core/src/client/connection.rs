@@ -37,9 +37,9 @@ use crate::{
     tls::{ClientCertificate, ClientChain, Handshake, certificates::Certificates},
 };
 
-/// During a graceful shutdown, a new connection stays open for this long, because its first request
-/// may be on the way.
-const NEW_CONNECTION_GRACE_MS: u64 = 500;
+/// During a graceful shutdown, a connection may be idle for this long, because a request may be on
+/// the way.
+const NEXT_REQUEST_GRACE: Duration = Duration::from_millis(500);
 
 /// How long to wait after a half-close for the TCP reset that shows that the client has left.
 const RESET_WAIT: Duration = Duration::from_millis(250);
@@ -312,9 +312,11 @@ impl Connection {
         self.is_used.set(true);
     }
 
-    /// True if the connection is new and has not carried a request.
-    pub fn is_fresh(&self) -> bool {
-        !self.is_used.get() && self.idle_ms() < NEW_CONNECTION_GRACE_MS
+    /// True if the connection was just accepted, or has just completed an exchange. Closing it now
+    /// could lose a request that the client can't safely repeat (RFC 9112, section 9.5).
+    pub fn expects_request(&self) -> bool {
+        self.time_without_work()
+            .is_some_and(|time| time < NEXT_REQUEST_GRACE)
     }
 
     fn idle_ms(&self) -> u64 {
@@ -520,6 +522,18 @@ impl Drop for BusyGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_request_is_expected_before_and_after_an_exchange() {
+        // The worker's clock stands still between refreshes.
+        timer::refresh();
+        let connection = Connection::new(([127, 0, 0, 1], 1).into(), false, 0, false);
+        assert!(connection.expects_request());
+        connection.begin_exchange();
+        assert!(!connection.expects_request());
+        connection.end_exchange();
+        assert!(connection.expects_request());
+    }
 
     #[test]
     fn a_session_ends_with_its_client_certificate() {

@@ -497,8 +497,9 @@ impl Worker {
     async fn close_connections(&self, phase: &mut watch::Receiver<Phase>) {
         loop {
             for OpenConnection { connection, .. } in self.connections.open().values() {
-                // A new connection may have sent a request that is not read yet.
-                if !connection.is_fresh() {
+                if connection.expects_request() {
+                    connection.end_soon();
+                } else {
                     connection.finish();
                 }
             }
