@@ -35,7 +35,7 @@ pub(crate) struct Write {
     /// Object names with their new values, or `None` to delete the object. No two writes use the
     /// same value.
     pub(crate) ops: Vec<(String, Option<String>)>,
-    /// The write is only valid if this is the current revision.
+    /// The write is only valid if no upstream has changed since this revision.
     pub(crate) base: Option<Revision>,
     /// The write is only valid if this object was last changed in this revision, or does not exist
     /// if the revision is `None`.

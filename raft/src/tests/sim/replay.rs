@@ -9,7 +9,10 @@ use std::collections::BTreeMap;
 
 use model::Revision;
 
-use super::history::{Answer, Contents, History, Write};
+use super::{
+    client::REVOCATION,
+    history::{Answer, Contents, History, Object, Write},
+};
 
 /// Maximum number of steps of the search. After that, the check fails and says so.
 const TRIES_MAX: u32 = 1_000_000;
@@ -29,23 +32,40 @@ struct Replay<'a> {
     tries: u32,
 }
 
+/// The config at one revision of the replay.
+#[derive(Default)]
+struct State {
+    revision: Revision,
+    contents: Contents,
+    /// The last revision that changed an upstream. Revocations conflict with no base, because they
+    /// are not in documents.
+    oldest_base: Revision,
+}
+
+fn upstreams(contents: &Contents) -> impl Iterator<Item = (&String, &Object)> {
+    contents
+        .iter()
+        .filter(|(name, _)| !name.starts_with(REVOCATION))
+}
+
 impl Write {
-    /// Applies the write to a config. Returns the new config, and true if it differs. Returns
+    /// Applies the write to a config. Returns the new contents, and true if they differ. Returns
     /// `None` if the conditions of the write are not met.
-    fn apply(&self, base: Revision, contents: &Contents) -> Option<(Contents, bool)> {
+    fn apply(&self, state: &State) -> Option<(Contents, bool)> {
         let fits = self.expect.as_ref().is_none_or(|(name, changed)| {
-            contents.get(name).map(|(changed, _)| changed) == changed.as_ref()
+            state.contents.get(name).map(|(changed, _)| changed) == changed.as_ref()
         });
-        if !fits || self.base.is_some_and(|wanted| wanted != base) {
+        let valid_bases = state.oldest_base..=state.revision;
+        if !fits || self.base.is_some_and(|base| !valid_bases.contains(&base)) {
             return None;
         }
 
-        let mut after = contents.clone();
+        let mut after = state.contents.clone();
         let mut changed = false;
         for (name, value) in &self.ops {
             match value {
                 Some(value) => {
-                    after.insert(name.clone(), (base.next(), value.clone()));
+                    after.insert(name.clone(), (state.revision.next(), value.clone()));
                     changed = true;
                 }
                 None => changed |= after.remove(name).is_some(),
@@ -55,10 +75,19 @@ impl Write {
     }
 
     /// Applies the write to a config. Returns `None` if that is not possible or changes nothing.
-    fn make(&self, base: Revision, contents: &Contents) -> Option<Contents> {
-        self.apply(base, contents)
-            .filter(|(_, changed)| *changed)
-            .map(|(after, _)| after)
+    fn make(&self, state: &State) -> Option<State> {
+        let (contents, _) = self.apply(state).filter(|(_, changed)| *changed)?;
+        let revision = state.revision.next();
+        let oldest_base = if upstreams(&contents).eq(upstreams(&state.contents)) {
+            state.oldest_base
+        } else {
+            revision
+        };
+        Some(State {
+            revision,
+            contents,
+            oldest_base,
+        })
     }
 }
 
@@ -89,7 +118,7 @@ impl History {
         }
 
         let mut used = vec![false; replay.unknown.len()];
-        if replay.reaches_newest(Revision::default(), Contents::new(), &mut used) {
+        if replay.reaches_newest(State::default(), &mut used) {
             return Ok(());
         }
 
@@ -109,61 +138,50 @@ impl History {
 }
 
 impl Replay<'_> {
-    /// True if a config with these contents at revision `at` contradicts nothing that nodes or
-    /// clients saw.
-    fn fits(&self, at: Revision, contents: &Contents) -> bool {
+    /// True if this config contradicts nothing that nodes or clients saw.
+    fn fits(&self, state: &State) -> bool {
         let seen = self
             .history
             .seen
-            .get(&at)
-            .is_none_or(|seen| seen == contents);
+            .get(&state.revision)
+            .is_none_or(|seen| *seen == state.contents);
         let mut unchanged = self
             .unchanged
             .iter()
-            .filter(|(revision, _)| *revision == at);
-        seen && unchanged.all(|(_, write)| {
-            write
-                .apply(at, contents)
-                .is_some_and(|(_, changed)| !changed)
-        })
+            .filter(|(revision, _)| *revision == state.revision);
+        seen && unchanged.all(|(_, write)| write.apply(state).is_some_and(|(_, changed)| !changed))
     }
 
     /// True if the writes lead from this config to the newest revision.
-    fn reaches_newest(
-        &mut self,
-        mut at: Revision,
-        mut contents: Contents,
-        used: &mut [bool],
-    ) -> bool {
+    fn reaches_newest(&mut self, mut state: State, used: &mut [bool]) -> bool {
         loop {
-            if !self.fits(at, &contents) {
+            if !self.fits(&state) {
                 return false;
             }
-            self.furthest = self.furthest.max(at);
-            if at == self.newest {
+            self.furthest = self.furthest.max(state.revision);
+            if state.revision == self.newest {
                 return true;
             }
 
-            let Some(write) = self.made.get(&at.next()) else {
+            let Some(write) = self.made.get(&state.revision.next()) else {
                 break;
             };
-            let Some(after) = write.make(at, &contents) else {
+            let Some(after) = write.make(&state) else {
                 return false;
             };
-            at = at.next();
-            contents = after;
+            state = after;
         }
         for one in 0..self.unknown.len() {
             let (known, write) = self.unknown[one];
-            if used[one] || known > at || self.tries > TRIES_MAX {
+            if used[one] || known > state.revision || self.tries > TRIES_MAX {
                 continue;
             }
             self.tries += 1;
-            let Some(after) = write.make(at, &contents) else {
+            let Some(after) = write.make(&state) else {
                 continue;
             };
             used[one] = true;
-            if self.reaches_newest(at.next(), after, used) {
+            if self.reaches_newest(after, used) {
                 return true;
             }
             used[one] = false;
@@ -250,6 +268,19 @@ mod tests {
         );
         // The same with only one config seen.
         assert_eq!(history(requests, &[(6, "u")]).check(), Vec::<String>::new());
+    }
+
+    #[test]
+    fn only_a_revocation_leaves_a_base_valid() {
+        for (name, is_valid) in [("revocation-1", true), ("b", false)] {
+            let first = Write {
+                ops: vec![(name.into(), Some("x".into()))],
+                ..Write::default()
+            };
+            let state = first.make(&State::default()).unwrap();
+            let second = on(0, write(0, 10, "y", done(2))).write.unwrap();
+            assert_eq!(second.make(&state).is_some(), is_valid, "{name}");
+        }
     }
 
     #[test]
