@@ -60,7 +60,9 @@ impl Requirement {
             Self::Relays => (platform == Platform::Containers(NetworkMode::Direct))
                 .then_some("the nodes have no relays"),
             Self::Processes => (!is_process).then_some("the fault needs nodes that are processes"),
-            Self::Clocks if !is_process => Some("libfaketime does not work with static programs"),
+            Self::Clocks if !is_process || clock::is_node_static() => {
+                Some("libfaketime does not work with static programs")
+            }
             Self::Clocks => clock::library()
                 .is_none()
                 .then_some("libfaketime is not installed"),

@@ -4,10 +4,11 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    process::Command,
     time::{Duration, Instant},
 };
 
-use phalanx_tests::{invariant::Impairment, until_true};
+use phalanx_tests::{gwnode, invariant::Impairment, until_true};
 
 use super::{Fault, Requirement};
 use crate::{
@@ -78,6 +79,17 @@ pub(super) fn library() -> Option<PathBuf> {
         .into_iter()
         .map(|path| Path::new(path).join("libfaketimeMT.so.1"))
         .find(|path| path.exists())
+}
+
+/// True if `gwnode` is linked statically, and so would silently ignore libfaketime.
+pub(super) fn is_node_static() -> bool {
+    // With this variable, the dynamic linker lists the libraries instead of running the program.
+    let output = Command::new(gwnode())
+        .arg("--version")
+        .env("LD_TRACE_LOADED_OBJECTS", "1")
+        .output()
+        .expect("run gwnode");
+    !String::from_utf8_lossy(&output.stdout).contains("libc.so")
 }
 
 fn clock_file(experiment: &Experiment, index: usize) -> PathBuf {
