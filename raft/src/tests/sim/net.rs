@@ -14,7 +14,7 @@ use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use model::NodeId;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tonic::body::Body;
 use tower::{ServiceExt, service_fn};
 
@@ -269,8 +269,17 @@ impl Net {
         let services = listener.services;
         // In a task of its own, because a server handles a request even if the client stops
         // waiting.
-        let answering = tokio::spawn(async move { services.oneshot(request).await });
-        let answer = match answering.await {
+        let mut answering = tokio::spawn(async move { services.oneshot(request).await });
+        // The task may wait for ever if its process has ended. A real connection would break.
+        let answered = loop {
+            if let Ok(answered) = timeout(KEEPALIVE_FAILS_AFTER, &mut answering).await {
+                break answered;
+            }
+            if dead(&listener.alive) {
+                return Err(failed("the keepalive got no answer"));
+            }
+        };
+        let answer = match answered {
             Ok(Ok(answer)) => answer,
             Ok(Err(error)) => return Err(CallError(error.into())),
             Err(_) => return Err(failed("the process ended")),
