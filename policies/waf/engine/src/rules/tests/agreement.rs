@@ -136,6 +136,26 @@ fn programs_agree_with_the_interpreter_for_attacks() {
     }
 }
 
+#[test]
+fn equal_arguments_are_separate_matched_values() {
+    let rules = r#"
+        SecRule ARGS "@rx a" "id:1,chain"
+            SecRule MATCHED_VARS "@rx b" "chain"
+            SecRule MATCHED_VARS "@rx c" "t:none"
+    "#;
+    let rules = rule_set(rules);
+    let settings = Settings::new(1);
+    let program = Arc::new(Program::compile(&rules, &settings).unwrap());
+    let request = Request {
+        query: vec![field("q", "abc"), field("q", "abc")],
+        ..Request::default()
+    };
+
+    let mut scratch = Scratch::default();
+    assert_eq!(found(&program, &request, 1, &mut scratch), [1, 1]);
+    assert_eq!(Oracle::new(&rules, &settings).inspect(&request), [1, 1]);
+}
+
 proptest! {
     #[test]
     fn programs_agree_with_the_interpreter(

@@ -22,8 +22,10 @@ use crate::{
     work::WorkMeter,
 };
 
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 struct Value {
+    /// The position among the values of the request. It tells `q=1` from a second `q=1`.
+    index: Option<usize>,
     label: Vec<u8>,
     list: Option<List>,
     name: Vec<u8>,
@@ -94,6 +96,7 @@ impl<'a> Oracle<'a> {
             let value = values.get(index).unwrap();
             let text = texts.bytes(texts.value_span(value.content)).to_vec();
             Value {
+                index: Some(index),
                 label: Vec::new(),
                 list: Some(value.list),
                 name: texts.bytes(value.name).to_vec(),
@@ -205,14 +208,13 @@ impl<'a> Oracle<'a> {
         if is_match == link.is_negated {
             return false;
         }
-        self.matched.retain(|known| {
-            (&known.name, &known.label, &*known.text) != (&value.name, &value.label, text)
-        });
-        self.matched.push(Value {
+        let matched = Value {
             text: text.to_vec(),
             list: None,
             ..value.clone()
-        });
+        };
+        self.matched.retain(|earlier| *earlier != matched);
+        self.matched.push(matched);
         if link.captures {
             if link.is_negated {
                 groups = vec![Some(text.to_vec())];
@@ -277,6 +279,7 @@ impl<'a> Oracle<'a> {
                 };
                 let selected = self.variables.iter().filter(|(name, _)| is_selected(name));
                 let value = |(name, text): (&Vec<u8>, &Vec<u8>)| Value {
+                    index: None,
                     label: label(name),
                     list: None,
                     name: name.clone(),
@@ -310,6 +313,7 @@ impl<'a> Oracle<'a> {
         if target.is_count {
             let text = values.len().to_string().into_bytes();
             return vec![Value {
+                index: None,
                 label: label(b""),
                 list: None,
                 name: Vec::new(),
