@@ -31,6 +31,8 @@ mod shared_limits;
 pub(crate) mod sinks;
 pub(crate) mod tcp;
 mod teams;
+#[cfg(test)]
+mod testing;
 mod underscores;
 mod warnings;
 

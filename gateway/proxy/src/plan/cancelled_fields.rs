@@ -206,19 +206,11 @@ fn are_separate_services(first: &Route, second: &Route) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use model::{Op, document::canonical};
+    use model::Op;
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::plan::route::PolicyKinds;
-
-    fn put(kind: Kind, name: &str, spec: &Value) -> Op {
-        Op::Put {
-            kind,
-            name: Name::new(name).unwrap(),
-            doc: canonical(spec),
-        }
-    }
+    use crate::plan::{route::PolicyKinds, testing::put};
 
     #[test]
     fn a_field_that_another_object_or_a_setting_cancels_gets_a_warning() {

@@ -54,20 +54,13 @@ pub(super) fn check(before: &Config, after: &Config, name: &Name, violations: &m
 #[cfg(test)]
 mod tests {
     use model::{
-        Kind, Op, document,
+        Kind, Op,
         rollout::{CanaryProgress, Reason},
     };
     use serde_json::{Value, json};
 
     use super::*;
-
-    fn put(kind: Kind, name: &str, spec: &Value) -> Op {
-        Op::Put {
-            kind,
-            name: Name::new(name).unwrap(),
-            doc: document::canonical(spec),
-        }
-    }
+    use crate::plan::testing::put;
 
     fn upstream(name: &str, address: &str) -> Op {
         put(

@@ -1,16 +1,8 @@
-use model::{Name, document};
+use model::Name;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::Plan;
-
-fn put(kind: Kind, name: &str, spec: &Value) -> Op {
-    Op::Put {
-        kind,
-        name: Name::new(name).unwrap(),
-        doc: document::canonical(spec),
-    }
-}
+use crate::{Plan, plan::testing::put};
 
 fn delete(name: &str) -> Op {
     Op::Delete {

@@ -91,16 +91,10 @@ fn changed_headers(affected: &Affected<'_>, route: &Route) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use model::{Change, Config, Kind, Name, Op, document::canonical};
+    use model::{Change, Config, Kind};
     use serde_json::{Value, json};
 
-    fn put(kind: Kind, name: &str, spec: &Value) -> Op {
-        Op::Put {
-            kind,
-            name: Name::new(name).unwrap(),
-            doc: canonical(spec),
-        }
-    }
+    use crate::plan::testing::put;
 
     fn set(header: &str) -> Value {
         json!({"headers": {"set": {header: "a"}}})

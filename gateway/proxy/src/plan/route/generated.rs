@@ -96,19 +96,11 @@ pub(in crate::plan) fn compile_closed(
 mod tests {
     use gateway_core::message::matcher::Arrival;
     use http::{HeaderMap, Method};
-    use model::{Change, Config, Kind, Op, document::canonical, route::Listener};
+    use model::{Change, Config, Kind, Op, route::Listener};
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::plan::Plan;
-
-    fn put(kind: Kind, name: &str, spec: &Value) -> Op {
-        Op::Put {
-            kind,
-            name: Name::new(name).unwrap(),
-            doc: canonical(spec),
-        }
-    }
+    use crate::plan::{Plan, testing::put};
 
     fn apply(config: &mut Config, ops: Vec<Op>) -> Plan {
         config.apply(&Change {

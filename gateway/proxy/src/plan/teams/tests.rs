@@ -1,18 +1,11 @@
 //! Tests of routing with teams, and of what a team learns about other owners.
 
 use gateway_core::observe::samples::RecentRequest;
-use model::{Change, Config, Kind, Op, cluster::Role, document::canonical};
-use serde_json::{Value, json};
+use model::{Change, Config, Kind, Op, cluster::Role};
+use serde_json::json;
 
 use super::*;
-
-fn put(kind: Kind, name: &str, spec: &Value) -> Op {
-    Op::Put {
-        kind,
-        name: Name::new(name).unwrap(),
-        doc: canonical(spec),
-    }
-}
+use crate::plan::testing::put;
 
 fn route(name: &str, prefix: &str, policies: &[&str]) -> Op {
     let spec = json!({
