@@ -746,20 +746,20 @@ fn graphql_queries_become_their_values() {
     assert_eq!(arguments("", "query={a}'or+1"), "query={a}'or 1");
 }
 
+#[test]
+fn a_json_number_may_be_too_large_for_a_float() {
+    assert!(read("application/json", "1e310").is_ok());
+}
+
 proptest! {
     #[test]
     fn json_is_accepted_as_by_serde(
         json in r#"([\[\]{},: ]|"[a-c\\nu0-9]{0,5}"|-?[0-9]{1,2}|true|null|\.|e|\+){1,8}"#,
     ) {
         let ours = read("application/json", &json);
-        match serde_json::from_str::<serde_json::Value>(&json) {
-            Ok(_) => prop_assert!(ours.is_ok(), "{json}"),
-            // Half characters are accepted.
-            Err(error) => {
-                let has_surrogate = error.to_string().contains("surrogate");
-                prop_assert!(ours.is_err() || has_surrogate, "{json}");
-            }
-        }
+        // A `Value` would also refuse unpaired surrogates, and numbers beyond `f64`.
+        let reference = serde_json::from_str::<&serde_json::value::RawValue>(&json);
+        prop_assert_eq!(ours.is_ok(), reference.is_ok(), "{}", json);
     }
 
     #[test]
