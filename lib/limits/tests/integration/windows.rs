@@ -130,9 +130,13 @@ proptest! {
     }
 
     #[test]
-    fn a_greedy_client_gets_at_most_an_eighth_more_from_three_nodes(steps in steps(3)) {
-        let limit = steps[0].request.rule.limit();
-        prop_assert!(serve_greedy_client(Cluster::new(3), &steps) <= limit + limit / 8);
+    fn a_greedy_client_gains_only_shared_entries_and_unpushed_costs(steps in steps(3)) {
+        let rule = steps[0].request.rule;
+        let limit = rule.limit();
+        // Each of the two peers can have 1/4 or 1/8 of its third unpushed.
+        let unpushed_max = if rule.has_long_window() { limit / 24 } else { limit / 12 };
+        let used_max = limit + limit / 32 + 2 * unpushed_max;
+        prop_assert!(serve_greedy_client(Cluster::new(3), &steps) <= used_max);
     }
 
     #[test]
@@ -185,6 +189,22 @@ proptest! {
                 cluster.advance(decision.refill_after.unwrap());
                 cluster.admit(node, request);
             }
+        }
+    }
+}
+
+#[test]
+fn a_large_cost_overlooks_only_the_unpushed_costs_of_peers() {
+    for (window, unpushed_max) in [(SECOND, 76), (MINUTE, 39)] {
+        for (peer_cost, is_admitted) in [(unpushed_max, true), (unpushed_max + 1, false)] {
+            let mut cluster = Cluster::new(3);
+            let request = rate(1_000, window);
+            cluster.admit(1, request.with_cost(peer_cost));
+            cluster.admit(2, request.with_cost(peer_cost));
+            cluster.sync();
+
+            let decision = cluster.acquire(0, request.with_cost(1_000));
+            assert_eq!(decision.admission.is_some(), is_admitted, "{peer_cost}");
         }
     }
 }
