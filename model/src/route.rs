@@ -462,6 +462,12 @@ impl Route {
             .chain(steps)
     }
 
+    /// Returns all upstreams that get requests from the route, including its mirrors.
+    pub fn all_upstreams(&self) -> impl Iterator<Item = &Name> {
+        let mirrors = self.mirror.iter().map(|mirror| &mirror.upstream);
+        self.calls().map(|call| call.upstream).chain(mirrors)
+    }
+
     /// Returns the references to the secrets that the route adds to requests.
     pub fn secret_references(&self) -> Vec<Reference> {
         let mut references = self.request.references("request");

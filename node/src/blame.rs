@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gateway_proxy::Gateway;
 use model::{
-    AccessList, Config, Dependencies, Kind, Name, PolicyCatalog, Revision, Route,
-    config::StoredObject, rollout::Reason,
+    AccessList, Config, Dependencies, Kind, Name, PolicyCatalog, Revision, config::StoredObject,
+    rollout::Reason,
 };
 use raft::Past;
 use serde_json::Value;
@@ -285,7 +285,8 @@ impl Change {
             .iter()
             .filter(|(name, _)| dependencies.objects_of(name.as_str()).iter().any(adds_load));
         routes
-            .flat_map(|(_, route)| upstreams_of(&route.spec))
+            .flat_map(|(_, route)| route.spec.all_upstreams())
+            .map(Name::as_str)
             .collect()
     }
 
@@ -352,16 +353,6 @@ pub(crate) fn have_targets_changed(
     past.history
         .event_of(revision)
         .is_some_and(|event| event.at_ms < targets_changed_at_ms)
-}
-
-/// Returns all upstreams that get requests from a route, including its mirrors.
-fn upstreams_of(route: &Route) -> impl Iterator<Item = &str> {
-    let mirrors = route.mirror.iter().map(|mirror| &mirror.upstream);
-    route
-        .calls()
-        .map(|call| call.upstream)
-        .chain(mirrors)
-        .map(Name::as_str)
 }
 
 /// Returns an object without the fields that can't change the status or the latency of a response.

@@ -371,8 +371,7 @@ fn refers_to(route: &Route, kind: Kind, name: &Name) -> bool {
     if kind == Kind::Policy {
         return route.policies.contains(name);
     }
-    route.forwards_to().any(|upstream| upstream == name)
-        || route.mirror.iter().any(|mirror| mirror.upstream == *name)
+    route.all_upstreams().any(|upstream| upstream == name)
 }
 
 /// Returns the outage of the last listener of a parent, or `None` if any listener serves routes.

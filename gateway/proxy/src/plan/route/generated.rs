@@ -34,17 +34,7 @@ impl CompiledRoute {
 /// which the gateway describes the caller. These targets rely on such headers, and the route's
 /// author is not their owner.
 pub(in crate::plan) fn check_headers(name: &Name, route: &Route, violations: &mut Violations) {
-    let splits = route
-        .upstreams
-        .iter()
-        .filter_map(|split| split.upstream.as_ref());
-    let mirrors = route.mirror.iter().map(|mirror| &mirror.upstream);
-    let mut referenced = route
-        .upstream
-        .iter()
-        .chain(splits)
-        .chain(mirrors)
-        .chain(&route.policies);
+    let mut referenced = route.all_upstreams().chain(&route.policies);
     if route.kubernetes.is_none() || referenced.all(Name::belongs_to_controller) {
         return;
     }
