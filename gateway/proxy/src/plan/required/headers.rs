@@ -36,7 +36,7 @@ pub(in crate::plan) fn check(
                 let writer = policies.describe(required);
                 let message = format!(
                     "can't change the request header {header}, because policy {writer} sets it. \
-                     Use another header in the route and its policies"
+                     Use another header in the route, its policies and its upstreams"
                 );
                 violations.add(format!("routes.{name}"), message);
             }
@@ -57,7 +57,8 @@ fn written_headers(affected: &Affected<'_>, name: &Name) -> Vec<HeaderName> {
     headers
 }
 
-/// Returns the request headers that a route and its owner's policies change, in lower case.
+/// Returns the request headers that a route and its owner's policies and upstreams change, in lower
+/// case.
 fn changed_headers(affected: &Affected<'_>, route: &Route) -> Vec<String> {
     let mut headers = Vec::<String>::new();
     let splits = route.upstreams.iter().map(|split| &split.request.headers);
@@ -86,12 +87,22 @@ fn changed_headers(affected: &Affected<'_>, route: &Route) -> Vec<String> {
             headers.extend(written.iter().chain(removed).map(ToString::to_string));
         }
     }
+    for name in route.all_upstreams() {
+        if config.owner(name.as_str()) != Owner::Platform
+            && let Some(upstream) = config.upstreams.get(name)
+        {
+            let names = upstream.spec.headers.keys();
+            headers.extend(names.map(|name| name.to_ascii_lowercase()));
+        }
+    }
     headers
 }
 
 #[cfg(test)]
 mod tests {
-    use model::{Change, Config, Kind};
+    use std::slice;
+
+    use model::{Change, Config, Kind, Op};
     use serde_json::{Value, json};
 
     use crate::plan::testing::put;
@@ -159,6 +170,49 @@ mod tests {
             let found: String = violations.iter().map(ToString::to_string).collect();
             assert!(found.contains(expected), "{route}: {found}");
             assert_eq!(found.is_empty(), expected.is_empty(), "{route}: {found}");
+        }
+    }
+
+    #[test]
+    fn the_upstream_of_a_team_cannot_replace_a_required_header() {
+        let upstream = |name: &str, header: &str| {
+            let spec = json!({"targets": [{"address": "10.0.0.1:80"}], "headers": {header: "a"}});
+            put(Kind::Upstream, name, &spec)
+        };
+        let base = Config::default().with_ops(&[
+            put(Kind::Team, "pay", &json!({"owns": ["pay.example"]})),
+            put(Kind::Policy, "keys", &json!({"type": "api-key"})),
+            put(Kind::Requirement, "all", &json!({"policies": ["keys"]})),
+            upstream("pay.u", "x-other"),
+            upstream("shared", "x-consumer"),
+        ]);
+        let is_refused = |stored: &Op, new: &Op| {
+            let config = base.with_ops(slice::from_ref(stored));
+            let change = Change {
+                base: config.revision,
+                ops: vec![new.clone()],
+            };
+            let violations = crate::check(&policies_standard::standard(), &config, &change);
+            violations.iter().any(|violation| {
+                violation
+                    .message
+                    .contains("x-consumer, because policy keys")
+            })
+        };
+
+        let forging = upstream("pay.u", "X-Consumer");
+        let harmless = upstream("pay.u", "x-another");
+        for mut spec in [
+            json!({"upstream": "pay.u"}),
+            json!({"upstreams": [{"upstream": "shared"}, {"upstream": "pay.u"}]}),
+            json!({"upstream": "shared", "mirror": [{"upstream": "pay.u"}]}),
+            json!({"compose": {"steps": {"a": {"upstream": "pay.u"}}}}),
+        ] {
+            spec["hosts"] = json!(["pay.example"]);
+            let route = put(Kind::Route, "pay.r", &spec);
+            assert!(is_refused(&forging, &route), "{spec}");
+            assert!(is_refused(&route, &forging), "{spec}");
+            assert!(!is_refused(&route, &harmless), "{spec}");
         }
     }
 }
