@@ -11,12 +11,19 @@ use policy::caller::{AccessToken, token_group};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
-/// Claims that are always stored. Revocations match on the first three. The others signal that the
-/// provider has omitted the groups, or has not verified a claim.
-pub(super) const ALWAYS_STORED_CLAIMS: [&str; 7] = [
+/// Claims that are always stored, because the gateway itself reads them.
+pub(super) const ALWAYS_STORED_CLAIMS: [&str; 12] = [
+    // Revocations match on these.
     "iss",
     "sub",
     "sid",
+    // The sources of `caller.scopes` and `caller.client`.
+    "scope",
+    "scp",
+    "client_id",
+    "azp",
+    "appid",
+    // These signal that the provider has omitted the groups, or has not verified a claim.
     "_claim_names",
     "hasgroups",
     "email_verified",
@@ -297,4 +304,30 @@ fn read_claims(grant: &Grant, rules: &Rules) -> Option<(Box<RawValue>, Option<To
     let is_verbatim = claims.get().len() == length;
     let token_parts = is_verbatim.then(|| (header.into(), signature.into()));
     Some((claims, token_parts))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_session_with_few_claims_keeps_the_scopes_and_the_client() {
+        let rules = Rules {
+            idle_s: 60,
+            max_s: 60,
+            claims: Some(vec!["email".to_owned()]),
+            forwards_token: false,
+            refreshes: false,
+        };
+        for claim in ["scope", "scp", "client_id", "azp", "appid"] {
+            let payload = URL_SAFE_NO_PAD.encode(json!({claim: "a", "name": "Ann"}).to_string());
+            let response = json!({"id_token": format!("header.{payload}.signature")});
+            let grant = serde_json::from_value(response).unwrap();
+
+            let session = Session::new("id".to_owned(), grant, &rules, 0).unwrap();
+            assert_eq!(session.claims.get(), json!({claim: "a"}).to_string());
+        }
+    }
 }
