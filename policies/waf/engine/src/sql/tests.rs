@@ -14,6 +14,7 @@ fn attacks_are_found() {
         "admin'--",
         "1 AND SLEEP(5)#",
         "$1into}outfile '",
+        "@database=notsleep(5)",
     ] {
         assert!(find_sql(attack.as_bytes()).is_some(), "{attack}");
     }
@@ -81,6 +82,10 @@ proptest! {
     #[test]
     fn the_results_agree_with_libinjection(parts in vec(select(PARTS), 1..12)) {
         let value = parts.concat();
+        // libinjection reads `@user(` as a call. libinjectionrs does not, because it keeps the `@`.
+        let has_function_name = parts.contains(&"user") || parts.contains(&"database");
+        prop_assume!(!(parts.contains(&"@") && has_function_name));
+
         let expected = detect_sqli(value.as_bytes()).is_injection();
         prop_assert_eq!(
             find_sql(value.as_bytes()).is_some(),
