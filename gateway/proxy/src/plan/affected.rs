@@ -84,8 +84,8 @@ fn find_changed_policies<'a>(
     policies
 }
 
-/// Returns the routes that `ops` put, or whose team or upstream headers they change, and the routes
-/// that have one of the `changed_policies`.
+/// Returns the routes that `ops` put, the routes of changed teams, the routes to a team's changed
+/// upstream with `headers`, and the routes with a policy in `changed_policies`.
 fn find_affected_routes<'c>(
     config: &'c Config,
     ops: &[Op],
