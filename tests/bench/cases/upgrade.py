@@ -2,7 +2,7 @@
 
 The commands come from docs/recipes/upgrade.md. Only the package manager is replaced: by a restart
 of the node and its announcer with the other binaries. In each mixed state, the trial lifts the
-freeze, and makes changes under an old and a new leader. At the end, it uses a new feature.
+freeze, and makes changes under an old and a new leader. At the end, it uses a new feature, if any.
 
 The first run builds the previous release from its commit, in about 10 minutes. A smoke run only
 restarts one node, with the same build.
@@ -28,15 +28,12 @@ from harness.processes import Process, check, enter, repeating, run, temporary_f
 from harness.report import show
 from harness.sizes import add_size, size
 
-# The previous release (0.2.0), routes that only it accepts, and a feature that it lacks.
-OLD_COMMIT = "7fc6aefdc7cbfa777688a4d28e9883c048b00026"
-REFUSED_ROUTES = {
-    "wildcard": route("/users/:id"),
-    "variable": route("/variable", respond={"status": 200, "headers": {"x-host": "$host"}}),
-    "shared": route("/shared", policies=["shared"]),
-}
-REFUSED_POLICIES = {"shared": {"type": "rate-limit", "on_partition": "share", "limit": {"requests": 999, "per": "1s"}}}
-NEW_FEATURE = "team", "add", "pay", "--owns", "pay.example"
+# The previous release (0.3.0).
+OLD_COMMIT = "ac54af62d0430b8a61556c7d73b4fdfaac608aab"
+# Routes that only the previous release accepts, by name.
+REFUSED_ROUTES = {}
+# The arguments of a gwctl command that raises the feature level, if this build has a new level.
+NEW_FEATURE = ()
 
 NEW = GWNODE.parent
 RECIPE = ROOT / "docs/recipes/upgrade.md"
@@ -46,7 +43,7 @@ LIMIT_PER_S, LOAD = 10, 0.8
 SMALL_LIMIT = 12
 
 FAILED = "failed requests outside the node that restarts"
-FALSE_429 = "false 429s from upgraded nodes"
+FALSE_429 = "false 429s"
 LOST_CHANGES = "lost changes"
 LOST_KEYS = "lost keys and revocations"
 WRONG_USAGE = "lost or doubled quota usage"
@@ -198,8 +195,8 @@ class Trial:
                 "quota": route("/quota", policies=["keys", "small-quota"]),
                 "rate": route("/rate", policies=["keys", "small-rate"]),
             })
-        if self.old != NEW:
-            self.first.apply(routes=REFUSED_ROUTES, policies=REFUSED_POLICIES)
+        if self.old != NEW and REFUSED_ROUTES:
+            self.first.apply(routes=REFUSED_ROUTES)
             for spec in REFUSED_ROUTES.values():
                 self.expected.append((LOST_CHANGES, spec["match"][0]["path"]["exact"], "", 200))
         self.first.gwctl("rollout", "promote", "api")
@@ -211,7 +208,7 @@ class Trial:
         until(lambda: get(FLOATING_IP, "/key"))
 
     def spend(self, path, consumer, count):
-        """Gets `count` requests admitted, on all nodes in turn. Version 0.2.0 may refuse the last ones at first."""
+        """Gets `count` requests admitted, on all nodes in turn."""
         for n in range(count):
             until(lambda: get(self.nodes[n % 3].address, path, self.keys[consumer])[0] == 200)
 
@@ -229,10 +226,8 @@ class Trial:
         if status == 200:
             outcome = "admitted"
         elif status == 429:
-            senders = [node] if node else [node for node in self.nodes if node.host.is_holder()] or self.nodes
-            is_old = all(sender.build != NEW for sender in senders)
-            self.expect(is_old, FALSE_429, details)
-            outcome = "429 from an old node" if is_old else "429 from an upgraded node"
+            self.expect(False, FALSE_429, details)
+            outcome = "429"
         elif node and start < node.ready_at:
             outcome = "refused during a restart" if isinstance(body, ConnectionRefusedError) else "failed in a restart"
         else:
@@ -258,10 +253,10 @@ class Trial:
                  ", ".join(f"{count:,} {outcome}" for outcome, count in outcomes.most_common()))
 
     def check_export(self):
-        output = self.first.follow("Check your config", self.old, statuses=(0,) if self.old == NEW else (0, 1))
-        if self.old != NEW:
-            for name in REFUSED_ROUTES:
-                check(re.search(rf"(routes|policies)\W{name}", output), f"`gwnode check` misses `{name}`:\n{output}")
+        refused = REFUSED_ROUTES if self.old != NEW else {}
+        output = self.first.follow("Check your config", self.old, statuses=(0, 1) if refused else (0,))
+        for name in refused:
+            check(re.search(rf"routes\W{name}", output), f"`gwnode check` misses `{name}`:\n{output}")
 
     def roll(self, heading, seconds):
         for done, node in enumerate(self.nodes[:size(3, 1)], 1):
@@ -287,7 +282,7 @@ class Trial:
                 until(lambda: find_leader(self.nodes) is leader)
             for build in {self.old, NEW}:
                 self.change(follower, build)
-            if self.old != NEW:
+            if self.old != NEW and NEW_FEATURE:
                 for node in pair:
                     refusal = run(NEW / "gwctl", "--socket", node.socket, *NEW_FEATURE, statuses=range(1, 10))
                     check(node.build != NEW or "upgrade node" in refusal.stderr, f"unclear: {refusal.stderr}")
@@ -367,7 +362,7 @@ def upgrade(options, old):
             trial.roll("Go back", options.seconds)
             trial.roll("Upgrade node by node", options.seconds)
         trial.first.follow("When all nodes are upgraded", old)
-        if old != NEW:
+        if old != NEW and NEW_FEATURE:
             trial.use_new_feature()
     trial.check_usage()
     trial.check_limits()
