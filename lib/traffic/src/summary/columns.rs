@@ -108,7 +108,6 @@ pub(super) struct Tallies {
     refused: Vec<u64>,
     #[prost(uint64, repeated, tag = "7")]
     failed: Vec<u64>,
-    /// New in 0.2.0.
     #[prost(uint64, repeated, tag = "8")]
     costs: Vec<u64>,
 }
@@ -443,11 +442,11 @@ impl GridColumns {
 mod tests {
     use super::*;
 
-    /// The tallies of 0.1.0 for 3 requests, of which 1 has failed.
+    /// The stored tallies for 3 requests, of which 1 has failed.
     const RELEASED: [u8; 6] = [0x0a, 1, 3, 0x3a, 1, 1];
 
     #[test]
-    fn costs_only_add_a_column_to_the_tallies_of_the_first_release() {
+    fn tallies_keep_their_format_and_omit_empty_columns() {
         let encode = |tally: Tally| {
             let mut tallies = Tallies::default();
             tallies.push(&tally);

@@ -1,7 +1,6 @@
 //! This build works with the data that each release in `tests/releases` wrote.
 
 mod interface;
-mod removed;
 mod schemas;
 
 use std::{
@@ -201,15 +200,7 @@ fn a_node_starts_from_the_data_directory_of_each_release() {
 
 #[test]
 fn a_node_starts_from_the_encrypted_data_directory_of_each_release() {
-    let mut releases = unpack_all("cluster");
-    // Version 0.1.0 had no encryption.
-    releases.retain(|dir| dir.path().join("encrypted/wrapped-key").exists());
-    assert!(
-        !releases.is_empty(),
-        "no release has an encrypted data directory"
-    );
-
-    for dir in releases {
+    for dir in unpack_all("cluster") {
         let key = dir.path().join("data-key").display().to_string();
         let mut recorded = Recorded::new(dir, "encrypted");
         recorded

@@ -153,9 +153,7 @@ impl Interface {
     }
 
     /// Returns the differences from a release with this feature level that break compatibility.
-    /// Without a level, the release never shares a cluster with this build, so new parts need no
-    /// mark.
-    pub(super) fn violations(&self, released: &Self, released_level: Option<u64>) -> Vec<String> {
+    pub(super) fn violations(&self, released: &Self, released_level: u64) -> Vec<String> {
         let describe = |fact: &Fact| match &fact.claim {
             Claim::Exists => fact.path.clone(),
             Claim::Allows(value) => format!("{} = {value}", fact.path),
@@ -169,7 +167,7 @@ impl Interface {
             }
         }
         for (fact, level) in &self.0 {
-            let is_marked = released_level.is_some_and(|released| *level > released);
+            let is_marked = *level > released_level;
             if released.0.contains_key(fact) || is_marked || fact.usage == Usage::Output {
                 continue;
             }
@@ -183,7 +181,7 @@ impl Interface {
                 if released.0.contains_key(&parent) && !is_new_form {
                     found.push(format!("newly required: {}", describe(fact)));
                 }
-            } else if fact.usage == Usage::Stored && released_level.is_some() {
+            } else if fact.usage == Usage::Stored {
                 found.push(format!("new without x-level: {}", describe(fact)));
             }
         }

@@ -10,28 +10,7 @@ use super::{interface::Interface, read_json, unpack_all};
 
 /// The intended removals, each as a part of the text of its violations. The changelog must say what
 /// users have to do.
-const REMOVED: &[&str] = &[
-    ".hedge.floor",
-    "body-digest",
-    "acme-proxy",
-    "acme_proxy",
-    "ACME_PROXY",
-    "http2-connection-window",
-    "http2_connection_window",
-    "HTTP2_CONNECTION_WINDOW",
-    "phalanx_certificate_expiry_seconds",
-    "phalanx_key_set_fetched_seconds",
-    "phalanx_tcp_connections_total",
-    ".well",
-    "requires well",
-    ".cut_off",
-    "requires cut_off",
-    ".on_partition = \"share\"",
-    "phalanx_rate_limit_part",
-];
-
-/// This version was never published, so no cluster has both its nodes and later ones.
-const UNPUBLISHED: &str = "0.1.0";
+const REMOVED: &[&str] = &[];
 
 #[test]
 fn the_schemas_are_compatible_with_each_release() {
@@ -52,14 +31,7 @@ fn the_schemas_are_compatible_with_each_release() {
     let mut violations = Vec::new();
     for release in unpack_all("schemas") {
         let released = read_json(&release.path().join("described.json"));
-        let is_published = !release
-            .path()
-            .file_name()
-            .unwrap()
-            .to_str()
-            .unwrap()
-            .starts_with(UNPUBLISHED);
-        let level = is_published.then(|| released["feature_level"].as_u64().unwrap());
+        let level = released["feature_level"].as_u64().unwrap();
         violations.extend(current.violations(&Interface::new(&released), level));
     }
 
@@ -120,7 +92,7 @@ fn violations_after(changes: &[(&str, Value)]) -> Vec<String> {
             parent => parent[name.replace("~1", "/")] = value.clone(),
         }
     }
-    Interface::new(&changed).violations(&Interface::new(&released()), Some(1))
+    Interface::new(&changed).violations(&Interface::new(&released()), 1)
 }
 
 #[test]
@@ -222,18 +194,6 @@ fn removed_and_newly_required_parts_are_violations() {
             "{expected}: {found:?}"
         );
     }
-}
-
-#[test]
-fn without_a_released_level_additions_need_no_mark_but_removals_are_violations() {
-    let mut changed = released();
-    let route = &mut changed["schema"]["$defs"]["Route"]["properties"];
-    route["new"] = json!({});
-    route["port"] =
-        json!({"anyOf": [{"type": "integer"}, {"type": "object", "required": ["secret"]}]});
-    route["mode"]["oneOf"] = json!([]);
-    let found = Interface::new(&changed).violations(&Interface::new(&released()), None);
-    assert_eq!(found, ["removed: config.routes.*.mode = \"a\""]);
 }
 
 #[test]
