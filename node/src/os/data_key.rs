@@ -22,12 +22,13 @@ use journal::{
 use raft::Storage;
 
 use super::data_dir::OLD_DIR_PREFIX;
+use super::stored_file::UNREADABLE;
 use crate::tokens;
 
 /// The file in the data directory with the wrapped key.
 pub(crate) const FILE: &str = "wrapped-key";
 /// The entries of a data directory that the first start with a key rewrites, with their temporary
-/// files. The store is rebuilt. No other entry can have a secret.
+/// and unreadable files. The store is rebuilt. No other entry can have a secret.
 const REWRITTEN: [&str; 11] = [
     "identity.json",
     "forming.json",
@@ -290,6 +291,7 @@ fn secret_files(data: &Path) -> io::Result<Vec<PathBuf>> {
         for name in REWRITTEN {
             pending.push(folder.join(name));
             pending.push(folder.join(format!("{name}.tmp")));
+            pending.push(folder.join(format!("{name}.{UNREADABLE}")));
         }
     }
 

@@ -2,7 +2,7 @@
 //! their content. Each is one record with a checksum, and is replaced atomically.
 
 use std::{
-    fs::File,
+    fs::{self, File},
     io::ErrorKind,
     time::{Duration, SystemTime},
 };
@@ -11,12 +11,16 @@ use base::file::write_atomically;
 use journal::DataDir;
 use serde::{Serialize, de::DeserializeOwned};
 
+/// The extension that an unreadable file gets, so that the next save does not overwrite it.
+pub(super) const UNREADABLE: &str = "unreadable";
+
 /// The name of such a file.
 #[derive(Clone, Copy)]
 pub(crate) struct StoredFile(pub(crate) &'static str);
 
 impl StoredFile {
-    /// Reads the file. A missing or damaged file counts as empty. Blocks on file I/O.
+    /// Reads the file. A missing or unreadable file counts as empty. An unreadable file is kept
+    /// with the extension [`UNREADABLE`]. Blocks on file I/O.
     pub(crate) fn load<T: Default>(
         self,
         data: &DataDir,
@@ -30,11 +34,17 @@ impl StoredFile {
             }
         };
         read().unwrap_or_else(|error| {
+            let kept = file.with_added_extension(UNREADABLE);
             tracing::warn!(
                 %error,
                 file = %file.display(),
-                "can't read a stored file; it is ignored"
+                kept_as = %kept.display(),
+                "can't read a stored file, so the node continues without it: delete the kept \
+                 file, or rename it back for the version that wrote it"
             );
+            if let Err(error) = fs::rename(&file, &kept) {
+                tracing::warn!(%error, file = %file.display(), "can't rename an unreadable file");
+            }
             T::default()
         })
     }
@@ -106,7 +116,23 @@ mod tests {
         assert!(load().is_empty());
         assert!(file.update_json(&data, vec![7_u8], &mut Vec::new()).await);
         assert_eq!(load(), [7]);
-        std::fs::write(dir.path().join("numbers"), "[7]").unwrap();
+        fs::write(dir.path().join("numbers"), "[7]").unwrap();
         assert!(load().is_empty());
+    }
+
+    #[test]
+    fn a_file_of_an_unknown_format_survives_the_next_save() {
+        let dir = tempfile::tempdir().unwrap();
+        let data = DataDir::plain(dir.path());
+        let file = StoredFile("numbers");
+        assert!(file.save(&data, b"another format"));
+        let original = fs::read(dir.path().join("numbers")).unwrap();
+
+        assert!(file.load_json::<Vec<u8>>(&data).is_empty());
+        assert!(file.save(&data, b"[7]"));
+
+        assert_eq!(file.load_json::<Vec<u8>>(&data), [7]);
+        let kept = fs::read(dir.path().join("numbers.unreadable")).unwrap();
+        assert_eq!(kept, original);
     }
 }
