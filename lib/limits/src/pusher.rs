@@ -176,10 +176,7 @@ impl Pusher {
     /// # Errors
     /// [`Malformed`] if it can't be decoded. Nothing changes then.
     pub fn receive(&mut self, from: Process, body: &[u8], now: Timestamp) -> Result<(), Malformed> {
-        let Some(message) = Message::decode(body)? else {
-            return Ok(());
-        };
-
+        let message = Message::decode(body)?;
         let context = self.limiter.context(now);
         match message {
             Message::Push(push) => self.receive_push(from, &push, context),

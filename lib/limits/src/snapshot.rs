@@ -8,10 +8,10 @@ use crate::{
     Limiter, Malformed, Node, Process, Timestamp,
     counter::{Context, Counter},
     log::Entry,
-    wire::{self, ENTRIES_MAX, Record, legacy},
+    wire::{self, ENTRIES_MAX, Record},
 };
 
-/// The start of a snapshot. Version 0.2.0 refuses it, because it reads a record with the key 0.
+/// The start of a snapshot, which identifies its format.
 const HEADER: [u8; 16] = [0; 16];
 
 impl Limiter {
@@ -57,23 +57,6 @@ impl Limiter {
         while !rest.is_empty() {
             let record = wire::take(&mut rest)?;
             self.restore_record(node, &record, taken_at, context);
-        }
-        Ok(())
-    }
-
-    /// Merges the snapshot that this node's former process took at its end, which may be from
-    /// version 0.2.0. Other snapshots of that version can contain reservations whose refund never
-    /// arrives.
-    ///
-    /// # Errors
-    /// As for [`Self::restore`].
-    pub fn restore_saved(&self, snapshot: &[u8], now: Timestamp) -> Result<(), Malformed> {
-        if snapshot.starts_with(&HEADER) {
-            return self.restore(Node::LOCAL, snapshot, now);
-        }
-        let records = snapshot.strip_prefix(&legacy::HEADER).ok_or(Malformed)?;
-        for record in legacy::decode(records, now)? {
-            self.restore_record(Node::LOCAL, &record, now, self.context(now));
         }
         Ok(())
     }

@@ -1,8 +1,6 @@
 //! The messages between nodes. A datagram is the byte [`FORMAT`], and a [`Message`] in bincode with
 //! variable-length integers.
 
-pub(crate) mod legacy;
-
 use std::time::Duration;
 
 use base::clock::micros;
@@ -15,7 +13,7 @@ use crate::{
     log::{Entry, EntryId, Kind},
 };
 
-/// The first byte of a datagram. Version 0.2.0 used 1 to 5.
+/// The first byte of a datagram.
 const FORMAT: u8 = 6;
 /// The maximum size of a datagram. With encryption and UDP headers, it fits into 1,280 bytes, which
 /// every IPv6 path delivers without fragmentation (RFC 8200, section 5).
@@ -190,17 +188,13 @@ impl Message {
         bytes
     }
 
-    /// Returns `None` for a datagram of version 0.2.0.
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Option<Self>, Malformed> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
         let (format, mut rest) = bytes.split_first().ok_or(Malformed)?;
-        if legacy::FORMATS.contains(format) {
-            return Ok(None);
-        }
         let message = take(&mut rest)?;
         if *format != FORMAT || !rest.is_empty() {
             return Err(Malformed);
         }
-        Ok(Some(message))
+        Ok(message)
     }
 }
 
@@ -269,7 +263,7 @@ mod tests {
         });
         for message in [push, reply] {
             assert!(message.encode().len() as u64 <= DATAGRAM_BYTES_MAX);
-            assert_eq!(Message::decode(&message.encode()), Ok(Some(message)));
+            assert_eq!(Message::decode(&message.encode()), Ok(message));
         }
     }
 
@@ -279,8 +273,8 @@ mod tests {
             rest in prop::collection::vec(prop_oneof![0_u8..5, any::<u8>()], 0..40),
         ) {
             let bytes = [&[FORMAT][..], &rest].concat();
-            if let Ok(Some(message)) = Message::decode(&bytes) {
-                prop_assert_eq!(Message::decode(&message.encode()), Ok(Some(message)));
+            if let Ok(message) = Message::decode(&bytes) {
+                prop_assert_eq!(Message::decode(&message.encode()), Ok(message));
             }
         }
     }

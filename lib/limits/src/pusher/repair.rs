@@ -80,7 +80,7 @@ impl History {
         let oldest = self.position.next - self.pushes.len() as u64;
         let index = usize::try_from(number.checked_sub(oldest)?).ok()?;
         let sent = self.pushes.get(index)?;
-        let Ok(Some(Message::Push(push))) = Message::decode(&sent.body) else {
+        let Ok(Message::Push(push)) = Message::decode(&sent.body) else {
             return None;
         };
         Some(Message::Push(Push {

@@ -120,20 +120,6 @@ fn a_damaged_datagram_changes_nothing() {
 }
 
 #[test]
-fn datagrams_of_version_0_2_0_are_ignored() {
-    let mut cluster = Cluster::new(2);
-    // The types of counters, gauges, queries and replies, and the sizes of their records.
-    for (kind, size) in [(1, 56), (2, 12), (4, 16), (5, 64)] {
-        let mut body = vec![kind];
-        body.extend(KEY.get().to_be_bytes());
-        body.resize(1 + size, 1);
-        assert_eq!(receive(&mut cluster, &body), Ok(()));
-    }
-    assert_eq!(cluster.used(1, KEY), 0);
-    assert!(cluster.is_idle());
-}
-
-#[test]
 fn pushes_are_rare_far_below_a_limit() {
     let mut cluster = Cluster::new(3);
     let mut packets = Vec::new();

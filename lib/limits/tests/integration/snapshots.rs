@@ -19,34 +19,6 @@ fn restore(cluster: &Cluster, owner: Node, bytes: &[u8]) -> Result<(), Malformed
     member.limiter.restore(owner, bytes, member.clock)
 }
 
-/// Returns a record of version 0.2.0 with 60 requests in this window and 30 in the previous one.
-fn old_record(key: u32, window_number: u32, packed_rule: [u32; 2]) -> Vec<u8> {
-    let [limit, window_ms] = packed_rule;
-    let rates = 0x3F80_4000;
-    let words = [
-        0,
-        key,
-        window_number,
-        60,
-        30,
-        rates,
-        limit,
-        window_ms,
-        0,
-        2,
-        1,
-        2,
-        3,
-        4,
-    ];
-    words.into_iter().flat_map(u32::to_be_bytes).collect()
-}
-
-fn restore_saved(cluster: &Cluster, bytes: &[u8]) -> Result<(), Malformed> {
-    let member = &cluster.nodes[0];
-    member.limiter.restore_saved(bytes, member.clock)
-}
-
 #[test]
 fn a_request_counts_once_and_keeps_its_time_after_a_restart() {
     let mut cluster = Cluster::new(1);
@@ -172,62 +144,19 @@ fn the_records_before_the_damage_are_restored() {
     assert_eq!([cluster.used(0, KEY), cluster.used(0, key(2))], [9, 0]);
 }
 
-#[test]
-fn a_snapshot_of_version_0_2_0_counts_until_the_end_of_its_window() {
-    let hour_ms = 3_600_000;
-    let bytes = [
-        vec![0; 8],
-        old_record(1, 500_000, [100, hour_ms]),
-        // The scopes `Reachable` and `Node`.
-        old_record(2, 500_000, [100 | 1 << 31, hour_ms]),
-        old_record(3, 500_000, [100, hour_ms | 1 << 27]),
-        // An old window, a calendar period, and a record without a rule.
-        old_record(4, 499_999, [100, hour_ms]),
-        old_record(5, 500_000, [100 | 1 << 31, 500_000 | 1 << 27]),
-        old_record(6, 500_000, [0, 0]),
-    ]
-    .concat();
-
-    let mut cluster = Cluster::new(1);
-    cluster.advance(20 * MINUTE);
-    assert_eq!(
-        restore_saved(&cluster, &bytes[..bytes.len() - 1]),
-        Err(Malformed)
-    );
-    assert_eq!(
-        restore(&cluster, Node::from_id(2), &bytes),
-        Err(Malformed),
-        "a peer may refund"
-    );
-
-    for _ in 0..2 {
-        restore_saved(&cluster, &bytes).unwrap();
-    }
-    assert_eq!(
-        [1, 2, 3, 4, 5, 6].map(|number| cluster.used(0, key(number))),
-        [60, 60, 60, 0, 0, 0]
-    );
-    assert_eq!(cluster.exhaust(0, rate(100, HOUR)), 40);
-
-    cluster.advance(40 * MINUTE);
-    assert_eq!(cluster.exhaust(0, rate(100, HOUR)), 60);
-}
-
 proptest! {
     #[test]
     fn a_mutated_snapshot_never_causes_a_panic(
-        is_old in any::<bool>(),
         mutations in prop::collection::vec(any::<(prop::sample::Index, u8)>(), 1..6),
     ) {
         let mut cluster = Cluster::new(2);
         cluster.admit(0, rate(10, HOUR));
-        let old = [vec![0; 8], old_record(1, 500_000, [10, 3_600_000])].concat();
-        let mut bytes = if is_old { old } else { snapshot(&cluster, 0) };
+        let mut bytes = snapshot(&cluster, 0);
         for (index, byte) in mutations {
             *index.get_mut(&mut bytes) = byte;
         }
 
-        let _ = restore_saved(&cluster, &bytes);
+        let _ = restore(&cluster, Node::LOCAL, &bytes);
         cluster.acquire(0, rate(10, HOUR));
         cluster.sync();
     }

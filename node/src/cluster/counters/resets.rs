@@ -11,8 +11,8 @@ use crate::cluster::questions::Question;
 
 /// The maximum number of keys in an answer.
 const KEYS_MAX: usize = 10_000;
-/// How long the reset of a rate limit matters at most, in seconds. Version 0.2.0 counts a request
-/// for up to two windows.
+/// How long the reset of a rate limit matters at most, in seconds. A request counts for one
+/// window. The second window is a margin for clocks that differ.
 const COUNTED_S_MAX: u64 = 2 * Rule::WINDOW_MAX.as_secs();
 
 /// Asks for the selected keys whose names a node knows. The Raft log has no names of rate limits,

@@ -22,7 +22,7 @@ const ANSWER_BYTES_MAX: usize = 5_400_000;
 pub(crate) struct GetWindows(pub(crate) NodeId);
 
 /// A snapshot of the limiter for each node, in Base64. The start times are 0, and only keep
-/// the answer readable for version 0.2.0.
+/// the answer readable for version 0.3.0.
 type Snapshots = Vec<(NodeProcess, String)>;
 
 impl Question for GetWindows {
@@ -50,7 +50,9 @@ impl View {
     /// `data`. Blocks on file I/O.
     pub(crate) fn load_windows(&self, data: &DataDir) {
         FILE.load(data, |snapshot| {
-            Ok(self.limiter.restore_saved(snapshot, Timestamp::now())?)
+            Ok(self
+                .limiter
+                .restore(Node::LOCAL, snapshot, Timestamp::now())?)
         });
     }
 
@@ -74,7 +76,7 @@ impl View {
         snapshots
     }
 
-    /// Merges the answer to [`GetWindows`], without the parts that are malformed or from 0.2.0.
+    /// Merges the answer to [`GetWindows`], without the parts that are malformed.
     pub(crate) fn learn_windows(&self, answer: Snapshots) {
         for (process, text) in answer {
             let snapshot = STANDARD.decode(text).unwrap_or_default();
