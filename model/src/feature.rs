@@ -2,9 +2,7 @@
 //! 0033](../../docs/adr/0033-new-records-wait-for-every-member.md)).
 //!
 //! A member that cannot read a log entry cannot apply any further entries. So the leader refuses to
-//! use a level until all members support it. Everything up to version 0.2.0 has level 1.
-//! Level 2 adds teams and `on_partition: local` for quotas, and gives each role its own limits in
-//! the audit log.
+//! use a level until all members support it. Everything in version 0.3.0 has [`BASE_LEVEL`].
 
 use std::sync::LazyLock;
 
@@ -13,8 +11,14 @@ use serde::{Deserialize, Serialize};
 /// The highest feature level of this build.
 pub const FEATURE_LEVEL: u32 = 2;
 
-/// The first version of each level, beginning with level 1.
-const FIRST_VERSIONS: [&str; FEATURE_LEVEL as usize] = ["0.1.0", "0.3.0"];
+/// The level that every supported version has, and the lowest level of new log entries.
+///
+/// A cluster that version 0.3.0 has formed can still have level 1. It gets this level with the
+/// first entry that this build proposes, and 0.3.0 can still read its data.
+pub const BASE_LEVEL: u32 = 2;
+
+/// The first version of each level, beginning with [`BASE_LEVEL`].
+const FIRST_VERSIONS: [&str; (FEATURE_LEVEL + 1 - BASE_LEVEL) as usize] = ["0.3.0"];
 /// The version of the later levels that tests simulate.
 const SIMULATED_VERSION: &str = "99.0.0";
 
@@ -53,14 +57,15 @@ pub struct TooOld(FeatureLevel);
 impl FeatureLevel {
     /// Returns the level of everything in the first release.
     pub fn first_release() -> Self {
-        Self::from_number(1)
+        Self::from_number(BASE_LEVEL.into())
     }
 
-    /// Returns the level with this number, such as an `x-level` mark in a schema. It is at least 1.
+    /// Returns the level with this number, such as an `x-level` mark in a schema. It is at least
+    /// [`BASE_LEVEL`].
     pub fn from_number(number: u64) -> Self {
-        let level = u32::try_from(number).unwrap_or(u32::MAX).max(1);
+        let level = u32::try_from(number).unwrap_or(u32::MAX).max(BASE_LEVEL);
         let version = FIRST_VERSIONS
-            .get(level as usize - 1)
+            .get((level - BASE_LEVEL) as usize)
             .copied()
             .unwrap_or(SIMULATED_VERSION);
         Self {
@@ -104,7 +109,7 @@ mod tests {
 
     #[test]
     fn each_mark_has_its_level() {
-        for (mark, level) in [(0, 1), (1, 1), (2, 2)] {
+        for (mark, level) in [(0, 2), (1, 2), (2, 2), (3, 3)] {
             assert_eq!(FeatureLevel::from_number(mark).level, level);
         }
     }

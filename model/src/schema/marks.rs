@@ -112,8 +112,8 @@ mod tests {
     /// Returns the marks of a later release with a new field of routes, and a new kind.
     fn later_marks() -> Marks {
         let mut schemas = components(&[]);
-        schemas[component(Kind::Route)]["properties"]["canary"][MARK] = 2.into();
-        schemas[component(Kind::FloatingIp)][MARK] = 2.into();
+        schemas[component(Kind::Route)]["properties"]["canary"][MARK] = 3.into();
+        schemas[component(Kind::FloatingIp)][MARK] = 3.into();
         Marks::from_schemas(schemas)
     }
 
@@ -126,11 +126,11 @@ mod tests {
                 Kind::Route,
                 &json!({"upstream": "a", "canary": {"upstream": "b"}})
             ),
-            2
+            3
         );
 
         let named_canary = json!({"upstream": "canary", "respond": {"headers": {"canary": "1"}}});
-        assert_eq!(level(&marks, Kind::Route, &named_canary), 1);
+        assert_eq!(level(&marks, Kind::Route, &named_canary), 2);
         let delete = Op::Delete {
             kind: Kind::Route,
             name: Name::new("a").unwrap(),
@@ -150,22 +150,22 @@ mod tests {
         let marks = later_marks();
         assert_eq!(
             level(&marks, Kind::FloatingIp, &json!({"ip": "192.0.2.100"})),
-            2
+            3
         );
         let delete = Op::Delete {
             kind: Kind::FloatingIp,
             name: Name::new("a").unwrap(),
         };
-        assert_eq!(marks.feature_level(&[delete]).level, 2);
+        assert_eq!(marks.feature_level(&[delete]).level, 3);
     }
 
     #[test]
     fn a_mark_counts_only_for_its_type_of_policy() {
         fn old(_: &mut SchemaGenerator) -> Schema {
-            json_schema!({"properties": {"field": {"x-level": 2}}})
+            json_schema!({"properties": {"field": {"x-level": 3}}})
         }
         fn new(_: &mut SchemaGenerator) -> Schema {
-            json_schema!({"x-level": 2})
+            json_schema!({"x-level": 3})
         }
 
         let marks = Marks::new(&[
@@ -181,10 +181,10 @@ mod tests {
             },
         ]);
         for (policy, expected) in [
-            (json!({"type": "old"}), 1),
-            (json!({"type": "old", "field": 1}), 2),
-            (json!({"type": "other", "field": 1}), 1),
-            (json!({"type": "new"}), 2),
+            (json!({"type": "old"}), 2),
+            (json!({"type": "old", "field": 1}), 3),
+            (json!({"type": "other", "field": 1}), 2),
+            (json!({"type": "new"}), 3),
         ] {
             assert_eq!(level(&marks, Kind::Policy, &policy), expected, "{policy}");
         }
@@ -194,9 +194,9 @@ mod tests {
     fn marked_variants_are_found_in_lists_maps_and_recursive_types() {
         let mut mode = json_schema!({"oneOf": [
             {"const": "old"},
-            {"const": "new", "x-level": 2},
+            {"const": "new", "x-level": 3},
             {"properties": {"old": {}}, "required": ["old"]},
-            {"properties": {"new": {}}, "required": ["new"], "x-level": 2},
+            {"properties": {"new": {}}, "required": ["new"], "x-level": 3},
         ]});
         crate::schema::tidy::tidy(&mut mode);
 
@@ -210,9 +210,9 @@ mod tests {
         ];
         let marks = Marks::from_schemas(Map::from_iter(schemas));
         for (route, expected) in [
-            (json!({"list": ["old", {"old": 1}], "map": {"new": {}}}), 1),
-            (json!({"list": ["old", "new"]}), 2),
-            (json!({"map": {"a": {"list": [{"new": 1}]}}}), 2),
+            (json!({"list": ["old", {"old": 1}], "map": {"new": {}}}), 2),
+            (json!({"list": ["old", "new"]}), 3),
+            (json!({"map": {"a": {"list": [{"new": 1}]}}}), 3),
         ] {
             assert_eq!(level(&marks, Kind::Route, &route), expected, "{route}");
         }

@@ -161,7 +161,7 @@ fn a_node_that_is_too_old_for_a_used_feature_can_t_join() {
         "{refused:?}"
     );
     assert_eq!(
-        join(&mut cluster, 2, 1),
+        join(&mut cluster, 2, 2),
         ClusterOutcome::Admitted(NodeId(12))
     );
 }

@@ -4,10 +4,9 @@ use std::{collections::BTreeSet, sync::OnceLock};
 
 use gateway_proxy::Catalog;
 use model::{
-    Change, Config, Kind, Name, Op, PolicyCatalog, Sink, Violation,
-    api::ProblemKind,
+    Change, Config, Name, Op, PolicyCatalog, Violation,
     check::{NeedsAdmin, VIOLATIONS_MAX},
-    cluster::{ClusterChange, Login},
+    cluster::ClusterChange,
     feature::{FEATURE_LEVEL, FeatureLevel, supported_level},
     schema::Marks,
 };
@@ -113,42 +112,12 @@ impl Admission for Checks {
                 let marks = self
                     .marks
                     .get_or_init(|| Marks::new(&self.catalog.schemas()));
-                let level = marks.feature_level(&change.ops);
-                if change.ops.iter().any(ignores_level_2_problem) {
-                    return level.max(FeatureLevel::from_number(2));
-                }
-                level
+                marks.feature_level(&change.ops)
             }
             Command::Cluster(change) => cluster_change_level(change),
             Command::Usage(_) => FeatureLevel::first_release(),
         }
     }
-}
-
-/// True if the operation stores a sink that ignores a problem unknown to version 0.2.0. That
-/// version can't install such a config. The schema has no mark for this, because `ignore` is text.
-fn ignores_level_2_problem(op: &Op) -> bool {
-    let Op::Put {
-        kind: Kind::Sink,
-        doc,
-        ..
-    } = op
-    else {
-        return false;
-    };
-    let Ok(sink) = serde_json::from_slice::<Sink>(doc) else {
-        return false;
-    };
-
-    let problems = [
-        ProblemKind::LimitKeysFull,
-        ProblemKind::LimitRefuses,
-        ProblemKind::RouteBypassed,
-    ];
-    let names = problems.map(ProblemKind::as_str);
-    sink.ignore
-        .iter()
-        .any(|name| names.contains(&name.as_str()))
 }
 
 /// Returns the level of a change. The match has no default, so that each new change gets a level.
@@ -158,12 +127,6 @@ fn cluster_change_level(change: &ClusterChange) -> FeatureLevel {
         ClusterChange::Freeze { .. } if supported_level() > FEATURE_LEVEL => {
             FeatureLevel::from_number(supported_level().into())
         }
-        // Version 0.2.0 would ignore the team, and let the token reach all objects.
-        ClusterChange::PutAdminToken { token, .. }
-        | ClusterChange::LogIn {
-            login: Login { token, .. },
-            ..
-        } if token.team.is_some() => FeatureLevel::from_number(2),
         ClusterChange::Form { .. }
         | ClusterChange::Admit { .. }
         | ClusterChange::Update { .. }
@@ -296,7 +259,7 @@ fn is_duplicate(violation: &Violation, reported: &BTreeSet<(String, String)>) ->
 
 #[cfg(test)]
 mod tests {
-    use model::{Revision, document};
+    use model::{Kind, Revision, document};
     use serde_json::json;
 
     use super::*;
@@ -363,58 +326,6 @@ mod tests {
                 "on_partition": on_partition,
             }),
         ]
-    }
-
-    #[test]
-    fn on_partition_needs_level_2_only_for_local_on_a_quota() {
-        let checks = Checks::new(policies_standard::standard(), Membership::default(), None);
-        let level = |spec: serde_json::Value| {
-            checks
-                .feature_level(&Command::Change(put_policy(&spec)))
-                .level
-        };
-        assert_eq!(limits("local").map(level), [1, 1, 2]);
-        assert_eq!(limits("deny").map(level), [1, 1, 1]);
-        assert_eq!(limits("share").map(level), [1, 1, 1]);
-        assert_eq!(
-            level(json!({"type": "quota", "limit": {"requests": 1, "per": "day"}})),
-            1
-        );
-    }
-
-    #[test]
-    fn a_webhook_needs_level_2_only_to_ignore_a_new_problem() {
-        let checks = Checks::new(policies_standard::standard(), Membership::default(), None);
-        for (problem, level) in [("FewFiles", 1), ("LimitRefuses", 2)] {
-            let sink = json!({"type": "webhook", "upstream": "chat", "ignore": [problem]});
-            let command = Command::Change(Change {
-                base: Revision(0),
-                ops: vec![Op::Put {
-                    kind: Kind::Sink,
-                    name: Name::new("chat").unwrap(),
-                    doc: document::canonical(&sink),
-                }],
-            });
-            assert_eq!(checks.feature_level(&command).level, level, "{problem}");
-        }
-    }
-
-    #[test]
-    fn tokens_and_logins_need_level_2_only_with_a_team() {
-        for (team, level) in [(None, 1), (Some("pay"), 2)] {
-            let token = json!({"digest": "", "role": "viewer", "label": "ci", "team": team});
-            let login = json!({"token": token, "sso": "corp", "sso_changed": 1, "number": 0});
-            let put = ClusterChange::PutAdminToken {
-                id: String::new(),
-                token: serde_json::from_value(token).unwrap(),
-            };
-            let log_in = ClusterChange::LogIn {
-                id: String::new(),
-                login: serde_json::from_value(login).unwrap(),
-            };
-            assert_eq!(cluster_change_level(&put).level, level);
-            assert_eq!(cluster_change_level(&log_in).level, level);
-        }
     }
 
     #[test]

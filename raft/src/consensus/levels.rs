@@ -2,11 +2,15 @@
 //! 0033](../../../docs/adr/0033-new-records-wait-for-every-member.md)).
 //!
 //! Members report their levels to each other at every start and every 10 s. A member that is down
-//! counts with its last level.
+//! counts with its last level, or with [`BASE_LEVEL`] if it has reported none.
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use model::{Code, NodeId, cluster::Cluster, feature::FeatureLevel};
+use model::{
+    Code, NodeId,
+    cluster::Cluster,
+    feature::{BASE_LEVEL, FeatureLevel},
+};
 use parking_lot::Mutex;
 
 use crate::Error;
@@ -50,6 +54,11 @@ impl Levels {
             .retain(|node, _| *node == self.me || is_member(*node));
     }
 
+    /// True if a node is known to support the level. Every supported version has [`BASE_LEVEL`].
+    fn supports(&self, node: NodeId, needed: &FeatureLevel) -> bool {
+        self.get(node).unwrap_or(BASE_LEVEL) >= needed.level
+    }
+
     /// Checks that every member can read log entries of this level.
     ///
     /// # Errors
@@ -63,8 +72,10 @@ impl Levels {
         let mut too_old = Vec::new();
         let mut unreported = Vec::new();
         for id in cluster.nodes.keys() {
+            if self.supports(*id, needed) {
+                continue;
+            }
             match self.get(*id) {
-                Some(level) if level >= needed.level => {}
                 Some(_) => too_old.push(format!("node {}", cluster.name_of(*id))),
                 None => unreported.push(format!("node {}", cluster.name_of(*id))),
             }
@@ -75,7 +86,7 @@ impl Levels {
         let leaving: Vec<String> = cluster
             .leaving
             .keys()
-            .filter(|id| self.get(**id) < Some(needed.level))
+            .filter(|id| !self.supports(**id, needed))
             .map(|id| format!("node {id}"))
             .collect();
 
@@ -136,7 +147,7 @@ mod tests {
 
     fn later_release() -> FeatureLevel {
         FeatureLevel {
-            level: 2,
+            level: 3,
             version: "7.2.0".into(),
         }
     }
@@ -152,16 +163,16 @@ mod tests {
     #[test]
     fn a_feature_waits_until_every_member_supports_it() {
         let mut cluster = cluster(&[1, 2, 3]);
-        let levels = Levels::new(NodeId(1), 2);
-        levels.set(NodeId(2), 1);
+        let levels = Levels::new(NodeId(1), 3);
+        levels.set(NodeId(2), 2);
         assert_eq!(
             refusal(&levels, &cluster),
             "this change needs version 7.2.0 on every node: upgrade node n2; start or remove node \
              n3, whose version is not known"
         );
 
-        levels.set(NodeId(2), 2);
-        levels.set(NodeId(3), 2);
+        levels.set(NodeId(2), 3);
+        levels.set(NodeId(3), 3);
         assert_eq!(refusal(&levels, &cluster), "");
         // A removed node may still be needed to commit entries.
         cluster.leaving.insert(NodeId(4), String::new());
@@ -175,9 +186,20 @@ mod tests {
     #[test]
     fn a_feature_that_was_used_never_waits_again() {
         let mut cluster = cluster(&[1, 2]);
-        let levels = Levels::new(NodeId(1), 2);
+        let levels = Levels::new(NodeId(1), 3);
         assert!(refusal(&levels, &cluster).contains("node n2"));
         cluster.feature_level = later_release();
         assert_eq!(refusal(&levels, &cluster), "");
+    }
+
+    #[test]
+    fn a_cluster_at_level_1_takes_changes_while_members_are_down() {
+        let mut cluster = cluster(&[1, 2, 3]);
+        cluster.feature_level.level = 1;
+        cluster.leaving.insert(NodeId(4), String::new());
+
+        let levels = Levels::new(NodeId(1), BASE_LEVEL);
+        let needed = FeatureLevel::first_release();
+        assert!(levels.check(&needed, &cluster).is_ok());
     }
 }

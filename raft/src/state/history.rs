@@ -31,13 +31,13 @@ use model::{
 };
 use serde::{Deserialize, Serialize};
 
-use self::retention::{Pool, Pools};
+pub(crate) use self::records::HistoryKey;
+use self::retention::{PER_ROLE_LEVEL, Pool, Pools};
 pub use self::{
     owners::BaseCondition,
     past::{Difference, Past},
     unconfirmed::Unconfirmed,
 };
-pub(crate) use self::{records::HistoryKey, retention::PER_ROLE_LEVEL};
 
 /// How many changes of the config can be undone. The same number of revisions by controllers is
 /// kept in addition.

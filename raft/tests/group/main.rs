@@ -114,7 +114,7 @@ impl Ca {
 }
 
 /// Rejects objects with "bad" in their name. Only a freeze and the object `new-field` have
-/// level 1, so a node with level 0 is like an older build that can read everything else.
+/// a level, so a node with level 0 is like an older build that can read everything else.
 struct NoBadNames;
 
 impl Admission for NoBadNames {

@@ -11,7 +11,7 @@ use model::{
     NodeId,
     api::{ClusterStatus, GetCluster, MemberStatus},
     cluster::Cluster,
-    feature::supported_level,
+    feature::{BASE_LEVEL, supported_level},
 };
 use raft::{Fault, Followers, Status};
 
@@ -218,7 +218,7 @@ fn describe_cluster(node: &Node, member: &Member, followers: Option<&Followers>)
 /// Returns the members that keep the cluster below this node's feature level. A level can only be
 /// in use if every member supports it.
 fn find_outdated(cluster: &Cluster, members: &[MemberStatus]) -> Vec<NodeId> {
-    if cluster.feature_level.level >= supported_level() {
+    if cluster.feature_level.level.max(BASE_LEVEL) >= supported_level() {
         return Vec::new();
     }
     // `None` is less than any `Some`, so a member with an unknown level counts as outdated.

@@ -16,7 +16,7 @@ use crate::{
     consensus::{Admission, forward::ForwardError, levels::Levels},
     state::{
         State,
-        history::{PER_ROLE_LEVEL, Past},
+        history::Past,
         outcomes,
         types::{Command, Request, Response},
         waiting::PendingConfirmation,
@@ -185,7 +185,6 @@ impl ProjectedState<'_> {
         let (feature_level, config_after) = self.check_proposal(&job.proposal, levels)?;
         self.check_role(&job.proposal, &config_after)?;
 
-        let feature_level = feature_level.max(self.audit_level(&job.proposal, levels));
         if self.admits_node && feature_level.level > self.cluster.feature_level.level {
             // It is not known yet whether the new node supports a higher level.
             return Err(Rejection::Retry);
@@ -383,25 +382,5 @@ impl ProjectedState<'_> {
             Proposal::Edit(edit) => self.check_edit(edit)?,
         };
         Ok((level, config_after))
-    }
-
-    /// Returns the feature level that a proposal needs to protect the audit records of admins.
-    ///
-    /// From [`PER_ROLE_LEVEL`] on, the records of lower roles can't displace the records of admins.
-    /// Raising the level prevents a downgrade, so this happens only once the history is nearly
-    /// full. It also waits during a freeze, with which an admin keeps a downgrade possible.
-    fn audit_level(&self, proposal: &Proposal, levels: &Levels) -> FeatureLevel {
-        let is_by_lower_role = proposal
-            .action()
-            .is_some_and(|action| action.role != Some(Role::Admin));
-        let level = FeatureLevel::from_number(PER_ROLE_LEVEL.into());
-        if is_by_lower_role
-            && self.cluster.freeze.is_none()
-            && self.past.history.is_nearly_full()
-            && levels.check(&level, self.cluster).is_ok()
-        {
-            return level;
-        }
-        FeatureLevel::default()
     }
 }

@@ -9,8 +9,9 @@ use model::{cluster::Role, event::Event};
 use super::{CHANGES_MAX, EVENT_BYTES_MAX, EVENTS_MAX, History, HistoryKey, event_size};
 
 /// The feature level from which each role has its own limits. Below it, all events share the
-/// limits, because all nodes must drop the same records.
-pub(crate) const PER_ROLE_LEVEL: u32 = 2;
+/// limits. This build proposes no such entries, but a leader of version 0.3.0 does, and all nodes
+/// must drop the same records.
+pub(super) const PER_ROLE_LEVEL: u32 = 2;
 
 /// A set of events with common limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,15 +64,6 @@ impl Pools {
 }
 
 impl History {
-    /// True if the events use more than three quarters of a shared limit, so that the next batches
-    /// of requests could exceed it.
-    pub(crate) fn is_nearly_full(&self) -> bool {
-        let Some(all) = self.pools.0.get(&Pool::All) else {
-            return false;
-        };
-        all.numbers.len() as u64 > EVENTS_MAX / 4 * 3 || all.bytes > EVENT_BYTES_MAX / 4 * 3
-    }
-
     /// Drops the oldest events of a pool until the others are within the limits.
     pub(super) fn drop_excess_events(&mut self, pool: Pool, touched: &mut Vec<HistoryKey>) {
         let count_max = EVENTS_MAX + self.changes.len() as u64;

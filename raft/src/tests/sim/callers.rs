@@ -376,18 +376,14 @@ async fn flood_audit_log(leader: &Consensus) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_flood_of_a_registrar_raises_the_feature_level_before_it_displaces_audit_records() {
+async fn a_flood_of_a_registrar_displaces_no_audit_record_of_an_admin() {
     seed(0);
     let group = Group::new(Settings::default());
     group.form().await;
     let leader = group.running().remove(0).1.consensus;
 
     act(&leader, Role::Admin, ClusterChange::Record).await;
-    act(&leader, Role::Registrar, ClusterChange::Record).await;
-    assert_eq!(leader.cluster().borrow().feature_level.level, 1);
-
     flood_audit_log(&leader).await;
-    assert_eq!(leader.cluster().borrow().feature_level.level, 2);
     assert!(
         leader
             .past()
@@ -395,26 +391,5 @@ async fn a_flood_of_a_registrar_raises_the_feature_level_before_it_displaces_aud
             .events()
             .any(|event| event.action.role == Some(Role::Admin))
     );
-    group.net.close();
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_full_audit_log_raises_the_feature_level_only_after_a_freeze() {
-    seed(0);
-    let group = Group::new(Settings::default());
-    group.form().await;
-    let leader = group.running().remove(0).1.consensus;
-    let freeze = ClusterChange::Freeze {
-        reason: "upgrade".into(),
-        by: "ana".into(),
-    };
-
-    act(&leader, Role::Admin, freeze).await;
-    flood_audit_log(&leader).await;
-    assert_eq!(leader.cluster().borrow().feature_level.level, 1);
-
-    act(&leader, Role::Admin, ClusterChange::Unfreeze).await;
-    act(&leader, Role::Registrar, ClusterChange::Record).await;
-    assert_eq!(leader.cluster().borrow().feature_level.level, 2);
     group.net.close();
 }

@@ -2,10 +2,9 @@
 //! one is used, all nodes can return to the older build (docs/adr/0033).
 //!
 //! The older build is the real `gwnode`. With `PHALANX_FEATURE_LEVEL`, a debug build simulates the
-//! next release, in which freezing the config is the new feature. It can also report the level of
-//! version 0.2.0.
+//! next release, in which freezing the config is the new feature.
 
-use phalanx_tests::{Cluster, Load, Node, Origin, until, until_true};
+use phalanx_tests::{Cluster, Load, Node, Origin, until_true};
 use serde_json::{Value, json};
 
 /// The feature level of the real build.
@@ -13,8 +12,6 @@ const FEATURE_LEVEL: u32 = 2;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Build {
-    /// A build with the feature level of version 0.2.0.
-    FirstLevel,
     Older,
     Newer,
 }
@@ -23,7 +20,6 @@ enum Build {
 fn install(node: &mut Node, build: Build) {
     let name = "PHALANX_FEATURE_LEVEL";
     match build {
-        Build::FirstLevel => node.environment.insert(name.to_owned(), "1".to_owned()),
         Build::Older => node.environment.remove(name),
         Build::Newer => node
             .environment
@@ -100,7 +96,7 @@ fn a_new_feature_waits_for_the_last_node_and_until_then_all_can_go_back() {
                         ids.iter().filter(|id| names_node(&refused, **id)).collect();
                     let status = cluster.admin(index).status();
                     assert_eq!(
-                        status["feature_level"], 1,
+                        status["feature_level"], FEATURE_LEVEL,
                         "an upgrade alone raises nothing"
                     );
                     let is_shown = status["held_back_by"] == json!(older);
@@ -174,55 +170,4 @@ fn an_older_build_refuses_the_data_folder(cluster: &mut Cluster) {
     install(node, Build::Newer);
     node.start();
     until_true("the node is ready again", || cluster.admin(1).is_ready());
-}
-
-#[test]
-fn on_partition_local_on_a_quota_waits_for_the_last_node() {
-    let mut cluster = Cluster::form(3);
-    let last = cluster.admin(2).id();
-    replace(&mut cluster, 2, Build::FirstLevel);
-    for index in 0..2 {
-        until("the node knows which member is older", || {
-            let status = cluster.admin(index).status();
-            let members = status["members"].as_array()?;
-            let older = members.iter().find(|member| member["id"] == last)?;
-            (older["feature_level"] == 1).then_some(())
-        });
-    }
-
-    let rate = json!({
-        "type": "rate-limit",
-        "limit": {"requests": 1, "per": "1s"},
-        "on_partition": "local",
-    });
-    cluster.admin(0).must("PUT", "/v1/policies/rate", &rate);
-
-    let quota =
-        json!({"type": "quota", "limit": {"requests": 1, "per": "day"}, "on_partition": "local"});
-    let refused = cluster
-        .admin(0)
-        .ask("PUT", "/v1/policies/quota", &quota)
-        .expect("the node responds");
-    let problem = refused.json();
-    let reason = problem["detail"].as_str().expect("a reason");
-    assert!(
-        reason.contains("needs version 0.3.0") && names_node(reason, last),
-        "{reason}"
-    );
-    assert_eq!(cluster.admin(0).status()["feature_level"], 1);
-
-    replace(&mut cluster, 2, Build::Older);
-    until(
-        "the last node is upgraded, so the quota is accepted",
-        || {
-            let answer = cluster
-                .admin(0)
-                .ask("PUT", "/v1/policies/quota", &quota)
-                .ok()?;
-            (answer.status == 200).then_some(())
-        },
-    );
-    until_true("the cluster has the new level", || {
-        cluster.admin(0).status()["feature_level"] == 2
-    });
 }

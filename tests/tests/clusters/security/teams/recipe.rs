@@ -70,9 +70,7 @@ fn a_team_is_created_publishes_an_api_and_is_deleted() {
     let origin = Origin::start();
     write_documents(dir, &origin);
 
-    assert_eq!(cluster.admin(0).status()["feature_level"], 1);
     let token = find_credential(&follow(&platform, dir, TEAMS, "Create a team"), "gwa1.");
-    assert_eq!(cluster.admin(0).status()["feature_level"], 2);
     let home = tempfile::tempdir().unwrap();
     let pay = Gwctl::with_token(home.path(), &cluster, &token);
 
@@ -210,5 +208,4 @@ fn a_pipeline_keeps_the_customers_of_a_shop_without_a_team() {
     gwctl.fails(&rollback, 1, "`--keep consumers`");
     gwctl.must(&format!("{rollback} --keep consumers"));
     wait_for_status(&cluster, "/shop", key["key"].as_str(), 200);
-    assert_eq!(cluster.admin(0).status()["feature_level"], 1);
 }
