@@ -69,7 +69,6 @@ pub struct SsoGrant {
     /// The grant counts only for `gwctl login --team` with this team. The role must then be
     /// `viewer` or `operator`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-level" = 2))]
     pub team: Option<Name>,
 }
 

@@ -24,7 +24,6 @@ pub const TEAM_NAME_BYTES_MAX: usize = 63;
 /// A team. It owns all objects whose names begin with its name and a dot.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-#[schemars(extend("x-level" = 2))]
 pub struct Team {
     /// The requests of the team, as `HOST` or `HOST/PREFIX`: `*.pay.example`, `api.example/pay`.
     /// The default is none.

@@ -1,11 +1,9 @@
 //! Whether nodes share the counts of a limit, and what isolated nodes do.
 
-use std::borrow::Cow;
-
 use limits::Scope;
 use model::Code;
 use policy::{Exchange, Refusal, Violations, parse_part};
-use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
 
 use crate::reasons;
@@ -32,38 +30,6 @@ pub(super) enum OnPartition {
     Local,
     /// They refuse all requests with 503.
     Deny,
-}
-
-/// The schema of [`OnPartition`] in a quota. Version 0.2.0 can't compile a quota with `local`, so
-/// this value has a feature level (ADR 0033).
-pub(super) struct QuotaOnPartition;
-
-impl JsonSchema for QuotaOnPartition {
-    fn inline_schema() -> bool {
-        true
-    }
-
-    fn schema_name() -> Cow<'static, str> {
-        "QuotaOnPartition".into()
-    }
-
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({"anyOf": [
-            {
-                "type": "string",
-                "enum": ["local"],
-                "markdownEnumDescriptions": [
-                    "The nodes that still reach each other admit the rest of the quota."
-                ],
-                "x-level": 2
-            },
-            {
-                "type": "string",
-                "enum": ["deny"],
-                "markdownEnumDescriptions": ["They refuse all requests with 503."]
-            }
-        ]})
-    }
 }
 
 /// Reads the field `on_partition`. A stored policy can have the removed value `share`, which now

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     partition::{self, By, group_with_own_counters},
     refused::RefusalSpec,
-    scope::{Counting, OnPartition, QuotaOnPartition, read_on_partition},
+    scope::{Counting, OnPartition, read_on_partition},
 };
 
 /// The shortest window. Nodes can't synchronize their counts faster.
@@ -50,7 +50,7 @@ pub(crate) struct Spec<A> {
     cost: CostSpec,
     /// What nodes do while they are partitioned from most voters. The default is `local`.
     #[serde(default, deserialize_with = "read_on_partition")]
-    #[schemars(with = "Option<A::OnPartitionSchema>", extend("x-text" = "plain"))]
+    #[schemars(extend("x-text" = "plain"))]
     on_partition: Option<OnPartition>,
     /// Report in `RateLimit` headers how much of the limit is left.
     #[serde(default = "headers_default")]
@@ -68,9 +68,6 @@ fn headers_default() -> bool {
 pub(super) trait CompileLimit {
     /// The description of the policy type in the schema.
     const SUMMARY: &str;
-
-    /// The type that describes the values of `on_partition` in the schema.
-    type OnPartitionSchema: JsonSchema;
 
     /// Returns the field `requests`. A valid limit has either this field or `tokens`.
     fn requests(&self) -> Option<u32>;
@@ -119,8 +116,6 @@ fn zone_default() -> String {
 impl CompileLimit for Quota {
     const SUMMARY: &str = "Limits requests or LLM tokens per day, week or month. Remembers them \
                            after a restart. Needs either `limit` or `limits`.";
-
-    type OnPartitionSchema = QuotaOnPartition;
 
     fn requests(&self) -> Option<u32> {
         self.requests
@@ -179,8 +174,6 @@ pub(crate) struct Rate {
 impl CompileLimit for Rate {
     const SUMMARY: &str = "Limits requests or LLM tokens per second, minute or hour. Needs either \
                            `limit` or `limits`.";
-
-    type OnPartitionSchema = OnPartition;
 
     fn requests(&self) -> Option<u32> {
         self.requests
