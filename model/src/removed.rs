@@ -22,40 +22,11 @@ pub(crate) struct Feature {
     effect: Option<&'static str>,
 }
 
-static FEATURES: [Feature; 4] = [
-    Feature {
-        kind: Kind::Policy,
-        field: &["type"],
-        is_used: |kind| *kind == "body-digest",
-        message: "the policy type body-digest was removed in version 0.2.0: remove the policy \
-                  from its routes and delete it, and let the target check Content-Digest",
-        effect: Some("get 503 on the routes with this policy"),
-    },
-    Feature {
-        kind: Kind::Upstream,
-        field: &["hedge", "after"],
-        is_used: |after| after.as_str().is_some_and(|after| after.starts_with('p')),
-        message: "hedging after a percentile was removed in version 0.2.0: write a duration, such \
-                  as 50ms",
-        effect: Some("are served without hedging"),
-    },
-    Feature {
-        kind: Kind::Upstream,
-        field: &["hedge", "floor"],
-        is_used: |_| true,
-        message: "was removed in version 0.2.0, with hedging after a percentile: remove this field",
-        effect: None,
-    },
-    // The policies read a stored `share` as `local`.
-    Feature {
-        kind: Kind::Policy,
-        field: &["on_partition"],
-        is_used: |value| *value == "share",
-        message: "the value share was removed in version 0.3.0: remove this field, so that a \
-                  partitioned node admits the rest of each limit (local), or write deny",
-        effect: None,
-    },
-];
+/// No release has removed a feature yet. The tests have examples of entries.
+#[cfg(not(test))]
+static FEATURES: &[Feature] = &[];
+#[cfg(test)]
+static FEATURES: &[Feature] = &tests::EXAMPLES;
 
 impl Feature {
     /// Returns the error for the object at `path`.
@@ -132,6 +103,30 @@ mod tests {
     use super::*;
     use crate::{Change, Config, Op, document};
 
+    pub(super) static EXAMPLES: [Feature; 3] = [
+        Feature {
+            kind: Kind::Policy,
+            field: &["type"],
+            is_used: |kind| *kind == "retired",
+            message: "this type was removed in version 9.0.0: delete the policy",
+            effect: Some("get 503 on the routes with this policy"),
+        },
+        Feature {
+            kind: Kind::Upstream,
+            field: &["hedge", "after"],
+            is_used: |after| *after == "p95",
+            message: "this value was removed in version 9.0.0: write a duration",
+            effect: Some("are served without hedging"),
+        },
+        Feature {
+            kind: Kind::Upstream,
+            field: &["hedge", "floor"],
+            is_used: |_| true,
+            message: "was removed in version 9.0.0: remove this field",
+            effect: None,
+        },
+    ];
+
     fn upstream(hedge: &Value) -> Value {
         json!({"targets": [{"address": "10.0.0.1:80"}], "hedge": hedge})
     }
@@ -178,7 +173,7 @@ mod tests {
             assert!(
                 found
                     .iter()
-                    .all(|one| one.message.contains("was removed in version 0.2.0")),
+                    .all(|one| one.message.contains("was removed in version 9.0.0")),
                 "{found:?}"
             );
         }
@@ -186,28 +181,12 @@ mod tests {
 
     #[test]
     fn a_new_policy_of_a_removed_type_is_refused() {
-        let policy = json!({"type": "body-digest", "required": true});
+        let policy = json!({"type": "retired", "required": true});
         let found = document::read_object(Kind::Policy, "p", &policy)
             .unwrap_err()
             .violations;
         assert_eq!((found.len(), found[0].path.as_str()), (1, "p.type"));
-        assert!(is_policy_type("body-digest") && !is_policy_type("body-limit"));
-    }
-
-    #[test]
-    fn on_partition_share_is_refused_as_input_and_affects_nobody_if_stored() {
-        let policy = json!({"type": "concurrency", "limit": 1, "on_partition": "share"});
-        let found = document::read_object(Kind::Policy, "p", &policy)
-            .unwrap_err()
-            .violations;
-        assert_eq!((found.len(), found[0].path.as_str()), (1, "p.on_partition"));
-        assert!(found[0].message.contains("remove this field"), "{found:?}");
-
-        let name = Name::new("p").unwrap();
-        assert_eq!(
-            find_stored(Kind::Policy, &name, &document::canonical(&policy)),
-            None
-        );
+        assert!(is_policy_type("retired") && !is_policy_type("body-limit"));
     }
 
     #[test]

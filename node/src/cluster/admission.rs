@@ -259,6 +259,7 @@ fn is_duplicate(violation: &Violation, reported: &BTreeSet<(String, String)>) ->
 
 #[cfg(test)]
 mod tests {
+    use gateway_proxy::Plan;
     use model::{Kind, Revision, document};
     use serde_json::json;
 
@@ -297,43 +298,40 @@ mod tests {
         );
     }
 
-    fn put_policy(spec: &serde_json::Value) -> Change {
-        let name = Name::new("p").unwrap();
-        let doc = document::canonical(spec);
-        Change {
-            base: Revision(0),
-            ops: vec![Op::Put {
-                kind: Kind::Policy,
-                name,
-                doc,
-            }],
-        }
-    }
-
-    /// Returns a policy of each type of limit, with this value of `on_partition`. The quota is
-    /// last.
-    fn limits(on_partition: &str) -> [serde_json::Value; 3] {
-        [
-            json!({"type": "concurrency", "limit": 1, "on_partition": on_partition}),
-            json!({
-                "type": "rate-limit",
-                "limit": {"requests": 1, "per": "1s"},
-                "on_partition": on_partition,
-            }),
-            json!({
-                "type": "quota",
-                "limit": {"requests": 1, "per": "day"},
-                "on_partition": on_partition,
-            }),
-        ]
-    }
-
     #[test]
-    fn a_revert_can_bring_back_on_partition_share() {
+    fn an_unreadable_stored_object_is_named_kept_and_never_served_until_its_repair() {
         let catalog = policies_standard::standard();
-        for spec in limits("share") {
-            let found = violations(&catalog, &Config::default(), &put_policy(&spec));
-            assert!(found.is_empty(), "{spec}: {found:?}");
+        let plan = Plan::new(catalog.clone());
+        let name = Name::new("old").unwrap();
+        let limit = |value: &str| json!({"type": "concurrency", "limit": 1, "on_partition": value});
+        let targets = json!([{"address": "10.0.0.1:80"}]);
+        let upstream = |after: &str| json!({"targets": targets, "hedge": {"after": after}});
+
+        for (kind, unreadable, repaired) in [
+            (Kind::Policy, json!({"type": "unknown"}), limit("deny")),
+            (Kind::Policy, limit("unknown"), limit("deny")),
+            (Kind::Upstream, upstream("unknown"), upstream("50ms")),
+        ] {
+            let put = |spec: &serde_json::Value| Op::Put {
+                kind,
+                name: name.clone(),
+                doc: document::canonical(spec),
+            };
+            let config = Config::default().with_ops(&[put(&unreadable)]);
+            let Err(error) = plan.install(&config) else {
+                panic!("{unreadable} is served");
+            };
+            let path = format!("{}.old", kind.plural());
+            assert!(error.to_string().contains(&path), "{error}");
+            let stored = config.get(kind, &name).unwrap();
+            assert_eq!(stored.doc, document::canonical(&unreadable));
+
+            let repair = Change {
+                base: config.revision,
+                ops: vec![put(&repaired)],
+            };
+            assert_eq!(violations(&catalog, &config, &repair), []);
+            assert!(plan.install(&config.with_ops(&repair.ops)).is_ok());
         }
     }
 

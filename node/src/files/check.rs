@@ -263,7 +263,7 @@ routes:
             "policies": {
                 "users": {"type": "basic", "users": {"secret": "htpasswd"}},
                 "contract": {"type": "validate", "schema": "shop"},
-                "slots": {"type": "concurrency", "limit": 1, "on_partition": "share"},
+                "slots": {"type": "concurrency", "limit": 1},
             },
         });
         for number in 0..PAIRS {
@@ -279,8 +279,8 @@ routes:
         }
 
         let report = check(&format!("{export:#}"));
-        // Each `$host` is refused, and so is `share`.
-        assert_eq!(report.errors.len(), PAIRS + 1, "{report:?}");
+        // Each `$host` is refused.
+        assert_eq!(report.errors.len(), PAIRS, "{report:?}");
         let open_regexes = report
             .warnings
             .iter()

@@ -21,7 +21,7 @@ use crate::{
     reasons,
     refused::{CustomRefusal, RefusalSpec},
     reservation::{Reserved, Reserving, hold},
-    scope::{Counting, OnPartition, read_on_partition},
+    scope::{Counting, OnPartition},
 };
 
 /// The counter kind for concurrency limits, which is a part of a counter's key. Rate limits use
@@ -60,8 +60,6 @@ pub(crate) struct Spec {
     /// is `cluster`.
     scope: Option<Counting>,
     /// What nodes do while they are partitioned from most voters. The default is `local`.
-    #[serde(default, deserialize_with = "read_on_partition")]
-    #[schemars(extend("x-text" = "plain"))]
     on_partition: Option<OnPartition>,
     /// The response to refused requests. The default is 429 and a problem document.
     #[serde(default)]

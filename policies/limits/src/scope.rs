@@ -2,9 +2,9 @@
 
 use limits::Scope;
 use model::Code;
-use policy::{Exchange, Refusal, Violations, parse_part};
+use policy::{Exchange, Refusal, Violations};
 use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 
 use crate::reasons;
 
@@ -30,18 +30,6 @@ pub(super) enum OnPartition {
     Local,
     /// They refuse all requests with 503.
     Deny,
-}
-
-/// Reads the field `on_partition`. A stored policy can have the removed value `share`, which now
-/// means `local`. An alias of serde would offer that value in error messages.
-pub(super) fn read_on_partition<'de, D: Deserializer<'de>>(
-    from: D,
-) -> Result<Option<OnPartition>, D::Error> {
-    let value = serde_json::Value::deserialize(from)?;
-    if value == "share" {
-        return Ok(Some(OnPartition::Local));
-    }
-    parse_part(&value)
 }
 
 impl Counting {
@@ -71,26 +59,5 @@ impl OnPartition {
             return Err(Refusal::new(Code::Unavailable, reasons::PARTITIONED, text));
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn a_stored_share_is_read_as_local_and_no_error_offers_it() {
-        assert_eq!(
-            read_on_partition(json!("share")).unwrap(),
-            Some(OnPartition::Local)
-        );
-        assert_eq!(
-            read_on_partition(json!("deny")).unwrap(),
-            Some(OnPartition::Deny)
-        );
-        let error = read_on_partition(json!("other")).unwrap_err().to_string();
-        assert!(!error.contains("share"), "{error}");
     }
 }

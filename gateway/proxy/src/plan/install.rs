@@ -51,7 +51,7 @@ impl Plan {
     ///   routes, policies and sinks.
     ///
     /// # Errors
-    /// Returns all violations if any object can't be compiled, or was written by a newer version.
+    /// Returns all violations if any object can't be compiled, or was written by another version.
     pub fn install(&self, config: &Config) -> Result<Plan, CompileError> {
         let mut next = self.clone();
         if config.revision != self.config.revision {
@@ -415,7 +415,8 @@ impl Plan {
 fn report_unreadable(config: &Config, violations: &mut Violations) {
     for ((kind, name), unreadable) in &config.unreadable {
         let message = format!(
-            "was written by a newer version of the gateway: {}",
+            "was written by another version of the gateway: {}. Replace the object, or install \
+             that version",
             unreadable.error
         );
         violations.add(format!("{}.{name}", kind.plural()), message);

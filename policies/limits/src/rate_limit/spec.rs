@@ -18,7 +18,7 @@ use super::{
 use crate::{
     partition::{self, By, group_with_own_counters},
     refused::RefusalSpec,
-    scope::{Counting, OnPartition, read_on_partition},
+    scope::{Counting, OnPartition},
 };
 
 /// The shortest window. Nodes can't synchronize their counts faster.
@@ -49,8 +49,6 @@ pub(crate) struct Spec<A> {
     #[serde(default, deserialize_with = "read_cost")]
     cost: CostSpec,
     /// What nodes do while they are partitioned from most voters. The default is `local`.
-    #[serde(default, deserialize_with = "read_on_partition")]
-    #[schemars(extend("x-text" = "plain"))]
     on_partition: Option<OnPartition>,
     /// Report in `RateLimit` headers how much of the limit is left.
     #[serde(default = "headers_default")]

@@ -323,25 +323,6 @@ fn the_last_of_three_nodes_serves_clients_within_their_limits() {
 }
 
 #[test]
-fn on_partition_share_is_refused_with_what_to_write_instead() {
-    let cluster = Cluster::form(1);
-    let policy = json!({
-        "type": "rate-limit",
-        "limit": {"requests": 1, "per": "1s"},
-        "on_partition": "share",
-    });
-    let answer = cluster
-        .admin(0)
-        .ask("PUT", "/v1/policies/old", &policy)
-        .expect("the node responds");
-    let problem = answer.json().to_string();
-    assert!(
-        problem.contains("was removed in version 0.3.0: remove this field"),
-        "{problem}"
-    );
-}
-
-#[test]
 fn an_isolated_node_rejects_requests_with_on_partition_deny() {
     let cluster = Cluster::form(3);
     apply_limit(&cluster, LIMIT, &json!({"on_partition": "deny"}));

@@ -121,7 +121,7 @@ fn an_invalid_config_does_not_change_the_plan() {
     assert!(
         error
             .to_string()
-            .starts_with("can't compile revision 3: routes.n: was written by a newer version"),
+            .starts_with("can't compile revision 3: routes.n: was written by another version"),
         "{error}"
     );
 
