@@ -1,6 +1,5 @@
-//! Reports unprotected routes whose regular expression captures requests of a protected route. Up
-//! to version 0.2.0, every prefix took precedence over a regular expression, so an upgrade can
-//! cause this without any change of the config.
+//! Reports unprotected routes whose regular expression captures requests of a protected route.
+//! A change only warns of this once, and the path stays open until someone corrects the route.
 
 use gateway_proxy::{Gateway, Plan};
 use model::{

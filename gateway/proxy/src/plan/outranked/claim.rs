@@ -128,9 +128,7 @@ impl<'p> Claim<'p> {
     pub(super) fn is_exception_to(&self, wider: &Claim<'_>) -> bool {
         let is_inside = |path: &String| wider.path().matches(path);
         let is_path_inside = match self.path() {
-            // Such a regex got no requests, so it may be a forgotten route rather than a deliberate
-            // exception.
-            PathPattern::Regex(_) if self.regex_once_lost_to(wider) => false,
+            PathPattern::Regex(_) if self.regex_may_win_by_accident(wider) => false,
             PathPattern::Regex(_) => self.paths().iter().all(is_inside),
             // An exact path inside a wider pattern is always deliberate.
             PathPattern::Exact(_) if !matches!(wider.path(), PathPattern::Exact(_)) => return true,
@@ -151,9 +149,9 @@ impl<'p> Claim<'p> {
             || self.spec.port != wider.spec.port
     }
 
-    /// True if this claim's regex ranked below `wider` in 0.2.0. There, it lost against every
-    /// prefix, and against a longer regex of its host. Age could decide between equally long ones.
-    fn regex_once_lost_to(&self, wider: &Claim<'_>) -> bool {
+    /// True if the author of this claim's regex may not expect it to outrank `wider`. That holds if
+    /// `wider` is a prefix, or another regex of the same host that is at least as long.
+    fn regex_may_win_by_accident(&self, wider: &Claim<'_>) -> bool {
         match self.regex().zip(wider.regex()) {
             Some((ours, theirs)) => {
                 self.host == wider.host && ours != theirs && ours.len() <= theirs.len()
