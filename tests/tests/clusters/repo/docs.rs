@@ -290,7 +290,7 @@ fn names_of_other_releases_are_found() {
         "phalanx-0.phalanx:9000",
         "phalanx:dev",
         "phalanx_old.deb",
-        "From 0.1.0 to 0.2.0",
+        "From 1.1.0 to 1.2.0",
     ] {
         assert!(!names_another_release(line, "1.2.3"), "{line}");
     }
