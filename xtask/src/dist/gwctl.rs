@@ -13,16 +13,17 @@ use super::{VERSION, licenses};
 /// Builds `gwctl` for this machine, and puts its archive into `folder`. The binary is linked
 /// dynamically, because macOS has no static C library.
 pub(super) fn build(sh: &Shell, folder: &Path) -> Result<()> {
+    // Cargo would put its files for the profile into `target/dist`, which holds the release.
     let work = crate::target_dir().join("gwctl");
     cmd!(
         sh,
-        "cargo build --locked --release --package ctl --bin gwctl --target-dir {work}"
+        "cargo build --locked --profile dist --package ctl --bin gwctl --target-dir {work}"
     )
     .run()?;
 
     let name = format!("gwctl-{VERSION}-{OS}-{ARCH}");
     let staging = sh.create_dir(work.join(&name))?;
-    sh.copy_file(work.join("release/gwctl"), &staging)?;
+    sh.copy_file(work.join("dist/gwctl"), &staging)?;
     licenses::write(sh, &staging)?;
     cmd!(sh, "{staging}/gwctl --version").run()?;
 

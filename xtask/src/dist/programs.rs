@@ -22,6 +22,7 @@ const STATIC_FLAGS: &str = "-C target-feature=+crt-static -C link-arg=-Wl,-z,pac
 
 /// Builds the binaries without PGO, and returns their directory.
 pub(super) fn build(sh: &Shell) -> Result<PathBuf> {
+    // Cargo would put its files for the profile into `target/dist`, which holds the release.
     compile(sh, &NAMES, &crate::target_dir().join("static"), None)
 }
 
@@ -87,7 +88,7 @@ fn compile(
 
     // With an explicit target, the flags don't apply to build scripts and procedural macros.
     let host = read_rustc_property(sh, "host")?;
-    cmd!(sh, "cargo build --locked --release")
+    cmd!(sh, "cargo build --locked --profile dist")
         .args(PACKAGE_OPTIONS)
         .args(names.iter().flat_map(|name| ["--bin", name]))
         .args(["--target", host.as_str()])
@@ -95,7 +96,7 @@ fn compile(
         // Unlike RUSTFLAGS, this variable allows spaces in the path of the profile.
         .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"))
         .run()?;
-    Ok(target_dir.join(host).join("release"))
+    Ok(target_dir.join(host).join("dist"))
 }
 
 /// Returns the value of a line of `rustc -vV`.
