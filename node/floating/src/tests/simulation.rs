@@ -1,4 +1,4 @@
-//! Random faults. `FLOATING_RUNS` sets the number of runs, and `FLOATING_SEED` repeats one.
+//! Random faults. `FLOATING_RUNS` sets the number of runs, and `PHALANX_SEED` selects one.
 
 use super::world::{STEP_MS, World};
 use crate::Obstacle;
@@ -100,16 +100,12 @@ fn simulate(seed: u64) {
 #[test]
 #[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn after_any_faults_each_address_has_one_holder_and_the_nodes_are_even() {
-    let variable = |name| {
-        std::env::var(name)
-            .ok()
-            .map(|value| value.parse::<u64>().unwrap())
-    };
-    if let Some(seed) = variable("FLOATING_SEED") {
+    if let Some(seed) = proptest::selected_seed() {
         simulate(seed);
         return;
     }
-    for seed in 0..variable("FLOATING_RUNS").unwrap_or(500) {
+    let runs = std::env::var("FLOATING_RUNS").map_or(500, |runs| runs.parse().unwrap());
+    for seed in 0..runs {
         simulate(seed);
     }
 }

@@ -89,7 +89,7 @@ fn run_seeds(first: u64, count: u64) {
 #[test]
 #[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn seeds_run_without_violations() {
-    match read_number("PHALANX_SEED") {
+    match proptest::selected_seed() {
         Some(number) => trace_seed(number),
         None => run_seeds(
             read_number("PHALANX_FIRST_SEED").unwrap_or(0),

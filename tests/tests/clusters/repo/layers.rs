@@ -214,6 +214,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     ("tests", &["limits", "yaml"]),
     ("chaos", &["tests"]),
+    ("seeded-proptest", &[]),
     ("xtask", &["send-batch"]),
     (
         "fuzz",
