@@ -237,11 +237,15 @@ impl Cli {
         let words: Vec<OsString> = words.into_iter().map(Into::into).collect();
         let mut root =
             base::command_line::without_empty_variables(help::with_aliases(Self::command()));
+        // A variable such as PHALANX_TOKEN counts as an argument, so clap would not show the help.
+        if words.len() == 1 {
+            root = root.mut_args(|option| option.env(None));
+        }
         if help::is_requested(&words) {
             root = help::with_types(root, help::chosen_type(&words));
         }
 
-        let arguments = help::with_groups(root)
+        let arguments = help::with_overview(root, &words)
             .try_get_matches_from(&words)
             .map_err(|error| help::suggest(&help::with_aliases(Self::command()), &words, error))?;
         Ok(Self {

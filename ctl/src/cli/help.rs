@@ -1,4 +1,5 @@
-//! Helps to find a command: groups in `gwctl --help`, and suggestions for unknown commands.
+//! Helps to find a command: a short help, groups in `gwctl --help`, and suggestions for unknown
+//! commands.
 
 use std::ffi::OsString;
 
@@ -11,7 +12,31 @@ use model::Kind;
 
 use crate::{output::guide, text::wrap};
 
-/// The headings of the help, each with its commands. All other commands follow at the end.
+/// The output of `gwctl` and `gwctl -h`. It fits a terminal of 80 by 24, with the prompts.
+const SHORT_HELP: &str = "\
+Usage: gwctl [OPTIONS] <COMMAND>
+
+Serve an API:
+  route add       Forward requests: gwctl route add NAME --path /a --to URL
+  route list      List the routes
+  policy add      Add authentication, a rate limit, a cache or another policy
+  consumer add    Add a client of your API
+  key create      Create an API key for a consumer
+  apply           Apply a config file
+  revert          Undo a change that `gwctl history` lists
+
+Run a cluster:
+  cluster token   Create, list and delete join tokens
+  cluster join    Let the node on this machine join a cluster
+  cluster status  Show the members and their health
+
+Find a problem:
+  doctor          Check the cluster, and suggest fixes
+  top             Watch the traffic live
+  console         Open the web console
+
+`gwctl --help` lists all commands, and `gwctl COMMAND --help` explains one.";
+/// The headings of the full help, each with its commands. All other commands follow at the end.
 const GROUPS: [(&str, &str); 5] = [
     (
         "Diagnosis",
@@ -70,8 +95,17 @@ const NAME_WIDTH: usize = 13;
 /// The width of the descriptions, so that a line with its indent of 2 has at most 80 columns.
 const ABOUT_WIDTH: usize = 78 - NAME_WIDTH;
 
+/// Selects the help of `gwctl` itself. Only `--help` and `help` list all commands.
+pub(super) fn with_overview(root: Command, words: &[OsString]) -> Command {
+    if words.iter().any(|word| word == "--help" || word == "help") {
+        with_groups(root)
+    } else {
+        root.override_help(SHORT_HELP)
+    }
+}
+
 /// Lists the commands in groups in the help. clap has only one heading for all commands.
-pub(super) fn with_groups(root: Command) -> Command {
+fn with_groups(root: Command) -> Command {
     let mut ungrouped: Vec<&Command> = root
         .get_subcommands()
         .filter(|command| !command.is_hide_set())
@@ -242,6 +276,23 @@ mod tests {
 
     fn output(line: &str) -> String {
         Cli::from_line(line.split(' ')).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn the_short_help_fits_one_screen_and_names_real_commands() {
+        let help = output("gwctl -h");
+        assert_eq!(output("gwctl"), help);
+        assert!(help.lines().count() <= 22, "{help}");
+        assert!(help.lines().all(|line| line.len() <= 80), "{help}");
+
+        for entry in help.lines().filter_map(|line| line.strip_prefix("  ")) {
+            let (command, _) = entry.split_once("  ").unwrap();
+            let own_help = output(&format!("gwctl {command} -h"));
+            assert!(
+                own_help.contains(&format!("Usage: gwctl {command} ")),
+                "{own_help}"
+            );
+        }
     }
 
     #[test]

@@ -140,7 +140,7 @@ fn broken_flag_rule(command: &str, flag: &str, value: &str) -> Option<String> {
 fn check_flags(binary: &Path, command: &str, errors: &mut Vec<String>) -> usize {
     let output = Command::new(binary)
         .args(command.split_whitespace())
-        .arg("-h")
+        .arg(if command.is_empty() { "--help" } else { "-h" })
         .output()
         .unwrap();
     let help = String::from_utf8(output.stdout).unwrap();
