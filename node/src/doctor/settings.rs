@@ -13,13 +13,7 @@ use crate::settings::Settings;
 
 /// The settings that should be the same on all nodes, as text.
 pub(super) fn shared(settings: &Settings) -> BTreeMap<String, String> {
-    let mut listeners = vec!["proxy".to_owned()];
-    if settings.proxy_tls.is_some() {
-        listeners.push("proxy_tls".to_owned());
-    }
-    listeners.extend(settings.tcp.iter().map(|(name, _)| format!("tcp {name}")));
-    listeners.sort();
-
+    let tcp_names: BTreeSet<&str> = settings.tcp.iter().map(|(name, _)| name.as_str()).collect();
     let limits = &settings.limits;
     let mut values = vec![
         (
@@ -30,7 +24,7 @@ pub(super) fn shared(settings: &Settings) -> BTreeMap<String, String> {
             "trusted_identity_proxies",
             format!("{:?}", settings.options.trusted_identity_proxies),
         ),
-        ("listeners", listeners.join(", ")),
+        ("tcp", Vec::from_iter(tcp_names).join(", ")),
         ("head_bytes_max", limits.head_bytes_max.to_string()),
         ("target_bytes_max", limits.target_bytes_max.to_string()),
         ("headers_max", limits.headers_max.to_string()),
@@ -39,7 +33,8 @@ pub(super) fn shared(settings: &Settings) -> BTreeMap<String, String> {
             settings.limits.underscores_in_headers.to_string(),
         ),
         ("body_bytes_max", format!("{:?}", limits.body_bytes_max)),
-        // Only compare whether these are set. Keys and paths may differ between nodes.
+        // Only compare whether these are set. Addresses, keys and paths may differ between nodes.
+        ("proxy_tls", settings.proxy_tls.is_some().to_string()),
         ("data_key_file", settings.data_key.is_some().to_string()),
         ("backup_dir", settings.backup_dir.is_some().to_string()),
     ];
@@ -128,6 +123,12 @@ fn describe(
     };
     let next = match name {
         "data_key_file" => "give each node a data key, and restart it".to_owned(),
+        "proxy_tls" | "backup_dir" => {
+            format!("set {name} on all nodes or on none, and restart them")
+        }
+        "tcp" => {
+            "give the listeners in tcp the same names on all nodes, and restart them".to_owned()
+        }
         _ => format!("set {name} to the same value on all nodes, and restart them"),
     };
     FoundProblem::new(ProblemKind::SettingsDiffer, name, what, clients, next)
@@ -135,7 +136,27 @@ fn describe(
 
 #[cfg(test)]
 mod tests {
+    use clap::Args;
+
     use super::*;
+    use crate::settings::RawSettings;
+
+    #[test]
+    fn each_compared_name_is_a_setting() {
+        let command = RawSettings::augment_args(clap::Command::new("run"));
+        let flags: Vec<&str> = command
+            .get_arguments()
+            .filter_map(clap::Arg::get_long)
+            .collect();
+        let compared = shared(&Settings {
+            announcer: Some("a".into()),
+            backup_dir: Some("b".into()),
+            ..Settings::default()
+        });
+        for name in compared.keys() {
+            assert!(flags.contains(&name.replace('_', "-").as_str()), "{name}");
+        }
+    }
 
     #[test]
     fn a_node_that_lacks_a_setting_neither_differs_nor_hides_a_difference() {
@@ -165,7 +186,7 @@ mod tests {
             problems: Vec::new(),
             settings: [
                 ("headers_max".to_owned(), value.to_owned()),
-                ("listeners".into(), "proxy".into()),
+                ("tcp".into(), "postgres".into()),
             ]
             .into(),
         };
