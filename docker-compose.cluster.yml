@@ -33,8 +33,6 @@ x-settings: &settings
   PHALANX_ANNOUNCER: /announcer/socket
   # Longer than between two looks at its health: docker's ports break off what a closed listener would refuse.
   PHALANX_SHUTDOWN_DELAY: 3s
-  # These start together and empty, so none has much to catch up with before it votes.
-  PHALANX_PROMOTE_AFTER: 1s
 
 # Adds floating IPs to the network namespace of its node, so that the node needs no capability.
 x-announcer: &announcer

@@ -153,8 +153,8 @@ model::declare_settings! {
             optional(Forming, one_of("3|5|7", &[("3", 3_u32), ("5", 5), ("7", 7)])),
         /// With `off`, the node serves clients, but never votes or leads
         pub(crate) may_vote: bool = setting(Forming, switch(), "on"),
-        /// How long a node must be up to date before it votes, unless it replaces a lost voter. The
-        /// leader's value counts
+        /// How long a node must be up to date before it votes, unless it replaces a lost voter or
+        /// brings the voters to three. The leader's value counts
         pub(crate) promote_after: Duration = setting(Forming, duration(), "10s"),
         /// How many members the cluster should have at least. While it has more, the leader
         /// [removes silent ones](#replaced-nodes). The leader's value counts

@@ -16,8 +16,8 @@ const FAULT_TOLERANT_MIN: usize = 3;
 pub(super) enum Fitness {
     /// It has been up to date for `promote_after`.
     Stable,
-    /// It is up to date. It may replace a voter or become the third one, but is no reason for other
-    /// changes.
+    /// It is up to date. It may replace a voter or bring their number to three, but is no reason
+    /// for other changes.
     Current,
     /// It lags, or has missed some heartbeats. A voter keeps its vote, but a learner is not
     /// promoted.
@@ -203,9 +203,9 @@ fn voter_count(candidates: &[Candidate<'_>], present_count: usize, voters_max: u
     // Candidates that have only just caught up are no reason to add voters.
     let proven = candidates.len() - count_with_rank(Fitness::Current);
 
-    // Two voters tolerate no failure, so even a flapping third voter is better than none.
-    let count_without_waiting = if present_count == 2 {
-        FAULT_TOLERANT_MIN
+    // Fewer than three voters tolerate no failure, so three are better even if the new ones flap.
+    let count_without_waiting = if candidates.len() >= FAULT_TOLERANT_MIN {
+        present_count.max(FAULT_TOLERANT_MIN)
     } else {
         present_count
     };

@@ -62,6 +62,13 @@ fn a_new_member_becomes_the_third_voter_at_once() {
 }
 
 #[test]
+fn two_new_members_join_a_single_voter_at_once() {
+    assert_eq!(chosen(&cluster("aaa", 3), &[1], Current, &[]), [1, 2, 3]);
+    assert_eq!(chosen(&cluster("aaaaa", 5), &[1], Current, &[]), [1, 2, 3]);
+    assert_eq!(chosen(&cluster("aaa", 3), &[1], Current, &[3]), [1]);
+}
+
+#[test]
 fn voters_become_fewer_only_if_that_tolerates_more() {
     let five = cluster("aaaaa", 5);
     let all = [1, 2, 3, 4, 5];
