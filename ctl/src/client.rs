@@ -14,9 +14,9 @@ pub(crate) mod members;
 mod node_names;
 mod progress;
 
-use std::{fmt::Display, path::PathBuf, sync::Arc, time::Duration};
+use std::{fmt::Display, net::IpAddr, sync::Arc, time::Duration};
 
-use base::secret::Form;
+use base::{contexts::LocalSocket, secret::Form};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
@@ -29,7 +29,6 @@ use model::{
 use resolver::Resolver;
 use rustls_pki_types::{CertificateDer, ServerName, pem::PemObject};
 use serde::de::DeserializeOwned;
-use tokio::net::UnixStream;
 use tokio_rustls::TlsConnector;
 
 use self::{addresses::Addresses, context::Context, progress::Progress};
@@ -45,8 +44,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const NODE_TIMEOUT: Duration = Duration::from_secs(12);
 /// How much earlier than the client a node times out.
 const NETWORK_MARGIN: Duration = Duration::from_secs(2);
-/// The maximum length of a socket path in bytes (unix(7)).
-const SOCKET_PATH_BYTES_MAX: usize = 107;
 /// The maximum size of a response in bytes.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// The hint for a request that got no response.
@@ -71,7 +68,7 @@ pub(crate) struct Client {
 }
 
 enum Transport {
-    Socket(PathBuf),
+    Socket(LocalSocket),
     Network {
         token: Option<String>,
         ca: String,
@@ -125,9 +122,9 @@ impl Download {
 
 impl Client {
     /// Creates a client for the node with this local socket.
-    pub(crate) fn socket(path: PathBuf, timeout: Duration) -> Self {
+    pub(crate) fn socket(socket: impl Into<LocalSocket>, timeout: Duration) -> Self {
         Self {
-            transport: Transport::Socket(path),
+            transport: Transport::Socket(socket.into()),
             addresses: Addresses::default(),
             timeout,
             watches_status: true,
@@ -325,7 +322,9 @@ impl Client {
         mut call: RawCall,
         read: impl AsyncFn(Response<Incoming>) -> Result<Result<T, Failure>, String>,
     ) -> Result<T, Failure> {
-        self.check_socket_path()?;
+        if let Transport::Socket(socket) = &self.transport {
+            local::check_length(&socket.path)?;
+        }
         // Operations that are closed to teams also get the parameter, so that they fail.
         if let Some(team) = &self.team {
             call.add_parameter(TEAM_PARAMETER, team.as_str());
@@ -369,18 +368,6 @@ impl Client {
             }
         }
         Err(hint::unreachable(&reasons, self.is_local()).with_lines(reasons))
-    }
-
-    fn check_socket_path(&self) -> Result<(), Failure> {
-        if let Transport::Socket(path) = &self.transport
-            && path.as_os_str().len() > SOCKET_PATH_BYTES_MAX
-        {
-            return Err(Failure::usage(format!(
-                "{}: the path of a socket can have at most {SOCKET_PATH_BYTES_MAX} bytes",
-                path.display()
-            )));
-        }
-        Ok(())
     }
 
     /// Adds an idempotency key, and makes the node time out before this client does.
@@ -445,9 +432,9 @@ impl Client {
                     .map_err(|error| unreachable(hint::connection_error(&error)))?;
                 send_on_stream(progress.watch(stream), address, token.as_deref(), call).await
             }
-            Transport::Socket(path) => {
-                let stream = UnixStream::connect(path).await.map_err(|error| {
-                    AttemptError::Unreachable(format!("{}: {error}", path.display()))
+            Transport::Socket(socket) => {
+                let stream = local::connect(socket).await.map_err(|error| {
+                    AttemptError::Unreachable(format!("{}: {error}", socket.path.display()))
                 })?;
                 send_on_stream(progress.watch(stream), "localhost", None, call).await
             }
@@ -551,6 +538,14 @@ pub(crate) fn host(address: &str) -> Option<&str> {
         None => host,
     };
     (!host.is_empty()).then_some(host)
+}
+
+/// True if only this machine can reach `HOST:PORT`.
+pub(crate) fn is_loopback(address: &str) -> bool {
+    let Some(host) = host(address) else {
+        return false;
+    };
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 /// Returns 32 random hexadecimal digits.

@@ -96,7 +96,13 @@ impl Global {
         {
             return Ok(Client::socket(socket, self.timeout));
         }
-        Client::network(&self.effective_context()?, self.timeout)
+
+        let context = self.effective_context()?;
+        let needs_network = !context.token.is_empty() || !self.address.is_empty();
+        match context.socket {
+            Some(socket) if !needs_network => Ok(Client::socket(socket, self.timeout)),
+            _ => Client::network(&context, self.timeout),
+        }
     }
 
     /// The name of the context that [`Global::client`] uses. `None` if other options select the
@@ -112,7 +118,7 @@ impl Global {
 
     fn selects_a_cluster(&self) -> bool {
         let names_a_cluster = self.context.is_some() || !self.address.is_empty();
-        names_a_cluster || self.has_credentials() || has_stored_contexts()
+        names_a_cluster || self.has_credentials() || context::has_stored_contexts()
     }
 
     fn has_token(&self) -> bool {
@@ -215,16 +221,5 @@ impl Global {
         }
         let token = secret(file, Form::Token)?;
         Ok(self.cached_token.get_or_init(|| token).clone())
-    }
-}
-
-/// True if the user has contexts. An unreadable file counts, so that its error is reported.
-fn has_stored_contexts() -> bool {
-    let Ok(path) = context::path() else {
-        return false;
-    };
-    match Contexts::load(&path) {
-        Ok(stored) => !stored.contexts.is_empty(),
-        Err(_) => true,
     }
 }

@@ -95,7 +95,8 @@ impl Gwctl {
         Self::finish(command, "")
     }
 
-    fn finish(mut command: Command, input: &str) -> GwctlOutput {
+    /// Runs a [command](Self::command) with this standard input.
+    pub fn finish(mut command: Command, input: &str) -> GwctlOutput {
         command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

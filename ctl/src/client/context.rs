@@ -36,6 +36,17 @@ pub(crate) fn select<'c>(
     Ok((name.as_str(), context))
 }
 
+/// True if the user has contexts. An unreadable file counts, so that its error is reported.
+pub(crate) fn has_stored_contexts() -> bool {
+    let Ok(path) = path() else {
+        return false;
+    };
+    match Contexts::load(&path) {
+        Ok(stored) => !stored.contexts.is_empty(),
+        Err(_) => true,
+    }
+}
+
 fn no_context_selected() -> Failure {
     let local_hint = if local::is_socket_denied() {
         "run gwctl with `sudo` to use the node on this machine"

@@ -3,6 +3,7 @@
 use http::Method;
 use model::Kind;
 
+use super::local;
 use crate::{failure::Failure, output::command_name};
 
 /// The message for an address that does not serve the admin API.
@@ -66,8 +67,14 @@ pub(super) fn unreachable(reasons: &[String], is_local: bool) -> Failure {
     if is_local && mentions(&["Permission denied"]) {
         return failure.hint("run gwctl with sudo, or as the user that runs gwnode");
     }
+    if is_local && mentions(&[local::OTHER_USER]) {
+        return failure.hint("if that user runs your node, name the socket with --socket");
+    }
     if is_local {
-        return failure.hint("is gwnode running on this machine? If so, set --data or --socket");
+        return failure.hint(
+            "is gwnode running on this machine? If so, name the socket in its data directory: \
+             --socket DIR/admin.sock",
+        );
     }
 
     // The new CA of a cluster has the same name as the old one, so only the signature differs.

@@ -1,13 +1,66 @@
-//! Keeps context addresses up to date, so that gwctl works while any node is reachable.
+//! Keeps contexts up to date, so that gwctl works while any node is reachable.
 
+use base::contexts::LocalSocket;
 use model::api::{ClusterStatus, GetCa};
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 
 use super::{
     Client,
-    context::{Contexts, path},
+    context::{self, Context, Contexts, path},
+    local,
 };
 use crate::failure::Failure;
+
+/// The name of a context for a socket. If it is taken, it gets a number.
+const SOCKET_CONTEXT: &str = "local";
+
+/// Makes plain `gwctl` use the cluster of the node at `socket`, to which `client` is connected.
+/// Returns the name of the selected context, or `None` if `gwctl` uses this cluster already.
+pub(crate) async fn select_local_node(
+    client: &Client,
+    socket: &LocalSocket,
+) -> Result<Option<String>, Failure> {
+    // Without contexts, gwctl finds the node of a service or container by itself.
+    if !context::has_stored_contexts() && local::socket().as_ref() == Some(&socket.path) {
+        return Ok(None);
+    }
+
+    let ca = fetch_ca(client).await?;
+    let path = path()?;
+    let mut contexts = Contexts::load(&path)?;
+    if let Ok((_, current)) = context::select(&contexts, None)
+        && !current.token.is_empty()
+        && is_same_ca(&current.ca, &ca)
+    {
+        return Ok(None);
+    }
+
+    let socket = local::pin(socket)?;
+    let name = socket_context_name(&contexts, &socket);
+    let context = Context {
+        ca,
+        socket: Some(socket),
+        ..Context::default()
+    };
+    contexts.contexts.insert(name.clone(), context);
+    contexts.current = Some(name.clone());
+    contexts.save(&path)?;
+    Ok(Some(name))
+}
+
+/// Returns the first name that is free, or whose context has only this socket and no token.
+fn socket_context_name(contexts: &Contexts, socket: &LocalSocket) -> String {
+    let mut name = SOCKET_CONTEXT.to_owned();
+    let mut number = 1;
+    while let Some(stored) = contexts.contexts.get(&name) {
+        if stored.token.is_empty() && stored.socket.as_ref() == Some(socket) {
+            break;
+        }
+        number += 1;
+        name = format!("{SOCKET_CONTEXT}-{number}");
+    }
+    name
+}
 
 /// Stores the member addresses in the user's contexts for this cluster. Errors are ignored, because
 /// the command itself has succeeded.

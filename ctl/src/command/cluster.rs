@@ -8,6 +8,7 @@ pub(crate) mod status;
 
 use std::{path::PathBuf, time::Duration};
 
+use base::contexts::LocalSocket;
 use clap::{Args, Subcommand};
 use model::api::{
     CaCertificate, CreateJoinToken, DeleteJoinToken, FreezeConfig, FreezeRequest, JoinTokenRequest,
@@ -106,22 +107,15 @@ pub(crate) struct LocalNode {
 }
 
 impl LocalNode {
-    fn data_dir(&self) -> PathBuf {
-        self.data.clone().unwrap_or_else(local::data_dir)
+    fn socket(&self, global: &Global) -> LocalSocket {
+        match &global.socket {
+            Some(path) => path.clone().into(),
+            None => local::find_socket(self.data.clone()),
+        }
     }
 
     fn client(&self, global: &Global) -> Client {
-        let socket = match &global.socket {
-            Some(socket) => socket.clone(),
-            None => self.data_dir().join("admin.sock"),
-        };
-        Client::socket(socket, global.timeout)
-    }
-
-    fn absolute_data_dir(&self) -> String {
-        let path = self.data_dir();
-        let absolute = std::path::absolute(&path).unwrap_or(path);
-        absolute.display().to_string()
+        Client::socket(self.socket(global), global.timeout)
     }
 }
 
@@ -230,7 +224,7 @@ impl TokenCommand {
                         "id:      {}\nexpires: {}\n\n{}",
                         sanitize(&created.id),
                         format_expiry(created.expires_at_ms),
-                        form::join_command(&created.address, &created.token, &created.data),
+                        form::join_command(&created.address, &created.token),
                     )
                 })
             }

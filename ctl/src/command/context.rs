@@ -125,11 +125,16 @@ fn add(global: &Global, mut contexts: Contexts, path: &Path, name: &str) -> Resu
 
 fn show(global: &Global, contexts: &Contexts, name: Option<&str>) -> Result<(), Failure> {
     let (name, context) = select(contexts, name)?;
-    let without_token = json!({ "name": name, "addresses": context.addresses, "ca": context.ca });
-    output::print(global.output, &without_token, |_| {
-        let addresses = sanitize(&context.addresses.join(", "));
-        format!("name:      {}\naddresses: {addresses}\n", sanitize(name))
-    })
+    let mut without_token =
+        json!({ "name": name, "addresses": context.addresses, "ca": context.ca });
+    let addresses = sanitize(&context.addresses.join(", "));
+    let mut text = format!("name:      {}\naddresses: {addresses}\n", sanitize(name));
+    if let Some(socket) = &context.socket {
+        let path = socket.path.to_string_lossy();
+        text += &format!("socket:    {}\n", sanitize(&path));
+        without_token["socket"] = json!(path);
+    }
+    output::print(global.output, &without_token, |_| text)
 }
 
 fn trust(
@@ -159,7 +164,11 @@ fn format_table(contexts: &Contexts) -> String {
     for (name, context) in &contexts.contexts {
         let is_current = contexts.current.as_ref() == Some(name);
         let mark = if is_current { "*" } else { "" };
-        table.row([name.clone(), mark.to_owned(), context.addresses.join(",")]);
+        let addresses = match &context.socket {
+            Some(socket) => socket.path.display().to_string(),
+            None => context.addresses.join(","),
+        };
+        table.row([name.clone(), mark.to_owned(), addresses]);
     }
     table.text()
 }

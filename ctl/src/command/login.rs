@@ -58,6 +58,8 @@ impl Login {
         let login = client.call_with(&LogIn {}, &request).await?;
 
         context.token = login.token;
+        // Otherwise the context would have the role admin again after a logout.
+        context.socket = None;
         contexts.contexts.insert(name.clone(), context);
         // Later commands with the same options must use this token, and not another cluster's.
         if global.context.is_none() || contexts.current.is_none() {
@@ -258,6 +260,7 @@ mod tests {
             addresses: vec!["gw:9000".to_owned()],
             token: String::new(),
             ca,
+            socket: None,
         }
     }
 

@@ -1,7 +1,5 @@
 //! `gwctl token`: manages tokens for the admin API.
 
-use std::net::IpAddr;
-
 use clap::{Subcommand, ValueEnum};
 use model::{
     Name,
@@ -66,7 +64,7 @@ fn format_new_token(created: &TokenWithContext, addresses: &[String]) -> String 
         sanitize(&created.token),
         sanitize(&created.context),
     );
-    if addresses.iter().all(|address| is_loopback(address)) {
+    if addresses.iter().all(|address| client::is_loopback(address)) {
         text.push_str(&format!(
             "\nThis works only on this machine: the nodes serve the admin API at {}. To change \
              that, start them with --admin ADDRESS:9000.\n",
@@ -74,13 +72,6 @@ fn format_new_token(created: &TokenWithContext, addresses: &[String]) -> String 
         ));
     }
     text
-}
-
-fn is_loopback(address: &str) -> bool {
-    let Some(host) = client::host(address) else {
-        return false;
-    };
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 /// Commands for admin tokens.
@@ -163,6 +154,7 @@ async fn create(global: &Global, request: &AdminTokenRequest) -> Result<(), Fail
         addresses: addresses.clone(),
         token: token.clone(),
         ca,
+        socket: None,
     })?;
     let created = TokenWithContext { id, token, context };
     output::print(global.output, &created, |created| {

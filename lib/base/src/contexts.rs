@@ -55,6 +55,26 @@ pub struct Context {
     pub token: String,
     /// The cluster's CA certificate in PEM format.
     pub ca: String,
+    /// The socket of a member on this machine, which is used while there is no token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub socket: Option<LocalSocket>,
+}
+
+/// The admin socket of a node on this machine.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LocalSocket {
+    /// The path of the socket. It is absolute in a context.
+    pub path: PathBuf,
+    /// The user that must listen on the socket, because another user may be able to replace it.
+    /// `None` accepts any user.
+    pub uid: Option<u32>,
+}
+
+impl From<PathBuf> for LocalSocket {
+    fn from(path: PathBuf) -> Self {
+        Self { path, uid: None }
+    }
 }
 
 impl std::fmt::Debug for Context {
@@ -170,6 +190,12 @@ impl Contexts {
                 quote(&context.token),
                 quote(&context.ca),
             );
+            if let Some(LocalSocket { path, uid }) = &context.socket {
+                let _ = writeln!(text, "socket.path = {}", quote(&path.to_string_lossy()));
+                if let Some(uid) = uid {
+                    let _ = writeln!(text, "socket.uid = {uid}");
+                }
+            }
         }
         text
     }
@@ -213,6 +239,10 @@ mod tests {
             addresses: vec!["127.0.0.1:9081".into(), "[::1]:9082".into()],
             token: "gwa1.a\"\\\u{7f}".into(),
             ca: "-----BEGIN CERTIFICATE-----\nA\n-----END CERTIFICATE-----\n".into(),
+            socket: Some(LocalSocket {
+                path: "/a \"b\"/admin.sock".into(),
+                uid: Some(1000),
+            }),
         };
         let contexts = Contexts {
             current: Some("a.b c".into()),

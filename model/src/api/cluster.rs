@@ -145,7 +145,7 @@ pub struct NewJoinToken {
     pub token: String,
     /// The peer address of a member, which is needed for `gwctl cluster join`.
     pub address: String,
-    /// The data directory of the responding node. New nodes often use the same path.
+    /// The data directory of the responding node.
     pub data: String,
     /// When the token expires, in milliseconds since the Unix epoch.
     pub expires_at_ms: u64,

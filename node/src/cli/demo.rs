@@ -311,6 +311,7 @@ async fn form_cluster(first: &Node, others: &[Node], file: &Path) -> anyhow::Res
         addresses,
         token: formed.admin_token,
         ca: formed.ca_certificate,
+        socket: None,
     };
     DemoState { context, key: None }.write(file)?;
 

@@ -222,6 +222,7 @@ async fn install_context(node: &Node, member: &Member) -> anyhow::Result<Install
         addresses,
         token: token.text(),
         ca: member.identity.ca_pem(),
+        socket: None,
     };
     let installed = Installed::new(&contexts::path()?, CONTEXT, context)?;
 

@@ -79,6 +79,7 @@ mod tests {
             addresses: vec!["a:1".to_owned()],
             token: "t".to_owned(),
             ca: "c\n".to_owned(),
+            socket: None,
         };
         let current = || Contexts::load(&path).unwrap().current;
         drop(Installed::new(&path, "demo", context.clone()).unwrap());

@@ -29,7 +29,11 @@ pub(crate) fn decode(line: &str) -> Result<Context, Failure> {
 
     let damaged = || Failure::usage("the line is incomplete or mistyped").hint("copy it again");
     let json = URL_SAFE_NO_PAD.decode(encoded).map_err(|_| damaged())?;
-    let context = serde_json::from_slice(&json).map_err(|_| damaged())?;
+    let context: Context = serde_json::from_slice(&json).map_err(|_| damaged())?;
+    // The author of the line must not choose a socket on this machine.
+    if context.socket.is_some() {
+        return Err(damaged());
+    }
     check(context)
 }
 
@@ -51,11 +55,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_line_cannot_select_a_socket() {
+        let context = Context {
+            socket: Some(std::path::PathBuf::from("/tmp/admin.sock").into()),
+            ..Context::default()
+        };
+        let refused = decode(&encode(&context).unwrap()).unwrap_err();
+        assert!(refused.text.contains("mistyped"), "{refused:?}");
+    }
+
+    #[test]
     fn incomplete_and_wrong_lines_are_refused() {
         let context = Context {
             addresses: vec!["[::1]:9000".into()],
             token: "gwa1.a".into(),
             ca: "x".into(),
+            socket: None,
         };
         let line = encode(&context).unwrap();
         assert!(

@@ -14,7 +14,7 @@ use model::{
 use super::{LocalNode, status};
 use crate::{
     client::{
-        Client, NodeNames,
+        self, Client, NodeNames,
         context::{Context, Contexts, path},
         members,
     },
@@ -71,25 +71,28 @@ pub(crate) struct Join {
     within: Duration,
 }
 
-/// Returns the command with which another node can join. The new node probably uses the same path
-/// for its data directory as this node. `echo` is built into the shell, so the token does
-/// not appear in the process list. If gwctl runs under sudo, the command uses sudo too.
-pub(super) fn join_command(address: &str, token: &str, data_dir: &str) -> String {
+/// Returns the command with which another node can join. `echo` is built into the shell, so the
+/// token does not appear in the process list. If gwctl runs under sudo, the command uses sudo too.
+pub(super) fn join_command(address: &str, token: &str) -> String {
     let is_under_sudo = std::env::var_os("SUDO_USER").is_some_and(|user| !user.is_empty());
     let sudo = if is_under_sudo { "sudo " } else { "" };
-    let user = if is_under_sudo {
+    let conditions = if is_under_sudo {
         ""
     } else {
-        " as the same user"
+        " as the same user and in the same folder"
     };
-    format!(
-        "On a new machine, start gwnode, and then run{user}:\n\n\
-         echo {} | {sudo}gwctl cluster join {} --token-file - --data {}\n\n\
-         `--data` is the data directory of the new node.\n",
-        sanitize(token),
-        sanitize(address),
-        shell_quote(&sanitize(data_dir)),
-    )
+    let mut text = format!(
+        "On a new machine, start gwnode, and then run{conditions}:\n\n\
+         echo {} | {sudo}gwctl cluster join {} --token-file -\n\n\
+         If you have chosen a data directory for the new node, add `--data DIR`.\n",
+        shell_quote(&sanitize(token)),
+        shell_quote(&sanitize(address)),
+    );
+    if client::is_loopback(address) {
+        text += "Other machines can't reach this address. For them, restart this node with \
+                 `--advertise ADDRESS:7000`, and create a new token.\n";
+    }
+    text
 }
 
 /// Quotes a word for the shell, if necessary.
@@ -127,6 +130,7 @@ impl Init {
             addresses: vec![formed.admin.clone()],
             token: formed.admin_token.clone(),
             ca: formed.ca_certificate.clone(),
+            socket: None,
         };
         contexts.contexts.insert(name.clone(), context);
         contexts.current = Some(name.clone());
@@ -137,7 +141,6 @@ impl Init {
             Err(error) => format!("not saved: {error}"),
         };
 
-        let data_dir = self.local.absolute_data_dir();
         let names = client.node_names().await;
         output::print(global.output, &formed, |formed| {
             format!(
@@ -147,7 +150,7 @@ impl Init {
                 names.name(formed.node_id),
                 sanitize(&formed.admin_token),
                 sanitize(&saved_as),
-                join_command(&formed.join_address, &formed.join_token, &data_dir),
+                join_command(&formed.join_address, &formed.join_token),
             )
         })
     }
@@ -159,9 +162,9 @@ impl Join {
         let client = self.local.client(global);
         let token = self.read_token()?;
         let request = JoinRequest {
-            address: self.address,
+            address: self.address.clone(),
             token,
-            advertise: self.advertise,
+            advertise: self.advertise.clone(),
         };
         let joined = client.call_with(&JoinCluster {}, &request).await?;
 
@@ -170,6 +173,7 @@ impl Join {
                 .await
                 .map_err(|_| not_caught_up(&joined))?;
         let status = status::wait_for_gossip(&client, status).await;
+        self.select_context(global, &client).await;
         members::update_contexts(&client, &status).await;
 
         let name = NodeNames::from(&status).name(id);
@@ -181,6 +185,20 @@ impl Join {
         output::print(global.output, &status, |status| {
             format!("Node {name} {outcome}.\n{}\n", status::summary(status))
         })
+    }
+
+    /// Makes plain `gwctl` use the joined cluster. The join has succeeded even if this fails.
+    async fn select_context(&self, global: &Global, client: &Client) {
+        let socket = self.local.socket(global);
+        match members::select_local_node(client, &socket).await {
+            Ok(Some(name)) => output::note(&format!("gwctl now uses this node (context {name}).")),
+            Ok(None) => {}
+            Err(failure) => output::warn(&[format!(
+                "no context was saved ({}). Use `gwctl --socket {}`",
+                failure.text,
+                socket.path.display()
+            )]),
+        }
     }
 
     fn read_token(&self) -> Result<String, Failure> {
@@ -248,12 +266,14 @@ mod tests {
 
     #[test]
     fn the_join_command_is_quoted_for_the_shell() {
-        for (data, word) in [
-            ("/var/lib/phalanx", "--data /var/lib/phalanx\n"),
-            ("/a b/it's", "--data '/a b/it'\\''s'\n"),
-        ] {
-            let command = join_command("n1:7000", "gwj1.a", data);
-            assert!(command.contains(word), "{command}");
-        }
+        let command = join_command("[fd00::1]:7000", "gwj1.a");
+        let line = "echo gwj1.a | gwctl cluster join '[fd00::1]:7000' --token-file -\n";
+        assert!(command.replace("sudo ", "").contains(line), "{command}");
+    }
+
+    #[test]
+    fn a_join_command_with_a_loopback_address_says_how_to_open_the_node() {
+        assert!(join_command("127.0.0.1:7000", "gwj1.a").contains("--advertise"));
+        assert!(!join_command("10.0.0.1:7000", "gwj1.a").contains("--advertise"));
     }
 }

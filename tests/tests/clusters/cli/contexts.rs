@@ -1,7 +1,7 @@
 //! Contexts of gwctl: which cluster it connects to, and with which credentials.
 
 use phalanx_tests::gwctl::{Gwctl, formed};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 fn addresses(gwctl: &Gwctl) -> Vec<String> {
     let shown = gwctl.json("context show");
@@ -195,7 +195,7 @@ fn a_second_administrator_needs_one_line() {
 }
 
 #[test]
-fn the_printed_join_command_works_as_printed() {
+fn the_printed_join_command_works_on_another_machine_and_selects_its_node() {
     let dir = tempfile::tempdir().unwrap();
     let (mut cluster, gwctl) = formed(dir.path());
     let under_sudo = gwctl
@@ -216,30 +216,42 @@ fn the_printed_join_command_works_as_printed() {
         .expect("a command")
         .to_owned();
 
-    // Only the data directory differs, because both nodes are on this machine.
-    let old = cluster.nodes[0].data.display().to_string();
-    let data = cluster.add().data.display().to_string();
-    assert!(command.ends_with(&format!("--data {old}")), "{command}");
+    // The other machine has its own folder, and a context of another cluster.
+    let machine = tempfile::tempdir().unwrap();
+    let (_other_cluster, other) = formed(machine.path());
+    let data = cluster.add().data.clone();
+    std::os::unix::fs::symlink(&data, machine.path().join("phalanx-data")).unwrap();
     let (token, join) = command
         .strip_prefix("echo ")
         .unwrap()
         .split_once(" | gwctl ")
         .unwrap();
-    let joined = gwctl.feed(&join.replace(&old, &data), token);
-    assert_eq!(joined.code, 0, "{}{}", joined.out, joined.err);
+    let join_with = |gwctl: &Gwctl| {
+        let mut command = gwctl.command(join);
+        command.current_dir(machine.path());
+        let joined = Gwctl::finish(command, token);
+        assert_eq!(joined.code, 0, "{joined:?}");
+        joined.out
+    };
+    gwctl.must("consumer add acme");
+    join_with(&other);
+    assert!(join_with(&other).contains("was already a member"));
     assert_eq!(
-        addresses(&gwctl).len(),
-        2,
-        "the context learns the new node"
+        other.json("context list")["items"],
+        json!(["local", "test"])
     );
 
-    let again = gwctl.feed(&join.replace(&old, &data), token);
-    assert!(
-        again.code == 0 && again.out.contains("was already a member"),
-        "{}{}",
-        again.out,
-        again.err
-    );
+    // A context with a token of this cluster stays selected, and learns the new node.
+    join_with(&gwctl);
+    assert_eq!(gwctl.json("context list")["items"], json!(["test"]));
+    assert_eq!(addresses(&gwctl).len(), 2);
+
+    // A token or an address is never replaced by the socket, which has the role admin.
+    other.fails("consumer get acme --token wrong", 7, "token");
+    other.fails("consumer get acme --address 127.0.0.1:1", 7, "no token");
+
+    cluster.nodes[0].kill();
+    other.must("consumer get acme");
 }
 
 #[test]
