@@ -95,7 +95,10 @@ pub(super) fn unreachable(reasons: &[String], is_local: bool) -> Failure {
     if mentions(&[NO_ADMIN_PORT, "certificate"]) {
         return failure;
     }
-    failure.hint("is gwnode running there? To use another address: --address HOST:PORT")
+    failure.hint(
+        "is gwnode running there? To find the cluster at another address, and update the context: \
+         gwctl cluster status --address HOST:PORT",
+    )
 }
 
 #[cfg(test)]

@@ -67,7 +67,9 @@ fn format_new_token(created: &TokenWithContext, addresses: &[String]) -> String 
     if addresses.iter().all(|address| client::is_loopback(address)) {
         text.push_str(&format!(
             "\nThis works only on this machine: the nodes serve the admin API at {}. To change \
-             that, start them with --admin ADDRESS:9000.\n",
+             that, restart them with --admin ADDRESS:9000. Then update your context, and create a \
+             new token:\n\n\
+             gwctl cluster status --address ADDRESS:9000\n",
             sanitize(&addresses.join(", "))
         ));
     }

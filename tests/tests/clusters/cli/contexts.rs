@@ -255,6 +255,28 @@ fn the_printed_join_command_works_on_another_machine_and_selects_its_node() {
 }
 
 #[test]
+fn the_advice_for_a_new_admin_address_updates_the_context() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut cluster, gwctl) = formed(dir.path());
+    let printed = gwctl.must("token create --role viewer --label second");
+    let advice = printed
+        .lines()
+        .find_map(|line| line.strip_prefix("gwctl "))
+        .expect(&printed);
+
+    let node = &mut cluster.nodes[0];
+    node.kill();
+    node.admin_tls = phalanx_tests::node::free_port();
+    node.start();
+    gwctl.fails("route list", 5, "gwctl cluster status --address");
+
+    let advice = advice.replace("ADDRESS:9000", &node.admin_tls.to_string());
+    phalanx_tests::until_true("the context has the new address", || {
+        gwctl.run(&advice).code == 0 && gwctl.run("route list").code == 0
+    });
+}
+
+#[test]
 fn a_token_is_cleaned_and_checked_wherever_it_comes_from() {
     let dir = tempfile::tempdir().unwrap();
     let (cluster, gwctl) = formed(dir.path());
