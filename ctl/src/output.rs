@@ -10,7 +10,7 @@ pub(crate) mod table;
 pub(crate) mod time;
 pub(crate) mod tokens;
 
-use std::io::Write;
+use std::{io::Write, pin::pin, time::Duration};
 
 use clap::ValueEnum;
 use model::{Kind, api::Items};
@@ -48,6 +48,24 @@ pub(crate) fn write(text: &str) -> Result<(), Failure> {
 /// Writes a line to standard error. Errors are ignored.
 pub(crate) fn note(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
+}
+
+/// Reports a step on standard error, and adds dots to its line until `work` is done.
+pub(crate) async fn step<T>(
+    title: &str,
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    const DOT_INTERVAL: Duration = Duration::from_millis(500);
+
+    let _ = write!(std::io::stderr(), "{title} ...");
+    let mut work = pin!(work);
+    loop {
+        if let Ok(result) = tokio::time::timeout(DOT_INTERVAL, &mut work).await {
+            note(if result.is_ok() { " done" } else { " failed" });
+            return result;
+        }
+        let _ = write!(std::io::stderr(), ".");
+    }
 }
 
 /// Writes each line of `text` to standard error.

@@ -201,8 +201,6 @@ impl Node {
             .command()
             .args(&self.subcommand)
             .args([
-                "--promote-after",
-                "200ms",
                 "--workers",
                 &self.workers.to_string(),
                 "--grace",
@@ -222,6 +220,7 @@ impl Node {
                 "--advertise",
                 &self.peer.to_string(),
             ])
+            .env("PHALANX_PROMOTE_AFTER", "200ms")
             .envs(&self.environment)
             .stdin(Stdio::null())
             .stdout(Stdio::null())

@@ -32,7 +32,7 @@ use crate::{
 pub(crate) enum Command {
     /// Form a new cluster with the node on this machine.
     Init(form::Init),
-    /// Let the node on this machine join a cluster, and wait until it is a voter or non-voter.
+    /// Let the node on this machine join a cluster, and wait until it serves the config.
     Join(form::Join),
     /// Show the cluster and its members. Exits with code 5 if the cluster refuses changes.
     Status,

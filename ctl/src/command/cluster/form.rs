@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use base::secret::Form;
 use clap::Args;
-use model::{
-    NodeId,
-    api::{
-        ClusterStatus, GetCluster, InitCluster, InitRequest, JoinCluster, JoinRequest, JoinResult,
-    },
+use model::api::{
+    CheckReadiness, ClusterStatus, GetCluster, InitCluster, InitRequest, JoinCluster, JoinRequest,
+    JoinResult,
 };
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{LocalNode, status};
 use crate::{
@@ -26,7 +25,10 @@ use crate::{
 };
 
 /// How often `join` checks whether the node has caught up.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a node that serves the config may need to hear all members, and to get a vote that is
+/// due at once. After this time, `join` reports the current state.
+const SETTLING_MAX: Duration = Duration::from_millis(1_500);
 /// The name of the context that `init` stores, unless this name is taken.
 const DEFAULT_CONTEXT: &str = "default";
 
@@ -61,7 +63,10 @@ pub(crate) struct Join {
     /// `host:port` at which other nodes can reach this node. Overrides the node's setting.
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
-    /// How long to wait until the node is a voter or non-voter.
+    /// Also wait until the node votes, or the cluster has chosen it as a non-voter.
+    #[arg(long)]
+    wait_for_vote: bool,
+    /// How long to wait after the cluster has admitted the node.
     #[arg(
         long,
         default_value = "2m",
@@ -157,7 +162,7 @@ impl Init {
 }
 
 impl Join {
-    /// Joins the cluster and waits until the node is a voter or non-voter.
+    /// Joins the cluster and waits until the node serves the config.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = self.local.client(global);
         let token = self.read_token()?;
@@ -166,24 +171,22 @@ impl Join {
             token,
             advertise: self.advertise.clone(),
         };
-        let joined = client.call_with(&JoinCluster {}, &request).await?;
+        let step = format!("Joining through {}", sanitize(&self.address));
+        let admission = client.call_with(&JoinCluster {}, &request);
+        let joined = output::step(&step, Box::pin(admission)).await?;
 
-        let (status, id) =
-            tokio::time::timeout(self.within, wait_until_caught_up(&client, &joined))
-                .await
-                .map_err(|_| not_caught_up(&joined))?;
-        let status = status::wait_for_gossip(&client, status).await;
+        let deadline = Instant::now() + self.within;
+        let serving = Box::pin(wait_until_serving(&client, &joined, deadline));
+        let mut status = output::step("Loading the config of the cluster", serving).await?;
         self.select_context(global, &client).await;
         members::update_contexts(&client, &status).await;
 
-        let name = NodeNames::from(&status).name(id);
-        let outcome = if joined.was_member {
-            "was already a member"
-        } else {
-            "joined"
-        };
+        if self.wait_for_vote {
+            let voting = Box::pin(wait_for_vote(&client, deadline));
+            status = output::step("Waiting for a vote", voting).await?;
+        }
         output::print(global.output, &status, |status| {
-            format!("Node {name} {outcome}.\n{}\n", status::summary(status))
+            format_join(&joined, status)
         })
     }
 
@@ -210,42 +213,91 @@ impl Join {
     }
 }
 
-/// Polls the local node until it is a voter or non-voter in a cluster with a quorum. Returns the
-/// last status and the id of the node.
-async fn wait_until_caught_up(client: &Client, joined: &JoinResult) -> (ClusterStatus, NodeId) {
-    let mut interval = tokio::time::interval(POLL_INTERVAL);
-    loop {
-        interval.tick().await;
-
-        // The node has just joined and may not respond yet, so errors are ignored.
-        let Ok(status) = client.call(&GetCluster {}).await else {
-            continue;
-        };
-        if let Some(id) = final_node_id(joined, &status)
-            && status.quorum
-            && is_promoted(&status, id)
-        {
-            return (status, id);
+/// Polls the local node until it is ready, and its status meets the condition. Returns `None` at
+/// the deadline.
+async fn poll_status(
+    client: &Client,
+    deadline: Instant,
+    condition: impl Fn(&ClusterStatus) -> bool,
+) -> Option<ClusterStatus> {
+    let polling = async {
+        loop {
+            // The node may restart or not respond yet, so errors are ignored.
+            if client.call(&CheckReadiness {}).await.is_ok()
+                && let Ok(status) = client.call(&GetCluster {}).await
+                && condition(&status)
+            {
+                return status;
+            }
+            sleep(POLL_INTERVAL).await;
         }
+    };
+    timeout_at(deadline, polling).await.ok()
+}
+
+async fn wait_until_serving(
+    client: &Client,
+    joined: &JoinResult,
+    deadline: Instant,
+) -> Result<ClusterStatus, Failure> {
+    let Some(serving) = poll_status(client, deadline, |status| is_serving(joined, status)).await
+    else {
+        let readiness = client.call(&CheckReadiness {}).await;
+        let reasons = readiness.err().map(|failure| failure.text);
+        return Err(not_caught_up(joined).with_lines(Vec::from_iter(reasons)));
+    };
+    let settled = poll_status(client, Instant::now() + SETTLING_MAX, is_settled).await;
+    match settled {
+        Some(status) => Ok(status),
+        None => Ok(client.call(&GetCluster {}).await.unwrap_or(serving)),
     }
 }
 
-/// Returns the id that the node has as a member. A node that joins a restored cluster restarts with
-/// a new id, so this is `None` until then.
-fn final_node_id(joined: &JoinResult, status: &ClusterStatus) -> Option<NodeId> {
-    if joined.restarts {
-        status.node_id.filter(|id| *id != joined.node_id)
+async fn wait_for_vote(client: &Client, deadline: Instant) -> Result<ClusterStatus, Failure> {
+    let status = poll_status(client, deadline, has_final_role).await;
+    status.ok_or_else(|| {
+        Failure::unknown("the node serves the config, but does not vote yet")
+            .hint("`gwctl cluster status` shows the node as a learner until it votes")
+    })
+}
+
+/// True if a majority has confirmed that the node serves the newest config.
+fn is_serving(joined: &JoinResult, status: &ClusterStatus) -> bool {
+    // A node that joins a restored cluster restarts with a new id.
+    let awaits_restart = joined.restarts && status.node_id == Some(joined.node_id);
+    !awaits_restart && status.quorum && status.confirmed_ms.is_some()
+}
+
+/// True if the node has heard all members, and no vote is due at once. The third member gets one,
+/// and a user may stop another node as soon as `join` returns.
+fn is_settled(status: &ClusterStatus) -> bool {
+    let is_vote_due = status.members.len() == 3 && !has_final_role(status);
+    !is_vote_due && status.expected_members().all(status::is_healthy)
+}
+
+/// True if the responding node is a member, and no longer a learner.
+fn has_final_role(status: &ClusterStatus) -> bool {
+    status::responder(status).is_some_and(|member| member.role != "learner")
+}
+
+fn format_join(joined: &JoinResult, status: &ClusterStatus) -> String {
+    let name = NodeNames::from(status).name(status.node_id.unwrap_or(joined.node_id));
+    let outcome = if joined.was_member {
+        "was already a member"
     } else {
-        Some(joined.node_id)
+        "joined"
+    };
+    let vote = match status::responder(status).map(|member| member.role.as_str()) {
+        Some("leader" | "voter") => "It votes.",
+        Some("non-voter") => "It does not vote: the cluster has chosen it as a non-voter.",
+        _ => "It does not vote yet. To wait for that: gwctl cluster wait",
+    };
+    let mut summary = status::summary(status);
+    if !status.expected_members().all(status::is_healthy) {
+        summary += "\nIf `gwctl cluster status` keeps showing this, check that all nodes run, and \
+                    reach each other's peer port by TCP and UDP.";
     }
-}
-
-/// True if the node is a member, and no longer a learner.
-fn is_promoted(status: &ClusterStatus, id: NodeId) -> bool {
-    status
-        .members
-        .iter()
-        .any(|member| member.id == id && member.role != "learner")
+    format!("Node {name} {outcome}, and serves the config.\n{vote}\n{summary}\n")
 }
 
 /// Returns the error for a node that has joined, but was not ready before `--within` elapsed.
@@ -254,10 +306,8 @@ fn not_caught_up(joined: &JoinResult) -> Failure {
         return Failure::unknown("the node has not come back in the restored cluster yet")
             .hint("start the node if it has exited, and read its log");
     }
-    Failure::unknown("the node has joined, but has not caught up yet").hint(
-        "this continues in the background: `gwctl cluster status` shows the node as a learner \
-         until then",
-    )
+    Failure::unknown("the node has joined, but does not serve the config yet")
+        .hint("this continues in the background: read the node's log, or repeat this command")
 }
 
 #[cfg(test)]

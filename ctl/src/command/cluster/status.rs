@@ -25,20 +25,8 @@ use crate::{
 const STABLE_FOR: Duration = Duration::from_secs(5);
 /// The polling interval of `wait`.
 const WAIT_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a new member may need to hear the gossip of all others.
-const FIRST_GOSSIP_MAX: Duration = Duration::from_secs(4);
 
-/// Returns the status of a node that has just joined, once the node has heard all running members.
-pub(super) async fn wait_for_gossip(client: &Client, mut status: ClusterStatus) -> ClusterStatus {
-    let deadline = Instant::now() + FIRST_GOSSIP_MAX;
-    while Instant::now() < deadline && !status.expected_members().all(is_healthy) {
-        tokio::time::sleep(WAIT_INTERVAL).await;
-        status = client.call(&GetCluster {}).await.unwrap_or(status);
-    }
-    status
-}
-
-fn is_healthy(member: &MemberStatus) -> bool {
+pub(super) fn is_healthy(member: &MemberStatus) -> bool {
     member.health == "healthy"
 }
 
@@ -128,7 +116,7 @@ fn is_cluster_ready(status: &ClusterStatus, revision: Revision) -> bool {
 }
 
 /// Returns the member that has sent this status.
-fn responder(status: &ClusterStatus) -> Option<&MemberStatus> {
+pub(super) fn responder(status: &ClusterStatus) -> Option<&MemberStatus> {
     let id = status.node_id?;
     status.members.iter().find(|member| member.id == id)
 }

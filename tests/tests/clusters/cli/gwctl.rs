@@ -1,6 +1,10 @@
 //! Tests `gwctl` from end to end, with real nodes.
 
-use phalanx_tests::{Origin, gwctl::formed, http, until_true};
+use phalanx_tests::{
+    Cluster, Origin,
+    gwctl::{Gwctl, formed},
+    gwnode, http, until_true,
+};
 use serde_json::Value;
 
 #[test]
@@ -128,6 +132,49 @@ fn documents_can_be_planned_applied_pruned_and_exported() {
             output.err
         );
     }
+}
+
+#[test]
+fn a_join_returns_once_the_node_serves_and_can_wait_for_its_vote() {
+    let dir = tempfile::tempdir().unwrap();
+    let gwctl = Gwctl::new(dir.path());
+    let settings = [("PHALANX_PROMOTE_AFTER".to_owned(), "1h".to_owned())];
+    let mut cluster = Cluster::form_of(gwnode(), settings.into(), 1);
+    let origin = Origin::start();
+    cluster.route_to(&origin, 0);
+    let [second, third] = [(); 2].map(|()| {
+        let address = cluster.nodes[0].peer;
+        let token = cluster.token();
+        let data = cluster.add().data.display();
+        format!("cluster join {address} --token {token} --data {data}")
+    });
+
+    let joined = gwctl.run(&second);
+    assert_eq!(
+        http::get(cluster.nodes[1].proxy, "/", &[]).unwrap().status,
+        200
+    );
+    assert!(
+        joined.code == 0 && joined.out.contains("does not vote yet"),
+        "{joined:?}"
+    );
+    assert!(
+        joined.err.starts_with("Joining ") && joined.err.contains("\nLoading "),
+        "{joined:?}"
+    );
+
+    // The step prints dots while it waits.
+    until_true("the wait for a vote times out", || {
+        let waited = gwctl.run(&format!("{second} --wait-for-vote --within 2s"));
+        assert_eq!(waited.code, 6, "{waited:?}");
+        waited.err.contains("Waiting for a vote ....")
+    });
+
+    let joined = gwctl.must(&format!("{third} --wait-for-vote"));
+    assert!(joined.contains("It votes."), "{joined}");
+    cluster.nodes[0].kill();
+    cluster.leader_among(&[1, 2]);
+    gwctl.must("consumer add acme");
 }
 
 #[test]
