@@ -96,7 +96,8 @@ model::declare_settings! {
         pub(crate) limits: gateway_proxy::Limits = group(),
         /// How long the node continues to accept connections after a SIGTERM, while `/readyz`
         /// already answers 503. Make this longer than the time between two health checks of your
-        /// load balancer
+        /// load balancer. A [removed node](../recipes/operations.md#remove-a-node) accepts
+        /// credentials for this long
         pub(crate) shutdown_delay: Duration = setting(Proxies, duration(), "0s"),
         /// How long open requests and connections may take to finish after a SIGTERM and
         /// `shutdown_delay`

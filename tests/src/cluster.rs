@@ -116,7 +116,7 @@ pub struct Cluster {
     folders: Vec<PathBuf>,
     program: PathBuf,
     /// Environment variables of new nodes.
-    environment: BTreeMap<String, String>,
+    pub environment: BTreeMap<String, String>,
     dir: TempDir,
 }
 

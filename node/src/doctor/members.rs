@@ -46,7 +46,8 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
             member.name_of(me)
         );
         let next = "take the node out of the load balancer, and stop it";
-        let clients = "are served with an outdated config by this node";
+        let clients = "get an outdated config from this node, and 503 if they need credentials or \
+                       shared limits";
         return vec![FoundProblem::new(ProblemKind::NoQuorum, "", what, clients, next).critical()];
     }
 

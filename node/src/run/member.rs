@@ -140,6 +140,11 @@ impl Runner {
             node.installed.clone(),
             node.freshness.clone(),
         ));
+        tasks.spawn(freshness::follow_removal(
+            consensus.clone(),
+            node.freshness.clone(),
+            node.settings.shutdown_delay,
+        ));
         tasks.spawn(clocks::keep_time(
             member.clone(),
             node.clocks.clone(),

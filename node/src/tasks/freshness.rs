@@ -54,6 +54,32 @@ pub(crate) async fn renew_periodically(
     }
 }
 
+/// Notifies the policies once this node was removed from its cluster. They keep working for
+/// `shutdown_delay` after the last confirmation, so that a load balancer can notice the removal.
+pub(crate) async fn follow_removal(
+    consensus: Consensus,
+    freshness: Arc<ConfigFreshness>,
+    shutdown_delay: Duration,
+) {
+    let mut cluster = consensus.cluster();
+    loop {
+        let is_removed = consensus.was_removed_itself() && !freshness.holds_for(shutdown_delay);
+        if is_removed && !freshness.is_removed() {
+            tracing::warn!(
+                "this node was removed from its cluster, and now refuses requests that need \
+                 credentials or shared limits. Stop it"
+            );
+        }
+        freshness.set_removed(is_removed);
+
+        // A node that has missed its removal learns of it from the other members instead.
+        tokio::select! {
+            Ok(()) = cluster.changed() => {}
+            () = tokio::time::sleep(INTERVAL) => {}
+        }
+    }
+}
+
 /// Returns true after the data plane has installed everything that was committed before this call.
 /// With `can_wait`, the check shares the leader's next heartbeats, which is cheaper but slower. The
 /// caller sets it while confirmations succeed.

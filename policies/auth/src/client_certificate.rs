@@ -223,6 +223,7 @@ impl Policy for ClientCertificatePolicy {
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+        exchange.check_freshness(None)?;
         let refuse = |reason| {
             let text = match reason {
                 reasons::CERTIFICATE_MISSING => "The connection has no client certificate.",

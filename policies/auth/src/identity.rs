@@ -79,19 +79,13 @@ impl Identity {
     /// Checks that a credential may be used for this request, before the credential is verified.
     ///
     /// # Errors
-    /// If this node is partitioned and the policy denies requests then, or if a cross-origin page
-    /// has forged the request.
+    /// If this node may miss revocations, or if a cross-origin page has forged the request.
     pub(super) fn check_request(
         &self,
         exchange: &Exchange<'_>,
         sources: &[CredentialSource],
     ) -> Result<(), Refusal> {
-        if let Some(max_age) = self.confirmed_within
-            && !exchange.freshness.holds_for(max_age)
-        {
-            let text = "Credentials can't be checked at the moment. Try again later.";
-            return Err(unavailable(Reason::Isolated, text));
-        }
+        exchange.check_freshness(self.confirmed_within)?;
         csrf::check(sources, exchange)
     }
 

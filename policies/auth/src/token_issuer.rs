@@ -155,6 +155,7 @@ impl Policy for TokenIssuer {
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+        exchange.check_freshness(None)?;
         if exchange.method != Method::POST {
             let mut response = error_response(TokenError::Request("Send a POST request."));
             *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;

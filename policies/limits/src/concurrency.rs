@@ -21,7 +21,7 @@ use crate::{
     reasons,
     refused::{CustomRefusal, RefusalSpec},
     reservation::{Reserved, Reserving, hold},
-    scope::{Counting, OnPartition},
+    scope::{Counting, OnPartition, PartitionRule},
 };
 
 /// The counter kind for concurrency limits, which is a part of a counter's key. Rate limits use
@@ -113,7 +113,7 @@ struct FixedSettings {
     /// The group that this policy variant is for, if the variant has separate counters.
     group: Option<Name>,
     rule: Rule,
-    on_partition: OnPartition,
+    on_partition: PartitionRule,
     refused: CustomRefusal,
 }
 
@@ -171,7 +171,7 @@ impl Spec {
             group: group_with_own_counters(&by, context.group),
             by,
             rule,
-            on_partition: self.on_partition.unwrap_or_default(),
+            on_partition: PartitionRule::new(scope, self.on_partition),
             refused,
         };
         Ok(Arc::new(FixedLimit(Arc::new(fixed))))

@@ -42,7 +42,7 @@ use crate::{
     partition::{self, Partition, Property},
     reasons,
     refused::CustomRefusal,
-    scope::OnPartition,
+    scope::PartitionRule,
 };
 
 /// Marks the counter kind of a limit of tokens, so that counting starts again when the unit of a
@@ -63,7 +63,7 @@ pub(crate) struct RateLimit {
     cost: Cost,
     /// The form in which `by` and `cost` need the request body.
     body: BodyUse,
-    on_partition: OnPartition,
+    on_partition: PartitionRule,
     is_shadow: bool,
     /// Creates the `RateLimit-Policy` header. `None` if responses have no such headers.
     policy_header: Option<fields::PolicyHeader>,

@@ -9,6 +9,6 @@ policy::declare_reasons! {
     /// Next: Raise its limit, or look for slow requests.
     TOO_MANY_IN_FLIGHT "too_many_in_flight" "exhausted" Client,
     /// The node can't reach the nodes that share a limit with it.
-    /// Next: Repair the network between the nodes (UDP).
+    /// Next: Repair the network between the nodes (UDP), or stop the node if it was removed.
     PARTITIONED "partitioned" "unavailable" Unreachable,
 }

@@ -51,10 +51,28 @@ impl Counting {
     }
 }
 
-impl OnPartition {
-    /// Refuses a request if this node is isolated and the policy refuses requests in this case.
+/// Decides whether a node may admit requests without the counts of the other nodes.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct PartitionRule {
+    scope: Scope,
+    on_partition: OnPartition,
+}
+
+impl PartitionRule {
+    pub(super) fn new(scope: Scope, on_partition: Option<OnPartition>) -> Self {
+        Self {
+            scope,
+            on_partition: on_partition.unwrap_or_default(),
+        }
+    }
+
+    /// Refuses a request for a shared limit if this node was removed, or if it is isolated and the
+    /// policy has `on_partition: deny`.
     pub(super) fn check(self, exchange: &Exchange<'_>) -> Result<(), Refusal> {
-        if self == Self::Deny && exchange.rates.limiter().is_isolated() {
+        let is_denied =
+            self.on_partition == OnPartition::Deny && exchange.rates.limiter().is_isolated();
+        let is_removed = self.scope == Scope::Cluster && exchange.freshness.is_removed();
+        if is_denied || is_removed {
             let text = "Rate limits can't be checked at the moment. Try again later.";
             return Err(Refusal::new(Code::Unavailable, reasons::PARTITIONED, text));
         }

@@ -117,6 +117,8 @@ fn load_key(format: Format, name: &Name, context: BuildContext<'_>) -> Result<hm
 
 impl Policy for Signature {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+        exchange.check_freshness(None)?;
+
         // The headers come first, so that no body is buffered for a request that can't pass.
         let signatures = self.read_signatures(exchange).map_err(refusal)?;
         if let Some(wait) = exchange.load_body(BodyUse::Raw)? {

@@ -10,13 +10,18 @@ use crate::{
     output,
 };
 
+const STOP_ADVICE: &str = "Stop this node now. It gets no more changes, and so no revocations of \
+                           keys.\nOnce it knows of its removal, it refuses requests that need \
+                           credentials or shared limits.\nThe join token that it used is no longer \
+                           valid.\n";
+
 /// Removes the node to which `client` is connected.
 pub(super) async fn leave(client: &Client) -> Result<(), Failure> {
     client
         .call(&LeaveCluster {})
         .await
         .map_err(explain_timeout)?;
-    output::write("The node has left the cluster. You can stop it now.\n")
+    output::write(&format!("The node has left the cluster.\n{STOP_ADVICE}"))
 }
 
 /// Removes a member from the cluster, and its address from this user's contexts.
@@ -48,7 +53,7 @@ pub(super) async fn remove(global: &Global, node: &str) -> Result<(), Failure> {
     }
 
     let mut text = format!(
-        "Node {} is no longer a member. Its id {id} is never used again.\n",
+        "Node {} is no longer a member. Its id {id} is never used again.\n{STOP_ADVICE}",
         names.name(id)
     );
     if !is_confirmed {

@@ -177,7 +177,7 @@ reasons! {
     /// Next: Look for the cause in the upstream, or raise `body_memory`.
     Overloaded "overloaded" "unavailable" Server,
     /// The node can't reach a majority, so it can't know which API keys were revoked.
-    /// Next: Repair the cluster: `gwctl cluster status`.
+    /// Next: Repair the cluster: `gwctl cluster status`. Stop the node if it was removed.
     Isolated "isolated" "unavailable" Unreachable,
     /// A policy waited longer than a minute for something that it needs, such as an answer.
     /// Next: Shorten the timeouts of the upstream that the policy asks.

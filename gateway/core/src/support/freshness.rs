@@ -7,7 +7,7 @@
 //! CLOCK_BOOTTIME, which continues while the machine sleeps.
 
 use std::{
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
@@ -32,6 +32,7 @@ impl Moment {
 pub struct ConfigFreshness {
     /// Milliseconds on CLOCK_BOOTTIME, or 0 before the first confirmation.
     confirmed_ms: AtomicU64,
+    is_removed: AtomicBool,
 }
 
 impl ConfigFreshness {
@@ -55,6 +56,23 @@ impl ConfigFreshness {
     /// True if the latest confirmation is at most this old.
     pub fn holds_for(&self, time: Duration) -> bool {
         self.age().is_some_and(|age| age <= time)
+    }
+
+    /// Records whether this node was removed from its cluster, and so gets no more changes.
+    pub fn set_removed(&self, is_removed: bool) {
+        self.is_removed.store(is_removed, Relaxed);
+    }
+
+    /// True if this node was removed from its cluster. A partition ends and a removal does not, so
+    /// policies then act as with their strictest `on_partition`.
+    pub fn is_removed(&self) -> bool {
+        self.is_removed.load(Relaxed)
+    }
+
+    /// True if a policy must not rely on the config: this node was removed, or the latest
+    /// confirmation is older than `max_age`.
+    pub fn is_stale(&self, max_age: Option<Duration>) -> bool {
+        self.is_removed() || max_age.is_some_and(|max_age| !self.holds_for(max_age))
     }
 }
 

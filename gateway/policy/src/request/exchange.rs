@@ -1,6 +1,6 @@
 //! The request as policies see it, and their decisions.
 
-use std::{borrow::Cow, pin::Pin, sync::Arc};
+use std::{borrow::Cow, pin::Pin, sync::Arc, time::Duration};
 
 use base::{budget::Permit, clock::Timestamp};
 use gateway_core::{
@@ -16,8 +16,8 @@ use gateway_core::{
     support::{freshness::ConfigFreshness, memory::Memory, rate_limits::RateLimits},
     tls::client::ClientCertificate,
 };
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
-use model::Name;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
+use model::{Code, Name};
 
 use crate::{
     Hooks, caller::Caller, directory::ScopedDirectory, outbound::Outbound,
@@ -130,6 +130,19 @@ impl<'a> Exchange<'a> {
     /// requests that the policy does not judge now, such as those for its own routes.
     pub fn exempt_decision(&mut self) {
         self.counting = Counting::Exempt;
+    }
+
+    /// Checks that this node can know of revocations. Call this before you accept a credential.
+    ///
+    /// # Errors
+    /// A 503 if this node was removed, or if no quorum has confirmed its config within `max_age`.
+    pub fn check_freshness(&self, max_age: Option<Duration>) -> Result<(), Refusal> {
+        if !self.freshness.is_stale(max_age) {
+            return Ok(());
+        }
+        let text = "Credentials can't be checked at the moment. Try again later.";
+        let refusal = Refusal::new(Code::Unavailable, Reason::Isolated, text);
+        Err(refusal.with_header(header::RETRY_AFTER, HeaderValue::from_static("5")))
     }
 
     /// Records the caller that this policy has identified, and sends the consumer's name to the

@@ -355,7 +355,7 @@ fn explain_decision(
 ) -> Option<String> {
     let why = match refusal.map(|refusal| refusal.reason) {
         Some(Reason::Isolated) => Some(
-            "this node is isolated from the cluster, and the policy has `on_partition: deny`"
+            "this node was removed, or it is isolated and the policy has `on_partition: deny`"
                 .to_owned(),
         ),
         // The refusal itself says why.

@@ -160,10 +160,8 @@ impl Cache {
             Purged::No => entry.freshness.at(now),
         };
 
-        // A partitioned node may have missed purges.
-        if let Some(confirmed_within) = self.settings.confirmed_within
-            && !exchange.freshness.holds_for(confirmed_within)
-        {
+        // A partitioned or removed node may have missed purges.
+        if exchange.freshness.is_stale(self.settings.confirmed_within) {
             return StoredResponse::Stale(entry.clone(), Forwarded::Stale);
         }
         if self.settings.honors_clients && demands_validation(exchange.headers, entry, now) {

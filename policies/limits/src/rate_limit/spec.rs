@@ -18,7 +18,7 @@ use super::{
 use crate::{
     partition::{self, By, group_with_own_counters},
     refused::RefusalSpec,
-    scope::{Counting, OnPartition},
+    scope::{Counting, OnPartition, PartitionRule},
 };
 
 /// The shortest window. Nodes can't synchronize their counts faster.
@@ -287,7 +287,7 @@ impl<A> Spec<A> {
             by,
             limits: limits.into(),
             cost,
-            on_partition: self.on_partition.unwrap_or_default(),
+            on_partition: PartitionRule::new(scope, self.on_partition),
             is_shadow: context.is_shadow,
             refused,
         })

@@ -227,6 +227,81 @@ fn nodes_can_join_and_be_removed_and_errors_have_exit_codes() {
     gwctl.fails("route list", 1, "chmod 600");
 }
 
+/// Each route has one policy, which has the same name.
+const ONE_POLICY_EACH: &str = "
+version: 1
+consumers: {acme: {}}
+policies:
+  key: {type: api-key}
+  hook: {type: signature, format: github, secrets: [hook]}
+  mtls: {type: client-certificate}
+  rate: {type: rate-limit, limit: {requests: 100000, per: 1s}}
+  quota: {type: quota, by: address, limit: {requests: 100000, per: month}}
+  slots: {type: concurrency, limit: 10}
+  own: {type: rate-limit, scope: node, limit: {requests: 100000, per: 1s}}
+  tokens: {type: token-issuer, host: auth.example, audience: [api]}
+routes:
+  key: {match: [{path: {exact: /key}}], policies: [key], respond: {status: 200}}
+  hook: {match: [{path: {exact: /hook}}], policies: [hook], respond: {status: 200}}
+  mtls: {match: [{path: {exact: /mtls}}], policies: [mtls], respond: {status: 200}}
+  rate: {match: [{path: {exact: /rate}}], policies: [rate], respond: {status: 200}}
+  quota: {match: [{path: {exact: /quota}}], policies: [quota], respond: {status: 200}}
+  slots: {match: [{path: {exact: /slots}}], policies: [slots], respond: {status: 200}}
+  own: {match: [{path: {exact: /own}}], policies: [own], respond: {status: 200}}
+";
+
+#[test]
+fn a_removed_node_refuses_credentials_and_shared_limits_after_its_shutdown_delay() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut cluster, gwctl) = formed(dir.path());
+    cluster.join();
+    cluster
+        .environment
+        .insert("PHALANX_SHUTDOWN_DELAY".to_owned(), "1h".to_owned());
+    cluster.join();
+    gwctl.feed("secret set hook", "0123456789abcdef0123456789abcdef");
+    let applied = gwctl.feed("apply -f -", ONE_POLICY_EACH);
+    assert_eq!(applied.code, 0, "{applied:?}");
+    let key = gwctl.json("key create --consumer acme --wait all");
+
+    let headers = [
+        ("x-api-key", key["key"].as_str().unwrap()),
+        ("host", "auth.example"),
+    ];
+    let proxies = cluster.proxies(&[0, 1, 2]);
+    let statuses = |node: usize| {
+        [
+            "/key",
+            "/hook",
+            "/mtls",
+            "/.auth/tokens/token",
+            "/rate",
+            "/quota",
+            "/slots",
+            "/own",
+        ]
+        .map(|path| http::get(proxies[node], path, &headers).unwrap().status)
+    };
+    let as_member = [200, 401, 403, 405, 200, 200, 200, 200];
+    let as_removed = [503, 503, 503, 503, 503, 503, 503, 200];
+
+    for node in [2, 1] {
+        until_true("the node is ready", || cluster.admin(node).is_ready());
+        assert_eq!(statuses(node), as_member);
+        let printed = gwctl.must(&format!("cluster remove {}", cluster.admin(node).id()));
+        assert!(printed.contains("Stop this node"), "{printed}");
+    }
+    until_true("the removed node refuses", || statuses(1) == as_removed);
+    assert_eq!(statuses(0), as_member);
+    assert_eq!(statuses(2), as_member, "its load balancer needs an hour");
+
+    cluster.nodes[2].kill();
+    cluster.nodes[2].start();
+    until_true("a restart grants no new delay", || {
+        statuses(2) == as_removed
+    });
+}
+
 #[test]
 fn a_timer_can_copy_a_secret_from_a_vault() {
     let dir = tempfile::tempdir().unwrap();
