@@ -148,6 +148,9 @@ model::declare_settings! {
         pub(crate) join_token_file: Option<PathBuf> = optional(Forming, values::token_file()),
         /// File into which `init` writes the first admin token
         pub(crate) admin_token_file: Option<PathBuf> = optional(Forming, values::token_file()),
+        /// For `init` and `auto`: a config document, as YAML text. The node applies it at its start
+        /// if the cluster's config has no revision yet
+        pub(crate) initial_config: Option<String> = optional(Forming, text("YAML")),
         /// The maximum number of [voters](#voters): `3`, `5` or `7`. The highest value that a
         /// member sets counts [default: 3 if `cluster_size` is below 5, and else 5]
         pub(crate) voters_max: Option<u32> =

@@ -55,7 +55,9 @@ use model::api::{CheckLiveness, CheckReadiness, GetOpenApi, Items, ListPolicyTyp
 use serde_json::Value;
 
 pub(crate) use self::{
-    guard::add_responders, violations::all as document_violations, write::write_served,
+    guard::add_responders,
+    violations::all as document_violations,
+    write::{write_initial, write_served},
 };
 use crate::{
     admin::server::{Answer, Call, Endpoint, Refusal, Reply, reply},

@@ -14,7 +14,7 @@ use base::{
     backoff::Backoff,
     secret::{Form, read_file},
 };
-use model::Code;
+use model::{Code, Config, Revision, Violation, document::Document};
 
 use super::{
     Runner,
@@ -23,6 +23,7 @@ use super::{
     restored,
 };
 use crate::{
+    admin,
     cluster::join::{self, Calls, Invitation},
     identity::{self, NodeIdentity},
     node::Formation,
@@ -36,8 +37,8 @@ const JOIN_BACKOFF: Backoff = Backoff {
 };
 /// The time between two rounds of attempts to join with the join secret.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
-/// The backoff between attempts to create the first join token.
-const TOKEN_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The backoff between attempts to apply the initial config, or to create the first join token.
+const INIT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The result of asking each known node to admit this node.
 enum DiscoveryRound {
@@ -145,13 +146,52 @@ impl Runner {
     async fn bootstrap_init(self: &Arc<Self>) -> Result<(), identity::Error> {
         let formed = self.clone().form(None).await?;
         tracing::info!(cluster = %formed.cluster_id, "formed a cluster");
+        // This comes first, so that a node that joins with the token is ready only with the config.
+        self.apply_initial_config().await;
         self.share_join_token(&formed.join_token)
     }
 
-    /// On a restarted founder: writes the file with the join token if it is missing, because the
-    /// node may have crashed before that.
+    /// Applies the setting `initial_config`, unless the config has a revision. Stops the node if the
+    /// document is invalid.
+    async fn apply_initial_config(&self) {
+        let Some(text) = &self.node.settings.initial_config else {
+            return;
+        };
+        if let Err(violations) = Box::pin(self.write_first_revision(text)).await {
+            let errors: Vec<String> = violations.iter().map(ToString::to_string).collect();
+            self.fail(format!(
+                "correct the setting initial_config: {}",
+                errors.join("; ")
+            ));
+        }
+    }
+
+    async fn write_first_revision(&self, text: &str) -> Result<(), Vec<Violation>> {
+        let node = &self.node;
+        while node.config.borrow().revision == Revision::default()
+            && !node.stopping().is_cancelled()
+        {
+            let ops = Document::read(text)?.change(&Config::default()).ops;
+            let Err(refusal) = admin::write_initial(node, ops).await else {
+                break;
+            };
+            match refusal.into_violations() {
+                Ok(violations) => return Err(violations),
+                Err(error) => tracing::info!(%error, "initial_config is not applied yet"),
+            }
+            tokio::time::sleep(INIT_RETRY_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// On a restarted founder: applies the initial config and writes the join token if they are
+    /// missing, because the node may have crashed before that.
     async fn resume_init(&self, identity: &NodeIdentity) {
         let settings = &self.node.settings;
+        if matches!(settings.bootstrap, Bootstrap::Init | Bootstrap::Auto) {
+            self.apply_initial_config().await;
+        }
+
         let Some(file) = &settings.join_token_file else {
             return;
         };
@@ -161,7 +201,7 @@ impl Runner {
 
         while let Err(error) = self.share_new_join_token(identity).await {
             tracing::info!(%error, "the join token is not created yet");
-            tokio::time::sleep(TOKEN_RETRY_INTERVAL).await;
+            tokio::time::sleep(INIT_RETRY_INTERVAL).await;
         }
     }
 

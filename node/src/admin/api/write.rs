@@ -207,14 +207,30 @@ pub(crate) async fn write_served(
     ops: Vec<Op>,
     base: Revision,
 ) -> Result<WriteResult, Refusal> {
+    write_as(node, "serve", SERVE_REQUEST, ops, base).await
+}
+
+/// Makes the first revision of the config, and waits until it is installed.
+pub(crate) async fn write_initial(node: &Arc<Node>, ops: Vec<Op>) -> Result<WriteResult, Refusal> {
+    write_as(node, "init", "initial_config", ops, Revision::default()).await
+}
+
+/// Makes a change for the node itself. The history shows `author` and `request`.
+async fn write_as(
+    node: &Arc<Node>,
+    author: &str,
+    request: &str,
+    ops: Vec<Op>,
+    base: Revision,
+) -> Result<WriteResult, Refusal> {
     let call = Context {
-        caller: Caller::new("serve", Role::Admin),
+        caller: Caller::new(author, Role::Admin),
         common: CommonParameters {
             wait: Some(WaitFor::All),
             ..CommonParameters::default()
         },
         headers: HeaderMap::new(),
-        action: Action::of_cluster(SERVE_REQUEST, String::new()),
+        action: Action::of_cluster(request, String::new()),
     };
     let changing = Box::pin(change(node, &call, ops, Vec::new(), Some(base)));
     crate::admin::poll_blocking(changing).await

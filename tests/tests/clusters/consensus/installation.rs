@@ -260,3 +260,37 @@ fn another_secret_is_refused() {
         1
     );
 }
+
+#[test]
+fn the_initial_config_is_applied_once_and_an_invalid_one_stops_the_node() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = Node::new(&phalanx_tests::gwnode(), dir.path().join("node"), None);
+    let with_route = |route: &str| {
+        let document = format!("{{version: 1, routes: {{first: {route}}}}}");
+        let words = ["run", "--bootstrap", "init", "--initial-config", &document];
+        words.map(str::to_owned).to_vec()
+    };
+
+    node.subcommand = with_route("{upstream: missing}");
+    node.start_in_background();
+    assert!(!node.wait_for_exit().success());
+    let log = node.log_text();
+    assert!(
+        log.contains("initial_config: routes.first.upstream"),
+        "{log}"
+    );
+
+    node.subcommand = with_route("{respond: {status: 200}}");
+    node.start();
+    until_true("the corrected config is applied", || {
+        node.admin.has_route("first")
+    });
+
+    node.admin.must("DELETE", "/v1/routes/first", &Value::Null);
+    node.kill();
+    node.start();
+    until_true("the node accepts a change", || {
+        node.admin.put_route("second", "5s").status < 300
+    });
+    assert!(!node.admin.has_route("first"));
+}
