@@ -1,10 +1,15 @@
-# With a registry at hand: docker build -t phalanx:dev .
-# Without one: `cargo xtask dist image` makes the same image from binaries built on this machine.
-FROM rust:1.95-bookworm AS build
+# The optimized image: docker build -t phalanx:dev .
+# Without a registry, `cargo xtask dist image` makes the same image with this machine's toolchain.
+FROM rust:1.95.0-bookworm AS build
+# An option of `cargo xtask dist programs`. The Compose cluster uses `--debug`, for a quick build.
+ARG BUILD_OPTION=--no-pgo
+ENV CARGO_INCREMENTAL=0
 WORKDIR /src
 COPY . .
+# Without `rm`, Docker's build cache would keep gigabytes that no later build can use.
 RUN mkdir -p /out/data /out/shared && cp /etc/ssl/certs/ca-certificates.crt /out/ \
-    && cargo xtask dist programs --no-pgo --output /out
+    && cargo xtask dist programs "$BUILD_OPTION" --output /out \
+    && rm -r target
 
 FROM scratch
 COPY --from=build /out/gwnode /out/gwctl /out/LICENSE /out/THIRD-PARTY-LICENSES /

@@ -59,6 +59,9 @@ enum Step {
         /// Build once, without a profile, in less than half the time
         #[arg(long)]
         no_pgo: bool,
+        /// Build without optimization: the binaries are ready sooner, but are larger and slower
+        #[arg(long, conflicts_with = "no_pgo")]
+        debug: bool,
         /// Put the binaries into this folder [default: target/dist/programs]
         #[arg(long, value_name = "FOLDER")]
         output: Option<PathBuf>,
@@ -123,9 +126,15 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
     let dist = crate::target_dir().join("dist");
     match &args.step {
         None => release(sh, args, &dist),
-        Some(Step::Programs { no_pgo, output }) => {
+        Some(Step::Programs {
+            no_pgo,
+            debug,
+            output,
+        }) => {
             let output = absolute(output.clone().unwrap_or_else(|| dist.join("programs")))?;
-            let built = if *no_pgo {
+            let built = if *debug {
+                programs::build_debug(sh)?
+            } else if *no_pgo {
                 programs::build(sh)?
             } else {
                 programs::build_with_pgo(sh)?

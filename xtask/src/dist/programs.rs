@@ -23,7 +23,19 @@ const STATIC_FLAGS: &str = "-C target-feature=+crt-static -C link-arg=-Wl,-z,pac
 /// Builds the binaries without PGO, and returns their directory.
 pub(super) fn build(sh: &Shell) -> Result<PathBuf> {
     // Cargo would put its files for the profile into `target/dist`, which holds the release.
-    compile(sh, &NAMES, &crate::target_dir().join("static"), None)
+    compile(
+        sh,
+        &NAMES,
+        "dist",
+        &crate::target_dir().join("static"),
+        None,
+    )
+}
+
+/// Builds the binaries without optimization, as quickly as the demo. Returns their directory.
+pub(super) fn build_debug(sh: &Shell) -> Result<PathBuf> {
+    let target_dir = crate::target_dir().join("static");
+    compile(sh, &NAMES, "dev", &target_dir, Some("-Cstrip=symbols"))
 }
 
 /// Profiles the training load, builds the binaries with that profile, and returns their directory.
@@ -35,7 +47,13 @@ pub(super) fn build_with_pgo(sh: &Shell) -> Result<PathBuf> {
     sh.create_dir(&profiles)?;
 
     let flag = format!("-Cprofile-generate={}", profiles.display());
-    let instrumented = compile(sh, &["gwnode"], &work.join("instrumented"), Some(&flag))?;
+    let instrumented = compile(
+        sh,
+        &["gwnode"],
+        "dist",
+        &work.join("instrumented"),
+        Some(&flag),
+    )?;
     let microbench = crate::build::binaries(sh)?.join("microbench");
     cmd!(sh, "{microbench} training")
         .env("PHALANX_GWNODE", instrumented.join("gwnode"))
@@ -46,7 +64,7 @@ pub(super) fn build_with_pgo(sh: &Shell) -> Result<PathBuf> {
     cmd!(sh, "{profdata} merge -o {merged} {raw_profiles...}").run()?;
 
     let flag = format!("-Cprofile-use={}", merged.display());
-    compile(sh, &NAMES, &work.join("optimized"), Some(&flag))
+    compile(sh, &NAMES, "dist", &work.join("optimized"), Some(&flag))
 }
 
 /// Copies the binaries into the directory `to`, creating it if necessary.
@@ -72,23 +90,24 @@ pub(super) fn check_version(sh: &Shell, folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Compiles these binaries below `target_dir`, and returns their directory.
+/// Compiles these binaries with a Cargo profile below `target_dir`, and returns their directory.
 fn compile(
     sh: &Shell,
     names: &[&str],
+    profile: &str,
     target_dir: &Path,
-    pgo_flag: Option<&str>,
+    extra_flag: Option<&str>,
 ) -> Result<PathBuf> {
     let inherited = sh.var("RUSTFLAGS").unwrap_or_default();
     let flags: Vec<&str> = STATIC_FLAGS
         .split_whitespace()
-        .chain(pgo_flag)
+        .chain(extra_flag)
         .chain(inherited.split_whitespace())
         .collect();
 
     // With an explicit target, the flags don't apply to build scripts and procedural macros.
     let host = read_rustc_property(sh, "host")?;
-    cmd!(sh, "cargo build --locked --profile dist")
+    cmd!(sh, "cargo build --locked --profile {profile}")
         .args(PACKAGE_OPTIONS)
         .args(names.iter().flat_map(|name| ["--bin", name]))
         .args(["--target", host.as_str()])
@@ -96,7 +115,8 @@ fn compile(
         // Unlike RUSTFLAGS, this variable allows spaces in the path of the profile.
         .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"))
         .run()?;
-    Ok(target_dir.join(host).join("dist"))
+    let folder = if profile == "dev" { "debug" } else { profile };
+    Ok(target_dir.join(host).join(folder))
 }
 
 /// Returns the value of a line of `rustc -vV`.

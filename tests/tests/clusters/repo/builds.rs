@@ -52,6 +52,18 @@ fn the_profile_of_the_tests_changes_nothing() {
 }
 
 #[test]
+fn the_dockerfile_has_the_compiler_of_the_checkout() {
+    let toolchain = fs::read_to_string(format!("{ROOT}/rust-toolchain.toml")).unwrap();
+    let channel = toolchain
+        .lines()
+        .find_map(|line| line.strip_prefix("channel = "))
+        .unwrap();
+    let base = format!("FROM rust:{}-", channel.trim_matches('"'));
+    let dockerfile = fs::read_to_string(format!("{ROOT}/Dockerfile")).unwrap();
+    assert!(dockerfile.contains(&base), "the Dockerfile needs `{base}`");
+}
+
+#[test]
 fn a_release_has_no_test_clock() {
     let has_test_clock = |options: &str| {
         resolve(options)
