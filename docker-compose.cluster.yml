@@ -1,21 +1,24 @@
-# Three nodes and two origins that form a cluster by themselves. Works with docker-compose 1.29 and with docker compose.
+# A cluster of three nodes, with a route to two web servers (origins). It needs only Docker:
 #
-#   cargo xtask dist image                                         the image phalanx:dev
-#   docker-compose -f docker-compose.cluster.yml up -d
-#   docker-compose -f docker-compose.cluster.yml exec node1 /gwctl cluster status
-#   docker-compose -f docker-compose.cluster.yml exec node1 /gwctl floating-ip add public --ip 10.214.0.200
+#   docker compose -f docker-compose.cluster.yml up --wait
+#   curl -i http://127.0.0.1:8081/
 #
-# To be set in the environment: PHALANX_IMAGE, and the ports on this machine as NODE1_PROXY_PORT and NODE1_ADMIN_PORT.
-# CLIENTS_NET replaces 10.214.0 in the subnet of `clients` and in the floating IP.
-version: "3.8"
+# docs/start/containers.md has more to try, and the variables of this file.
 
-x-node: &node
+x-service: &service
   image: "${PHALANX_IMAGE:-phalanx:dev}"
-  restart: "no"
-  stop_grace_period: 20s
+  # No registry has the image: origin1 builds it for all services.
+  pull_policy: never
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+
+x-node: &node
+  <<: *service
+  # Their names must resolve before the first request.
+  depends_on: [origin1, origin2]
+  restart: "no"
+  stop_grace_period: 20s
   healthcheck:
     test: ["CMD", "/gwnode", "health"]
     interval: 2s
@@ -31,30 +34,25 @@ x-settings: &settings
   PHALANX_ADMIN: 0.0.0.0:9000
   PHALANX_JOIN_TOKEN_FILE: /shared/join-token
   PHALANX_ANNOUNCER: /announcer/socket
-  # Longer than between two looks at its health: docker's ports break off what a closed listener would refuse.
+  # Longer than the interval of the health check, so that a stopping node fails a check first.
   PHALANX_SHUTDOWN_DELAY: 3s
 
 # Adds floating IPs to the network namespace of its node, so that the node needs no capability.
 x-announcer: &announcer
-  image: "${PHALANX_IMAGE:-phalanx:dev}"
+  <<: *service
+  profiles: [floating-ip]
   command: ["announcer", "--socket", "/announcer/socket", "--allow", "${CLIENTS_NET:-10.214.0}.192/26"]
   # Docker gives capabilities only to root. The node is in this group, so it can use the socket.
   user: "0:65532"
   # A restarted node has a new network namespace. The announcer then exits, and Docker restarts it there.
   restart: unless-stopped
-  read_only: true
-  cap_drop: [ALL]
   cap_add: [NET_ADMIN, NET_RAW]
-  security_opt: ["no-new-privileges:true"]
   healthcheck:
     disable: true
 
 x-origin: &origin
-  image: "${PHALANX_IMAGE:-phalanx:dev}"
+  <<: *service
   networks: [clients]
-  read_only: true
-  cap_drop: [ALL]
-  security_opt: ["no-new-privileges:true"]
   healthcheck:
     disable: true
 
@@ -69,6 +67,25 @@ services:
       PHALANX_ADMIN_ADVERTISE: node1:9000
       PHALANX_BOOTSTRAP: init
       PHALANX_ADMIN_TOKEN_FILE: /shared/admin-token
+      # Only a new cluster gets this config, so a second `up` keeps your changes.
+      PHALANX_INITIAL_CONFIG: |
+        version: 1
+        upstreams:
+          origins:
+            targets:
+              - address: origin1:8080
+              - address: origin2:8080
+        policies:
+          shared-limit:
+            type: rate-limit
+            by: route
+            limit: {requests: 20, per: 10s}
+        routes:
+          example:
+            match:
+              - path: {prefix: /}
+            policies: [shared-limit]
+            upstream: origins
     networks:
       clients: {}
       peers: {aliases: [node1.peers]}
@@ -120,14 +137,19 @@ services:
 
   origin1:
     <<: *origin
+    build:
+      context: .
+      args: {BUILD_OPTION: --debug}
     hostname: origin1
     command: ["origin", "--name", "origin1", "--listen", "0.0.0.0:8080"]
   origin2:
     <<: *origin
+    # docker-compose 1 needs this to build the image first.
+    depends_on: [origin1]
     hostname: origin2
     command: ["origin", "--name", "origin2", "--listen", "0.0.0.0:8080"]
 
-# Apart, as the nodes of a real cluster often are: what cuts the nodes off from each other leaves clients and origins be.
+# Separate networks, so that a partition between the nodes does not affect clients and origins.
 networks:
   clients:
     ipam:
@@ -136,7 +158,7 @@ networks:
         - subnet: "${CLIENTS_NET:-10.214.0}.0/24"
           ip_range: "${CLIENTS_NET:-10.214.0}.0/25"
           gateway: "${CLIENTS_NET:-10.214.0}.1"
-  # No way out of it, so that the published ports are those of `clients`.
+  # Internal, so that Docker publishes the ports on `clients`.
   peers: {internal: true}
 
 volumes:

@@ -18,6 +18,8 @@ use crate::{
 };
 
 const NODES: [&str; 3] = ["node1", "node2", "node3"];
+/// A build would need a registry.
+const UP: [&str; 3] = ["up", "--detach", "--no-build"];
 
 /// The containers of one compose project. Dropping this removes them with their networks and
 /// volumes.
@@ -44,15 +46,33 @@ impl Containers {
             net,
         };
         containers.start_in_free_network();
-        let id = |name: &&str| must(containers.compose().args(["ps", "-q", name]));
-        containers.nodes = NODES.iter().map(id).collect();
-        containers.wait_until_whole();
+        containers.find_nodes();
         containers
+    }
+
+    /// Replaces all containers but keeps their volumes, and also starts the announcers.
+    pub fn recreate_with_announcers(&mut self) {
+        must(self.compose().args(["rm", "--stop", "--force"]));
+        must(self.compose().args(["--profile", "floating-ip"]).args(UP));
+        self.find_nodes();
+    }
+
+    /// Returns the user of each running container, as `UID:GID`.
+    pub fn users(&self) -> Vec<String> {
+        let ids = must(self.compose().args(["ps", "-q"]));
+        let user = |id| docker(&["inspect", "-f", "{{.Config.User}}", id]);
+        ids.lines().map(user).collect()
+    }
+
+    fn find_nodes(&mut self) {
+        let id = |name: &&str| must(self.compose().args(["ps", "-q", name]));
+        self.nodes = NODES.iter().map(id).collect();
+        self.wait_until_whole();
     }
 
     fn start_in_free_network(&mut self) {
         for _ in 0..=u8::MAX {
-            match try_run(self.compose().args(["up", "-d"])) {
+            match try_run(self.compose().args(UP)) {
                 Ok(_) => return,
                 Err(why) if why.contains("overlaps") => self.net = self.net.wrapping_add(1),
                 Err(why) => panic!("{why}"),

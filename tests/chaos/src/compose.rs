@@ -132,7 +132,7 @@ impl Compose {
             compose
                 .project
                 .compose()
-                .args(["up", "-d", "--no-recreate"])
+                .args(["up", "-d", "--no-recreate", "--no-deps", "--no-build"])
                 .args(compose.project.services()),
         );
         compose.start_announcers(&compose.indexes());

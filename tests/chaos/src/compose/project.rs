@@ -22,6 +22,8 @@ use super::{NetworkMode, NodeOptions, Options};
 const PEER_PORT: u16 = 7000;
 /// The maximum length of a path of a Unix socket, in bytes (unix(7)).
 const SOCKET_PATH_MAX: usize = 107;
+/// The command that creates only the named services, from an image that exists.
+const CREATE: [&str; 4] = ["up", "--no-start", "--no-deps", "--no-build"];
 
 /// The properties of a node that are known before its container exists.
 pub(super) struct Plan {
@@ -148,11 +150,7 @@ impl Project {
     pub(super) fn create(&mut self) {
         for _ in 0..=u8::MAX {
             self.write();
-            match try_run(
-                self.compose()
-                    .args(["up", "--no-start"])
-                    .args(self.services()),
-            ) {
+            match try_run(self.compose().args(CREATE).args(self.services())) {
                 Ok(_) => return,
                 Err(why) if why.contains("overlaps") => self.renumber(),
                 Err(why) => panic!("{why}"),
@@ -190,7 +188,7 @@ impl Project {
     pub(super) fn create_node(&self, index: usize) -> String {
         self.write();
         let name = &self.plans[index].name;
-        must(self.compose().args(["up", "--no-start", "--no-deps", name]));
+        must(self.compose().args(CREATE).arg(name));
         self.id(name)
     }
 
@@ -251,7 +249,6 @@ impl Project {
         });
         let volumes = (0..self.plans.len()).map(|index| (self.announcer_volume(index), json!({})));
         let file = json!({
-            "version": "3.8",
             "services": services.collect::<Map<String, Value>>(),
             "networks": {"peers": peers},
             "volumes": volumes.collect::<Map<String, Value>>(),
@@ -279,6 +276,7 @@ impl Project {
             "PHALANX_JOIN_TOKEN_FILE": "/shared/join-token",
             "PHALANX_ANNOUNCER": "/announcer/socket",
             "PHALANX_PROMOTE_AFTER": "1s",
+            "PHALANX_INITIAL_CONFIG": "",
             "PHALANX_NAME": name,
             "PHALANX_ADVERTISE": advertise,
             "PHALANX_ADMIN_ADVERTISE": format!("{name}:9000"),

@@ -8,24 +8,39 @@ use std::{
     thread,
 };
 
-use phalanx_tests::{Containers, Load, docker::must, gwctl::GwctlOutput, http, until, until_true};
+use phalanx_tests::{Containers, Load, docker::must, gwctl::GwctlOutput, http, until_true};
 
-/// Routes all requests to both origins with one command, and waits until all nodes have the route.
-fn route(containers: &Containers) {
-    let targets = ["--to", "http://origin1:8080", "--to", "http://origin2:8080"];
-    let output = containers.gwctl(
-        0,
-        &[&["route", "add", "all", "--path", "/"][..], &targets].concat(),
-    );
-    assert_eq!(output.code, 0, "{output:?}");
-    for index in 0..3 {
-        let proxy = containers.proxy(index);
-        until("the node has the route", || {
-            http::get(proxy, "/", &[])
-                .ok()
-                .filter(|answer| answer.status == 200)
+fn a_new_cluster_has_a_route_with_a_shared_limit_and_no_root(containers: &Containers) {
+    assert_eq!(containers.users(), ["65532:65532"; 5]);
+
+    let proxies = [0, 1, 2].map(|index| containers.proxy(index));
+    let status = |proxy| http::get(proxy, "/", &[]).unwrap().status;
+    assert_eq!(proxies.map(status), [200; 3]);
+
+    // The other nodes get fewer requests than the limit, so they can't reach it alone.
+    for other in &proxies[1..] {
+        let is_shared = (0..15).any(|_| {
+            until_true("the first node reaches the limit", || {
+                status(proxies[0]) == 429
+            });
+            status(*other) == 429
         });
+        assert!(is_shared);
     }
+}
+
+/// Also removes the limit, which the load of the other tests would exceed.
+fn new_containers_keep_a_change(containers: &mut Containers) {
+    let change = ["route", "set", "example", "--remove", "policies", "--yes"];
+    let output = containers.gwctl(1, &change);
+    assert_eq!(output.code, 0, "{output:?}");
+
+    containers.recreate_with_announcers();
+    let route = containers.gwctl(0, &["route", "get", "example"]);
+    assert!(
+        route.code == 0 && !route.out.contains("shared-limit"),
+        "{route:?}"
+    );
 }
 
 /// Adds a route that responds with its own name.
@@ -289,8 +304,9 @@ fn curl_keeps_working_while_the_holder_of_the_floating_ip_is_killed(containers: 
 #[test]
 #[ignore = "needs Docker and curl: run `cargo xtask test`"]
 fn the_compose_cluster_serves_clients_while_nodes_are_killed_isolated_and_paused() {
-    let containers = Containers::up();
-    route(&containers);
+    let mut containers = Containers::up();
+    a_new_cluster_has_a_route_with_a_shared_limit_and_no_root(&containers);
+    new_containers_keep_a_change(&mut containers);
 
     each_node_reaches_both_origins(&containers);
     killing_the_leader_fails_no_requests_at_other_nodes_and_it_returns(&containers);
