@@ -15,13 +15,7 @@ use tempfile::TempDir;
 use super::doc_examples::{ROOT, blocks};
 
 /// The commands that build Phalanx, or need other software.
-const SKIPPED: [&str; 5] = [
-    "cargo ",
-    "export PATH=",
-    "docker ",
-    "docker-compose ",
-    "openssl ",
-];
+const SKIPPED: [&str; 4] = ["cargo ", "export PATH=", "docker ", "openssl "];
 
 /// The machines of a reader.
 struct Reader {
@@ -60,7 +54,9 @@ impl Reader {
         fs::create_dir(reader.second_dir()).unwrap();
 
         // This one comes first, because other replacements can begin with the same text.
-        reader.replace("127.0.0.1:3000", &free_port().to_string());
+        let origin = free_port().to_string();
+        reader.replace("127.0.0.1:3000", &origin);
+        reader.replace("10.0.0.1:3000", &origin);
         for host in ["10.0.0.1", "10.0.0.2"] {
             for port in [7000, 8080, 9000] {
                 reader.replace(&format!("{host}:{port}"), &free_port().to_string());
@@ -103,14 +99,19 @@ impl Reader {
             env::var("PATH").unwrap()
         );
         let mut shell = Command::new("sh");
-        let is_on_second = ["gwnode run ", "gwctl cluster join ", "gwctl --socket "]
-            .iter()
-            .any(|part| line.contains(part));
-        shell.current_dir(if is_on_second {
+        let is_on_second = [
+            "gwnode run ",
+            "gwctl cluster join ",
+            "# on the second machine",
+        ]
+        .iter()
+        .any(|part| line.contains(part));
+        let dir = if is_on_second {
             self.second_dir()
         } else {
             self.dir.path().to_owned()
-        });
+        };
+        shell.current_dir(&dir);
         shell
             .arg("-c")
             .arg(self.translate(line))
@@ -121,7 +122,7 @@ impl Reader {
             .env("no_proxy", "*");
         shell
             .env("CURL_HOME", self.dir.path())
-            .env("PHALANX_CONTEXT", self.dir.path().join("contexts.toml"));
+            .env("PHALANX_CONTEXT", dir.join("contexts.toml"));
         shell
     }
 
@@ -206,7 +207,7 @@ impl Reader {
                 fs::write(&file, self.translate(&block.text)).unwrap();
             } else if block.language == "yaml,part" {
                 fs::write(&file, fs::read_to_string(&file).unwrap() + &block.text).unwrap();
-            } else if block.language == "sh" {
+            } else if block.language == "sh" && !block.text.contains("docker compose") {
                 for line in block.text.replace("\\\n", " ").lines() {
                     match line {
                         _ if SKIPPED.iter().any(|skipped| line.starts_with(skipped)) => {}
@@ -251,7 +252,11 @@ fn the_commands_of_the_readme_work() {
     reader.follow("README.md");
     reader.request("curl http://10.0.0.2:8080/orders/7 # 401");
     reader.request("curl -H 'x-api-key: KEY' http://10.0.0.2:8080/orders/7");
-    until_true("the second node has the new route", || {
-        reader.second_node().has_route("users")
-    });
+    reader.request("curl http://10.0.0.2:8080/users");
+
+    let mut first = reader.serve.take().unwrap();
+    first.kill().unwrap();
+    first.wait().unwrap();
+    reader.run("gwctl route get users");
+    reader.run("gwctl route get users # on the second machine");
 }
