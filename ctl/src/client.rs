@@ -135,9 +135,10 @@ impl Client {
     /// Creates a client for the cluster of this context.
     pub(crate) fn network(context: &Context, timeout: Duration) -> Result<Self, Failure> {
         if context.token.is_empty() {
-            return Err(
-                Failure::unauthenticated("the context has no token").hint("log in: gwctl login")
-            );
+            return Err(Failure::unauthenticated("the context has no token").hint(
+                "log in: gwctl login. Without single sign-on, run `gwctl token create` on the \
+                 machine of a member",
+            ));
         }
         let token = clean_secret("the token of the context", &context.token, Form::Token)?;
         Self::with_token(context, Some(token), timeout)

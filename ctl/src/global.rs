@@ -177,7 +177,7 @@ impl Global {
     }
 
     /// Returns the selected context with all overrides. Complete options need no stored context.
-    fn effective_context(&self) -> Result<Context, Failure> {
+    pub(crate) fn effective_context(&self) -> Result<Context, Failure> {
         if self.context.is_none() && self.missing_options().is_empty() {
             return self.override_context(Context::default());
         }

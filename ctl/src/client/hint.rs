@@ -72,8 +72,8 @@ pub(super) fn unreachable(reasons: &[String], is_local: bool) -> Failure {
     }
     if is_local {
         return failure.hint(
-            "is gwnode running on this machine? If so, name the socket in its data directory: \
-             --socket DIR/admin.sock",
+            "is gwnode running on this machine? If so, name its data directory: --socket \
+             DIR/admin.sock. If the node is down, gwctl still works on the other members",
         );
     }
 

@@ -69,6 +69,11 @@ fn choose_socket(own_dir: &Path, service_dir: &Path, sudo_uid: Option<u32>) -> L
     }
 }
 
+/// True if `PHALANX_DATA` or the working directory selects a node.
+pub(crate) fn has_data_dir() -> bool {
+    from_environment().is_some() || Path::new(DEFAULT_DATA_DIR).exists()
+}
+
 /// Returns the form of `socket` for a context: with an absolute path, and bound to its user.
 pub(crate) fn pin(socket: &LocalSocket) -> Result<LocalSocket, Failure> {
     let failure = |error| Failure::refused(format!("{}: {error}", socket.path.display()));

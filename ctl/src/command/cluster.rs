@@ -114,7 +114,16 @@ impl LocalNode {
         }
     }
 
-    fn client(&self, global: &Global) -> Client {
+    /// Returns a client for a node that is a member already. Outside its folder, the context of its
+    /// join finds the node.
+    fn member_client(&self, global: &Global) -> Client {
+        let is_selected = global.socket.is_some() || self.data.is_some() || local::has_data_dir();
+        if !is_selected
+            && let Ok(context) = global.effective_context()
+            && let Some(socket) = context.socket
+        {
+            return Client::socket(socket, global.timeout);
+        }
         Client::socket(self.socket(global), global.timeout)
     }
 }
@@ -152,9 +161,9 @@ impl Command {
             Self::Wait { within } => status::wait(global, within).await,
             Self::Members => status::list_members(global).await,
             Self::Backup(backup) => backup.run(global).await,
-            Self::Leave(local) => removal::leave(&local.client(global)).await,
+            Self::Leave(local) => removal::leave(&local.member_client(global)).await,
             Self::Reconnect { addresses, local } => {
-                reconnect(&local.client(global), addresses).await
+                reconnect(&local.member_client(global), addresses).await
             }
             Self::Remove { node } => removal::remove(global, &node).await,
             Self::Freeze { reason } => freeze(&global.client()?, reason).await,

@@ -121,7 +121,7 @@ impl Init {
         let request = InitRequest {
             advertise: self.advertise,
         };
-        let client = self.local.client(global);
+        let client = Client::socket(self.local.socket(global), global.timeout);
         let formed = client.call_with(&InitCluster {}, &request).await?;
 
         // Load the file again, because other commands may have changed it in the meantime.
@@ -164,7 +164,7 @@ impl Init {
 impl Join {
     /// Joins the cluster and waits until the node serves the config.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let client = self.local.client(global);
+        let client = Client::socket(self.local.socket(global), global.timeout);
         let token = self.read_token()?;
         let request = JoinRequest {
             address: self.address.clone(),

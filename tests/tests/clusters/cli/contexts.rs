@@ -250,6 +250,9 @@ fn the_printed_join_command_works_on_another_machine_and_selects_its_node() {
     other.fails("consumer get acme --token wrong", 7, "token");
     other.fails("consumer get acme --address 127.0.0.1:1", 7, "no token");
 
+    // Commands for the node on this machine find it from any folder.
+    other.must(&format!("cluster reconnect {}", cluster.nodes[0].peer));
+
     cluster.nodes[0].kill();
     other.must("consumer get acme");
 }
