@@ -70,12 +70,12 @@ pub(super) async fn measure_space(data_dir: PathBuf) -> Option<Space> {
 fn find_faults(member: &Member, has_quorum: bool) -> Vec<FoundProblem> {
     let cluster = member.consensus.cluster().borrow().clone();
     let mut problems = Vec::new();
-    for (id, node) in &cluster.nodes {
+    for id in cluster.nodes.keys() {
         let Some(fault) = member.consensus.fault(*id) else {
             continue;
         };
 
-        let name = &node.name;
+        let name = &cluster.name_of(*id);
         let next = match fault {
             Fault::Stalled(_) | Fault::Failed(_) => {
                 let removal = removal_advice(name, has_quorum);

@@ -5,7 +5,7 @@ use std::{sync::LazyLock, time::Duration};
 use model::{
     Config, NodeId, Policy,
     api::{FoundProblem, ProblemKind},
-    cluster,
+    cluster::Cluster,
 };
 use raft::Status;
 
@@ -75,12 +75,19 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
     let has_quorum = context.has_quorum();
     let scaled_in = member.scaled_in(context.node.settings.cluster_size);
     let config = member.consensus.config().borrow().clone();
-    for (&id, node) in &cluster.nodes {
+    for &id in cluster.nodes.keys() {
         if id == me || scaled_in.contains(&id) {
             continue;
         }
         let reachability = reachability_of(id, DOWN_AFTER);
-        let problem = diagnose(id, node, reachability, silence_of(id), has_quorum, &config);
+        let problem = diagnose(
+            id,
+            &cluster,
+            reachability,
+            silence_of(id),
+            has_quorum,
+            &config,
+        );
         problems.extend(problem);
     }
     problems
@@ -269,13 +276,14 @@ pub(super) fn removal_advice(name: &str, has_quorum: bool) -> String {
 /// time since its last datagram arrived.
 fn diagnose(
     id: NodeId,
-    node: &cluster::Node,
+    cluster: &Cluster,
     reachability: Reachability,
     silence: Duration,
     has_quorum: bool,
     config: &Config,
 ) -> Option<FoundProblem> {
-    let cluster::Node { name, address, .. } = node;
+    let name = &cluster.name_of(id);
+    let address = &cluster.nodes.get(&id)?.address;
     // Replication uses TCP. If it works, the member runs, and only UDP can be at fault.
     if reachability.replicates == Some(true) {
         if silence <= *BLOCKED_AFTER {
@@ -382,7 +390,7 @@ mod tests {
 
     #[test]
     fn a_silent_member_is_down_unless_only_udp_is_blocked() {
-        let node = cluster::Node {
+        let node = model::cluster::Node {
             name: "b".into(),
             address: "10.0.0.2:7000".into(),
             admin: String::new(),
@@ -390,15 +398,32 @@ mod tests {
             version: String::new(),
             ..Default::default()
         };
-        let problem = |silence_s, replicates| {
+        let cluster = Cluster {
+            nodes: [1, 2]
+                .into_iter()
+                .map(|id| (NodeId(id), node.clone()))
+                .collect(),
+            ..Cluster::default()
+        };
+        let find = |silence_s, replicates| {
             let silence = Duration::from_secs(silence_s);
             let reach = Reachability {
                 replicates,
                 gossips: silence <= DOWN_AFTER,
             };
-            diagnose(NodeId(2), &node, reach, silence, true, &Config::default())
-                .map(|found| found.problem)
+            diagnose(
+                NodeId(2),
+                &cluster,
+                reach,
+                silence,
+                true,
+                &Config::default(),
+            )
         };
+        let advice = find(11, None).unwrap().next;
+        assert!(advice.ends_with("cluster remove b#2"), "{advice}");
+
+        let problem = |silence_s, replicates| Some(find(silence_s, replicates)?.problem);
         assert_eq!(problem(9, Some(false)), None);
         assert_eq!(problem(11, Some(true)), None);
         assert_eq!(problem(61, Some(true)), Some(ProblemKind::LimitsCutOff));

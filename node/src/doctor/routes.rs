@@ -319,8 +319,9 @@ impl Incidents {
         let cluster = member.consensus.cluster().borrow().clone();
         for incident in self.measurable(traffic, now_s) {
             let only_node = incident.measure(traffic, now_s);
-            incident.only_node =
-                only_node.and_then(|id| Some(cluster.nodes.get(&id)?.name.to_string()));
+            incident.only_node = only_node
+                .filter(|id| cluster.nodes.contains_key(id))
+                .map(|id| cluster.name_of(id));
         }
         self.find_upstreams_of_steps(|route| steps::called_upstreams(&past.config, route));
     }
