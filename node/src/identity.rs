@@ -55,7 +55,7 @@ pub(crate) enum Error {
     /// The server's CA does not match the join token. Nothing was sent to the server.
     #[error(
         "the CA at {address} is not the token's: wrong address or someone in between; nothing was \
-         sent"
+         sent. After `rotate-secrets` or a restore, create a new token"
     )]
     WrongCa { address: String },
     /// The server can't be reached, or the connection broke.

@@ -72,6 +72,7 @@ pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), Failu
     let deadline = Instant::now() + timeout;
     let mut healthy_since = None;
     let mut revision = None;
+    let mut has_reported_failure = false;
     loop {
         let result = fetch_and_update_contexts(global).await;
         match &result {
@@ -89,7 +90,16 @@ pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), Failu
             }
             // Waiting can't fix these errors. Others may come from a node that is restarting.
             Err(failure) if matches!(failure.exit, AUTH | USAGE) => return Err(failure.clone()),
-            Err(_) => healthy_since = None,
+            Err(failure) => {
+                healthy_since = None;
+                if !has_reported_failure {
+                    output::note(&format!(
+                        "Still waiting after this {}",
+                        failure.to_string().trim_end()
+                    ));
+                    has_reported_failure = true;
+                }
+            }
         }
 
         if Instant::now() + WAIT_INTERVAL > deadline {

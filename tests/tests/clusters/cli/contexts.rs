@@ -111,6 +111,11 @@ fn contexts_trust_the_new_ca_after_the_secrets_were_replaced() {
 
     let replaced = gwctl.json("cluster rotate-secrets");
     gwctl.must("cluster status");
+    other.fails(
+        "cluster wait --within 5100ms",
+        5,
+        "Still waiting after this error",
+    );
     let refused = other.run("cluster status");
     assert!(
         refused.code != 0 && refused.err.contains("gwctl context trust"),
