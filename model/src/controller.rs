@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{defaults::is_default, listener::Listener};
+use crate::{HostPattern, defaults::is_default, listener::Listener};
 
 /// The beginning of the authors of the controllers' revisions. The name of the registry follows.
 pub const AUTHOR_PREFIX: &str = "kubernetes:";
@@ -80,14 +80,7 @@ impl GatewayListener {
     /// Returns a number that is higher for a more specific hostname, or `None` if it does not
     /// match.
     fn specificity(&self, host: &str) -> Option<usize> {
-        let Some(hostname) = &self.hostname else {
-            return Some(0);
-        };
-        match hostname.strip_prefix('*') {
-            Some(suffix) => {
-                (host.len() > suffix.len() && host.ends_with(suffix)).then_some(suffix.len())
-            }
-            None => (hostname == host).then_some(usize::MAX),
-        }
+        let pattern = HostPattern::new(self.hostname.as_deref().unwrap_or_default());
+        pattern.contains(host).then(|| pattern.specificity())
     }
 }

@@ -13,9 +13,9 @@ use std::sync::Arc;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::share::Region;
 pub use self::share::Share;
 use self::share::{Case, Extent};
-pub(crate) use self::share::{Region, contains_host};
 use crate::{Name, Objects, Route, pattern, policy::POLICIES_MAX};
 
 /// The maximum number of requirements in a cluster.

@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 
 pub use self::shares::Shares;
 use crate::{
-    Kind, Name,
+    HostPattern, Kind, Name,
     defaults::is_default,
     pattern,
-    requirement::{SHARES_MAX, Share, contains_host},
+    requirement::{SHARES_MAX, Share},
 };
 
 /// The maximum number of teams. One record of the history has a revision for each of them.
@@ -83,7 +83,7 @@ impl Team {
     /// True if a share of the team overlaps this host or wildcard.
     pub fn has_share_on(&self, host: &str) -> bool {
         self.shares()
-            .any(|share| contains_host(share.host, host) || contains_host(host, share.host))
+            .any(|share| HostPattern::new(share.host).overlaps(host))
     }
 
     /// True if `namespaces` has this namespace of this registry.
@@ -104,7 +104,7 @@ impl Team {
         let name = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
         self.targets
             .iter()
-            .any(|pattern| contains_host(pattern, &name))
+            .any(|pattern| HostPattern::new(pattern).contains(&name))
     }
 
     /// True if one network in `targets` contains all of this network.

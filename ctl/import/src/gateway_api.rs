@@ -8,6 +8,7 @@ mod rules;
 mod tcp;
 
 use kubernetes::{ResourceKind, hostname};
+use model::HostPattern;
 
 use self::rules::Translator;
 use crate::{
@@ -137,7 +138,10 @@ impl<'m> Manifests<'m> {
 
         // The most specific match wins. The sort is stable, so ties keep the order of the file.
         let specificity = |rule: &Rule| {
-            let host = rule.patterns().map(host::rank).max();
+            let host = rule
+                .patterns()
+                .map(|host| HostPattern::new(host).specificity())
+                .max();
             (host, rule.conditions.first().map(Condition::rank))
         };
         rules.sort_by_cached_key(|rule| std::cmp::Reverse(specificity(rule)));

@@ -8,40 +8,6 @@ pub(crate) const ANY: &str = "*";
 const LABEL_BYTES_MAX: usize = 63;
 const NAME_BYTES_MAX: usize = 253;
 
-/// True if `pattern` matches every host that `other` matches.
-pub(crate) fn covers(pattern: &str, other: &str) -> bool {
-    match pattern.strip_prefix('*') {
-        None => pattern == other,
-        Some(suffix) => (other.len() > suffix.len() && other.ends_with(suffix)) || pattern == other,
-    }
-}
-
-/// Returns the more specific of two patterns, or `None` if no host matches both.
-pub(crate) fn intersect<'h>(left: &'h str, right: &'h str) -> Option<&'h str> {
-    if covers(left, right) {
-        Some(right)
-    } else if covers(right, left) {
-        Some(left)
-    } else {
-        None
-    }
-}
-
-/// The precedence of a host pattern in Phalanx routing, in ascending order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Rank {
-    Wildcard { len: usize },
-    Exact,
-}
-
-pub(crate) fn rank(pattern: &str) -> Rank {
-    if pattern.starts_with('*') {
-        Rank::Wildcard { len: pattern.len() }
-    } else {
-        Rank::Exact
-    }
-}
-
 /// Converts a host to lower case and strips the port.
 pub(crate) fn normalize(host: &str) -> String {
     let name = match host.rsplit_once(':') {
@@ -74,28 +40,6 @@ fn is_label(label: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_more_specific_pattern_is_the_intersection() {
-        for (one, other, both) in [
-            ("a.example", "a.example", Some("a.example")),
-            ("a.example", "*.example", Some("a.example")),
-            ("*.b.example", "*.example", Some("*.b.example")),
-            ("a.example", ANY, Some("a.example")),
-            ("*.example", ANY, Some("*.example")),
-            ("example", "*.example", None),
-            ("a.example", "b.example", None),
-            ("*.a.example", "*.b.example", None),
-        ] {
-            assert_eq!(
-                (intersect(one, other), intersect(other, one)),
-                (both, both),
-                "{one} {other}"
-            );
-        }
-        assert!(rank("a") > rank("*.b.example") && rank("*.b.example") > rank("*.example"));
-        assert!(rank("*.a") > rank(ANY));
-    }
 
     #[test]
     fn ports_are_removed() {

@@ -15,6 +15,8 @@ mod regexes;
 
 use std::{cmp::Ordering, collections::HashSet};
 
+use model::HostPattern;
+
 use crate::{
     host,
     output::Output,
@@ -99,8 +101,10 @@ fn intersect_hosts<'r>(left: &'r Rule, right: &'r Rule) -> Vec<(&'r str, Orderin
     let mut shared_hosts = Vec::new();
     for left_host in left.patterns() {
         for right_host in right.patterns() {
-            if let Some(shared) = host::intersect(left_host, right_host) {
-                let host_order = host::rank(left_host).cmp(&host::rank(right_host));
+            if let Some(shared) = HostPattern::new(left_host).intersection(right_host) {
+                let host_order = HostPattern::new(left_host)
+                    .specificity()
+                    .cmp(&HostPattern::new(right_host).specificity());
                 shared_hosts.push((shared, host_order));
             }
         }

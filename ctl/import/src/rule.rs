@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use model::HostPattern;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -216,7 +217,7 @@ impl Rule {
         self.patterns().any(|left| {
             other
                 .patterns()
-                .any(|right| host::intersect(left, right).is_some())
+                .any(|right| HostPattern::new(left).overlaps(right))
         })
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use model::controller::GatewayListener;
+use model::{HostPattern, controller::GatewayListener};
 use serde_json::{Value, json};
 
 use crate::{
@@ -152,12 +152,12 @@ impl Placement {
                     .iter()
                     .filter(|listener| listener.node_listener == candidate.node_listener)
             };
-            let is_covered =
-                same_port().any(|listener| hostname::covers(&listener.spec.hostname, name));
+            let is_covered = same_port()
+                .any(|listener| HostPattern::new(&listener.spec.hostname).contains(name));
             let shares_host = hosts.is_empty()
                 || hosts
                     .iter()
-                    .any(|host| hostname::intersect(host, name).is_some());
+                    .any(|host| HostPattern::new(host).overlaps(name));
             if is_covered && shares_host {
                 let attached = same_port().any(|listener| listener.spec.hostname == name);
                 let hostname = (!name.is_empty()).then(|| name.to_owned());

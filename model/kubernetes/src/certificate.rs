@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::{Kind, route::Listener as NodeListener};
+use model::{HostPattern, Kind, route::Listener as NodeListener};
 use serde_json::{Value, json};
 use x509_parser::{extensions::GeneralName, pem::parse_x509_pem};
 
@@ -106,7 +106,7 @@ fn assign_hosts(
         };
         let common = names
             .iter()
-            .filter_map(|name| hostname::intersect(listener_hostname, name));
+            .filter_map(|name| HostPattern::new(listener_hostname).intersection(name));
         // The first certificate also serves the hosts for which no certificate is valid.
         let fallback = (index == 0).then_some(listener_hostname);
         for host in common.chain(fallback) {
@@ -154,9 +154,10 @@ fn generate(
 
 /// True if `host` belongs to a listener that is more specific than `listener_hostname`.
 fn has_closer_owner(host: &str, listener_hostname: &str, tls_hostnames: &[String]) -> bool {
-    tls_hostnames
-        .iter()
-        .any(|other| hostname::covers(other, host) && !hostname::covers(other, listener_hostname))
+    tls_hostnames.iter().any(|other| {
+        HostPattern::new(other).contains(host)
+            && !HostPattern::new(other).contains(listener_hostname)
+    })
 }
 
 /// Returns the Secret that a Gateway names, and adds the Secret to `certificates`.

@@ -5,7 +5,7 @@
 //! parameters.
 
 use crate::{
-    Route,
+    HostPattern, Route,
     route::{Match, PathMatch},
 };
 
@@ -72,14 +72,13 @@ impl<'t> Share<'t> {
 
     /// True if all requests of the region fit the share.
     pub(super) fn contains(self, region: Region<'_>, case: Case) -> bool {
-        contains_host(self.host, region.host) && has_prefix(region.start, self.prefix, case)
+        HostPattern::new(self.host).contains(region.host)
+            && has_prefix(region.start, self.prefix, case)
     }
 
     /// True if some request of the region may fit the share.
     pub(super) fn overlaps(self, region: Region<'_>) -> bool {
-        let hosts_overlap =
-            contains_host(self.host, region.host) || contains_host(region.host, self.host);
-        if !hosts_overlap {
+        if !HostPattern::new(self.host).overlaps(region.host) {
             return false;
         }
 
@@ -95,11 +94,7 @@ impl<'t> Share<'t> {
             return None;
         }
 
-        let host = if contains_host(self.host, region.host) {
-            region.host
-        } else {
-            self.host
-        };
+        let host = HostPattern::new(self.host).intersection(region.host)?;
         let prefix = if has_prefix(self.prefix, region.start, Case::Exact) {
             self.prefix
         } else {
@@ -167,15 +162,6 @@ impl<'t> Region<'t> {
             Some(PathMatch::Regex(_)) | None => ("", Extent::Prefix),
         };
         Self::from_pattern(host, pattern, extent)
-    }
-}
-
-/// True if the pattern matches `host`, which may itself be a wildcard: `*.example` contains
-/// `api.example` and `*.eu.example`, but not `example`.
-pub(crate) fn contains_host(pattern: &str, host: &str) -> bool {
-    match pattern.strip_prefix('*') {
-        Some(suffix) => host.len() > suffix.len() && host.ends_with(suffix),
-        None => pattern.is_empty() || pattern.eq_ignore_ascii_case(host),
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use base::clock::Timestamp;
 use gateway_proxy::{CertificateInfo, CrlInfo, Gateway, Plan};
 use model::{
-    Config, Name,
+    Config, HostPattern, Name,
     api::{FoundProblem, ProblemKind, Severity},
     cluster::Cluster,
 };
@@ -198,9 +198,9 @@ fn add_affected_routes(
 
     let uses_certificate = |host: &String| {
         // A route for `*.example.com` also uses the certificate for `api.example.com`.
-        let serves_subdomain = |suffix: &str| hosts.iter().any(|served| served.ends_with(suffix));
+        let pattern = HostPattern::new(host);
         plan.certificate_for(host) == Some(name)
-            || host.strip_prefix('*').is_some_and(serves_subdomain)
+            || hosts.iter().any(|served| pattern.contains(served))
     };
     let mut routes: Vec<Name> = Vec::new();
     for (route, entry) in config.routes.iter() {

@@ -4,6 +4,7 @@
 //! match, or an expression that refuses requests. A *passive* directive, such as `add_header`,
 //! doesn't influence who answers a request.
 
+use model::HostPattern;
 use serde_json::{Value, json};
 
 use super::{
@@ -148,7 +149,10 @@ impl<'n> Nginx<'n> {
                 let mut branch = branch_rule(block, conditions, rule);
                 if let Some(host) = host {
                     // Skip hosts that this server never receives.
-                    if !rule.patterns().any(|pattern| host::covers(pattern, &host)) {
+                    if !rule
+                        .patterns()
+                        .any(|pattern| HostPattern::new(pattern).contains(&host))
+                    {
                         return;
                     }
                     branch.hosts = vec![host];
@@ -250,7 +254,10 @@ fn list_hosts(regex: &str, rule: &Rule) -> Option<Vec<String>> {
     let hosts = listed
         .iter()
         .map(|name| name.to_ascii_lowercase())
-        .filter(|name| rule.patterns().any(|pattern| host::covers(pattern, name)))
+        .filter(|name| {
+            rule.patterns()
+                .any(|pattern| HostPattern::new(pattern).contains(name))
+        })
         .collect();
     Some(hosts)
 }

@@ -5,13 +5,15 @@
 
 use std::cmp::Reverse;
 
+use model::HostPattern;
+
 use super::{
     Nginx, Scope,
     condition::{self, Branch},
     syntax::Directive,
 };
 use crate::{
-    Effect, host,
+    Effect,
     path::Path,
     rule::{Condition, Rule},
 };
@@ -36,7 +38,7 @@ impl Choice<'_> {
         if let Some(name) = &self.host {
             let hosts: Vec<String> = rule
                 .patterns()
-                .filter_map(|pattern| host::intersect(pattern, name))
+                .filter_map(|pattern| HostPattern::new(pattern).intersection(name))
                 .map(str::to_owned)
                 .collect();
             if hosts.is_empty() {

@@ -3,6 +3,7 @@
 //! nginx chooses a server by address, port and host, but Phalanx only by scheme and host. So
 //! servers on different ports compete for their hosts, and some must be left out.
 
+use model::HostPattern;
 use serde_json::json;
 
 use super::{
@@ -91,7 +92,7 @@ fn is_shadowed(host: &str, server: &Directive, servers: &[&Directive]) -> bool {
                 .any(|listener| has_port(other, listener.port))
         })
         .flat_map(server_names)
-        .any(|name| host::is_valid(name) && host::covers(name, host))
+        .any(|name| host::is_valid(name) && HostPattern::new(name).contains(host))
 }
 
 /// True if a wildcard of another server covers `host`.
@@ -102,7 +103,7 @@ fn is_covered(host: &str, server: &Directive, servers: &[&Directive]) -> bool {
         .filter(|other| other.position != server.position)
         .flat_map(server_names)
         .filter(|name| name.starts_with(['*', '.']))
-        .any(|name| host::covers(&format!("*{}", name.trim_start_matches('*')), host))
+        .any(|name| HostPattern::new(&format!("*{}", name.trim_start_matches('*'))).contains(host))
 }
 
 /// Replaces `$server_name` with the server's first name, or with `$host` if the two are always
@@ -373,7 +374,11 @@ impl<'n> Server<'n> {
 
     /// True if this server is public, and has content for a host of `other`.
     fn serves(&self, other: &Self) -> bool {
-        let covers = |host: &String| self.hosts.iter().any(|pattern| host::covers(pattern, host));
+        let covers = |host: &String| {
+            self.hosts
+                .iter()
+                .any(|pattern| HostPattern::new(pattern).contains(host))
+        };
         let forwards_all_hosts = self.hosts.is_empty() && forwards(self.node);
         !self.is_internal && (forwards_all_hosts || other.hosts.iter().any(covers))
     }
@@ -383,7 +388,7 @@ impl<'n> Server<'n> {
         let covers = |host: &String| {
             self.hosts
                 .iter()
-                .any(|wider| wider != host && host::covers(wider, host))
+                .any(|wider| wider != host && HostPattern::new(wider).contains(host))
         };
         !other.hosts.is_empty() && (self.hosts.is_empty() || other.hosts.iter().any(covers))
     }

@@ -1,6 +1,7 @@
 //! Replaces conditions that compare a path prefix as a string. In Phalanx, a prefix matches whole
 //! segments: `/a` matches `/a/b`, but not `/ab`.
 
+use model::HostPattern;
 use serde_json::json;
 
 use super::{narrow, synthetic_copy};
@@ -170,7 +171,7 @@ fn shared_hosts(left: &Rule, right: &Rule) -> Vec<String> {
     let mut hosts = Vec::new();
     for left_host in left.patterns() {
         for right_host in right.patterns() {
-            if let Some(shared) = host::intersect(left_host, right_host)
+            if let Some(shared) = HostPattern::new(left_host).intersection(right_host)
                 && shared != host::ANY
             {
                 hosts.push(shared.to_owned());
@@ -188,9 +189,11 @@ fn covers_except_path(
     rule: &Rule,
     wanted: &Condition,
 ) -> bool {
-    let covers_hosts = rule
-        .patterns()
-        .all(|host| wider.patterns().any(|pattern| host::covers(pattern, host)));
+    let covers_hosts = rule.patterns().all(|host| {
+        wider
+            .patterns()
+            .any(|pattern| HostPattern::new(pattern).contains(host))
+    });
     let has_only_path = condition.equals_except_path(&Condition::new(Path::ANY));
     covers_hosts && (has_only_path || condition.equals_except_path(wanted))
 }

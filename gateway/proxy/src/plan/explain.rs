@@ -18,7 +18,7 @@ use gateway_core::{
 };
 use http::{HeaderMap, HeaderValue, Method, header};
 use model::{
-    Name, Owner, Scope,
+    HostPattern, Name, Owner, Scope,
     api::{Candidate, ExplainRequest, ExplainedPolicy, Explanation, PolicyResult},
     cluster::Role,
     route::{Listener, Scheme},
@@ -201,7 +201,7 @@ impl Plan {
         let mut examined = Vec::new();
         for route in self.routes.values() {
             for host in route.hosts().map(host::pattern) {
-                if !host_matches(&host, head.host) {
+                if !HostPattern::new(&host).contains(head.host) {
                     continue;
                 }
                 for (index, matcher) in route.matches.iter().enumerate() {
@@ -288,8 +288,7 @@ impl ExaminedMatch<'_> {
 
     /// Orders matches as the router does: the winner comes first.
     fn cmp_precedence(&self, other: &Self) -> Ordering {
-        // Exact hosts come first, then the longest wildcard, then any host.
-        let rank = |host: &str| (host.is_empty(), host.starts_with('*'), Reverse(host.len()));
+        let rank = |host: &str| Reverse(HostPattern::new(host).specificity());
         rank(&self.host)
             .cmp(&rank(&other.host))
             .then_with(|| router::precedence((self.route, self.index), (other.route, other.index)))
@@ -309,16 +308,6 @@ impl ExaminedMatch<'_> {
             is_close: self.distance != Distance::Unrelated,
             failed: self.failure,
         }
-    }
-}
-
-/// True if an exact, wildcard or empty pattern matches this host.
-pub(crate) fn host_matches(pattern: &str, host: &str) -> bool {
-    match pattern.strip_prefix('*') {
-        Some(suffix) => {
-            host.len() > suffix.len() && host.ends_with(suffix) && !host.starts_with('.')
-        }
-        None => pattern.is_empty() || pattern == host,
     }
 }
 

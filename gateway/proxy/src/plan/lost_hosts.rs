@@ -1,7 +1,7 @@
 //! Finds the hosts of routes that have lost their certificate.
 
 use base::clock::Timestamp;
-use model::Name;
+use model::{HostPattern, Name};
 
 use crate::plan::Plan;
 
@@ -41,7 +41,7 @@ impl Plan {
     /// Returns the routes that serve a lost host, and that no other certificate covers.
     fn routes_without_certificate(&self, lost_host: &str) -> Vec<Name> {
         let is_uncovered = |host: &String| {
-            (includes(host, lost_host) || includes(lost_host, host))
+            HostPattern::new(host).overlaps(lost_host)
                 && self.certificates.specificity(host).is_none()
         };
 
@@ -54,14 +54,6 @@ impl Plan {
         }
         routes
     }
-}
-
-/// True if `pattern` is this host, or a wildcard above it.
-pub(super) fn includes(pattern: &str, host: &str) -> bool {
-    pattern == host
-        || pattern
-            .strip_prefix('*')
-            .is_some_and(|suffix| host.ends_with(suffix))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Refuses purges that can't match a cached response, because they are probably mistyped.
 
 use model::{
-    Config, Kind, Name, Route, Scope,
+    Config, HostPattern, Kind, Name, Route, Scope,
     api::PurgeRequest,
     route::PathMatch,
     suggest::{most_similar, unknown_object},
@@ -108,10 +108,7 @@ fn has_cached_step(config: &Config, route: &Route) -> bool {
 
 /// True if the route takes requests for this host. A route without hosts takes all of them.
 fn matches_host(route: &Route, host: &str) -> bool {
-    let is_match = |pattern: &String| match pattern.strip_prefix('*') {
-        Some(suffix) => host.ends_with(suffix),
-        None => pattern == host,
-    };
+    let is_match = |pattern: &String| HostPattern::new(pattern).contains(host);
     route.hosts.is_empty() || route.hosts.iter().any(is_match)
 }
 

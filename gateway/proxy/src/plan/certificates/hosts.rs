@@ -6,9 +6,7 @@ use std::{
 };
 
 use gateway_core::tls::{CertificateInfo, client};
-use model::{Certificate, Config, Name, Route, certificate::ClientMode};
-
-use crate::plan::lost_hosts::includes;
+use model::{Certificate, Config, HostPattern, Name, Route, certificate::ClientMode};
 
 /// Stands for all hosts that get a default certificate.
 pub(super) const DEFAULT_HOST: &str = "*";
@@ -96,7 +94,10 @@ impl<'c> Hosts<'c> {
 
 /// True if `hosts` of the route has this host, or a wildcard above it.
 pub(super) fn names_host(route: &Route, host: &str) -> bool {
-    route.hosts.iter().any(|pattern| includes(pattern, host))
+    route
+        .hosts
+        .iter()
+        .any(|pattern| HostPattern::new(pattern).contains(host))
 }
 
 /// Returns the hosts for which a certificate is used.

@@ -9,13 +9,13 @@ use gateway_core::message::{
 };
 use http::Method;
 use model::{
+    HostPattern,
     cluster::Role,
     route::{Listener, Match, PathMatch, ValueMatch},
 };
 
 use crate::plan::{
     Action, CompiledRoute, Matched,
-    explain::host_matches,
     reroutes::invented::{
         ConditionValues, example_host, meet_conditions, varied_paths, with_rare_values,
     },
@@ -115,7 +115,9 @@ impl<'p> Claim<'p> {
 
     /// False if the claims have no request in common, or if `other` has precedence.
     pub(super) fn may_take_from(&self, other: &Claim<'_>) -> bool {
-        if !host_matches(other.host, self.host) || !self.path().may_overlap(other.path()) {
+        if !HostPattern::new(other.host).contains(self.host)
+            || !self.path().may_overlap(other.path())
+        {
             return false;
         }
         // If the hosts differ, this claim has the more specific one, which always wins.
@@ -214,7 +216,7 @@ impl<'p> Claim<'p> {
 
     /// True if the claim would get this request if there were no other routes.
     pub(super) fn matches(&self, head: &Head<'_>) -> bool {
-        host_matches(self.host, head.host)
+        HostPattern::new(self.host).contains(head.host)
             && self.path().matches(head.path)
             && self.route.is_attached(head)
             && self

@@ -5,10 +5,10 @@ use std::{
     sync::Arc,
 };
 
-use model::Name;
+use model::{HostPattern, Name};
 
 use super::claim::Claim;
-use crate::plan::{CompiledRoute, Plan, explain::host_matches};
+use crate::plan::{CompiledRoute, Plan};
 
 /// With more selected claims, it is cheaper to examine all routes than to find the related ones.
 const COMPARED_MAX: usize = 64;
@@ -79,7 +79,7 @@ impl<'c, 'p> ClaimIndex<'c, 'p> {
             } else {
                 let covered_hosts = hosts
                     .iter()
-                    .filter(|(host, _)| host_matches(claim.host, host));
+                    .filter(|(host, _)| HostPattern::new(claim.host).contains(host));
                 overlapping.extend(covered_hosts.flat_map(|(_, claims)| claims).copied());
             }
         }

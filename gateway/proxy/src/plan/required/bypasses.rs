@@ -13,13 +13,12 @@ use std::{
 
 use gateway_core::message::matcher::Head;
 use http::Method;
-use model::{Config, Kind, Name, cluster::Role, drain::canonical_address};
+use model::{Config, HostPattern, Kind, Name, cluster::Role, drain::canonical_address};
 use policy::Stage;
 
 use super::ways::{Way, target_paths};
 use crate::plan::{
     Matched, Plan,
-    explain::host_matches,
     reroutes::invented::{ConditionValues, example_host, meet_conditions},
     route::PolicyKinds,
     warnings::{hosts_to_examine, runs},
@@ -244,7 +243,11 @@ fn invent_probes<'p>(plan: &'p Plan, way: &'p Way<'p>, target_path: &str) -> Vec
     };
     let conditions = meet_conditions(way.matcher);
     let mut hosts = hosts_to_examine(&plan.config, way.spec);
-    hosts.retain(|host| route.hosts().any(|pattern| host_matches(pattern, host)));
+    hosts.retain(|host| {
+        route
+            .hosts()
+            .any(|pattern| HostPattern::new(pattern).contains(host))
+    });
     hosts.retain(|host| route.serves(plan.router.team_of(host, &path)));
 
     let takes_way = |method: &Method, host: &str| {

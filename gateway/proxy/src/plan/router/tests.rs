@@ -4,7 +4,7 @@
 use gateway_core::message::matcher::Arrival;
 use http::{HeaderMap, HeaderValue, Method};
 use model::{
-    Config, Entry, Kind, Name, Revision, Route,
+    Config, Entry, HostPattern, Kind, Name, Revision, Route,
     config::StoredObject,
     route::{Listener, Match, PathMatch, Scheme, ValueMatch},
 };
@@ -397,5 +397,28 @@ proptest! {
             prop_assert_eq!(&name(&complete), &want, "complete {} {}", host, path);
             prop_assert_eq!(&name(&incremental), &want, "incremental {} {}", host, path);
         }
+    }
+}
+
+proptest! {
+    #[test]
+    fn host_patterns_match_and_rank_as_in_the_router(
+        patterns in proptest::collection::vec(r"((\*\.)?([ab]\.)?[abA])?", 1..5),
+        host in r"(([ab]{1,2}\.){0,2}[ab])?",
+    ) {
+        let mut config = Config::default();
+        for (created, pattern) in (1..).zip(&patterns) {
+            let hosts = if pattern.is_empty() { Vec::new() } else { vec![pattern] };
+            let doc = serde_json::json!({"hosts": hosts, "respond": {"status": 200}});
+            put(&mut config, &format!("r{created}"), created, &doc.to_string());
+        }
+        let plan = Plan::empty().install(&config).unwrap();
+
+        let expected = (1_u64..)
+            .zip(&patterns)
+            .filter(|(_, pattern)| HostPattern::new(pattern).contains(&host))
+            .min_by_key(|(_, pattern)| Reverse(HostPattern::new(pattern).specificity()))
+            .map(|(created, _)| format!("r{created}"));
+        prop_assert_eq!(route_for(&plan, "GET", &host, "/", &[]), expected);
     }
 }

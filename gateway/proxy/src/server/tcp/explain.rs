@@ -1,13 +1,13 @@
 //! Explains which TCP route matches a connection, and why the other routes do not.
 
 use model::{
+    HostPattern,
     api::{TcpCandidate, TcpExplainRequest, TcpExplanation},
     tcp_route::PROXY_TLS,
 };
 
 use crate::plan::{
     Plan,
-    explain::host_matches,
     tcp::{self, CompiledTcpRoute},
 };
 
@@ -70,9 +70,7 @@ impl Plan {
         let rank = |pattern: &str| {
             (
                 !pattern_matches(pattern, host),
-                pattern == "*",
-                pattern.starts_with('*'),
-                std::cmp::Reverse(pattern.len()),
+                std::cmp::Reverse(HostPattern::new(pattern).specificity()),
             )
         };
         patterns.sort_by_key(|&(pattern, route)| (rank(pattern), route.rank()));
@@ -114,7 +112,7 @@ impl Plan {
 
 /// True if the pattern matches this host.
 fn pattern_matches(pattern: &str, host: Option<&str>) -> bool {
-    pattern == "*" || host.is_some_and(|host| !pattern.is_empty() && host_matches(pattern, host))
+    HostPattern::new(pattern).contains(host.unwrap_or_default())
 }
 
 #[cfg(test)]
