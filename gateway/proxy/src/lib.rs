@@ -22,6 +22,7 @@ pub use gateway_core::{
         error::Error,
         matcher::{Arrival, Head},
         path,
+        pattern::PathPattern,
         reason::Reason,
         retry_after::retry_after,
     },

@@ -5,6 +5,7 @@
 
 use std::{cmp::Ordering, collections::HashMap};
 
+use gateway_proxy::PathPattern;
 use model::{
     Config, Dependencies, Kind, Name, PolicyCatalog, Scope,
     api::{ListObjects, TrafficRow},
@@ -361,27 +362,12 @@ fn covers_path(config: &Config, route: &Name, path: &str) -> bool {
         return false;
     };
     route.spec.matches.iter().any(|rule| match &rule.path {
-        Some(PathMatch::Prefix(prefix)) if prefix != "/" => path
-            .strip_prefix(prefix.trim_end_matches('/'))
-            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
-        Some(PathMatch::Template(template)) => matches_template(template, path),
+        Some(spec @ (PathMatch::Prefix(text) | PathMatch::Template(text))) if text != "/" => {
+            PathPattern::compile(Some(spec), route.spec.raw_path, "", &mut Default::default())
+                .is_some_and(|pattern| pattern.matches(path))
+        }
         _ => false,
     })
-}
-
-/// True if `path` fits a template such as `/orders/{id}`. A last placeholder such as `{rest...}`
-/// also takes all further segments.
-fn matches_template(template: &str, path: &str) -> bool {
-    let mut segments = path.split('/');
-    for pattern in template.split('/') {
-        let Some(segment) = segments.next() else {
-            return false;
-        };
-        if segment != pattern && !pattern.starts_with('{') {
-            return false;
-        }
-    }
-    template.ends_with("...}") || segments.next().is_none()
 }
 
 /// True if `text` contains `part`, ignoring ASCII case.
