@@ -57,7 +57,7 @@ use policy::{
     Catalog, Declaration, Purpose, StateMap,
     caller::AccessToken,
     directory::Directory,
-    host::{Compiler, GroupedPolicy, remove_cookies_with_prefix},
+    host::{Compiler, GroupedPolicy},
     stats::PolicyStats,
 };
 use upstream::{
@@ -114,7 +114,7 @@ pub struct Plan {
     /// The routes that the gateway adds itself for policies.
     own_routes: OwnRoutes,
     /// The prefixes of the private cookies of all policies.
-    private_cookies: Vec<&'static str>,
+    pub(crate) private_cookies: Vec<&'static str>,
     /// The revoked access tokens.
     revocations: Revocations,
     /// Changes whenever a caller may have lost access.
@@ -386,13 +386,6 @@ impl Directory for Plan {
                 Some((name, &**consumer))
             }
             _ => self.config.consumer(team, name_or_alias),
-        }
-    }
-
-    #[inline]
-    fn remove_private_cookies(&self, headers: &mut HeaderMap) {
-        for prefix in &self.private_cookies {
-            remove_cookies_with_prefix(headers, prefix);
         }
     }
 

@@ -51,7 +51,12 @@ use gateway_core::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, request::Parts};
 use model::{Name, route::Scheme};
-use policy::{ReceivedRequest, caller::Caller, facts::RequestCopy, host::HookQueue};
+use policy::{
+    ReceivedRequest,
+    caller::Caller,
+    facts::RequestCopy,
+    host::{HookQueue, take_private_cookies},
+};
 use traffic::Variant;
 use upstream::compiled::CompiledUpstream;
 
@@ -230,8 +235,12 @@ impl<'a> Flow<'a> {
         }
     }
 
-    /// Takes the body of a client's request, and begins its records.
+    /// Takes the private cookies and the body of a client's request, and begins its records.
     fn begin(&mut self, head: &mut Parts, body: Incoming) {
+        if let Some(cookies) = take_private_cookies(&mut head.headers, &self.plan.private_cookies) {
+            self.hooks.notes.insert(cookies);
+        }
+
         let Self {
             services,
             connection,

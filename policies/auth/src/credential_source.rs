@@ -174,9 +174,9 @@ pub(crate) fn has_credential(source: &CredentialSource, exchange: &Exchange<'_>)
         CredentialSource::Bearer => has_scheme(exchange.headers, BEARER),
         CredentialSource::Basic => has_scheme(exchange.headers, BASIC),
         CredentialSource::Header(name) => exchange.headers.contains_key(name),
-        CredentialSource::Cookie(name) => {
-            cookie::pairs(exchange.headers).any(|pair| cookie_value(pair, name).is_some())
-        }
+        CredentialSource::Cookie(name) => cookie::pairs(exchange.headers)
+            .chain(cookie::pairs(exchange.private_cookies()))
+            .any(|pair| cookie_value(pair, name).is_some()),
         CredentialSource::Query(name) => {
             parameters(exchange.query.as_deref(), name).next().is_some()
         }

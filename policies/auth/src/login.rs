@@ -318,7 +318,7 @@ impl Login {
         let sealed = self
             .cookies
             .session
-            .read(exchange.headers)
+            .read(exchange.private_cookies())
             .ok_or(SessionProblem::Missing)?;
         let site = Site::new(exchange).ok_or(SessionProblem::Unreadable)?;
         let scope = self
@@ -411,7 +411,8 @@ impl Login {
                 .ok_or_else(page::unavailable)?;
             let left_s = session.left_s(&self.rules, now_s);
             let session_cookie = &self.cookies.session;
-            if let Some(cookies) = session_cookie.store(&sealed, left_s, exchange.headers) {
+            if let Some(cookies) = session_cookie.store(&sealed, left_s, exchange.private_cookies())
+            {
                 return Ok(cookies);
             }
 

@@ -38,7 +38,6 @@ pub(crate) fn begin(processor: &Arc<Processor>, exchange: &mut Exchange<'_>) -> 
         return pass(&session, exchange, Processing::Finished);
     }
 
-    exchange.directory.remove_private_cookies(exchange.headers);
     send_headers(&session, exchange);
     Verdict::wait(async move {
         let answer = session.answer(Direction::Request).await;

@@ -58,8 +58,9 @@ pub trait PolicyType: 'static {
     /// The path prefixes of all [`routes`](Self::routes). Each must begin with `/.`. Requests for
     /// such paths may contain credentials, so taps never show their bodies.
     const PATHS: &'static [&'static str] = &[];
-    /// The name prefixes of cookies that only the gateway may see. While the config has such a
-    /// policy, the cookies are removed from the requests of all routes.
+    /// The prefixes of cookies that only this type may read. Their names must also have a dot, as
+    /// in `PREFIXpolicy.part`. While the config has such a policy, the cookies of all requests move
+    /// to [`Exchange::private_cookies`](crate::Exchange::private_cookies) on arrival.
     const PRIVATE_COOKIES: &'static [&'static str] = &[];
     /// What `route explain` does with such policies. By default, it runs the stages up to
     /// [`Stage::Authorize`].

@@ -1,7 +1,6 @@
 //! Config look-ups for policies.
 
 use base::{clock::Timestamp, hash_secret::HashSecret};
-use http::HeaderMap;
 use model::{Config, Consumer, Name, key::StoredKey};
 
 use super::caller::{AccessToken, Caller};
@@ -29,9 +28,6 @@ pub trait Directory {
 
     /// The consumer with this name or alias, of this team or else of the platform.
     fn consumer(&self, team: Option<&str>, name_or_alias: &str) -> Option<(&Name, &Consumer)>;
-
-    /// Removes the [cookies that only the gateway may see](crate::PolicyType::PRIVATE_COOKIES).
-    fn remove_private_cookies(&self, headers: &mut HeaderMap);
 
     /// The secret for hashing rate limit keys. It is the same on all nodes.
     fn rate_secret(&self) -> HashSecret;
@@ -94,12 +90,6 @@ impl<'a> ScopedDirectory<'a> {
     #[inline]
     pub fn is_revoked(&self, token: &AccessToken) -> bool {
         self.all.is_revoked(token)
-    }
-
-    /// See [`Directory::remove_private_cookies`].
-    #[inline]
-    pub fn remove_private_cookies(&self, headers: &mut HeaderMap) {
-        self.all.remove_private_cookies(headers);
     }
 
     /// See [`Directory::rate_secret`].

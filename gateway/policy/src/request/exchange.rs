@@ -1,6 +1,11 @@
 //! The request as policies see it, and their decisions.
 
-use std::{borrow::Cow, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    borrow::Cow,
+    pin::Pin,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use base::{budget::Permit, clock::Timestamp};
 use gateway_core::{
@@ -20,7 +25,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
 use model::{Code, Name};
 
 use crate::{
-    Hooks, caller::Caller, directory::ScopedDirectory, outbound::Outbound,
+    Hooks, caller::Caller, directory::ScopedDirectory, notes::PrivateCookies, outbound::Outbound,
     remaining_chain::RemainingChain, stats::PolicyStats,
 };
 
@@ -175,6 +180,16 @@ impl<'a> Exchange<'a> {
         match &self.caller {
             Some(caller) => caller.hidden.restore_headers(self.headers),
             None => Cow::Borrowed(self.headers),
+        }
+    }
+
+    /// Returns the [private cookies](crate::PolicyType::PRIVATE_COOKIES) of the request, as a
+    /// `Cookie` header. They must never reach an expression, a log or another server.
+    pub fn private_cookies(&self) -> &HeaderMap {
+        static NONE: LazyLock<HeaderMap> = LazyLock::new(HeaderMap::new);
+        match self.hooks.notes.get::<PrivateCookies>() {
+            Some(PrivateCookies(cookies)) => cookies,
+            None => LazyLock::force(&NONE),
         }
     }
 

@@ -1,7 +1,7 @@
 //! The values that built-in policies leave in [`Hooks::notes`](crate::Hooks::notes), for
 //! policies of other crates and for the proxy.
 
-use http::{HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue};
 
 /// The CORS access that the route grants the request's origin.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,3 +41,7 @@ pub struct AcceptedIds(pub Vec<HeaderValue>);
 /// to viewers, so it must not contain values of the request. The client never gets it.
 #[derive(Debug, Clone)]
 pub struct RefusalCause(pub String);
+
+/// The host's note for [`Exchange::private_cookies`](crate::Exchange::private_cookies).
+#[derive(Debug, Clone)]
+pub struct PrivateCookies(pub(crate) HeaderMap);

@@ -34,9 +34,8 @@ struct CallerSummary {
 impl Snapshot {
     pub(crate) fn take(exchange: &Exchange<'_>) -> Self {
         let mut headers = exchange.headers.clone();
-        // Leave out headers that can't make a response personal: targets never get these cookies,
-        // and the other headers select only a form or a part of the same page.
-        exchange.directory.remove_private_cookies(&mut headers);
+        // Leave out headers that can't make a response personal: they select only a form or a part
+        // of the same page.
         headers.remove(header::ACCEPT_ENCODING);
         headers.remove(header::IF_NONE_MATCH);
         remove_byte_range(&mut headers);
@@ -100,10 +99,6 @@ impl Snapshot {
     fn has_same_lines(&self, after: &Self, name: &HeaderName) -> bool {
         let old = self.headers.get_all(name);
         let new = after.headers.get_all(name);
-        // The removal of private cookies rewrites `Cookie`.
-        if *name == header::COOKIE {
-            return old == new;
-        }
         let address = |value: &HeaderValue| std::ptr::from_ref(value.as_bytes());
         old.iter().map(address).eq(new.iter().map(address))
     }

@@ -30,7 +30,7 @@ use model::{
 use policy::{
     CompiledPolicy, Exchange, Explain, Purpose, Stage, Verdict,
     caller::{Caller, CallerFact},
-    host::{Compiler, Environment, GroupedPolicy, HookQueue, RoutedRequest},
+    host::{Compiler, Environment, GroupedPolicy, HookQueue, RoutedRequest, take_private_cookies},
     outbound::{Outbound, Outcome},
 };
 use tokio::{runtime::Handle, time::Instant};
@@ -95,6 +95,10 @@ fn explain_policies(
     let Ok(mut parsed) = ParsedRequest::read(request, &plan.limits) else {
         return;
     };
+    let mut hooks = HookQueue::default();
+    if let Some(cookies) = take_private_cookies(&mut parsed.headers, &plan.private_cookies) {
+        hooks.notes.insert(cookies);
+    }
     let Ok((matched, path)) = plan.find(&parsed.head(), &parsed.path, &mut Reading::default())
     else {
         return;
@@ -124,7 +128,7 @@ fn explain_policies(
         body: &request.body,
         deadline: Instant::now() + POLICIES_TIMEOUT,
     };
-    let running = dry_run.run(&parsed, &path, matched, &mut explanation.policies);
+    let running = dry_run.run(&parsed, &path, matched, hooks, &mut explanation.policies);
     let variant = Handle::current().block_on(running);
     if let Some(canary) = canary {
         explanation.action = Some(canary.describe(plan, variant, &route.action.describe()));
@@ -180,6 +184,7 @@ impl PolicyDryRun<'_> {
         request: &ParsedRequest,
         path: &str,
         matched: Matched<'_>,
+        mut hooks: HookQueue,
         policies: &mut [ExplainedPolicy],
     ) -> Variant {
         let mut headers = request.headers.clone();
@@ -198,7 +203,6 @@ impl PolicyDryRun<'_> {
         let memory = Memory::new(self.settings.limits.body_memory);
         let mut body =
             (!self.body.is_empty()).then(|| Upload::from_bytes(self.body.to_owned().into()));
-        let mut hooks = HookQueue::default();
 
         let routed = RoutedRequest {
             route: &matched.route.name,

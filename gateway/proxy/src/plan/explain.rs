@@ -79,7 +79,7 @@ impl Plan {
             revision: self.revision(),
             ..Explanation::default()
         };
-        let parsed = match ParsedRequest::read(request, &self.limits) {
+        let mut parsed = match ParsedRequest::read(request, &self.limits) {
             Ok(parsed) => parsed,
             Err((reason, refused)) => {
                 explanation.refused = Some(refused);
@@ -87,6 +87,7 @@ impl Plan {
                 return explanation;
             }
         };
+        policy::host::take_private_cookies(&mut parsed.headers, &self.private_cookies);
 
         let host = &parsed.host;
         let sent_path = &parsed.path;

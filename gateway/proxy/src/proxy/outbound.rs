@@ -6,10 +6,7 @@ use bytes::Bytes;
 use gateway_core::{client::upload::RequestBody, message::reason::Reason};
 use http::Request;
 use model::Name;
-use policy::{
-    directory::Directory,
-    outbound::{Outbound, Outcome},
-};
+use policy::outbound::{Outbound, Outcome};
 use upstream::forward::Duplex;
 
 use super::services::Services;
@@ -44,10 +41,8 @@ impl Services {
     fn send_own_request(
         &self,
         upstream: &Name,
-        mut request: Request<RequestBody>,
+        request: Request<RequestBody>,
     ) -> Pin<Box<dyn Future<Output = Outcome>>> {
-        // Policies may forward client headers, which can contain private cookies.
-        self.plan().remove_private_cookies(request.headers_mut());
         let services = self.this.upgrade();
         let upstream = upstream.clone();
         Box::pin(async move {

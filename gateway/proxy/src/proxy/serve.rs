@@ -16,7 +16,7 @@ use gateway_core::{
 };
 use http::{HeaderMap, HeaderValue, Method, Response, header, request::Parts};
 use model::Name;
-use policy::{caller::HiddenCredentials, directory::Directory};
+use policy::caller::HiddenCredentials;
 use traffic::Variant;
 use upstream::compiled::CompiledUpstream;
 
@@ -73,7 +73,6 @@ impl<'a> Flow<'a> {
         }
 
         self.choose_variant(route, &head, query.as_deref(), &hidden, client);
-        self.plan.remove_private_cookies(&mut head.headers);
 
         let weighted = match &route.action {
             Action::Forward(weighted) => weighted,

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use aws_lc_rs::digest::{Context, SHA256};
-use http::HeaderName;
+use http::{HeaderName, HeaderValue, header::COOKIE};
 use policy::Exchange;
 
 use super::Approval;
@@ -78,6 +78,15 @@ impl Decisions {
         for part in &self.by {
             match part {
                 KeyPart::Header(name) => {
+                    // The service may decide by the identity headers of a login, so people must not
+                    // share an approval.
+                    if name == COOKIE {
+                        let session = exchange.private_cookies().get(COOKIE);
+                        let session = session.map(HeaderValue::as_bytes).unwrap_or_default();
+                        has_header |= !session.is_empty();
+                        add(session);
+                    }
+
                     let values = headers.get_all(name);
                     has_header |= values.iter().next().is_some();
                     add(&values.iter().count().to_le_bytes());

@@ -165,8 +165,10 @@ impl Login {
 
         let mut cookies = stored?;
         cookies.extend(self.count_login(exchange));
-        state
-            .to
-            .follow(&self.cookies.return_url, exchange.headers, cookies)
+        state.to.follow(
+            &self.cookies.return_url,
+            exchange.private_cookies(),
+            cookies,
+        )
     }
 }

@@ -2,7 +2,7 @@
 
 use http::{HeaderMap, HeaderValue, header};
 use model::{Name, RotatingKey, cluster::Secret, rotating_key::KeyAlgorithm};
-use policy::host::remove_cookies_with_prefix;
+use policy::host::take_private_cookies;
 
 use super::{
     cookies::{self, Cookies},
@@ -89,7 +89,10 @@ impl Logins {
 
         let others: Vec<&[u8]> = base::cookie::pairs(&others).collect();
         let with_session = [&[session], &others[..]].concat().join(&b"; "[..]);
-        let is_hidden = |cookie: &&[u8]| cookie.is_empty() || cookie.starts_with(b"__Host-auth-");
+        let is_hidden = |cookie: &&[u8]| {
+            let separator = cookie.iter().find(|byte| matches!(byte, b'.' | b'='));
+            cookie.is_empty() || (cookie.starts_with(b"__Host-auth-") && separator == Some(&b'.'))
+        };
         let others: Vec<&[u8]> = others
             .into_iter()
             .filter(|cookie| !is_hidden(cookie))
@@ -104,7 +107,7 @@ impl Logins {
     #[must_use]
     pub fn hide(cookies: &[u8]) -> Vec<u8> {
         let mut headers = headers(cookies).unwrap_or_default();
-        remove_cookies_with_prefix(&mut headers, cookies::PREFIX);
+        take_private_cookies(&mut headers, &[cookies::PREFIX]);
         headers
             .get(header::COOKIE)
             .map(|left| left.as_bytes().to_vec())

@@ -74,7 +74,7 @@ impl Login {
         is_stored: bool,
     ) -> Result<Verdict, Refusal> {
         self.with_endpoints(exchange, move |login, exchange, endpoints| {
-            let cookies = login.cookies.remove(exchange.headers);
+            let cookies = login.cookies.remove(exchange.private_cookies());
             let site = Site::new(exchange).ok_or_else(page::unavailable)?;
             let provider_url = endpoints.end_session.as_ref().map(|endpoint| {
                 let query = login.logout_query(&login.callback_url(&site), id_token.as_deref());

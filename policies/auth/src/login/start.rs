@@ -89,9 +89,11 @@ impl Login {
         state: State,
     ) -> Result<Verdict, Refusal> {
         if self.read_session(exchange).is_ok() {
-            return state
-                .to
-                .follow(&self.cookies.return_url, exchange.headers, Vec::new());
+            return state.to.follow(
+                &self.cookies.return_url,
+                exchange.private_cookies(),
+                Vec::new(),
+            );
         }
 
         let is_recent = exchange.now.as_secs().saturating_sub(state.since_s) < ATTEMPT_WINDOW_S;
@@ -205,7 +207,7 @@ impl Login {
     }
 
     fn browser(&self, exchange: &Exchange<'_>) -> Option<Browser> {
-        let sealed = self.cookies.browser(exchange.headers)?;
+        let sealed = self.cookies.browser(exchange.private_cookies())?;
         self.open(Purpose::Browser, exchange, sealed)
     }
 

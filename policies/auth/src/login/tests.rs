@@ -1,7 +1,7 @@
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::{HeaderMap, HeaderValue, header};
 use model::{RotatingKey, cluster::Secret, rotating_key::KeyAlgorithm};
-use policy::host::remove_cookies_with_prefix;
+use policy::host::take_private_cookies;
 use serde_json::json;
 
 use super::{
@@ -135,13 +135,13 @@ fn a_session_has_up_to_three_cookies_and_targets_get_none_of_them() {
 
         let mut headers = sent(&set, "theme=dark; caf\u{e9}=1");
         assert_eq!(cookies.session.read(&headers), Some(sealed));
-        remove_cookies_with_prefix(&mut headers, cookies::PREFIX);
+        take_private_cookies(&mut headers, &[cookies::PREFIX]);
         assert_eq!(
             headers[header::COOKIE].as_bytes(),
             "theme=dark; caf\u{e9}=1".as_bytes()
         );
 
-        remove_cookies_with_prefix(&mut headers, cookies::PREFIX);
+        take_private_cookies(&mut headers, &[cookies::PREFIX]);
         assert_eq!(
             headers[header::COOKIE].as_bytes(),
             "theme=dark; caf\u{e9}=1".as_bytes()

@@ -75,8 +75,6 @@ impl Cache {
             return Err(Unstorable::Signed);
         }
 
-        // The target never sees these cookies, so they can't personalize the response.
-        exchange.directory.remove_private_cookies(exchange.headers);
         self.normalize_query(exchange);
         normalize_headers(exchange.headers);
 
