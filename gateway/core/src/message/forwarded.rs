@@ -14,7 +14,7 @@ use model::route::Scheme;
 use crate::message::{
     error::X_REQUEST_ID,
     header_map::{AppendLine, transient_value},
-    headers::{has_prefix_in_any_spelling, is_same_in_any_spelling},
+    headers::{has_prefix_in_any_spelling, is_same_in_any_spelling, list_elements},
 };
 
 /// `X-Forwarded-For`.
@@ -169,11 +169,30 @@ pub fn is_added(name: &HeaderName) -> bool {
 /// added theirs to a list, the first is the client's. Some proxies report WebSockets as `ws` and
 /// `wss`.
 pub(crate) fn scheme(headers: &HeaderMap) -> Option<Scheme> {
-    let reported = headers.get(X_FORWARDED_PROTO)?.as_bytes();
-    let first = reported.split(|byte| *byte == b',').next()?.trim_ascii();
-    if first.eq_ignore_ascii_case(b"https") || first.eq_ignore_ascii_case(b"wss") {
+    parse_scheme(list_elements(headers.get(X_FORWARDED_PROTO)?).next()?)
+}
+
+/// True if each scheme in `X-Forwarded-Proto` and `Forwarded` (RFC 7239, section 5.4) is HTTPS. If
+/// a proxy appends to these headers, the client can forge the first scheme.
+pub fn reports_only_https(headers: &HeaderMap) -> bool {
+    let elements = |name: HeaderName| headers.get_all(name).into_iter().flat_map(list_elements);
+    let parameters = elements(header::FORWARDED)
+        .flat_map(|element| element.split(|byte| *byte == b';'))
+        .filter_map(|pair| pair.trim_ascii().split_at_checked("proto=".len()))
+        .filter(|(name, _)| name.eq_ignore_ascii_case(b"proto="))
+        .map(|(_, value)| match value {
+            [b'"', unquoted @ .., b'"'] => unquoted,
+            _ => value,
+        });
+    elements(X_FORWARDED_PROTO)
+        .chain(parameters)
+        .all(|name| parse_scheme(name) == Some(Scheme::Https))
+}
+
+fn parse_scheme(name: &[u8]) -> Option<Scheme> {
+    if name.eq_ignore_ascii_case(b"https") || name.eq_ignore_ascii_case(b"wss") {
         Some(Scheme::Https)
-    } else if first.eq_ignore_ascii_case(b"http") || first.eq_ignore_ascii_case(b"ws") {
+    } else if name.eq_ignore_ascii_case(b"http") || name.eq_ignore_ascii_case(b"ws") {
         Some(Scheme::Http)
     } else {
         None

@@ -1,6 +1,6 @@
 //! Keeps plain HTTP away from the hosts that require a client certificate.
 
-use gateway_core::message::matcher::Head;
+use gateway_core::message::{forwarded, matcher::Head};
 use model::route::{Listener, Scheme};
 
 use crate::plan::{Action, Matched, Plan};
@@ -18,11 +18,12 @@ impl Plan {
             return false;
         }
 
-        let redirects =
-            matched.route.https_redirect || matches!(matched.route.action, Action::Redirect(_));
-        head.arrival.scheme(head.headers) == Scheme::Http
-            && !redirects
-            && !is_challenge(head.path, matched)
+        let is_safe = match head.arrival.scheme(head.headers) {
+            Scheme::Http => matched.route.https_redirect,
+            Scheme::Https => forwarded::reports_only_https(head.headers),
+        };
+        let redirects = matches!(matched.route.action, Action::Redirect(_));
+        !is_safe && !redirects && !is_challenge(head.path, matched)
     }
 }
 

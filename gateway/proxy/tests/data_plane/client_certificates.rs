@@ -429,3 +429,32 @@ async fn a_certificate_counts_only_for_the_hosts_that_trust_its_ca() {
         assert_eq!(header(&origin.last().head, "x-client-cert-subject"), None);
     }
 }
+
+#[tokio::test]
+async fn a_trusted_proxy_must_report_only_https_for_a_host_that_requires_a_certificate() {
+    let origin = Origin::with_body("hello").await;
+    let (direct, _) = gateway_with_client_certificates(&Ca::new(), "required", &origin);
+    let moved =
+        json!({"match": [{"path": {"prefix": "/moved"}}], "https_redirect": true, "upstream": "u"});
+    let config = with(&direct.config.borrow(), &[(Kind::Route, "moved", moved)]);
+    let mut settings = settings();
+    settings.options.trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
+    let gateway = crate::support::start_config(settings, config);
+
+    for (reported, expected) in [
+        ("https", "200"),
+        ("https, WSS\r\nForwarded: for=a;proto=\"https\"", "200"),
+        ("https, http", "403"),
+        ("https, other", "403"),
+        ("https\r\nX-Forwarded-Proto: http", "403"),
+        ("https\r\nForwarded: proto=https, for=a; Proto=http", "403"),
+    ] {
+        let headers = format!("X-Forwarded-Proto: {reported}\r\nConnection: close");
+        for path in ["/", "/moved"] {
+            let request =
+                format!("GET {path} HTTP/1.1\r\nHost: secure.example\r\n{headers}\r\n\r\n");
+            let response = gateway.send(request).await;
+            assert_eq!(status(&response), expected, "{path} {reported}");
+        }
+    }
+}
