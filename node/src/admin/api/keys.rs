@@ -138,10 +138,18 @@ async fn check_consumer(
 
 fn parse_ttl_s(text: &str) -> Result<u64, Refusal> {
     let ttl = model::duration::parse(text).map_err(Refusal::invalid)?;
-    if ttl.is_zero() || ttl.as_secs() > TTL_S_MAX {
+    if !(1..=TTL_S_MAX).contains(&ttl.as_secs()) {
         return Err(Refusal::invalid("ttl must be from 1s to 3650d"));
     }
     Ok(ttl.as_secs())
+}
+
+fn parse_overlap_s(text: &str) -> Result<u64, Refusal> {
+    let overlap = model::duration::parse(text).map_err(Refusal::invalid)?;
+    if !overlap.is_zero() && !(1..=TTL_S_MAX).contains(&overlap.as_secs()) {
+        return Err(Refusal::invalid("overlap must be 0s, or from 1s to 3650d"));
+    }
+    Ok(overlap.as_secs())
 }
 
 async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
@@ -150,14 +158,10 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
         parameters: RotateKey { id: old_id },
         body: request,
     } = call;
-    let overlap = match &request.overlap {
-        Some(text) => model::duration::parse(text).map_err(Refusal::invalid)?,
-        None => OVERLAP_DEFAULT,
+    let overlap_s = match &request.overlap {
+        Some(text) => parse_overlap_s(text)?,
+        None => OVERLAP_DEFAULT.as_secs(),
     };
-    let overlap_s = overlap.as_secs();
-    if overlap_s > TTL_S_MAX {
-        return Err(Refusal::invalid("overlap must be at most 3650d"));
-    }
 
     let config = objects::fetch_newest_config(&node, &call).await?;
     let secrets = config
@@ -390,4 +394,22 @@ pub(super) fn delete_expired(config: &Config, ops: &mut Vec<Op>) {
         })
         .collect();
     ops.extend(expired);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_duration_is_never_rounded_to_zero() {
+        let texts = ["0s", "900ms", "1s", "3651d"];
+        assert_eq!(
+            texts.map(|text| parse_ttl_s(text).ok()),
+            [None, None, Some(1), None]
+        );
+        assert_eq!(
+            texts.map(|text| parse_overlap_s(text).ok()),
+            [Some(0), None, Some(1), None]
+        );
+    }
 }
