@@ -18,6 +18,7 @@ use gateway_core::{
 };
 use http::{HeaderValue, Response, StatusCode, header};
 use http_body::Body;
+use model::Code;
 use policy::ResponseFacts;
 
 use super::{Flow, Rejection, ResponseForm, client_body::ClientBody, outer_caches};
@@ -46,6 +47,14 @@ impl Flow<'_> {
         outcome: Result<Response<ResponseBody>, Rejection>,
         form: &ResponseForm,
     ) -> Response<ResponseBody> {
+        if let Err(Rejection::Refusal(refusal)) = &outcome
+            && refusal.code == Code::Unavailable
+            && self.services.settings.freshness.is_removed()
+        {
+            // A removal is final, and a new connection can reach a member.
+            self.connection.finish();
+        }
+
         let mut is_failure = outcome.as_ref().is_err_and(Rejection::is_failure);
         let is_refused = outcome.is_err() && !is_failure;
         let (mut response, mut reported) = self.outcome_to_response(outcome, form);

@@ -753,3 +753,25 @@ async fn errors_for_grpc_clients_use_grpc() {
         "what is no POST is no gRPC"
     );
 }
+
+#[tokio::test]
+async fn a_removed_node_closes_the_connection_with_its_503() {
+    let settings = settings();
+    settings.freshness.set_removed(true);
+    let route = json!({"respond": {"status": 200}, "policies": ["keys"]});
+    let gateway = start(
+        settings,
+        &[
+            (Kind::Policy, "keys", json!({"type": "api-key"})),
+            (Kind::Route, "r", route),
+        ],
+    );
+
+    let mut client = gateway.client().await;
+    client
+        .write("GET / HTTP/1.1\r\nHost: a\r\nX-Api-Key: k\r\n\r\n")
+        .await;
+    let response = client.rest().await;
+    assert_eq!(status(&response), "503");
+    assert_eq!(header(&response, "connection"), Some("close"));
+}
