@@ -27,7 +27,7 @@ use self::users::{Users, UsersSpec};
 use crate::{
     api_key,
     credential_source::{self, NotFound},
-    identity::{self, Allow, Identity, OwnFields, WithShared},
+    identity::{Allow, Identity, OwnFields, WithShared},
     reasons,
     sentence::quoted,
 };
@@ -210,7 +210,7 @@ impl Basic {
         let Some(checking) = users.check_hash(user.clone(), password, exchange.client.single())
         else {
             let text = "Too many passwords are being checked. Try again later.";
-            return Err(identity::unavailable(Reason::OverBudget, text));
+            return Err(Refusal::unverifiable(Reason::OverBudget, text));
         };
 
         let identity = self.identity.clone();

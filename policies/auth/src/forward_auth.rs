@@ -235,7 +235,7 @@ impl ForwardAuth {
             Ok(_) | Err(_) => {
                 let text =
                     "It can't be checked now whether the request is allowed. Try again later.";
-                Err(identity::unavailable(Reason::AuthUnavailable, text))
+                Err(Refusal::unverifiable(Reason::AuthUnavailable, text))
             }
         }
     }

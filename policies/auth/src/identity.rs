@@ -15,7 +15,7 @@ use std::{sync::Arc, time::Duration};
 use aws_lc_rs::rand;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use expression::{Program, Template};
-use http::{HeaderName, HeaderValue, header};
+use http::{HeaderName, header};
 use model::{Code, Name};
 use policy::{
     Declaration, Exchange, Reason, Refusal,
@@ -32,9 +32,6 @@ pub(super) use self::{
     fields::{OwnFields, WithShared, claims_scope},
 };
 use crate::{credential_source, csrf, reasons};
-
-/// The `Retry-After` value, in seconds, for a credential that can't be checked right now.
-const RETRY_AFTER: HeaderValue = HeaderValue::from_static("5");
 
 /// The shared fields of a policy, compiled.
 #[derive(Debug)]
@@ -173,9 +170,4 @@ pub(super) fn denied(reason: Reason) -> Refusal {
         reason,
         "This caller is not allowed to send this request.",
     )
-}
-
-/// Returns the response for a request whose credential can't be checked now.
-pub(super) fn unavailable(reason: Reason, text: &'static str) -> Refusal {
-    Refusal::new(Code::Unavailable, reason, text).with_header(header::RETRY_AFTER, RETRY_AFTER)
 }

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use http::{HeaderName, HeaderValue, StatusCode};
+use http::{HeaderName, HeaderValue, StatusCode, header};
 use model::Code;
 
 use super::reason::Reason;
@@ -71,6 +71,12 @@ impl Refusal {
     pub fn with_status(mut self, status: StatusCode) -> Self {
         self.form.get_or_insert_default().status = Some(status);
         self
+    }
+
+    /// The 503 for a request whose credential can't be checked now.
+    pub fn unverifiable(reason: Reason, detail: &'static str) -> Self {
+        Self::new(Code::Unavailable, reason, detail)
+            .with_header(header::RETRY_AFTER, HeaderValue::from_static("5"))
     }
 
     /// The request body is too large.

@@ -21,8 +21,8 @@ use gateway_core::{
     support::{freshness::ConfigFreshness, memory::Memory, rate_limits::RateLimits},
     tls::client::ClientCertificate,
 };
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
-use model::{Code, Name};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
+use model::Name;
 
 use crate::{
     Hooks, caller::Caller, directory::ScopedDirectory, notes::PrivateCookies, outbound::Outbound,
@@ -146,8 +146,7 @@ impl<'a> Exchange<'a> {
             return Ok(());
         }
         let text = "Credentials can't be checked at the moment. Try again later.";
-        let refusal = Refusal::new(Code::Unavailable, Reason::Isolated, text);
-        Err(refusal.with_header(header::RETRY_AFTER, HeaderValue::from_static("5")))
+        Err(Refusal::unverifiable(Reason::Isolated, text))
     }
 
     /// Records the caller that this policy has identified, and sends the consumer's name to the

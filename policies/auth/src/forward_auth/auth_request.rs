@@ -14,7 +14,6 @@ use policy::{
 };
 
 use super::Service;
-use crate::identity;
 
 /// Headers that are not sent to the service: body, hop-by-hop and conditional headers. The
 /// subrequest has no body.
@@ -107,7 +106,7 @@ impl Service {
         *headers = self.sent_headers(&exchange.headers_with_credentials());
         if !forwarded::add_via(headers, Version::HTTP_11) {
             let text = "The service that checks requests is behind the same policy.";
-            return Err(identity::unavailable(Reason::Loop, text));
+            return Err(Refusal::unverifiable(Reason::Loop, text));
         }
 
         let uri = match exchange.query_with_credentials() {

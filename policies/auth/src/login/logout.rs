@@ -15,7 +15,7 @@ use policy::{
 
 use super::{Login, page, redirect, respond, site::Site};
 use crate::{
-    identity, reasons,
+    reasons,
     token::{Claims, LEEWAY_S, is_expired},
 };
 
@@ -140,7 +140,7 @@ impl Login {
                 Ok(true) => Ok(Verdict::respond(page::uncached(ResponseBody::empty()))),
                 Ok(false) | Err(Reason::KeysUnavailable) => {
                     let text = "The logout can't be stored at the moment. Try again later.";
-                    Err(identity::unavailable(Reason::KeysUnavailable, text))
+                    Err(Refusal::unverifiable(Reason::KeysUnavailable, text))
                 }
                 Err(reason) => {
                     let policy = login.identity.name();

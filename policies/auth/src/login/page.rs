@@ -7,7 +7,7 @@ use model::Code;
 use policy::{Form, Reason, Refusal, ResponseBody};
 
 use super::{SessionProblem, session::Session};
-use crate::{identity, reasons};
+use crate::reasons;
 
 const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=utf-8");
 const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
@@ -56,7 +56,7 @@ fn denied(reason: Reason, title: &str, text: &str, retry_url: &str) -> Refusal {
 pub(super) fn unavailable() -> Refusal {
     let text = "The identity provider can't be reached. Try again in a moment.";
     with_page(
-        identity::unavailable(Reason::KeysUnavailable, text),
+        Refusal::unverifiable(Reason::KeysUnavailable, text),
         html("Logging in is not possible now", text, "/"),
     )
 }
@@ -167,7 +167,7 @@ pub(super) fn logout_not_stored(provider: Option<&str>) -> Refusal {
         .map(|url| link(url, "Log out at the identity provider"))
         .unwrap_or_default();
     let page = html_with_markup("The logout is not complete", text, &markup);
-    with_page(identity::unavailable(Reason::KeysUnavailable, text), page)
+    with_page(Refusal::unverifiable(Reason::KeysUnavailable, text), page)
 }
 
 /// Returns a response that caches must not store.

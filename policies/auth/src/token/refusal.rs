@@ -27,7 +27,7 @@ pub(crate) fn refusal(reason: Reason, sources: &[CredentialSource]) -> Refusal {
         }
         Reason::KeysUnavailable | Reason::OverBudget | reasons::TOKEN_KEY_NEW => {
             let text = "Access tokens can't be checked at the moment. Try again later.";
-            return identity::unavailable(reason, text);
+            return Refusal::unverifiable(reason, text);
         }
         reasons::CONSUMER_UNKNOWN
         | Reason::ConsumerDisabled
