@@ -55,7 +55,7 @@ use self::{
     metrics::{LOGINS, LoginCounts},
     refresh::Refreshes,
     seal::{Purpose, Sealer},
-    session::{ALWAYS_STORED_CLAIMS, Rules, Session},
+    session::{Rules, Session, always_stored_claims},
     site::Site,
     spec::Spec,
     tokens::RelyingParty,
@@ -232,7 +232,7 @@ impl Policy for LoginPolicy {
         let login = &self.0;
         let mut declaration = login.identity.declare(&login.sources);
         if let Some(mut claims) = login.rules.claims.clone() {
-            claims.extend(ALWAYS_STORED_CLAIMS.map(str::to_owned));
+            claims.extend(always_stored_claims().map(str::to_owned));
             let name = login.identity.name().clone();
             declaration.session_claims.insert(name, claims);
         }

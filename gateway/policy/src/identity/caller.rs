@@ -20,6 +20,20 @@ const VERIFIABLE_CLAIMS: [(&str, &str); 2] = [
     ("phone_number", "phone_number_verified"),
 ];
 
+/// The claims that can have the id of the client, in the order of preference.
+pub(super) const CLIENT_CLAIMS: [&str; 3] = ["client_id", "azp", "appid"];
+/// The claims that can have the scopes, in the order of preference.
+const SCOPE_CLAIMS: [&str; 2] = ["scope", "scp"];
+
+/// Returns the claims that determine the members of `caller`.
+pub fn caller_claims() -> impl Iterator<Item = &'static str> {
+    ["iss", "sub"]
+        .into_iter()
+        .chain(SCOPE_CLAIMS)
+        .chain(CLIENT_CLAIMS)
+        .chain(VERIFIABLE_CLAIMS.map(|(_, flag)| flag))
+}
+
 /// The identity behind a request. Authentication policies set it; limits, logs and later policies
 /// read it.
 #[derive(Debug, Clone, Default)]
@@ -174,7 +188,7 @@ impl AccessToken {
     /// Returns the id of the client for which the token was issued (RFC 9068, section 2.2). Some
     /// providers have other names for it.
     fn client(&self) -> Option<Value> {
-        ["client_id", "azp", "appid"]
+        CLIENT_CLAIMS
             .iter()
             .find_map(|name| self.claims.member(name))
     }
@@ -202,7 +216,7 @@ pub fn without_unverified(mut claims: Value) -> Value {
 /// Returns the scopes: a space-separated string (RFC 8693, section 4.2), or a list for some
 /// providers.
 fn read_scopes(claims: &Value) -> Box<[Box<str>]> {
-    let Some(value) = claims.member("scope").or_else(|| claims.member("scp")) else {
+    let Some(value) = SCOPE_CLAIMS.iter().find_map(|name| claims.member(name)) else {
         return Box::default();
     };
     if let Some(text) = value.as_text() {

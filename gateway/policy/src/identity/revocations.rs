@@ -6,6 +6,8 @@ use ahash::RandomState;
 use expression::Value;
 use model::revocation::RevokedTokens;
 
+use super::caller::CLIENT_CLAIMS;
+
 /// A hash of an issuer and a claim by which a revocation can select tokens.
 pub type TokenGroup = u64;
 
@@ -21,9 +23,7 @@ pub fn token_group(issuer: &str, tokens: &RevokedTokens) -> TokenGroup {
 pub(super) fn groups(claims: &Value, issuer: &str) -> Box<[TokenGroup]> {
     let claim = |name: &str| Some(claims.member(name)?.to_text()?.into_owned());
     let issuer = claim("iss").unwrap_or_else(|| issuer.to_owned());
-    let client = claim("client_id")
-        .or_else(|| claim("azp"))
-        .or_else(|| claim("appid"));
+    let client = CLIENT_CLAIMS.into_iter().find_map(claim);
     // Microsoft Entra calls the token id `uti`.
     let id = claim("jti").or_else(|| claim("uti"));
 

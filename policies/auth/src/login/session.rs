@@ -7,32 +7,20 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use expression::Value;
 use model::revocation::{CLOCK_DIFFERENCE, RevokedTokens};
-use policy::caller::{AccessToken, token_group};
+use policy::caller::{AccessToken, caller_claims, token_group};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
-/// Claims that are always stored, because the gateway itself reads them.
-pub(super) const ALWAYS_STORED_CLAIMS: [&str; 12] = [
-    // Revocations match on these.
-    "iss",
-    "sub",
-    "sid",
-    // The sources of `caller.scopes` and `caller.client`.
-    "scope",
-    "scp",
-    "client_id",
-    "azp",
-    "appid",
-    // These signal that the provider has omitted the groups, or has not verified a claim.
-    "_claim_names",
-    "hasgroups",
-    "email_verified",
-    "phone_number_verified",
-];
 /// The default lifetime of an access token, in seconds.
 const TOKEN_LIFETIME_S: u64 = 3_600;
 /// How often the cookie of an active session is renewed within one idle timeout.
 const RENEWALS_PER_IDLE_TIMEOUT: u64 = 8;
+
+/// Returns the claims that are always stored, because the gateway itself reads them.
+pub(super) fn always_stored_claims() -> impl Iterator<Item = &'static str> {
+    // Revocations match on `sid`. The others signal that the provider has omitted the groups.
+    caller_claims().chain(["sid", "_claim_names", "hasgroups"])
+}
 
 /// What a session contains, and how long it lasts.
 #[derive(Debug)]
@@ -292,7 +280,7 @@ fn read_claims(grant: &Grant, rules: &Rules) -> Option<(Box<RawValue>, Option<To
         claims.extend(token_claims);
         if let Some(names) = &rules.claims {
             claims.retain(|name, _| {
-                names.contains(name) || ALWAYS_STORED_CLAIMS.contains(&name.as_str())
+                names.contains(name) || always_stored_claims().any(|claim| claim == name.as_str())
             });
         }
         return Some((to_raw_value(&claims).ok()?, None));

@@ -18,7 +18,7 @@ use super::{
     cookies::Cookies,
     refresh::Refreshes,
     seal::Sealer,
-    session::{ALWAYS_STORED_CLAIMS, Rules},
+    session::{Rules, always_stored_claims},
 };
 use crate::{
     identity::{Identity, OwnFields},
@@ -183,7 +183,8 @@ impl Spec {
         };
         review.refuse_wildcards("session.claims", stored);
         for claim in used_claims {
-            if !stored.contains(claim) && !ALWAYS_STORED_CLAIMS.contains(&claim.as_str()) {
+            if !stored.contains(claim) && !always_stored_claims().any(|name| name == claim.as_str())
+            {
                 review.refuse(
                     "session.claims",
                     format!("lacks {claim}, which an expression reads: add it"),
