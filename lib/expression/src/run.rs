@@ -384,20 +384,26 @@ impl Run<'_, '_> {
             .spend_memory(members.len() * 2 * size_of::<Value>())?;
 
         let mut values: Vec<(Value, Value)> = Vec::with_capacity(members.len());
+        let mut computed_keys: SmallVec<[Value; 2]> = SmallVec::new();
         for member in members {
             let key = self.evaluate(&member.key)?;
             if !key.is_key(self.cost)? {
                 return Err(Failure::invalid("the name of a member must be a text").at(span));
             }
 
-            // The compiler has already checked constant keys for duplicates.
+            // The compiler has already compared the constant keys with each other.
             if !matches!(member.key, Code::Constant(_)) {
-                for (earlier_key, _) in &values {
+                let constant_keys = members.iter().filter_map(|other| match &other.key {
+                    Code::Constant(key) => Some(key),
+                    _ => None,
+                });
+                for other_key in constant_keys.chain(computed_keys.iter()) {
                     self.cost.spend(1)?;
-                    if earlier_key.equals(&key, self.cost)? {
+                    if is_same_key(other_key, &key, self.cost)? {
                         return Err(Failure::invalid("a member occurs twice").at(span));
                     }
                 }
+                computed_keys.push(key.clone());
             }
 
             if let Some(value) = self.evaluate_element(&member.value, member.is_optional, span)? {
@@ -465,4 +471,40 @@ fn contains(collection: &Value, wanted: &Value, cost: &mut Cost<'_>) -> Result<b
         }
     }
     Ok(false)
+}
+
+/// True if two keys are equal, or have the same name in JSON, as `1` and `'1'` do.
+fn is_same_key(left: &Value, right: &Value, cost: &mut Cost<'_>) -> Result<bool, Failure> {
+    let to_name = |key: &Value| Value::from(key.to_text().unwrap_or_default());
+    match (left.raw_text(), right.raw_text()) {
+        (Some(_), None) => left.equals(&to_name(right), cost),
+        (None, Some(_)) => right.equals(&to_name(left), cost),
+        _ => left.equals(right, cost),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::evaluate;
+
+    #[test]
+    fn keys_with_the_same_name_in_json_occur_twice() {
+        for text in [
+            "{size(request.method): 1, '3': 2}",
+            "{true: 1, string(request.method == 'GET'): 2}",
+        ] {
+            assert!(evaluate(text).contains("occurs twice"), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_computed_key_that_occurs_twice_fails_in_any_order() {
+        let computed = "request.method: 1";
+        for other in ["'GET': 2", "'G' + 'ET': 2", "?'GET': body.?missing"] {
+            for (first, last) in [(computed, other), (other, computed)] {
+                let result = evaluate(&format!("{{{first}, 'a': 3, {last}}}"));
+                assert!(result.contains("occurs twice"), "{first}, {last}: {result}");
+            }
+        }
+    }
 }
