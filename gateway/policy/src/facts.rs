@@ -6,26 +6,39 @@ pub(crate) mod variables;
 
 use std::sync::LazyLock;
 
-use expression::{Facts, Failure, Name, Scope, Value};
+use expression::{Domain, Facts, Failure, Name, Scope, Value};
 use gateway_core::support::budget::Budget;
 use http::{HeaderMap, StatusCode};
 
 use self::variables::{FACTS, Fact, fact};
+use crate::caller::CallerFact;
 pub use decision::Decision;
 pub use request::{FactSet, Params, RequestCopy, RequestView};
 
 static HEAD_SCOPE: LazyLock<Scope> = LazyLock::new(|| {
     let mut scope = Scope::new().request();
     for (name, fact) in FACTS {
-        if matches!(fact, Fact::Caller(_) | Fact::Now) {
-            scope = scope.value(name);
-        }
+        let domain = match fact {
+            Fact::Caller(CallerFact::Consumer) => Domain::Name,
+            Fact::Caller(CallerFact::Groups) => Domain::Names,
+            Fact::Caller(CallerFact::Key) => Domain::Text,
+            Fact::Caller(CallerFact::Scopes) => Domain::Texts,
+            // The issuer of a token chooses the types of its claims.
+            Fact::Caller(_) => Domain::Any,
+            Fact::Now => Domain::Number,
+            _ => continue,
+        };
+        scope = scope.value_in(name, domain);
     }
     scope
 });
 static REQUEST_SCOPE: LazyLock<Scope> = LazyLock::new(|| HEAD_SCOPE.clone().value("body"));
-static BODY_SCOPE: LazyLock<Scope> =
-    LazyLock::new(|| HEAD_SCOPE.clone().value("body").value("raw_body"));
+static BODY_SCOPE: LazyLock<Scope> = LazyLock::new(|| {
+    HEAD_SCOPE
+        .clone()
+        .value("body")
+        .value_in("raw_body", Domain::Bytes)
+});
 
 /// Returns the variables for an expression about a request whose body is not read.
 pub fn head_scope() -> &'static Scope {

@@ -8,6 +8,7 @@ pub(crate) mod check;
 mod combinations;
 pub(crate) mod compose;
 pub(crate) mod explain;
+mod expressions;
 mod idle_caches;
 mod idle_policies;
 pub(crate) mod install;

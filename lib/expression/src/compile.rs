@@ -1,6 +1,8 @@
 //! Compiles a syntax tree: resolves names and functions, and reports errors.
 
 mod call;
+mod comparison;
+mod domain;
 mod hint;
 mod names;
 mod pattern;
@@ -10,7 +12,7 @@ pub use call::function_names;
 pub(crate) use hint::{looks_like_unquoted_string, quoting_hint};
 
 use crate::{
-    Name, Scope, Value,
+    Name, Problem, Scope, Value,
     code::{Code, ListElement, ObjectMember},
     cost::Cost,
     failure::Span,
@@ -26,13 +28,22 @@ pub(crate) enum Embedding {
     Braces,
 }
 
-/// Compiles a syntax tree. Returns the code and the names that it reads.
+/// A compiled syntax tree.
+pub(crate) struct Compiled {
+    pub(crate) text: Box<str>,
+    pub(crate) code: Code,
+    /// The names that the code reads.
+    pub(crate) names: Vec<Name>,
+    pub(crate) warnings: Vec<Problem>,
+}
+
+/// Compiles the syntax tree of `text`.
 pub(crate) fn compile(
     tree: &Tree,
     text: &str,
     embedding: Embedding,
     scope: &Scope,
-) -> Result<(Code, Vec<Name>), Vec<SourceError>> {
+) -> Result<Compiled, Vec<SourceError>> {
     let mut compiler = Compiler {
         text,
         embedding,
@@ -41,10 +52,16 @@ pub(crate) fn compile(
         variables: Vec::new(),
         loop_depth: 0,
         errors: Vec::new(),
+        warnings: Vec::new(),
     };
     let code = compiler.compile_tree(tree);
     if compiler.errors.is_empty() {
-        return Ok((code, compiler.names));
+        return Ok(Compiled {
+            text: text.into(),
+            code,
+            names: compiler.names,
+            warnings: compiler.warnings,
+        });
     }
 
     compiler.errors.sort_by_key(|error| error.offset);
@@ -64,6 +81,7 @@ struct Compiler<'c> {
     /// The number of enclosing loops.
     loop_depth: usize,
     errors: Vec<SourceError>,
+    warnings: Vec<Problem>,
 }
 
 impl<'c> Compiler<'c> {
@@ -72,6 +90,12 @@ impl<'c> Compiler<'c> {
         self.errors
             .push(SourceError::new(span.start.into(), message));
         Code::Constant(Value::null())
+    }
+
+    /// Records a warning about valid code. Constants can be credentials, so `message` quotes none.
+    fn report_warning(&mut self, span: Span, message: impl Into<String>) {
+        let warning = SourceError::new(span.start.into(), message);
+        self.warnings.push(warning.into_problem(self.text));
     }
 
     /// True for a loop variable, or the first part of a name in the scope.
@@ -88,6 +112,12 @@ impl<'c> Compiler<'c> {
     }
 
     fn compile_tree(&mut self, tree: &'c Tree) -> Code {
+        let code = self.compile_form(tree);
+        self.check_comparison(&code);
+        code
+    }
+
+    fn compile_form(&mut self, tree: &'c Tree) -> Code {
         let span = tree.span;
         match &tree.form {
             Form::Literal(value) => Code::Constant(value.clone()),

@@ -57,7 +57,7 @@ pub use json::{InvalidJson, write_json_text};
 pub use problem::Problem;
 pub use program::Program;
 pub use requirement::MemberTest;
-pub use scope::{Name, Scope};
+pub use scope::{Domain, Name, Scope};
 pub use spelling::Spelling;
 pub use template::Template;
 pub use value::Value;

@@ -1,6 +1,6 @@
 //! Errors in the text of an expression, for the author of the config.
 
-/// An error in an expression, a template or a path.
+/// An error or a warning in an expression, a template or a path.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("column {column}: {message}")]
 pub struct Problem {

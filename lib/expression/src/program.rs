@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use crate::{
     Absence, AbsenceEffect, Facts, Failure, Name, Problem, Scope, Value, absence,
     code::Code,
-    compile::{Embedding, compile, looks_like_unquoted_string, quoting_hint},
+    compile::{Compiled, Embedding, compile, looks_like_unquoted_string, quoting_hint},
     cost::{Cost, CostLimit},
     requirement::{self, MemberTest},
     run::Run,
@@ -19,12 +19,6 @@ use crate::{
 /// is cheap.
 #[derive(Clone)]
 pub struct Program(Arc<Compiled>);
-
-struct Compiled {
-    text: Box<str>,
-    code: Code,
-    names: Vec<Name>,
-}
 
 impl fmt::Debug for Program {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -56,18 +50,19 @@ impl Program {
             };
             vec![error.into_problem(text)]
         })?;
-        let (code, names) = compile(&tree, text, embedding, scope).map_err(|errors| {
+        let compiled = compile(&tree, text, embedding, scope).map_err(|errors| {
             errors
                 .into_iter()
                 .map(|error| error.into_problem(text))
                 .collect::<Vec<_>>()
         })?;
 
-        Ok(Self(Arc::new(Compiled {
-            text: text.into(),
-            code,
-            names,
-        })))
+        Ok(Self(Arc::new(compiled)))
+    }
+
+    /// Returns the parts of the expression that are valid, but probably don't work as intended.
+    pub fn warnings(&self) -> &[Problem] {
+        &self.0.warnings
     }
 
     /// Returns the text of the expression.

@@ -2,12 +2,54 @@
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
+/// The values that a name of a [`Scope`] can have. This affects only warnings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Domain {
+    /// Values of any type.
+    Any,
+    /// `true` and `false`.
+    Boolean,
+    /// Any bytes.
+    Bytes,
+    /// Any number.
+    Number,
+    /// A TCP port.
+    Port,
+    /// An HTTP status code.
+    Status,
+    /// Any text.
+    Text,
+    /// A list of texts.
+    Texts,
+    /// The name of an object of the config.
+    Name,
+    /// A list of such names.
+    Names,
+    /// An HTTP method.
+    Method,
+    /// `http` or `https`.
+    Scheme,
+    /// A normalized host.
+    Host,
+    /// A host in lower case, with an optional port.
+    Authority,
+    /// A normalized path.
+    Path,
+    /// An encoded query without its `?`.
+    Query,
+    /// An IP address as a text.
+    Address,
+    /// The entries of a lookup of headers: texts, or a list for `Set-Cookie`.
+    Header,
+}
+
 /// A name in a [`Scope`], such as `body` or `request.method`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Name {
     text: Box<str>,
     index: usize,
     is_lookup: bool,
+    pub(crate) domain: Domain,
     pub(crate) key: Option<Box<str>>,
     pub(crate) members: BTreeSet<Box<str>>,
 }
@@ -92,39 +134,52 @@ impl Scope {
     /// `caller.name` is unknown.
     #[must_use]
     pub fn value(self, name: &str) -> Self {
-        self.with(name, false)
+        self.value_in(name, Domain::Any)
+    }
+
+    /// Like [`value`](Self::value). A comparison with a constant outside `domain` gets a warning.
+    #[must_use]
+    pub fn value_in(self, name: &str, domain: Domain) -> Self {
+        self.with(name, domain, false)
     }
 
     /// Adds a name whose entries are fetched one at a time, such as `request.headers` for
     /// `request.headers['accept']`. See [`Facts::entry`](crate::Facts::entry).
     #[must_use]
     pub fn lookup(self, name: &str) -> Self {
-        self.with(name, true)
+        self.lookup_in(name, Domain::Any)
+    }
+
+    /// Like [`lookup`](Self::lookup), for entries whose values are in `domain`.
+    #[must_use]
+    pub fn lookup_in(self, name: &str, domain: Domain) -> Self {
+        self.with(name, domain, true)
     }
 
     /// Adds the values of `request`, such as `request.method`, and lookups for `request.query`,
     /// `headers`, `params` and `cookies`.
     #[must_use]
     pub fn request(self) -> Self {
-        self.value("request.method")
-            .value("request.scheme")
-            .value("request.host")
-            .value("request.port")
-            .value("request.authority")
-            .value("request.path")
-            .value("request.query_string")
-            .value("request.address")
-            .value("request.id")
-            .lookup("request.query")
-            .lookup("request.headers")
-            .lookup("request.params")
-            .lookup("request.cookies")
+        self.value_in("request.method", Domain::Method)
+            .value_in("request.scheme", Domain::Scheme)
+            .value_in("request.host", Domain::Host)
+            .value_in("request.port", Domain::Port)
+            .value_in("request.authority", Domain::Authority)
+            .value_in("request.path", Domain::Path)
+            .value_in("request.query_string", Domain::Query)
+            .value_in("request.address", Domain::Address)
+            .value_in("request.id", Domain::Text)
+            .lookup_in("request.query", Domain::Text)
+            .lookup_in("request.headers", Domain::Header)
+            .lookup_in("request.params", Domain::Text)
+            .lookup_in("request.cookies", Domain::Text)
     }
 
     /// Adds `response.status`, and a lookup for `response.headers`.
     #[must_use]
     pub fn response(self) -> Self {
-        self.value("response.status").lookup("response.headers")
+        self.value_in("response.status", Domain::Status)
+            .lookup_in("response.headers", Domain::Header)
     }
 
     /// Allows `secret('NAME')`. `find` returns the value of a secret. It is called when an
@@ -142,12 +197,13 @@ impl Scope {
         &self.names
     }
 
-    fn with(mut self, name: &str, is_lookup: bool) -> Self {
+    fn with(mut self, name: &str, domain: Domain, is_lookup: bool) -> Self {
         let index = self.names.len();
         Arc::make_mut(&mut self.names).push(Name {
             text: name.into(),
             index,
             is_lookup,
+            domain,
             key: None,
             members: BTreeSet::new(),
         });

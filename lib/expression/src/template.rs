@@ -15,6 +15,7 @@ use crate::{
 pub struct Template {
     parts: Vec<Part>,
     names: Vec<Name>,
+    warnings: Box<[Problem]>,
 }
 
 #[derive(Debug, Clone)]
@@ -42,6 +43,7 @@ impl Template {
         let mut parts = Vec::new();
         let mut names = Vec::new();
         let mut problems = Vec::new();
+        let mut warnings = Vec::new();
         let mut literal = String::new();
         let mut offset = 0;
         while let Some(distance) = text[offset..].find(['{', '}']) {
@@ -67,19 +69,18 @@ impl Template {
             if !literal.is_empty() {
                 parts.push(Part::Literal(std::mem::take(&mut literal).into()));
             }
+            // The columns of an expression count from its own start.
+            let in_template = |problem: &Problem| Problem {
+                column: text[..offset].chars().count() + problem.column,
+                message: problem.message.clone(),
+            };
             match Program::compile_at(Embedding::Braces, &text[offset..offset + length], scope) {
                 Ok(program) => {
                     add_names(&mut names, &program);
+                    warnings.extend(program.warnings().iter().map(in_template));
                     parts.push(Part::Value(program));
                 }
-                Err(errors) => {
-                    // Their columns count from the start of the expression.
-                    let columns_before = text[..offset].chars().count();
-                    problems.extend(errors.into_iter().map(|error| Problem {
-                        column: columns_before + error.column,
-                        ..error
-                    }));
-                }
+                Err(errors) => problems.extend(errors.iter().map(in_template)),
             }
             offset += length + 1;
         }
@@ -91,7 +92,16 @@ impl Template {
         if !literal.is_empty() {
             parts.push(Part::Literal(literal.into()));
         }
-        Ok(Self { parts, names })
+        Ok(Self {
+            parts,
+            names,
+            warnings: warnings.into(),
+        })
+    }
+
+    /// Returns the [warnings](Program::warnings) of all expressions.
+    pub fn warnings(&self) -> &[Problem] {
+        &self.warnings
     }
 
     /// Returns the names of the scope that the expressions read, each once.

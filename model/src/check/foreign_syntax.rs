@@ -7,13 +7,11 @@
 use std::sync::LazyLock;
 
 use regex::Regex;
-use serde_json::Value;
 
 use crate::{
-    Kind, PolicyCatalog, Route, TextOrSecret, Violation,
-    object_schema::TextKind,
+    Route, TextOrSecret,
     route::{PathMatch, ValueMatch},
-    schema, template,
+    template,
 };
 
 /// Matches the path parameters of other routers: `/:id`, `{id}`, `<id>` and `/[id]`.
@@ -28,24 +26,6 @@ static GLOB_IN_REGEX: LazyLock<Regex> =
     LazyLock::new(|| compile(r"/\*($|[$*/]|\\?\.[a-z])|[a-z]{2}\*\$?$"));
 /// `/:id` in a regex.
 static PLACEHOLDER_IN_REGEX: LazyLock<Regex> = LazyLock::new(|| compile("/:[A-Za-z_]+($|[$/(?])"));
-/// A part of the request in an expression, compared with a value that it practically never has.
-/// There is one alternative for each of these examples:
-///
-/// - `request.method == 'get'`
-/// - `request.address == '10.0.0.0/8'`
-/// - `request.path == '/admin/*'`
-/// - `request.query.page == 1`
-static FUTILE_COMPARISON: LazyLock<Regex> = LazyLock::new(|| {
-    compile(
-        r#"(?x) (?:^|[^.A-Za-z0-9_]) request\. (?:
-              (?<method> method \s* (?:[=!]=|in\s*\[) \s* ['"]
-                  (?:get|head|post|put|patch|delete|options) )
-            | (?<range> address \s* (?:[=!]=|in\s*\[) \s* ['"] [^'"]* [/*] )
-            | (?<glob> (?:path|host) \s* (?:[=!]=|in\s*\[|\.startsWith\() \s* ['"] [^'"]* \* )
-            | (?:query|headers|params) (?:\.\w+|\[[^\]]+\]) \s* [=!]= \s* (?:[0-9]|true|false)
-        )"#,
-    )
-});
 
 /// A path condition seems to use the syntax of another router.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -166,56 +146,6 @@ pub fn check_regex(regex: &str) -> Result<(), ForeignSyntaxError> {
     Err(ForeignSyntaxError::Regex {
         regex: regex.to_owned(),
         advice,
-    })
-}
-
-/// Returns a warning for each expression in the JSON document of an object that has a comparison
-/// whose result is always the same. The paths are relative to the object.
-pub fn expression_warnings(kind: Kind, doc: &[u8], catalog: &dyn PolicyCatalog) -> Vec<Violation> {
-    // Following the schema is slow, and few objects need it.
-    let has_expressions = matches!(kind, Kind::Route | Kind::Policy | Kind::Sink);
-    if !has_expressions || !String::from_utf8_lossy(doc).contains("request.") {
-        return Vec::new();
-    }
-
-    let object: Value = serde_json::from_slice(doc).unwrap_or_default();
-    let schema = match kind {
-        Kind::Policy => object["type"]
-            .as_str()
-            .and_then(|name| catalog.schema(name)),
-        _ => Some(schema::for_kind(kind)),
-    };
-    let Some(schema) = schema else {
-        return Vec::new();
-    };
-
-    let mut warnings = Vec::new();
-    let root = schema.root(&object);
-    root.walk(&mut String::new(), &object, &mut |path, field, value| {
-        if matches!(field.text_kind(), TextKind::Expression)
-            && let Some(message) = value.as_str().and_then(condition_warning)
-        {
-            warnings.push(Violation {
-                path: path.to_owned(),
-                message: message.to_owned(),
-            });
-        }
-    });
-    warnings
-}
-
-/// Returns a warning for a condition with a comparison whose result is always the same.
-fn condition_warning(expression: &str) -> Option<&'static str> {
-    let captures = FUTILE_COMPARISON.captures(expression)?;
-    Some(if captures.name("method").is_some() {
-        "methods are case-sensitive: write upper case"
-    } else if captures.name("range").is_some() {
-        "an address never equals a range: use `addresses` in `authorize`, or an `ip` policy"
-    } else if captures.name("glob").is_some() {
-        "`*` is not a wildcard here: use startsWith or endsWith without it"
-    } else {
-        "headers and parameters are texts, which equal no number or boolean: put the value in \
-         quotes"
     })
 }
 

@@ -230,13 +230,7 @@ impl RuleSpec {
             .map(|texts| violations.parse_each(&format!("{path}.methods"), &texts, parse_method));
         let when = self
             .when
-            .and_then(|text| match Program::compile(&text, scope) {
-                Ok(program) => Some(program),
-                Err(problems) => {
-                    violations.add_problems(&format!("{path}.when"), &problems);
-                    None
-                }
-            });
+            .and_then(|text| violations.compile_program(&format!("{path}.when"), &text, scope));
         let scopes = self
             .scopes
             .unwrap_or_default()

@@ -132,15 +132,12 @@ pub(super) fn compile(by: By, path: &str, violations: &mut Violations) -> Box<[P
                 v6: CLIENT_PREFIX_V6,
             },
             Word::Network { v4, v6 } => Property::Network { v4, v6 },
-            Word::Expression(text) => match Program::compile(&text, body_scope()) {
-                Ok(program) => Property::Expression(Computed {
+            Word::Expression(text) => match violations.compile_program(path, &text, body_scope()) {
+                Some(program) => Property::Expression(Computed {
                     text: text.into(),
                     program,
                 }),
-                Err(problems) => {
-                    violations.add_problems(path, &problems);
-                    continue;
-                }
+                None => continue,
             },
             Word::Header(name) => match HeaderName::from_bytes(name.as_bytes()) {
                 Ok(name) => Property::Header(name),

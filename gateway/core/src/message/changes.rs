@@ -350,13 +350,8 @@ impl HeaderText {
             return header_value(text, path, violations).map(Self::Fixed);
         }
 
-        match Template::compile(text, scope) {
-            Ok(template) => Self::from_template(template, path, violations),
-            Err(problems) => {
-                violations.add_problems(path, &problems);
-                None
-            }
-        }
+        let template = violations.compile_template(path, text, scope)?;
+        Self::from_template(template, path, violations)
     }
 
     /// Converts a template, and validates it as a header value if it has no expressions.

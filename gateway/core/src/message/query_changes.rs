@@ -38,13 +38,9 @@ impl QueryText {
         match spec {
             TextOrSecret::Text(text) => {
                 let scope = secrets::extend_scope(scope, stored_secrets);
-                match Template::compile(text, &scope) {
-                    Ok(template) => Some(Self::Template(template)),
-                    Err(problems) => {
-                        violations.add_problems(path, &problems);
-                        None
-                    }
-                }
+                violations
+                    .compile_template(path, text, &scope)
+                    .map(Self::Template)
             }
             TextOrSecret::Secret(secret) => {
                 let text = secrets::text(secret, stored_secrets, path, violations)?;

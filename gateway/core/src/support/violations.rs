@@ -1,7 +1,23 @@
 //! Collects the violations found while compiling a config, so that users see all of them at once.
 
-use expression::Problem;
+use std::cell::RefCell;
+
+use expression::{Problem, Program, Scope, Template};
 use model::{Violation, check::VIOLATIONS_MAX};
+
+tokio::task_local! {
+    /// Set only within [`expression_warnings`].
+    static WARNINGS: RefCell<Vec<Violation>>;
+}
+
+/// Runs `compile`, and also returns the warnings of the expressions that it compiles through any
+/// [`Violations`]. A nested call keeps its warnings to itself.
+pub fn expression_warnings<T>(compile: impl FnOnce() -> T) -> (T, Vec<Violation>) {
+    WARNINGS.sync_scope(RefCell::default(), || {
+        let compiled = compile();
+        (compiled, WARNINGS.with(RefCell::take))
+    })
+}
 
 /// The violations found until now. Only the first [`VIOLATIONS_MAX`] are kept.
 #[derive(Debug, Default)]
@@ -22,11 +38,36 @@ impl Violations {
         }
     }
 
-    /// Adds the errors in the expression or template at `path`.
-    pub fn add_problems(&mut self, path: &str, problems: &[Problem]) {
-        for problem in problems {
-            self.add(path, problem.to_string());
+    /// Compiles the expression at `path`, and reports its errors and warnings.
+    pub fn compile_program(&mut self, path: &str, text: &str, scope: &Scope) -> Option<Program> {
+        self.report(path, Program::compile(text, scope), Program::warnings)
+    }
+
+    /// Compiles the template at `path`, and reports its errors and warnings.
+    pub fn compile_template(&mut self, path: &str, text: &str, scope: &Scope) -> Option<Template> {
+        self.report(path, Template::compile(text, scope), Template::warnings)
+    }
+
+    /// Reports the errors of a compilation, or the `warnings` of its result.
+    pub(crate) fn report<T>(
+        &mut self,
+        path: &str,
+        result: Result<T, Vec<Problem>>,
+        warnings: fn(&T) -> &[Problem],
+    ) -> Option<T> {
+        let locate = |problem: &Problem| Violation {
+            path: path.to_owned(),
+            message: problem.to_string(),
+        };
+        match &result {
+            Ok(compiled) => {
+                let found = warnings(compiled).iter().map(locate);
+                // Nobody collects warnings while a config is compiled for serving.
+                let _ = WARNINGS.try_with(|all| all.borrow_mut().extend(found));
+            }
+            Err(problems) => self.extend(problems.iter().map(locate).collect()),
         }
+        result.ok()
     }
 
     /// Adds several violations.

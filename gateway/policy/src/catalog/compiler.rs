@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use gateway_core::support::Map;
+use gateway_core::support::{Map, violations::expression_warnings};
 use model::{Config, Name, Violation, document};
 
 use crate::{
@@ -60,7 +60,9 @@ impl<'a> Compiler<'a> {
             group: None,
             ..self
         };
-        compiler.build(name, spec).ok()
+        // The warnings of this policy don't belong to the policy that contains it.
+        let (result, _warnings) = expression_warnings(|| compiler.build(name, spec));
+        result.ok()
     }
 
     /// Compiles a policy of any type.

@@ -1,6 +1,6 @@
 //! Finds fields of policies that compile, but would not work as intended.
 
-use model::{Config, Group, Kind, Name, Op, Violation, check::foreign_syntax};
+use model::{Config, Group, Kind, Name, Op, Violation};
 
 use crate::{
     Catalog,
@@ -68,8 +68,8 @@ impl Review {
 }
 
 impl Catalog {
-    /// Reviews the policies and the overrides of groups that `ops` put, and the expressions of all
-    /// objects that they put. `after` is the config with `ops` applied.
+    /// Reviews the policies and the overrides of groups that `ops` put. `after` is the config with
+    /// `ops` applied.
     pub fn review(&self, after: &Config, ops: &[Op]) -> Review {
         let mut review = Review::default();
         for (kind, name) in ops.iter().map(Op::target) {
@@ -85,14 +85,6 @@ impl Catalog {
                 && let Some(group) = after.groups.get(name)
             {
                 self.review_overrides(after, name, &group.spec, &mut review);
-            }
-        }
-
-        for op in ops {
-            if let Op::Put { kind, name, doc } = op {
-                let warnings = foreign_syntax::expression_warnings(*kind, doc, self);
-                let parent = format!("{}.{name}", kind.plural());
-                review.warnings.extend(with_parent(&parent, warnings));
             }
         }
         review

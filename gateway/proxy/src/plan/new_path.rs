@@ -41,13 +41,8 @@ impl NewPathTemplate {
         }
 
         let template::PathAndQuery { path, query } = template::split_query(text);
-        let mut compile = |text| match Template::compile(text, scope) {
-            Ok(template) => Some(template),
-            Err(problems) => {
-                violations.add_problems(&format!("{location}.full"), &problems);
-                None
-            }
-        };
+        let location = format!("{location}.full");
+        let mut compile = |text| violations.compile_template(&location, text, scope);
 
         // The errors of the query are reported even if the path is invalid.
         let path = compile(path);

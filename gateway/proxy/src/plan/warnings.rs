@@ -15,7 +15,7 @@ use model::{Config, Kind, Name, Op, Route, check::foreign_syntax};
 use crate::plan::{
     Matched, Plan,
     affected::Affected,
-    cancelled_fields, certificates, combinations, idle_caches, idle_policies, needs,
+    cancelled_fields, certificates, combinations, expressions, idle_caches, idle_policies, needs,
     outranked::{self, LostRequests},
     required::bypasses,
     route::PolicyKinds,
@@ -89,6 +89,7 @@ impl Plan {
         warnings.extend(shared_keys::warnings(&self.catalog, after, changed));
         let review = self.catalog.review(after, ops);
         warnings.extend(review.warnings.iter().map(ToString::to_string));
+        warnings.extend(expressions::warnings(&self.catalog, after, ops));
 
         warnings.extend(capped(combinations::closed_routes(affected, changed)));
         warnings.extend(capped(idle_caches::warnings(affected)));

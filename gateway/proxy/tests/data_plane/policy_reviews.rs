@@ -121,31 +121,6 @@ fn a_value_that_is_rarely_meant_literally_causes_a_warning() {
             "deny: [{scopes: ['guest:*']}]",
             "deny[0].scopes",
         ),
-        (
-            "type: authorize",
-            "deny: [{when: request.method == 'delete'}]",
-            "deny[0].when",
-        ),
-        (
-            "type: authorize",
-            "deny: [{when: request.address == '10.0.0.0/8'}]",
-            "deny[0].when",
-        ),
-        (
-            "type: authorize",
-            "deny: [{when: request.path == '/admin/*'}]",
-            "deny[0].when",
-        ),
-        (
-            "type: authorize",
-            "deny: [{when: request.query.debug == 1}]",
-            "deny[0].when",
-        ),
-        (
-            "type: transform",
-            "request: {when: request.method == 'delete'}",
-            "request.when",
-        ),
         ("type: body-limit", "max: 0", "max"),
     ] {
         let warnings = review(common, fields).warnings;
@@ -155,17 +130,46 @@ fn a_value_that_is_rarely_meant_literally_causes_a_warning() {
 }
 
 #[test]
-fn a_condition_of_a_route_that_is_never_true_causes_a_warning() {
+fn a_comparison_that_never_matches_causes_a_warning_in_each_kind_of_field() {
+    let yaml = r#"
+upstreams:
+  a: {targets: [{address: 'a.example:80'}]}
+  b: {targets: [{address: 'b.example:80'}]}
+policies:
+  rule: {type: authorize, deny: [{when: "request.method == 'delete'"}]}
+  edit: {type: transform, request: {when: "request.port=='80'", body: body}}
+routes:
+  split:
+    upstreams: [{upstream: a}, {upstream: b, when: "'A' in caller.groups"}]
+    request: {headers: {set: {x-a: "{request.host == 'A'}"}}}
+    access_log: status == '500'
+  steps:
+    hosts: [steps.example]
+    compose:
+      steps: {one: {upstream: a, path: "/{request.scheme == 'ws'}"}}
+sinks:
+  logs: {type: otlp, upstream: a, logs: {when: "method == 'get'"}}
+"#;
     let config = Config::default();
-    let upstreams = r#"[{upstream: a}, {upstream: b, when: 'request.method == "delete"'}]"#;
-    let ops = change(
-        &config,
-        &format!("routes: {{r: {{upstreams: {upstreams}}}}}"),
-    )
-    .ops;
-    let review = policies_standard::standard().review(&config.with_ops(&ops), &ops);
-    assert_eq!(review.warnings.len(), 1, "{review:?}");
-    assert_eq!(review.warnings[0].path, "routes.r.upstreams[1].when");
+    let ops = change(&config, yaml).ops;
+    let warnings = Plan::new(policies_standard::standard()).warnings(&config.with_ops(&ops), &ops);
+    let paths: Vec<&str> = warnings
+        .iter()
+        .filter(|warning| warning.contains("never matches"))
+        .filter_map(|warning| warning.split(':').next())
+        .collect();
+    assert_eq!(
+        paths,
+        [
+            "policies.edit.request.when",
+            "policies.rule.deny[0].when",
+            "routes.split.access_log",
+            "routes.split.request.headers.set.x-a",
+            "routes.split.upstreams[1].when",
+            "routes.steps.compose.steps.one.path",
+            "sinks.logs.logs.when"
+        ]
+    );
 }
 
 #[test]
@@ -183,14 +187,6 @@ fn similar_fields_that_work_are_accepted() {
             "consumer: claims.sub, session: {claims: [], lifetime: 5m}",
         ),
         (FORWARD, "take: [Roles], groups: claims.roles"),
-        (
-            "type: authorize",
-            "deny: [{when: request.method == 'PUT' && int(request.query.a) == 1}]",
-        ),
-        (
-            "type: transform",
-            "request: {when: body.request.method == 'get'}",
-        ),
         ("type: cache", "query: {ignore: ['utm_*']}"),
         (
             "type: transform",

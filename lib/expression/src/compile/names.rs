@@ -144,6 +144,7 @@ impl<'c> Compiler<'c> {
     /// Returns the code that reads an entry of the lookup with this index in the scope.
     fn compile_entry(&mut self, index: usize, key: Box<Code>, span: Span) -> Code {
         let name = self.record_name(index, Some(&key));
+        self.check_header_name(name, span);
         Code::Entry(name, key, span)
     }
 

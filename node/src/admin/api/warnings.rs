@@ -13,10 +13,10 @@ use crate::{node::Node, settings::Settings};
 /// The maximum number of warnings about one change.
 const WARNINGS_MAX: usize = 10;
 
-/// Returns the operations of a change that can cause warnings about routes, or that their policies
-/// need to compile.
+/// Returns the operations of a change that can cause warnings about routes or expressions, or that
+/// policies need to compile.
 pub(super) fn routing_ops(ops: &[Op]) -> Vec<Op> {
-    const KINDS: [Kind; 10] = [
+    const KINDS: [Kind; 12] = [
         Kind::Route,
         Kind::TcpRoute,
         Kind::Upstream,
@@ -27,6 +27,8 @@ pub(super) fn routing_ops(ops: &[Op]) -> Vec<Op> {
         Kind::Secret,
         Kind::Certificate,
         Kind::Team,
+        Kind::Sink,
+        Kind::Sso,
     ];
 
     ops.iter()

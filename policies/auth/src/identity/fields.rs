@@ -166,13 +166,7 @@ fn compile_program(
     path: &str,
     violations: &mut Violations,
 ) -> Option<Program> {
-    match Program::compile(&text?, &claims_scope()) {
-        Ok(program) => Some(program),
-        Err(problems) => {
-            violations.add_problems(path, &problems);
-            None
-        }
-    }
+    violations.compile_program(path, &text?, &claims_scope())
 }
 
 fn compile_templates(
@@ -183,13 +177,10 @@ fn compile_templates(
     let mut templates = Vec::with_capacity(headers.len());
     for (name, text) in headers {
         let path = format!("{path}.{name}");
-        let template = Template::compile(text, &claims_scope());
-        if let Err(problems) = &template {
-            violations.add_problems(&path, problems);
-        }
+        let template = violations.compile_template(&path, text, &claims_scope());
         let name = changes::header_name(name, path, violations);
         if let Some(name) = name
-            && let Ok(template) = template
+            && let Some(template) = template
         {
             templates.push((name, template));
         }

@@ -84,13 +84,10 @@ pub(super) fn check(name: &Name, sso: &Sso, violations: &mut Violations) {
 
 fn check_grant(sso: &Sso, grant: &SsoGrant, path: &str, violations: &mut Violations) {
     let when_path = format!("{path}.when");
-    match Program::compile(&grant.when, &claims_scope()) {
-        Ok(when) => {
-            if let Err(message) = check_condition(sso, &when) {
-                violations.add(when_path, message.to_owned());
-            }
-        }
-        Err(problems) => violations.add_problems(&when_path, &problems),
+    if let Some(when) = violations.compile_program(&when_path, &grant.when, &claims_scope())
+        && let Err(message) = check_condition(sso, &when)
+    {
+        violations.add(when_path, message.to_owned());
     }
 
     if grant.team.is_some() && !grant.role.is_for_teams() {

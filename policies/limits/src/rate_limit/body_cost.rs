@@ -11,7 +11,6 @@ use policy::{
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::cost::compile_expression;
 use crate::usage::{Sources, Usage};
 
 /// The maximum number of paths in `from`.
@@ -56,14 +55,9 @@ impl BodyCostSpec {
     /// Compiles the cost. Errors are reported below this path.
     pub(super) fn compile(self, path: &str, violations: &mut Violations) -> Option<BodyCost> {
         let reserve_path = format!("{path}.reserve");
-        let reserve = compile_expression(
-            &self.reserve,
-            facts::body_scope(),
-            &reserve_path,
-            violations,
-        );
+        let reserve = violations.compile_program(&reserve_path, &self.reserve, facts::body_scope());
         let value_path = format!("{path}.value");
-        let value = compile_expression(&self.value, &VALUE_SCOPE, &value_path, violations);
+        let value = violations.compile_program(&value_path, &self.value, &VALUE_SCOPE);
 
         let mut sources = Sources::default();
         for source in &self.from.0 {

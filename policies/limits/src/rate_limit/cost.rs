@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use expression::{Program, Scope};
+use expression::Program;
 use http::HeaderName;
 use policy::{
     Declaration, Exchange, Refusal, Review, Violations, facts::body_scope, message::reading,
@@ -127,7 +127,7 @@ impl CostSource {
                 Cost::Response(Arc::new(header.compile(path, violations)?))
             }
             Self::Expression(computed) => Cost::Expression(CostExpression {
-                program: compile_expression(&computed.value, body_scope(), path, violations)?,
+                program: violations.compile_program(path, &computed.value, body_scope())?,
                 default: computed.default,
                 max: computed.max,
             }),
@@ -154,22 +154,6 @@ impl CostFrom {
             default: self.default,
             max: self.max,
         })
-    }
-}
-
-/// Compiles an expression. Errors are reported at this path.
-pub(super) fn compile_expression(
-    text: &str,
-    scope: &Scope,
-    path: &str,
-    violations: &mut Violations,
-) -> Option<Program> {
-    match Program::compile(text, scope) {
-        Ok(program) => Some(program),
-        Err(problems) => {
-            violations.add_problems(path, &problems);
-            None
-        }
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
 };
 
 use base::hex;
-use expression::{COST_ON_WORKER, Facts, Name, Problem, Program, Scope, Value};
+use expression::{COST_ON_WORKER, Domain, Facts, Name, Problem, Program, Scope, Value};
 use model::route::AccessLog;
 
 use super::{
@@ -68,12 +68,40 @@ impl Condition {
     ) -> Result<Self, Vec<Problem>> {
         let mut scope = Scope::new();
         for field in Field::ALL {
-            if !matches!(field, Field::Timestamp | Field::Steps) {
-                scope = scope.value(field.name());
-            }
+            let domain = match field {
+                Field::Timestamp | Field::Steps => continue,
+                Field::Client => Domain::Address,
+                Field::Method => Domain::Method,
+                Field::Host => Domain::Host,
+                Field::Path => Domain::Path,
+                Field::Status => Domain::Status,
+                Field::HedgeWon => Domain::Boolean,
+                Field::Route | Field::Upstream => Domain::Name,
+                Field::BytesIn
+                | Field::BytesOut
+                | Field::DurationMs
+                | Field::TargetMs
+                | Field::Retries
+                | Field::Hedges
+                | Field::Cost
+                | Field::Revision => Domain::Number,
+                Field::Reason
+                | Field::Code
+                | Field::Policy
+                | Field::Consumer
+                | Field::Auth
+                | Field::Target
+                | Field::RequestId
+                | Field::TraceId => Domain::Text,
+            };
+            scope = scope.value_in(field.name(), domain);
         }
         for field in policy_fields {
-            scope = scope.value(field.name());
+            let domain = match field {
+                LogField::Text(_) => Domain::Text,
+                LogField::Number(_) => Domain::Number,
+            };
+            scope = scope.value_in(field.name(), domain);
         }
         let program = Program::compile(text, &scope)?;
 
@@ -98,13 +126,8 @@ impl Condition {
         path: &str,
         violations: &mut Violations,
     ) -> Option<Self> {
-        match Self::new(text, policy_fields, COST_ON_WORKER) {
-            Ok(condition) => Some(condition),
-            Err(problems) => {
-                violations.add_problems(path, &problems);
-                None
-            }
-        }
+        let result = Self::new(text, policy_fields, COST_ON_WORKER);
+        violations.report(path, result, |condition| condition.program.warnings())
     }
 
     /// True if a line meets the condition. An evaluation error counts as false.

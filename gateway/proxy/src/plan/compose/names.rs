@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use expression::{Name, Scope};
+use expression::{Domain, Name, Scope};
 use model::{
     Compose, Route,
     route::{Match, PathMatch},
@@ -41,7 +41,7 @@ impl Names {
         let mut sources: Vec<Source> = request_facts().map(Source::Request).collect();
         let mut scope = facts::request_scope().clone();
         for (index, name) in variables.names.iter().enumerate() {
-            scope = scope.value(name);
+            scope = scope.value_in(name, Domain::Text);
             sources.push(Source::Variable(index));
         }
         for (step, name) in compose.steps.keys().enumerate() {
@@ -50,8 +50,8 @@ impl Names {
         }
         for (step, name) in compose.steps.keys().enumerate() {
             scope = scope
-                .value(&format!("steps.{name}.status"))
-                .lookup(&format!("steps.{name}.headers"));
+                .value_in(&format!("steps.{name}.status"), Domain::Status)
+                .lookup_in(&format!("steps.{name}.headers"), Domain::Header);
             sources.extend([Source::StepStatus(step), Source::StepHeaders(step)]);
         }
         Self { scope, sources }

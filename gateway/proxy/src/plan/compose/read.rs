@@ -205,31 +205,17 @@ impl<'r, 'k> Reader<'r, 'k> {
     }
 
     fn compile(&mut self, path: &str, text: &str) -> Option<Program> {
-        let compiled = Program::compile(text, self.scope());
-        let program = self.report(path, compiled)?;
+        let scope = self.scope().clone();
+        let program = self.violations.compile_program(path, text, &scope)?;
         self.record_reads(path, program.names());
         Some(program)
     }
 
     fn compile_template(&mut self, path: &str, text: &str) -> Option<Template> {
-        let compiled = Template::compile(text, self.scope());
-        let template = self.report(path, compiled)?;
+        let scope = self.scope().clone();
+        let template = self.violations.compile_template(path, text, &scope)?;
         self.record_reads(path, template.names());
         Some(template)
-    }
-
-    fn report<T>(
-        &mut self,
-        path: &str,
-        compiled: Result<T, Vec<expression::Problem>>,
-    ) -> Option<T> {
-        match compiled {
-            Ok(compiled) => Some(compiled),
-            Err(problems) => {
-                self.violations.add_problems(path, &problems);
-                None
-            }
-        }
     }
 
     /// Reports an expression that would fail if a step that it reads has no value.

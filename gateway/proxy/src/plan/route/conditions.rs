@@ -30,13 +30,13 @@ impl UpstreamConditions {
         let mut conditions = Vec::new();
         let mut fallback = Candidates::default();
         for (index, split) in spec.upstreams.iter().enumerate() {
-            let when = split.when.as_deref();
-            match when.map(|text| Program::compile(text, facts::body_scope())) {
-                Some(Err(problems)) => {
-                    violations.add_problems(&format!("{path}.upstreams[{index}].when"), &problems)
-                }
+            let when = split.when.as_deref().map(|text| {
+                let path = format!("{path}.upstreams[{index}].when");
+                violations.compile_program(&path, text, facts::body_scope())
+            });
+            match when {
                 _ if split.weight == 0 => {}
-                Some(Ok(program)) => conditions.push((index, program)),
+                Some(compiled) => conditions.extend(compiled.map(|program| (index, program))),
                 None => fallback.insert(index),
             }
         }

@@ -118,13 +118,7 @@ fn compile_field(
     field: &str,
     violations: &mut Violations,
 ) -> Option<Program> {
-    match Program::compile(text?, scope) {
-        Ok(program) => Some(program),
-        Err(problems) => {
-            violations.add_problems(&format!("{path}.{field}"), &problems);
-            None
-        }
-    }
+    violations.compile_program(&format!("{path}.{field}"), text?, scope)
 }
 
 fn compile_edit(spec: EditSpec, scope: &Scope, path: &str, violations: &mut Violations) -> Edit {
@@ -150,13 +144,10 @@ fn compile_edit(spec: EditSpec, scope: &Scope, path: &str, violations: &mut Viol
 
     for (member, text) in &spec.set {
         let path = format!("{path}.set.{member}");
-        match Program::compile(text, scope) {
-            Ok(program) => report(path, edit.set(member, program)),
-            Err(problems) => {
-                for problem in problems {
-                    report(path.clone(), Err(problem));
-                }
-            }
+        if let Some(program) = violations.compile_program(&path, text, scope)
+            && let Err(problem) = edit.set(member, program)
+        {
+            violations.add(path, problem.to_string());
         }
     }
     edit

@@ -1,0 +1,283 @@
+//! Warns about comparisons of a variable with a constant that it never matches.
+
+use regex_syntax::hir::{HirKind, Look};
+
+use super::{
+    Compiler,
+    domain::{LOWER_CASE, Test},
+};
+use crate::{Domain, Value, code::Code, failure::Span, syntax::Relation};
+
+impl Compiler<'_> {
+    /// Checks `code` if it is a comparison. Its operands have been checked already.
+    pub(super) fn check_comparison(&mut self, code: &Code) {
+        match code {
+            Code::Compare(relation, operands, span) => {
+                let (left, right) = &**operands;
+                let test = match relation {
+                    Relation::In => return self.check_in(left, right, *span),
+                    Relation::Equal | Relation::NotEqual => Test::Equals,
+                    _ => Test::Order,
+                };
+                self.check_operands(left, test, right, *span);
+                self.check_operands(right, test, left, *span);
+            }
+            Code::Call(function, arguments, span) => {
+                let test = match function.name {
+                    "startsWith" => Test::StartsWith,
+                    "endsWith" => Test::EndsWith,
+                    "contains" => Test::Contains,
+                    _ => return,
+                };
+                if let [value, part] = &**arguments {
+                    self.check_operands(value, test, part, *span);
+                }
+            }
+            Code::Matches(search, span) => {
+                if let Some(reason) = self.regex_mismatch(&search.input, search.regex.as_str()) {
+                    self.report_warning(*span, format!("the regex never matches: {reason}"));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Checks the key of the name with this index in the program, if that name is a header.
+    pub(super) fn check_header_name(&mut self, index: usize, span: Span) {
+        let name = &self.names[index];
+        // RFC 9110, section 5.6.2, except `*`, which is meant as a wildcard.
+        let is_token = |char: char| char.is_ascii_alphanumeric() || "!#$%&'+-.^_`|~".contains(char);
+        if name.domain == Domain::Header && name.key().is_some_and(|key| !key.chars().all(is_token))
+        {
+            self.report_warning(span, "no header has this name; write one name, as 'x-team'");
+        }
+    }
+
+    fn check_operands(&mut self, value: &Code, test: Test, other: &Code, span: Span) {
+        if let Code::Constant(constant) = other
+            && let Some(reason) = self.mismatch(value, test, constant)
+        {
+            self.report_warning(span, format!("the constant never matches: {reason}"));
+        }
+    }
+
+    fn check_in(&mut self, value: &Code, collection: &Code, span: Span) {
+        self.check_operands(collection, Test::HasElement, value, span);
+
+        let mismatch = |constant: &Value| self.mismatch(value, Test::Equals, constant);
+        let mut reasons = Vec::new();
+        match collection {
+            Code::Constant(constants) => {
+                let elements = constants.list().into_iter().flatten();
+                reasons.extend(elements.map(|element| mismatch(&element)));
+                let members = constants.object_members().into_iter().flatten();
+                reasons.extend(members.map(|(key, _)| mismatch(&key)));
+            }
+            Code::List(elements, _) => {
+                reasons.extend(elements.iter().map(|element| match &element.value {
+                    Code::Constant(constant) => mismatch(constant),
+                    _ => None,
+                }));
+            }
+            _ => {}
+        }
+
+        // One warning is enough for a long list.
+        for (index, reason) in reasons.into_iter().enumerate() {
+            if let Some(reason) = reason {
+                let message = format!("element {} never matches: {reason}", index + 1);
+                return self.report_warning(span, message);
+            }
+        }
+    }
+
+    /// Says why `value` never passes the test. Returns `None` if in doubt.
+    fn mismatch(&self, value: &Code, test: Test, constant: &Value) -> Option<String> {
+        match value {
+            Code::Fact(index, _) | Code::Entry(index, ..) => {
+                let name = &self.names[*index];
+                let may_be_list = name.domain == Domain::Header
+                    && name
+                        .key()
+                        .is_none_or(|key| key.eq_ignore_ascii_case("set-cookie"));
+                if may_be_list {
+                    return None;
+                }
+                name.domain.mismatch(test, constant)
+            }
+            Code::Optional(_) => Some("the value is optional; add orValue()".to_owned()),
+            Code::Call(function, arguments, _) => match (function.name, &**arguments) {
+                ("size" | "int" | "uint" | "double", _) => Domain::Number.mismatch(test, constant),
+                ("string" | "trim", _) => Domain::Text.mismatch(test, constant),
+                ("lowerAscii" | "upperAscii", [inner]) => {
+                    self.case_mismatch(function.name, inner, test, constant)
+                }
+                ("orValue", [Code::Optional(inner), Code::Constant(default)]) => {
+                    let may_default_pass = match (default.as_text(), constant.as_text()) {
+                        (Some(default), Some(constant)) => test.passes(&default, &constant),
+                        _ => test != Test::Equals || default == constant,
+                    };
+                    if may_default_pass {
+                        return None;
+                    }
+                    self.mismatch(inner, test, constant)
+                }
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
+    /// Like [`Self::mismatch`], for the literals that each match of a regex contains.
+    fn regex_mismatch(&self, value: &Code, regex: &str) -> Option<String> {
+        let tree = regex_syntax::parse(regex).ok()?;
+        let parts = match tree.kind() {
+            HirKind::Concat(parts) => parts.as_slice(),
+            _ => std::slice::from_ref(&tree),
+        };
+
+        let mut test = Test::Contains;
+        for part in parts {
+            // A regex is the way to say that a wildcard or a placeholder is literal.
+            if let HirKind::Literal(literal) = part.kind()
+                && let Ok(text) = std::str::from_utf8(&literal.0)
+                && !text.contains(['*', '{', ':'])
+                && let Some(reason) = self.mismatch(value, test, &text.into())
+            {
+                return Some(reason);
+            }
+            test = match part.kind() {
+                HirKind::Look(Look::Start) => Test::StartsWith,
+                _ => Test::Contains,
+            };
+        }
+        None
+    }
+
+    /// Like [`Self::mismatch`], for `inner.lowerAscii()` or `inner.upperAscii()`.
+    fn case_mismatch(
+        &self,
+        function: &str,
+        inner: &Code,
+        test: Test,
+        constant: &Value,
+    ) -> Option<String> {
+        let Some(text) = constant.as_text().filter(|_| test != Test::Order) else {
+            return Domain::Text.mismatch(test, constant);
+        };
+        let lower = text.to_ascii_lowercase();
+        let upper = text.to_ascii_uppercase();
+        match function {
+            "lowerAscii" if text != lower => Some(LOWER_CASE.to_owned()),
+            "upperAscii" if text != upper => Some("the value is always in upper case".to_owned()),
+            // The default of `orValue` can have mixed case.
+            _ if matches!(inner, Code::Call(..)) => None,
+            _ => self.mismatch(inner, test, &upper.into()).and(self.mismatch(
+                inner,
+                test,
+                &lower.into(),
+            )),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Domain, Program, Scope, Template};
+
+    fn warnings(text: &str) -> Vec<String> {
+        let scope = Scope::new().request().response().value("body");
+        let scope = scope.value_in("caller.groups", Domain::Names);
+        let program = Program::compile(text, &scope).unwrap();
+        program.warnings().iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn a_constant_that_never_matches_gets_one_warning() {
+        for (text, reason) in [
+            ("request.path in ['/admin', '/admin/*']", "element 2"),
+            ("request.path in [body.path, 'admin']", "element 2"),
+            ("request.path.startsWith('admin')", "begins with"),
+            (
+                "request.path.lowerAscii().startsWith('admin')",
+                "begins with",
+            ),
+            ("request.path.lowerAscii() == '/Admin'", "lower case"),
+            ("request.path.contains('?debug=')", "no query"),
+            ("request.path.matches('^admin')", "begins with"),
+            ("request.path.matches('/a.*[?]debug')", "no query"),
+            ("request.method.matches('delete')", "upper case"),
+            ("request.path.endsWith('*.php')", "wildcard"),
+            ("request.path == '/users/{id}'", "parameter"),
+            ("request.path == '/a b'", "encoded"),
+            ("request.path == '/%c3%bc'", "escapes"),
+            ("'delete' != request['method']", "upper case"),
+            ("request.method in {'get': 1}", "upper case"),
+            ("request.method == 'GET|PUT'", "no method"),
+            ("request.method == ['GET']", "in LIST"),
+            ("request.scheme == 'wss'", "https"),
+            ("request.host == 'API.example'", "lower case"),
+            ("request.host.endsWith(':8080')", "no port"),
+            ("request.authority == 'https://a.example'", "scheme"),
+            ("request.port == '8080'", "quotes"),
+            ("request.query_string.startsWith('?a')", "leading"),
+            ("request.address == '10.0.0.0/8'", "range"),
+            ("request.address == '0:0:0:0:0:0:0:1'", "shortest"),
+            ("request.query.page > 1", "int()"),
+            ("request.cookies.?a.orValue('') == true", "quotes"),
+            ("request.query.?a == 'b'", "orValue"),
+            ("request.headers.a == null", "has()"),
+            ("':path' in request.headers", "no header"),
+            ("response.status == 5", "three digits"),
+            ("caller.groups == 'admin'", "in LIST"),
+            ("body.exists(a, 'Admin' in caller.groups)", "lower case"),
+        ] {
+            let found = warnings(text);
+            assert!(
+                found.len() == 1 && found[0].contains(reason),
+                "{text}: {found:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_comparison_that_can_match_gets_no_warning() {
+        for text in [
+            "request.method.lowerAscii() == 'get'",
+            "request.host.upperAscii() == 'A.EXAMPLE'",
+            "true // request.method == 'get'",
+            "body.request.method == 'get'",
+            "body.exists(request, request.method == 'get')",
+            "request.path.contains('*') || request.path.endsWith('.php')",
+            "request.path.lowerAscii().contains('%2f')",
+            "request.path == '/v1/projects/-:search'",
+            "'admin /a'.contains(request.path)",
+            "request.host == '[::1]' || request.host.endsWith('.example')",
+            "request.authority == 'a.example:8080'",
+            "request.path.matches('/[*]') || request.path.matches('^/?admin')",
+            "request.method.matches('(?i)^delete$')",
+            "request.scheme.endsWith('s')",
+            "request.port == 80.0 && response.status < 1000",
+            "request.address.startsWith('10.')",
+            "request.?address.orValue('unknown') == 'unknown'",
+            "request.query.?a.orValue(null) == null",
+            "int(request.query.a) == 1",
+            "request.headers['X-Team'] == '*'",
+            "'a=b' in response.headers['Set-Cookie']",
+            "caller.groups == [] || 'pay.admins' in caller.groups",
+        ] {
+            assert_eq!(warnings(text), [""; 0], "{text}");
+        }
+    }
+
+    #[test]
+    fn the_column_of_a_warning_counts_from_the_start_of_the_template() {
+        let scope = Scope::new().request();
+        let program = Program::compile("request.port == ''", &scope).unwrap();
+        let template = Template::compile("ab{request.port == ''}", &scope).unwrap();
+        assert_eq!(
+            template.warnings()[0].column,
+            program.warnings()[0].column + 3
+        );
+    }
+}
