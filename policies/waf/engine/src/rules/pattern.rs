@@ -213,6 +213,17 @@ fn translate_escape(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Pr
     Ok(())
 }
 
+/// Returns the length of a POSIX class after its `[`, such as `:alpha:]` or `:^digit:]`.
+fn posix_class_len(bytes: &Bytes<'_>) -> Option<usize> {
+    let mut rest = bytes.clone();
+    rest.next_if_eq(&b':')?;
+    rest.next_if_eq(&b'^');
+    while rest.next_if(u8::is_ascii_lowercase).is_some() {}
+    rest.next_if_eq(&b':')?;
+    rest.next_if_eq(&b']')?;
+    Some(bytes.len() - rest.len())
+}
+
 /// Translates a class. In PCRE, `[` and `&&` are literal characters in it.
 fn translate_class(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Problem> {
     output.push('[');
@@ -227,18 +238,19 @@ fn translate_class(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Pro
             .next()
             .ok_or_else(|| Problem::new("a class in the regular expression lacks its `]`"))?;
         // A shorthand class such as `\d` can't begin a range.
-        let is_shorthand =
+        let mut is_shorthand =
             byte == b'\\' && bytes.peek().is_some_and(|next| b"dDsSwWhv".contains(next));
         match byte {
             // A leading `]` is a literal character.
             b']' if !is_first => break,
-            // A POSIX class such as `[:alpha:]` is copied.
-            b'[' if bytes.peek() == Some(&b':') => {
-                output.push('[');
-                while let Some(byte) = bytes.next_if(|byte| *byte != b']') {
-                    output.push(char::from(byte));
+            b'[' => match posix_class_len(bytes) {
+                Some(len) => {
+                    output.push('[');
+                    output.extend(bytes.by_ref().take(len).map(char::from));
+                    is_shorthand = true;
                 }
-            }
+                None => output.push_str("\\x5b"),
+            },
             // Where `-` can't form a range, it is a literal. `regex` would read `--` as a set
             // difference.
             b'-' if is_first || follows_shorthand || output.ends_with('-') => {
