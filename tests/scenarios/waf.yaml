@@ -36,6 +36,13 @@ steps:
     expect: {status: 200}
   - {send: PUT /shop, body: '<?xml version="1.0"?><a>&lt;script></a>', expect: {status: 403, problem: denied, seen: []}}
   - {send: POST /shop, body: '<?xml version="1.0"?><a><!--&q=%3Cscript%3E&--></a>', expect: {status: 403, problem: denied, seen: []}}
+  - {send: POST /shop, body: '<?xml version="1.0"?><a><!--;q=%3Cscript%3E;--></a>', expect: {status: 403, problem: denied, seen: []}}
+  - {send: POST /shop, body: '<?xml version="1.0"?><a><!--&%3Cscript%3E&--></a>', expect: {status: 403, problem: denied, seen: []}}
+  - {send: POST /shop, body: '<?xml version="1.0"?><a><?b ;q<=%3Cscript%3E?></a>', expect: {status: 403, problem: denied, seen: []}}
+  - {send: POST /shop, body: '<?xml &%3Cscript%3E& ?><a/>', expect: {status: 403, problem: denied, seen: []}}
+  # No bytes make a POST without a type a file.
+  - {send: POST /shop, body: "%zz\x01\x01\x01&q=1'+OR+'1'='1'--+\x01", expect: {status: 403, problem: denied, seen: []}}
+  - {send: POST /shop, body: "%PDF\x02\x02\x02\x02&q=<script>\n\x02", expect: {status: 403, problem: denied, seen: []}}
   - {send: PUT /shop, body: '<script>alert(1)</script>', expect: {status: 403, problem: denied, seen: []}}
   - {send: PUT /shop, body: '{"q": "<script>"}', expect: {status: 403, problem: denied, seen: []}}
   - send: PUT /shop

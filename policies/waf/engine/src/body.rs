@@ -30,17 +30,15 @@ impl Request {
         Ok(declared_syntax(self.media_type()?.as_ref()))
     }
 
-    /// True if `Content-Type` names a syntax that is inspected. Such a body is never a file.
+    /// True if `Content-Type` names a syntax that is inspected, or if a POST has no type. Such a
+    /// body is never a file.
     pub fn declares_syntax(&self) -> bool {
         self.label().is_none()
     }
 
     /// True if some frameworks parse the body as a form, whatever it begins with.
     pub fn is_read_as_form(&self) -> bool {
-        match self.label() {
-            Some(label) => label == Label::UntypedPost,
-            None => matches!(self.body_syntax(), Ok(Syntax::Form | Syntax::Multipart)),
-        }
+        self.declares_syntax() && matches!(self.body_syntax(), Ok(Syntax::Form | Syntax::Multipart))
     }
 
     /// Returns how to inspect a body, which is not compressed. Set `is_truncated` first.
@@ -62,7 +60,7 @@ impl Request {
             Syntax::Form => form::is_field_with_text,
             _ => form::is_text_field,
         };
-        let result = form::read_selected(raw, is_field, &mut arguments).await;
+        let result = form::read_selected(raw, b"&", is_field, &mut arguments).await;
         let body = Body {
             arguments: arguments.into_fields(),
             ..Body::default()
@@ -84,7 +82,8 @@ impl Request {
             return self.read_multipart(&raw, usize::MAX).await.map(drop);
         }
 
-        if media_type.is_none() && kind::is_marked_as_xml(&raw) {
+        let is_untyped_xml = media_type.is_none() && kind::is_marked_as_xml(&raw);
+        if is_untyped_xml && !(self.is_read_as_form() && kind::can_hide_fields(&raw)) {
             let xml = self.read_untyped_xml(&raw).await;
             if let Ok(body) = xml {
                 self.body = Body { raw, ..body };
@@ -183,7 +182,10 @@ impl Request {
         xml::read(raw, None, self, &mut body).await?;
 
         let mut arguments = self.json_arguments();
-        form::read_selected(raw, form::is_field_in_xml, &mut arguments).await?;
+        // Some frameworks also split at `;`, and so find fields within the markup.
+        for separators in [&b"&"[..], b"&;"] {
+            form::read_selected(raw, separators, form::is_field_in_xml, &mut arguments).await?;
+        }
         form::check_charset(&arguments)?;
         body.arguments = arguments.into_fields();
         Ok(body)
@@ -254,10 +256,11 @@ impl Request {
         Arguments::for_json().tolerant(self.is_tolerant)
     }
 
-    /// Returns `None` if `Content-Type` declares a syntax.
+    /// Returns `None` if the head declares a syntax.
     fn label(&self) -> Option<Label> {
         match self.media_type() {
-            Ok(None) if self.method.eq_ignore_ascii_case(b"POST") => Some(Label::UntypedPost),
+            // Rack, WebOb and Bottle read this body as a form, and the last two accept any bytes.
+            Ok(None) if self.method.eq_ignore_ascii_case(b"POST") => None,
             Ok(None) => Some(Label::Untyped),
             Ok(Some(media_type)) if declared_syntax(Some(&media_type)) != Syntax::None => None,
             Ok(Some(_)) | Err(_) => Some(Label::OtherType),

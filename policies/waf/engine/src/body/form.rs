@@ -32,12 +32,13 @@ pub(crate) async fn read(text: &[u8], arguments: &mut Arguments) -> Result<(), U
 /// Parses only the fields whose encoded `name=value` pair `is_field` accepts.
 pub(super) async fn read_selected(
     text: &[u8],
+    separators: &[u8],
     is_field: fn(&[u8]) -> bool,
     arguments: &mut Arguments,
 ) -> Result<(), Unclear> {
     let mut yielding = YieldPoints::default();
     let mut bytes_read = 0;
-    for pair in text.split(|byte| *byte == b'&') {
+    for pair in text.split(|byte| separators.contains(byte)) {
         bytes_read += pair.len() + 1;
         yielding.reach(bytes_read).await;
         if is_field(pair) {

@@ -24,10 +24,8 @@ const NOT_ASCII: u8 = 0x80;
 pub(super) enum Label {
     /// `Content-Type` names a type that is not inspected.
     OtherType,
-    /// There is no `Content-Type`.
+    /// There is no `Content-Type`, and the method is not POST.
     Untyped,
-    /// A POST without `Content-Type`. Rack reads it as a form, whatever it begins with.
-    UntypedPost,
 }
 
 /// The last token in lenient JSON.
@@ -47,8 +45,7 @@ pub(super) fn classify(raw: &[u8], label: Label, is_truncated: bool) -> BodyKind
     if Syntax::needs_more(sample) {
         return BodyKind::Document;
     }
-    let may_be_form = syntax == Syntax::Form || label == Label::UntypedPost;
-    if may_be_form && !has_broken_escape(sample) {
+    if syntax == Syntax::Form && !has_broken_escape(sample) {
         return BodyKind::Document;
     }
 
@@ -69,7 +66,7 @@ pub(super) fn classify(raw: &[u8], label: Label, is_truncated: bool) -> BodyKind
         _ => {
             // Clients encode the line breaks of a form.
             let is_large_text_file = is_truncated && text.contains(&b'\n');
-            may_be_form || !is_large_text_file
+            !is_large_text_file
         }
     };
 
@@ -88,6 +85,32 @@ pub(super) fn is_marked_as_xml(raw: &[u8]) -> bool {
     let text = guess::skip_padding(sample_at(raw, 0));
     let tag = text.split(|byte| *byte == b'>').next().unwrap_or_default();
     tag.starts_with(b"<?xml") || (tag.starts_with(b"<") && memmem::find(tag, b"xmlns").is_some())
+}
+
+/// True if XML has text that its parser skips, but a parser for forms reads: a comment, an
+/// instruction, or an unusual declaration. An `&` that begins no entity can begin any field.
+pub(super) fn can_hide_fields(xml: &[u8]) -> bool {
+    const ENTITIES: [&[u8]; 6] = [b"&amp;", b"&lt;", b"&gt;", b"&quot;", b"&apos;", b"&#"];
+
+    let mut rest = guess::skip_padding(xml);
+    if let Some(declaration) = rest.strip_prefix(b"<?xml") {
+        let len = declaration
+            .iter()
+            .take_while(|byte| byte.is_ascii_alphanumeric() || b" \r\n=\"'.-".contains(byte))
+            .count();
+        let end = declaration
+            .get(len..)
+            .and_then(|end| end.strip_prefix(b"?>"));
+        rest = end.unwrap_or(rest);
+    }
+
+    let is_entity = |offset| {
+        let text = sample_at(rest, offset);
+        ENTITIES.iter().any(|entity| text.starts_with(entity))
+    };
+    memmem::find(rest, b"<!--").is_some()
+        || memmem::find(rest, b"<?").is_some()
+        || !memchr_iter(b'&', rest).all(is_entity)
 }
 
 fn sample_at(raw: &[u8], offset: usize) -> &[u8] {
@@ -242,7 +265,7 @@ fn skip_xml_name(text: &[u8]) -> &[u8] {
 mod tests {
     use super::*;
 
-    const LABELS: [Label; 3] = [Label::OtherType, Label::Untyped, Label::UntypedPost];
+    const LABELS: [Label; 2] = [Label::OtherType, Label::Untyped];
 
     /// Returns a sample of pseudo-random bytes (xorshift).
     fn noise(seed: u64) -> Vec<u8> {
@@ -337,11 +360,11 @@ mod tests {
     }
 
     #[test]
-    fn a_post_without_a_type_is_a_form_if_a_strict_parser_accepts_it() {
+    fn zeros_and_large_tables_are_no_documents() {
         for body in [vec![0; 100], b"a,b\n".repeat(100)] {
             assert_eq!(
                 LABELS.map(|label| classify(&body, label, true)),
-                [BodyKind::Opaque, BodyKind::File, BodyKind::Document]
+                [BodyKind::Opaque, BodyKind::File]
             );
         }
     }
