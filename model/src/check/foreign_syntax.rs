@@ -14,9 +14,10 @@ use crate::{
     template,
 };
 
-/// Matches the path parameters of other routers: `/:id`, `{id}`, `<id>` and `/[id]`.
+/// Matches the path parameters of other routers: `/:id`, `{id}`, `<id>` and `/[id]`. In Google's
+/// APIs, `/-:search` is a custom method for all parents.
 static PLACEHOLDER: LazyLock<Regex> =
-    LazyLock::new(|| compile(r"[/.-]:[A-Za-z_]|[{}<>]|/\[+[A-Za-z_.]+\]+(/|$)"));
+    LazyLock::new(|| compile(r"([/.]|[^/]-):[A-Za-z_]|[{}<>]|/\[+[A-Za-z_.]+\]+(/|$)"));
 /// Anchors, classes, quantifiers and alternatives, and the `~` of nginx and Kong.
 static REGEX_SYNTAX: LazyLock<Regex> = LazyLock::new(|| {
     compile(r"^~|[\^|\\]|\$$|\.[*+]|[\])][*+?]|\(\?|\(/|/\(|/\?$|\[[^/]*[0-9A-Za-z]-.*\]")
@@ -283,7 +284,10 @@ mod tests {
                 "prefix",
                 "/ /v1/a:b /$metadata /~user /items(1) /a[0] /c++ /@me /.well-known /a,b /c/+/1",
             ),
-            ("template", "/{id}/a:b /a/{rest...} /{id}/$value"),
+            (
+                "template",
+                "/{id}/a:b /{id}/-:search /a/{rest...} /{id}/$value",
+            ),
             (
                 "regex",
                 r"/a/\* /a/[:]id ^/a/.* ^/a/$ /a/\d* /a/[^/]* /a/? /v[0-9]+/admin (?:/a/*)",
@@ -296,6 +300,25 @@ mod tests {
                     "{path}"
                 );
             }
+        }
+    }
+
+    #[test]
+    fn the_error_has_an_accepted_regex_for_the_literal_path() {
+        for (field, path, request) in [
+            ("exact", "/a/:b", "/a/:b"),
+            ("exact", "/a/<b>", "/a/%3Cb%3E"),
+            ("prefix", "/logs-*", "/logs-*/_search"),
+            ("prefix", "/(S(1))", "/(S(1))"),
+            ("template", "/{id}/*/{rest...}", "/7/*/a/b"),
+            ("regex", "/a/:b", "/a/:b"),
+        ] {
+            let error = errors(json!({"match": [{"path": {field: path}}]})).concat();
+            let regex = error.rsplit('\'').nth(1).unwrap();
+            let found = errors(json!({"match": [{"path": {"regex": regex}}]}));
+            assert_eq!(found, [""; 0], "{error}");
+            let whole = regex::Regex::new(&format!("^{regex}$")).unwrap();
+            assert!(whole.is_match(request), "{error}");
         }
     }
 

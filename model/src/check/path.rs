@@ -9,7 +9,7 @@ use super::{Violations, foreign_syntax, text};
 use crate::{
     Route,
     route::{Match, PathMatch, PathRewrite, class_contains},
-    template,
+    template::{self, Segment},
 };
 
 /// The maximum length of a path in bytes.
@@ -67,9 +67,50 @@ pub(super) fn check_match(
     if route.kubernetes.is_none()
         && let Err(error) = foreign_syntax::check(path)
     {
-        result = Err(error.to_string());
+        let regex = to_regex(path).filter(|regex| check_regex(regex, is_raw).is_ok());
+        result = Err(match regex {
+            Some(regex) => {
+                let regex = regex.replace('\'', "''");
+                format!("{error}. If it is meant as written, use `regex: '(?:{regex})'`")
+            }
+            None => error.to_string(),
+        });
     }
     violations.report(format!("{location}.{field}"), result);
+}
+
+/// Returns a regex for the same paths, or `None` for an invalid template.
+fn to_regex(path: &PathMatch) -> Option<String> {
+    Some(match path {
+        PathMatch::Exact(path) => escape(path),
+        PathMatch::Prefix(path) => format!("{}(/.*)?", escape(path.trim_end_matches('/'))),
+        PathMatch::Regex(regex) => regex.clone(),
+        PathMatch::Template(path) => {
+            let mut regex = String::new();
+            for segment in template::parse(path).ok()? {
+                regex.push('/');
+                regex.push_str(&match segment {
+                    Segment::Literal(text) => escape(text),
+                    Segment::Variable(name) => format!("(?<{name}>[^/]+)"),
+                    Segment::Rest(name) => format!("(?<{name}>.*)"),
+                });
+            }
+            regex
+        }
+    })
+}
+
+/// Returns a regex for a literal text, as it is encoded in a path.
+fn escape(text: &str) -> String {
+    let mut encoded = String::new();
+    for byte in text.bytes() {
+        if is_path_byte(byte) {
+            encoded.push(char::from(byte));
+        } else {
+            encoded.push_str(&format!("%{byte:02X}"));
+        }
+    }
+    regex_syntax::escape(&encoded)
 }
 
 fn check_template(path: &str, is_raw: bool) -> Result<(), String> {
@@ -124,7 +165,7 @@ fn check_prefix_rewrite(location: &str, path: &str, route: &Route, violations: &
     let has_variables = path.contains('{') || check_placeholders(path, route).is_err();
     if has_variables && route.kubernetes.is_none() {
         let message = "can't have variables: the rest of the path follows by itself. For \
-                       expressions, write `full`";
+                       expressions, write `full`. Percent-encode a literal character, as %3A";
         violations.add(location, message);
     }
 

@@ -67,7 +67,8 @@ fn check_share(share: &str) -> Result<(), String> {
     {
         return Err(format!(
             "{share:?} must have a plain prefix, without wildcards, placeholders, a query, `;` \
-             and `//`: it includes all paths below it"
+             and `//`: it includes all paths below it. A segment that really has such characters \
+             can only be covered together with its whole parent"
         ));
     }
 

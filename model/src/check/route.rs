@@ -208,7 +208,8 @@ fn check_numbered_groups(
     for (field, values) in fields {
         for (name, value) in values {
             if let TextOrSecret::Text(text) = value {
-                let result = path::check_numbered_groups(&template::without_expressions(text));
+                let result = path::check_numbered_groups(&template::without_expressions(text))
+                    .map_err(|error| format!("{error}, or {{'$'}} for a dollar sign"));
                 violations.report(format!("{prefix}{field}.{name}"), result);
             }
         }
@@ -414,7 +415,8 @@ fn check_respond(location: &str, respond: &Respond, violations: &mut Violations)
     for (name, value) in &respond.headers {
         let location = format!("{location}.headers.{name}");
         if template::seems_to_have_expression(value) {
-            let message = "can't have expressions: move the header to response.headers.set";
+            let message = "can't have expressions: move the header to response.headers.set, where \
+                           a literal brace is written twice";
             violations.add(&location, message);
         }
         violations.report(&location, text::check_header_is_changeable(name));

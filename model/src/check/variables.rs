@@ -8,6 +8,9 @@ use serde_json::Value;
 use super::Violations;
 use crate::{Kind, PolicyCatalog, object_schema::TextKind, schema, template};
 
+/// The problem of a text that only looks like a variable.
+const UNKNOWN_VARIABLE: &str = "has a variable in a notation that is not replaced";
+
 /// The notations for variables in other proxies and languages.
 static VARIABLE: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = r"(?x)
@@ -46,7 +49,7 @@ pub(super) fn check(
     let root = schema.root(object);
     root.walk(&mut String::new(), object, &mut |location, field, value| {
         if let Some(text) = value.as_str()
-            && let Some(message) = find_variable(kind, field.text_kind(), text)
+            && let Some(message) = find_variable(kind, field.text_kind(), location, text)
         {
             violations.add(location, message);
         }
@@ -54,7 +57,7 @@ pub(super) fn check(
 }
 
 /// Returns the message for the first variable in a text field of an object of this kind.
-fn find_variable(kind: Kind, text_kind: TextKind, text: &str) -> Option<String> {
+fn find_variable(kind: Kind, text_kind: TextKind, location: &str, text: &str) -> Option<String> {
     let allows_expressions = match text_kind {
         TextKind::Template | TextKind::Path => kind != Kind::Upstream,
         TextKind::Credential if kind != Kind::Policy => false,
@@ -62,7 +65,8 @@ fn find_variable(kind: Kind, text_kind: TextKind, text: &str) -> Option<String> 
     };
     if matches!(text_kind, TextKind::Path) && text.contains("$request_uri") {
         let message = "$request_uri is not replaced: write the new path as a `prefix`, such as \
-                       `prefix: /`. The rest of the path and the query then follow";
+                       `prefix: /`. The rest of the path and the query then follow. For a \
+                       literal `$`, write %24";
         return Some(message.to_owned());
     }
 
@@ -71,9 +75,29 @@ fn find_variable(kind: Kind, text_kind: TextKind, text: &str) -> Option<String> 
     if text.trim_end().contains('\n') {
         return None;
     }
-    VARIABLE
-        .captures_iter(text)
-        .find_map(|variable| describe(&variable, allows_expressions))
+    VARIABLE.captures_iter(text).find_map(|variable| {
+        let message = describe(&variable, allows_expressions)?;
+        let symbol = variable[0].chars().next()?;
+        let code = u32::from(symbol);
+        let field = location.rsplit('.').next()?;
+        let literal = match (kind, field) {
+            _ if matches!(text_kind, TextKind::Path) => format!("write %{code:02X}"),
+            _ if allows_expressions => format!("write {{'{symbol}'}}, and likewise each brace"),
+            (Kind::Route, "exact" | "regex") => format!("use a `regex` with [{symbol}]"),
+            (Kind::Route, "body") => {
+                format!("begin the body with a line break, or write \\u{code:04x} in JSON")
+            }
+            (Kind::Route, _) if location.contains("respond.headers.") => {
+                format!("write {{'{symbol}'}} in response.headers.set")
+            }
+            _ if location.starts_with("headers.") || location.starts_with("token.parameters.") => {
+                "use a stored secret: {secret: NAME}".to_owned()
+            }
+            // This field has no other spelling, so a guess must not refuse its text.
+            _ => return (!message.starts_with(UNKNOWN_VARIABLE)).then_some(message),
+        };
+        Some(format!("{message}. For a literal `{symbol}`, {literal}"))
+    })
 }
 
 /// Says what to write instead, or returns `None` for an ordinary word such as `$filter`. The text
@@ -85,7 +109,7 @@ fn describe(variable: &Captures<'_>, allows_expressions: bool) -> Option<String>
         return Some(format!("${{NAME}} is not replaced: {advice}"));
     }
 
-    let mut problem = "has a variable in a notation that is not replaced".to_owned();
+    let mut problem = UNKNOWN_VARIABLE.to_owned();
     let mut expression = "an expression such as {request.host}".to_owned();
     if let Some(name) = variable.name("nginx").map(|name| name.as_str()) {
         if name == "proxy_add_x_forwarded_for" {

@@ -88,7 +88,8 @@ pub fn fixed_header_value(
     match spec {
         TextOrSecret::Text(text) if model::template::seems_to_have_expression(text) => {
             let message = "can't have expressions, because it is the same for all requests: \
-                           write a fixed text, or use `request.headers.set` of a route";
+                           write a fixed text, or use `request.headers.set` of a route. If the \
+                           braces are literal, put the text into a stored secret";
             violations.add(path.to_owned(), message.to_owned());
             None
         }

@@ -42,6 +42,27 @@ fn variables_of_other_proxies_are_refused_with_our_spelling() {
 }
 
 #[test]
+fn the_advice_for_a_literal_text_is_accepted() {
+    let header =
+        |text: &str| json!({"upstream": "u", "request": {"headers": {"set": {"a": text}}}});
+    let prefix = |text: &str| json!({"upstream": "u", "request": {"path": {"prefix": text}}});
+    let body = |text: &str| json!({"respond": {"status": 200, "body": text}});
+    for (refused, advice, accepted) in [
+        (header("pa$$word_1"), "{'$'}", header("pa{'$'}{'$'}word_1")),
+        (header("%[a]"), "{'%'}", header("{'%'}[a]")),
+        (header("{{.A"), "{'{'}", header("{'{'}{'{'}.A")),
+        (prefix("/$a_b"), "%24", prefix("/%24a_b")),
+        (prefix("/:a"), "%3A", prefix("/%3Aa")),
+        (body("$a_b"), "line break", body("\n$a_b")),
+    ] {
+        assert_violation(Kind::Route, &refused, advice);
+        assert_violation(Kind::Route, &accepted, "");
+    }
+    let upstream = upstream_with(json!({"headers": {"a": "pa$$word_1"}}));
+    assert_violation(Kind::Upstream, &upstream, "stored secret");
+}
+
+#[test]
 fn placeholders_and_wildcards_that_stay_literal_are_refused() {
     let request = |changes: Value| json!({"upstream": "u", "request": changes});
     let respond = |field: &str, value: Value| json!({"respond": {"status": 200, field: value}});
