@@ -133,9 +133,36 @@ impl Resolver<'_, '_> {
         settings: &Value,
     ) -> Result<Name, Fault> {
         let key = backend.key(ResourceKind::Service, self.route);
-        self.context.check_grant(self.route, &key)?;
-        let port = find_port(self.context, &key, backend.port)?;
+        let route = self.route;
+        let name = self.upstream_name(&key, backend.port.unwrap_or_default(), settings);
+        let gaps = self.context.gaps;
+        match self
+            .context
+            .unless_gap(|context| context.check_grant(route, &key))
+        {
+            Some(granted) => granted?,
+            // A route that already uses the upstream had a grant.
+            None => {
+                gaps.served_upstream(route, &name)?;
+            }
+        }
 
+        let gaps_before = self.context.trace.gaps.len();
+        let mut upstream = self.service_upstream(&key, backend.port, settings);
+        if self.context.trace.gaps.len() > gaps_before {
+            upstream = gaps.served_upstream(route, &name);
+        }
+        Ok(self.add_draft(Kind::Upstream, name, upstream?))
+    }
+
+    /// Returns the document of the upstream for a Service's port.
+    fn service_upstream(
+        &mut self,
+        key: &ObjectKey,
+        port: Option<u16>,
+        settings: &Value,
+    ) -> Result<Value, Fault> {
+        let port = find_port(self.context, key, port)?;
         let mut target = json!({
             "registry": self.context.registry,
             "service": format!("{}/{}", key.namespace, key.name),
@@ -146,12 +173,17 @@ impl Resolver<'_, '_> {
 
         let mut upstream = settings.clone();
         upstream["targets"] = json!([target]);
-        let mut local_name = format!("{}.{}", key.name, port.port);
+        if self.route.kind != ResourceKind::TlsRoute {
+            self.add_transport(&mut upstream, key, port)?;
+        }
+        Ok(upstream)
+    }
+
+    fn upstream_name(&self, key: &ObjectKey, port: u16, settings: &Value) -> Name {
+        let mut local_name = format!("{}.{port}", key.name);
         if self.route.kind == ResourceKind::TlsRoute {
             // A TLSRoute passes its bytes through, so it can't share the upstream of HTTP routes.
             local_name += "-tls";
-        } else {
-            self.add_transport(&mut upstream, &key, port)?;
         }
         // Rules with different settings need different upstreams, so the name gets a short hash.
         if *settings != json!({}) {
@@ -160,8 +192,7 @@ impl Resolver<'_, '_> {
                 names::hash(&document::canonical(settings))
             );
         }
-        let name = self.context.name(&key.namespace, &local_name);
-        Ok(self.add_draft(Kind::Upstream, name, upstream))
+        self.context.name(&key.namespace, &local_name)
     }
 
     /// Sets `tls` and `protocol` of the upstream for a Service's port.

@@ -45,11 +45,23 @@ pub(crate) fn translate(context: &mut Context<'_>, listeners: &mut [Listener]) -
         .collect();
 
     let mut certificates = BTreeMap::new();
+    let mut has_gap = false;
     for listener in listeners {
         if listener.spec.protocol != "HTTPS" {
             continue;
         }
-        let secrets = resolve_all(context, listener, &mut certificates);
+        let resolved =
+            context.unless_gap(|context| resolve_all(context, listener, &mut certificates));
+        let Some(secrets) = resolved else {
+            let message = "the controller can't list its Secrets or their grants";
+            listener.certificate_fault = Some(Fault::new(INVALID, message));
+            listener.has_certificate = context
+                .gaps
+                .https_listeners
+                .contains(&listener.spec.hostname);
+            has_gap = true;
+            continue;
+        };
         listener.has_certificate = !secrets.is_empty();
         if listener.refusal.is_none() {
             assign_hosts(
@@ -59,6 +71,11 @@ pub(crate) fn translate(context: &mut Context<'_>, listeners: &mut [Listener]) -
                 &mut certificates,
             );
         }
+    }
+
+    // Certificates divide the hosts among them, so they only change together.
+    if has_gap {
+        return context.gaps.served_certificates(context.registry);
     }
 
     let mut checked = Vec::new();

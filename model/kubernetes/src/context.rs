@@ -2,11 +2,14 @@
 //! Gateways. The context records what a step reads and checks, so that the step only runs again
 //! after an input has changed.
 
+mod gaps;
+
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use model::{Kind, Name, Op, Violation, document, registry::GatewayApi};
 use serde_json::Value;
 
+pub use self::gaps::Gaps;
 use crate::{
     key::{CORE_GROUP, GATEWAY_GROUP, ObjectKey, ResourceKind},
     names,
@@ -62,6 +65,8 @@ pub(crate) struct Trace {
     /// The keys that were looked up, even if no object had them. A key without a name records that
     /// a whole namespace was listed.
     pub(crate) reads: BTreeSet<ObjectKey>,
+    /// The kind of each read that has hit a [gap](Gaps).
+    pub(crate) gaps: Vec<ResourceKind>,
     /// The arguments and the result of each call of [`Checker::check`].
     checks: Vec<(Vec<Op>, Result<(), String>)>,
 }
@@ -80,6 +85,7 @@ pub(crate) struct Context<'c> {
     pub(crate) registry: &'c Name,
     pub(crate) settings: &'c GatewayApi,
     pub(crate) objects: &'c Objects,
+    pub(crate) gaps: &'c Gaps,
     pub(crate) checker: &'c dyn Checker,
     /// The trace of the step's last run. Its checks are not repeated.
     pub(crate) last: Trace,
@@ -89,7 +95,7 @@ pub(crate) struct Context<'c> {
 impl<'c> Context<'c> {
     /// Returns an object, and records that the step depends on it.
     pub(crate) fn get(&mut self, key: &ObjectKey) -> Option<&'c Object> {
-        self.trace.reads.insert(key.clone());
+        self.record_read(key.clone());
         self.objects.get(key)
     }
 
@@ -101,8 +107,22 @@ impl<'c> Context<'c> {
     ) -> Vec<(&'c ObjectKey, &'c Object)> {
         let scope = ObjectKey::from_parts(kind, namespace, "");
         let objects = self.objects.list(&scope);
-        self.trace.reads.insert(scope);
+        self.record_read(scope);
         objects
+    }
+
+    fn record_read(&mut self, key: ObjectKey) {
+        if self.gaps.hides(&key) {
+            self.trace.gaps.push(key.kind);
+        }
+        self.trace.reads.insert(key);
+    }
+
+    /// Returns the result of `read`, or `None` if it depends on a [gap](Gaps).
+    pub(crate) fn unless_gap<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> Option<T> {
+        let before = self.trace.gaps.len();
+        let result = read(self);
+        (self.trace.gaps.len() == before).then_some(result)
     }
 
     /// Returns the name for a generated object.

@@ -22,6 +22,7 @@ use crate::{
 const ALL_NAMESPACES: &str = "";
 /// The maximum number of addresses in the status of a Gateway.
 const ADDRESSES_MAX: usize = 16;
+const UNSUPPORTED_ADDRESS: &str = "UnsupportedAddress";
 /// The features whose conformance tests apply, in the order that the status requires.
 ///
 /// Redirects with the statuses 303, 307 and 308 work. They are not listed, because their
@@ -153,7 +154,7 @@ impl Gateways {
             let message = format!(
                 "all Gateways share the addresses of the nodes, and {address} is not among them"
             );
-            return Some(Fault::new("UnsupportedAddress", message));
+            return Some(Fault::new(UNSUPPORTED_ADDRESS, message));
         }
 
         // Such annotations and labels select an internal load balancer, or restrict its clients.
@@ -174,6 +175,14 @@ impl Gateways {
         }
 
         parameters_fault(&spec.infrastructure["parametersRef"])
+    }
+
+    /// True if a Gateway is refused because the nodes lack its address.
+    pub(crate) fn lacks_address(&self) -> bool {
+        self.by_key
+            .values()
+            .filter_map(|gateway| gateway.refusal.as_ref())
+            .any(|refusal| refusal.reason == UNSUPPORTED_ADDRESS)
     }
 
     /// Refuses listeners that repeat the port and hostname of an earlier, and thus older, listener.

@@ -36,7 +36,7 @@ mod status;
 mod tls_policy;
 mod translator;
 
-pub use context::{Checker, Generated};
+pub use context::{Checker, Gaps, Generated};
 pub use key::{GATEWAY_GROUP, ObjectKey, ResourceKind};
 pub use objects::Objects;
 pub use spec::Reference;

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::{
     attachment,
-    context::{Checker, Context, Generated, Trace},
+    context::{Checker, Context, Gaps, Generated, Trace},
     gateway::Gateways,
     key::{ObjectKey, ResourceKind},
     objects::{Objects, Version},
@@ -83,14 +83,18 @@ struct Round<'r> {
     registry: &'r Name,
     settings: &'r GatewayApi,
     objects: &'r Objects,
+    gaps: &'r Gaps,
     checker: &'r dyn Checker,
     changes: BTreeSet<ObjectKey>,
 }
 
 impl Round<'_> {
-    /// True if a step has never run, or has read something that has changed.
+    /// True if a step has never run, or has read something that has changed, or is or was in a gap.
     fn is_stale<T>(&self, step: &Step<T>) -> bool {
-        step.trace.reads.is_empty() || !step.trace.reads.is_disjoint(&self.changes)
+        step.trace.reads.is_empty()
+            || !step.trace.reads.is_disjoint(&self.changes)
+            || !step.trace.gaps.is_empty()
+            || step.trace.reads.iter().any(|key| self.gaps.hides(key))
     }
 
     /// Runs a step, and returns its previous result.
@@ -99,6 +103,7 @@ impl Round<'_> {
             registry: self.registry,
             settings: self.settings,
             objects: self.objects,
+            gaps: self.gaps,
             checker: self.checker,
             last: mem::take(&mut step.trace),
             trace: Trace::default(),
@@ -144,7 +149,60 @@ impl Translator {
 
     /// Translates all objects. Only config objects that have changed are checked.
     pub fn translate(&mut self, objects: &Objects, checker: &dyn Checker) -> Arc<Translation> {
-        if self.run_steps(objects, checker) {
+        self.update(objects, &Gaps::default(), checker)
+    }
+
+    /// Like [`Self::translate`], while some objects may be unknown. Returns `None` if they decide
+    /// where routes attach: a protected route could then lose its requests to another route.
+    pub fn translate_with_gaps(
+        &mut self,
+        objects: &Objects,
+        gaps: &Gaps,
+        checker: &dyn Checker,
+    ) -> Option<Arc<Translation>> {
+        let mut translation = self.update(objects, gaps, checker);
+        let gateway_gaps = &self.gateways.trace.gaps;
+        let lacks_gateways = gateway_gaps.iter().any(|kind| match kind {
+            ResourceKind::GatewayClass | ResourceKind::Gateway => true,
+            ResourceKind::Service => self.gateways.result.lacks_address(),
+            _ => false,
+        });
+        let lacks_labels = self
+            .routes
+            .values()
+            .any(|step| step.trace.gaps.contains(&ResourceKind::Namespace));
+        if lacks_gateways || lacks_labels {
+            return None;
+        }
+
+        // A status that depends on a gap could be wrong, so the object keeps its current one.
+        let hidden_routes = gaps.hidden_routes();
+        if !gateway_gaps.is_empty() || !hidden_routes.is_empty() {
+            let statuses = &mut Arc::make_mut(&mut translation).statuses;
+            statuses.retain(|key, _| key.kind != ResourceKind::Gateway);
+        }
+        for (key, step) in &self.tls_policies {
+            if !step.trace.gaps.is_empty() {
+                Arc::make_mut(&mut translation).statuses.remove(key);
+            }
+        }
+
+        for (key, served) in hidden_routes {
+            Arc::make_mut(&mut translation)
+                .objects
+                .entry(key)
+                .or_insert(served);
+        }
+        Some(translation)
+    }
+
+    fn update(
+        &mut self,
+        objects: &Objects,
+        gaps: &Gaps,
+        checker: &dyn Checker,
+    ) -> Arc<Translation> {
+        if self.run_steps(objects, gaps, checker) {
             self.last = Arc::new(self.collect());
         }
         self.objects = objects.clone();
@@ -152,12 +210,13 @@ impl Translator {
     }
 
     /// Returns true if a result may have changed.
-    fn run_steps(&mut self, objects: &Objects, checker: &dyn Checker) -> bool {
+    fn run_steps(&mut self, objects: &Objects, gaps: &Gaps, checker: &dyn Checker) -> bool {
         let changes = objects.changes_since(&self.objects);
         let round = Round {
             registry: &self.registry,
             settings: &self.settings,
             objects,
+            gaps,
             checker,
             changes,
         };

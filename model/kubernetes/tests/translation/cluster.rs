@@ -158,9 +158,14 @@ impl Cluster {
         })
     }
 
+    /// Returns the config with all generated objects.
+    pub(crate) fn config(&self) -> Config {
+        self.phalanx.config.with_ops(&ops(&self.translation))
+    }
+
     /// Returns how a node would treat a request with this path and content type.
     pub(crate) fn explain(&self, path: &str, content_type: &str) -> model::api::Explanation {
-        let config = self.phalanx.config.with_ops(&ops(&self.translation));
+        let config = self.config();
         let plan = gateway_proxy::Plan::new(policies_standard::standard())
             .install(&config)
             .unwrap();

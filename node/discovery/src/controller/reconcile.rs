@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use kubernetes::{Checker, Translation, Translator};
+use kubernetes::{Checker, Gaps, Translation, Translator};
 use model::{Config, Kind, Name, Op, Registry, Revision, Violation, owner::CONTROLLER_PREFIX};
 use tokio::{sync::watch, time::sleep};
 
@@ -181,10 +181,13 @@ impl<'a> Reconciler<'a> {
     /// Returns the version of the store with its translation, or `None` if the config must stay as
     /// it is.
     fn translate(&mut self, store: &Store) -> Option<(u64, Arc<Translation>)> {
-        if !store.is_complete {
+        if !store.is_settled {
             return None;
         }
-        let translation = self.translator.translate(&store.objects, &self.baseline);
+        let gaps = Gaps::new(&store.gaps, self.name, &self.config);
+        let translation =
+            self.translator
+                .translate_with_gaps(&store.objects, &gaps, &self.baseline)?;
         if !translation.has_class {
             let controller = &self.registry.gateway_api.as_ref()?.controller;
             self.reporter.fail(format!(

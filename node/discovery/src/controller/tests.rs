@@ -248,13 +248,13 @@ fn generated_routes_need_a_controller_even_without_their_registry() {
 async fn objects_are_deleted_only_with_complete_lists_and_a_class() {
     let prod = name("prod");
     let registry = registry();
-    for (is_complete, has_class) in [(false, true), (true, false), (true, true)] {
+    for (is_settled, has_class) in [(false, true), (true, false), (true, true)] {
         let cluster = FakeCluster::new(&[
             put(Kind::Registry, "prod", &json!(registry)),
             put(Kind::Route, "k8s.prod.old", &route("old")),
         ]);
         let mut store = Store {
-            is_complete,
+            is_settled,
             ..Store::default()
         };
         if has_class {
@@ -268,7 +268,7 @@ async fn objects_are_deleted_only_with_complete_lists_and_a_class() {
         let reporter = Failures::default().reporter(&prod, "test");
         let reconciler = Reconciler::new(&cluster, &prod, &registry, cluster.current(), reporter);
         settle(reconciler.run(store.subscribe(), watch::Sender::new(Statuses::default()))).await;
-        assert_eq!(cluster.routes().is_empty(), is_complete && has_class);
+        assert_eq!(cluster.routes().is_empty(), is_settled && has_class);
     }
 }
 

@@ -24,9 +24,10 @@ pub(super) struct Store {
     pub(super) objects: Objects,
     /// Grows with each change of `objects`.
     pub(super) version: u64,
-    /// True if each watch has a complete list, and works. Otherwise a route could miss the objects
-    /// that restrict it, such as its BackendTLSPolicy.
-    pub(super) is_complete: bool,
+    /// The kind and the namespace of each watch that fails.
+    pub(super) gaps: Vec<(ResourceKind, Option<String>)>,
+    /// True if each watch has a complete list and works, or is in `gaps`.
+    pub(super) is_settled: bool,
 }
 
 /// The state of the watch of one kind, in one namespace or in all.
@@ -109,6 +110,7 @@ pub(super) async fn run(
     mut writer: Writer,
 ) {
     let mut watches = Vec::<WatchState>::new();
+    let mut scopes = Vec::new();
     let mut events = SelectAll::<BoxStream<'static, (usize, Event)>>::new();
     for (kind, collection) in resources::collections(registry) {
         let part = match &collection.namespace {
@@ -117,6 +119,7 @@ pub(super) async fn run(
         };
         let index = watches.len();
         watches.push(WatchState::new(kind, failures.reporter(name, &part)));
+        scopes.push((kind, collection.namespace.clone()));
         let changes = api_server::watch(client.clone(), collection);
         events.push(changes.map(move |event| (index, event)).boxed());
     }
@@ -127,10 +130,20 @@ pub(super) async fn run(
             () = writer.advance() => continue,
         };
         store.send_if_modified(|store| {
-            let before = (store.version, store.is_complete);
+            let before = (store.version, store.is_settled, store.gaps.len());
+            let was_current = watches[index].is_current;
             watches[index].apply(event, store, &mut writer);
-            store.is_complete = watches.iter().all(|watch| watch.is_current);
-            before != (store.version, store.is_complete)
+            if !watches[index].is_current && !store.gaps.contains(&scopes[index]) {
+                store.gaps.push(scopes[index].clone());
+            } else if watches[index].is_current && !was_current {
+                // After an outage, the watches recover one by one. Wait for the next attempt of the
+                // others, so that a route with a new backend does not answer 500 in between.
+                store.gaps.clear();
+            }
+
+            let current = watches.iter().filter(|watch| watch.is_current).count();
+            store.is_settled = current + store.gaps.len() == watches.len();
+            before != (store.version, store.is_settled, store.gaps.len())
         });
     }
 }
