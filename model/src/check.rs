@@ -18,6 +18,7 @@ mod overlap;
 mod ownership;
 mod path;
 mod references;
+mod regexes;
 mod registry;
 mod replaced;
 mod requirement;
@@ -38,8 +39,9 @@ pub use self::floating_ip::{AdvertisedFloatingIp, floating_ips_of_members, membe
 pub use self::ownership::{foreign_objects, ownership};
 pub(crate) use self::references::references_of;
 pub use self::references::{outside_references, upstreams_only_for_sinks};
+pub use self::regexes::{RegexBudget, exceeds_regex_budget};
 pub use self::roles::{NeedsAdmin, operator_edit, target_change};
-pub use self::text::{PROTECTED_HEADERS, REGEX_LEVELS_MAX, is_dns_name, regex_error};
+pub use self::text::{PROTECTED_HEADERS, is_dns_name, regex_error};
 pub use crate::violation::VIOLATIONS_MAX;
 use crate::{
     Change, Config, Kind, Name, Op, PolicyCatalog, Violation, file_set,
@@ -150,6 +152,7 @@ pub fn check_applied(
     catalog: &dyn PolicyCatalog,
 ) -> Vec<Violation> {
     let mut violations = Violations::default();
+    let mut regexes = RegexBudget::default();
     for op in &change.ops {
         let Op::Put { kind, name, doc } = op else {
             continue;
@@ -167,10 +170,11 @@ pub fn check_applied(
         check_object(after, *kind, name, &mut violations);
 
         // The remaining rules don't apply to objects that a Kubernetes controller generates. In the
-        // Gateway API, all values are literal.
+        // Gateway API, all values are literal, and the controller limits the regexes of each route.
         if name.belongs_to_controller() {
             continue;
         }
+        regexes.check(*kind, &value, catalog, &mut violations);
         variables::check(*kind, &value, catalog, &mut violations);
         if matches!(kind, Kind::Route | Kind::TcpRoute) && value["kubernetes"].is_object() {
             violations.add(
@@ -242,12 +246,9 @@ pub fn check_route_alone(object: &serde_json::Value) -> Vec<Violation> {
         object: "route".to_owned(),
     };
     route::check(&spec, &mut violations);
-    variables::check(
-        Kind::Route,
-        object,
-        &crate::policy::NoPolicyTypes,
-        &mut violations,
-    );
+    let catalog = &crate::policy::NoPolicyTypes;
+    RegexBudget::default().check(Kind::Route, object, catalog, &mut violations);
+    variables::check(Kind::Route, object, catalog, &mut violations);
     violations.list
 }
 

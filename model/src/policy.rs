@@ -59,6 +59,11 @@ pub trait PolicyCatalog {
         None
     }
 
+    /// Returns the regular expressions in a text that may be an expression or a template.
+    fn regexes_in_expressions(&self, _text: &str) -> Vec<String> {
+        Vec::new()
+    }
+
     /// True if the type with this name exists, and does not declare that teams may have it.
     fn is_closed_to_teams(&self, _policy_type: &str) -> bool {
         false

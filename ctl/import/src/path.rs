@@ -10,6 +10,7 @@
 //! | `Inside("/a")` | no   | yes    | no    |
 //! | `Longer("/a")` | no   | no     | yes   |
 
+use base::regex::{Extent, Regex};
 use model::route::regex_prefix;
 use serde_json::{Value, json};
 
@@ -104,8 +105,7 @@ impl Path {
                 .strip_prefix(start)
                 .is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/')),
             Self::Template(_) | Self::Regex(_) => {
-                regex::Regex::new(&format!(r"\A(?:{})\z", self.to_regex()))
-                    .is_ok_and(|regex| regex.is_match(path))
+                Regex::new(&self.to_regex(), Extent::Whole).is_ok_and(|regex| regex.is_match(path))
             }
         }
     }

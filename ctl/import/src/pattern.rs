@@ -1,6 +1,8 @@
 //! Regex translation. Other gateways search for a match anywhere in a string, but Phalanx matches
 //! the whole string.
 
+use base::regex::{Extent, Regex};
+
 /// Converts an unanchored regex, as in nginx, to a regex for the whole path. Returns `None` if the
 /// `regex` crate does not support the syntax.
 ///
@@ -43,9 +45,9 @@ pub(crate) fn to_full_match(pattern: &str, ignores_case: bool) -> Option<String>
     is_supported(&full_match).then_some(full_match)
 }
 
-/// True if the `regex` crate can compile the pattern.
-fn is_supported(pattern: &str) -> bool {
-    regex::Regex::new(pattern).is_ok()
+/// True if the gateway can compile the pattern.
+pub(crate) fn is_supported(pattern: &str) -> bool {
+    Regex::new(pattern, Extent::Part).is_ok()
 }
 
 /// Like [`to_full_match`], for a regex that is anchored only at the start, as in Kong.
@@ -95,7 +97,7 @@ fn without_padding(pattern: &str) -> &str {
 
 /// Returns a literal prefix of all matching strings. It may be empty.
 pub(crate) fn literal_start(pattern: &str) -> String {
-    let Ok(hir) = regex_syntax::parse(without_padding(pattern)) else {
+    let Ok(hir) = base::regex::parse(without_padding(pattern)) else {
         return String::new();
     };
     let mut start = String::new();

@@ -244,6 +244,10 @@ impl Catalog {
 }
 
 impl PolicyCatalog for Catalog {
+    fn regexes_in_expressions(&self, text: &str) -> Vec<String> {
+        expression::find_regexes(text)
+    }
+
     fn references(&self, policy: &model::Policy) -> Option<Vec<Reference>> {
         let policy_type = self.get(&policy.kind)?;
         let mut references = (policy_type.references)(policy)?;

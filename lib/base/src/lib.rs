@@ -23,6 +23,7 @@ pub mod log_writer;
 pub mod media_type;
 pub mod percent;
 pub mod random;
+pub mod regex;
 pub mod secret;
 pub mod secret_calls;
 pub mod stderr;

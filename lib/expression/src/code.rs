@@ -1,6 +1,6 @@
 //! The compiled form of an expression.
 
-use regex::Regex;
+use base::regex::Regex;
 
 use crate::{Value, failure::Span, function::Function, syntax::Relation, value::Operation};
 

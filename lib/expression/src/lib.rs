@@ -59,6 +59,7 @@ pub use program::Program;
 pub use requirement::MemberTest;
 pub use scope::{Domain, Name, Scope};
 pub use spelling::Spelling;
+pub use syntax::find_regexes;
 pub use template::Template;
 pub use value::Value;
 

@@ -310,6 +310,18 @@ mod tests {
     }
 
     #[test]
+    fn an_ascii_class_gets_a_warning_if_the_text_can_have_other_characters() {
+        for (text, count) in [
+            (r"request.headers.a.matches(r'\bx')", 1),
+            (r"request.headers.a.matches(r'(?u)\bx')", 0),
+            (r"request.path.matches(r'\bx')", 0),
+        ] {
+            let program = Program::compile(text, &Scope::new().request()).unwrap();
+            assert_eq!(program.warnings().len(), count, "{text}");
+        }
+    }
+
+    #[test]
     fn failures_know_whose_value_is_wrong() {
         for (text, expected) in [
             ("now + body.none_such", &["body"][..]),

@@ -3,9 +3,11 @@
 mod lexer;
 mod literal;
 mod parser;
+mod regexes;
 
 pub(crate) use lexer::find_closing_brace;
 pub(crate) use parser::parse;
+pub use regexes::find_regexes;
 
 use crate::{Problem, Value, failure::Span, value::Operation};
 

@@ -1,12 +1,16 @@
 //! Limits the regular expressions of one route of Kubernetes before any is compiled. The controller
 //! checks routes one after the other, so an expensive route would delay all others.
 //!
-//! Costs are estimates of the time and memory to compile. One unit is about 50 bytes.
+//! Costs are estimates of the time and memory to compile. One unit is about 50 bytes. An
+//! expression that fits is then measured like those from gwctl.
 
-use model::route::{Match, PathMatch, ValueMatch};
+use model::{
+    Config,
+    route::{Match, PathMatch, ValueMatch},
+};
 use regex_syntax::ast::{Ast, RepetitionKind, RepetitionRange, parse::Parser};
 
-use crate::rule::Fragment;
+use crate::{key::ObjectKey, rule::Fragment};
 
 /// The budget for all regular expressions of one route.
 const COST_MAX: u64 = 128_000;
@@ -16,15 +20,8 @@ const BASE_COST: u64 = 250;
 const NODE_COST: u64 = 2;
 /// The minimum cost of a character class. A longer class costs its length in bytes.
 const CLASS_COST_MIN: usize = 12;
-/// The costs of the classes that have many ranges in Unicode.
-const CLASS_COSTS: [(&str, u64); 6] = [
-    (r"\w", 1_000),
-    (r"\W", 1_000),
-    (r"\p", 1_000),
-    (r"\P", 1_000),
-    (r"\d", 80),
-    (r"\D", 80),
-];
+/// The cost of `\p` and `\P`, which have many ranges.
+const UNICODE_CLASS_COST: u64 = 1_000;
 /// With one of these parts, a class can contain most of Unicode.
 const WIDE_PARTS: [&str; 9] = ["[", r"\W", r"\S", r"\D", r"\p", r"\P", r"\x", r"\u", r"\U"];
 /// The cost for each byte of such a class under the flag `i`, which folds its characters one by
@@ -32,35 +29,77 @@ const WIDE_PARTS: [&str; 9] = ["[", r"\W", r"\S", r"\D", r"\p", r"\P", r"\x", r"
 const FOLD_COST: u64 = 8_000;
 
 /// The cost of the matches that a route has so far.
-#[derive(Default)]
-pub(crate) struct RegexBudget(u64);
+pub(crate) struct RegexBudget<'b> {
+    route: &'b ObjectKey,
+    served: &'b Config,
+    estimated: u64,
+    measured: model::check::RegexBudget,
+}
 
-impl RegexBudget {
+impl<'b> RegexBudget<'b> {
+    pub(crate) fn new(route: &'b ObjectKey, served: &'b Config) -> Self {
+        Self {
+            route,
+            served,
+            estimated: 0,
+            measured: model::check::RegexBudget::default(),
+        }
+    }
+
     /// Returns the entry of `match` if its regular expressions fit into the rest of the budget.
     pub(crate) fn admit(&mut self, entry: Fragment<Match>) -> Result<Fragment<Match>, String> {
-        let spent = self.0.saturating_add(match_cost(&entry.typed));
+        let regexes = find_regexes(&entry.typed);
+        let spent = regexes
+            .iter()
+            .copied()
+            .map(cost)
+            .fold(self.estimated, u64::saturating_add);
         if spent > COST_MAX {
-            let advice = r"write [a-z0-9] instead of \w, repeat less, or split the route";
+            let advice = "write [a-z] instead of a Unicode class, repeat less, or split the route";
             return Err(format!(
                 "the regular expressions of the route are too large together: {advice}"
             ));
         }
-        self.0 = spent;
+        self.estimated = spent;
+
+        for regex in regexes {
+            // An older release may have accepted the regex. Without the match, its requests would
+            // reach another route.
+            if let Some(reason) = self.measured.check_one(regex)
+                && !self.is_served(regex)
+            {
+                return Err(reason);
+            }
+        }
         Ok(entry)
+    }
+
+    /// True if a served rule of the route has this regular expression.
+    fn is_served(&self, regex: &str) -> bool {
+        let name = format!("{}/{}", self.route.namespace, self.route.name);
+        self.served
+            .routes
+            .values()
+            .filter(|entry| {
+                let origin = entry.spec.kubernetes.as_ref();
+                origin.is_some_and(|origin| origin.name == name)
+            })
+            .flat_map(|entry| &entry.spec.matches)
+            .any(|entry| find_regexes(entry).contains(&regex))
     }
 }
 
-fn match_cost(entry: &Match) -> u64 {
-    let mut total = match &entry.path {
-        Some(PathMatch::Regex(regex)) => cost(regex),
-        _ => 0,
-    };
+fn find_regexes(entry: &Match) -> Vec<&str> {
+    let mut regexes = Vec::new();
+    if let Some(PathMatch::Regex(regex)) = &entry.path {
+        regexes.push(regex.as_str());
+    }
     for condition in entry.headers.values().chain(entry.query.values()) {
         if let ValueMatch::Regex(regex) = condition {
-            total = total.saturating_add(cost(regex));
+            regexes.push(regex.as_str());
         }
     }
-    total
+    regexes
 }
 
 /// Estimates the cost from the syntax tree alone, because the parser's next stage can already take
@@ -125,11 +164,8 @@ fn is_wide_class(text: &str) -> bool {
 
 /// Returns the cost of the character class with this source text, without case folding.
 fn class_cost(text: &str) -> u64 {
-    let unicode_cost: u64 = CLASS_COSTS
-        .iter()
-        .map(|&(class, cost)| text.matches(class).count() as u64 * cost)
-        .sum();
-    unicode_cost + text.len().max(CLASS_COST_MIN) as u64
+    let unicode_classes = text.matches(r"\p").chain(text.matches(r"\P")).count();
+    unicode_classes as u64 * UNICODE_CLASS_COST + text.len().max(CLASS_COST_MIN) as u64
 }
 
 #[cfg(test)]
@@ -137,13 +173,8 @@ mod tests {
     use super::*;
 
     /// Returns how many matches with this regular expression a route may have.
-    fn count_max(regex: &str) -> usize {
-        let mut budget = RegexBudget::default();
-        let entry = Fragment::new(Match {
-            query: [("a".to_owned(), ValueMatch::Regex(regex.to_owned()))].into(),
-            ..Match::ANY
-        });
-        std::iter::from_fn(|| budget.admit(entry.clone()).ok()).count()
+    fn count_max(regex: &str) -> u64 {
+        COST_MAX / cost(regex)
     }
 
     #[test]
@@ -154,6 +185,7 @@ mod tests {
             r"/\d{4}-\d{2}-\d{2}/[^/]+/.*",
             r"(?i)bearer \S+",
             "[[:alnum:]]{32}",
+            r"[\w-]{36}",
         ] {
             assert!(count_max(regex) >= 64, "{regex}");
         }
@@ -162,7 +194,7 @@ mod tests {
     #[test]
     fn a_route_may_have_few_expensive_expressions() {
         for (regex, count) in [
-            (r"\w{18}", 6),
+            (r"\pL{18}", 6),
             (r"(\w{1,500}){1,500}", 0),
             ("((a{4000000000}){4000000000}){4000000000}", 0),
             (r"(?i)[\S]{0}", 3),

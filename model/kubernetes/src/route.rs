@@ -126,6 +126,8 @@ impl TranslatedRoute {
         rules: &[Value],
         placement: Option<&Placement>,
     ) -> Faults {
+        let gaps = context.gaps;
+        let mut budget = RegexBudget::new(key, &gaps.served);
         let mut resolver = Resolver {
             context,
             route: key,
@@ -138,7 +140,6 @@ impl TranslatedRoute {
         let kind = key.kind.kind();
         let protocol = kind.trim_end_matches("Route").to_ascii_lowercase();
 
-        let mut budget = RegexBudget::default();
         let mut errors = Vec::new();
         let mut warnings = Vec::new();
         // The origin stores a rule's number in 16 bits.
@@ -211,7 +212,7 @@ impl RuleScope {
         &mut self,
         kind: ResourceKind,
         rule: &Value,
-        budget: &mut RegexBudget,
+        budget: &mut RegexBudget<'_>,
     ) -> Result<(), String> {
         let mut first_error = None;
         for entry in rule::matches(kind, rule) {

@@ -6,6 +6,7 @@
 
 use std::sync::LazyLock;
 
+use base::regex::{ASCII_WARNING, depends_on_ascii};
 use regex::Regex;
 
 use crate::{
@@ -170,6 +171,9 @@ pub fn value_warnings(route: &Route) -> Vec<String> {
         .iter()
         .flat_map(|matching| matching.headers.iter().chain(&matching.query));
     for (name, value) in conditions {
+        if matches!(value, ValueMatch::Regex(regex) if depends_on_ascii(regex)) {
+            warnings.push(format!("in the match for {name}, {ASCII_WARNING}"));
+        }
         let advice = match value {
             ValueMatch::Exact(text) if text == "*" => {
                 "takes only a literal `*`: write `present: true` for any value, or `regex: '[*]'`"
@@ -330,6 +334,9 @@ mod tests {
             (header("User-Agent", json!({"regex": ".*curl.*"})), 0),
             (header("a", json!({"regex": "^Bearer "})), 1),
             (header("a", json!({"regex": "gold|silver"})), 0),
+            (header("a", json!({"regex": r"\S+"})), 1),
+            (header("a", json!({"regex": r"(?u)\S+"})), 0),
+            (json!({"match": [{"path": {"regex": r"/\w+"}}]}), 0),
             (header("a", json!({"exact": "*"})), 1),
             (json!({"match": [{"path": {"regex": r"/\.env$"}}]}), 1),
             (json!({"match": [{"path": {"regex": r".*/\.env$"}}]}), 0),

@@ -251,11 +251,7 @@ fn find_numbered_group(text: &str) -> Option<char> {
 
 /// Accepts a regular expression that matches at least one path.
 fn check_regex(regex: &str, is_raw: bool) -> Result<(), String> {
-    text::check_regex(regex)?;
-    // Can't fail: the `regex` crate has just parsed the same pattern.
-    let Ok(parsed) = regex_syntax::parse(regex) else {
-        return Ok(());
-    };
+    let parsed = text::parse_regex(regex)?;
 
     let matches_raw_path = || {
         let is_raw = true;

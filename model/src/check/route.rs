@@ -294,7 +294,7 @@ fn check_query_matches(
 
 fn check_value_regex(location: &str, value: &ValueMatch, violations: &mut Violations) {
     if let ValueMatch::Regex(regex) = value {
-        violations.report(format!("{location}.regex"), text::check_regex(regex));
+        violations.report(format!("{location}.regex"), text::parse_regex(regex));
     }
 }
 

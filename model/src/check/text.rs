@@ -2,7 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use base::regex::RegexError;
 use http::{HeaderName, HeaderValue};
+use regex_syntax::hir::Hir;
 
 /// The maximum length of a host name (RFC 1035, section 2.3.4).
 const HOST_BYTES_MAX: usize = 253;
@@ -12,11 +14,6 @@ const LABEL_BYTES_MAX: usize = 63;
 const METHOD_BYTES_MAX: usize = 32;
 /// The maximum length of a regular expression in bytes.
 const REGEX_BYTES_MAX: usize = 1_024;
-/// The maximum memory of a compiled regular expression in bytes.
-const COMPILED_REGEX_BYTES_MAX: usize = 1 << 20;
-/// The maximum nesting depth of a regular expression. Compiling takes up to 14 KiB of stack for
-/// each level.
-pub const REGEX_LEVELS_MAX: u32 = 64;
 
 /// Accepts an IP address or a DNS name in lower case, without a port.
 pub(super) fn check_host(text: &str) -> Result<(), String> {
@@ -203,33 +200,20 @@ pub(super) fn check_method(text: &str) -> Result<(), String> {
     }
 }
 
-/// Accepts a regular expression of limited size.
-pub(super) fn check_regex(text: &str) -> Result<(), String> {
+/// Parses a regular expression of limited length.
+pub(super) fn parse_regex(text: &str) -> Result<Hir, String> {
     if text.len() > REGEX_BYTES_MAX {
         return Err(format!("is longer than {REGEX_BYTES_MAX} bytes"));
     }
-    let built = regex::RegexBuilder::new(text)
-        .size_limit(COMPILED_REGEX_BYTES_MAX)
-        .nest_limit(REGEX_LEVELS_MAX)
-        .build();
-    built.map(drop).map_err(|error| regex_error(text, &error))
+    base::regex::parse(text).map_err(|error| regex_error(text, &error))
 }
 
 /// Returns the reason why a regular expression is invalid, in one line.
-pub fn regex_error(text: &str, error: &regex::Error) -> String {
-    if matches!(error, regex::Error::CompiledTooBig(_)) {
-        return "the regular expression needs too much memory: make it simpler".to_owned();
+pub fn regex_error(text: &str, error: &RegexError) -> String {
+    match error {
+        RegexError::Syntax(reason) => format!("{text:?} is not a regular expression: {reason}"),
+        RegexError::TooLarge => error.to_string(),
     }
-
-    // The message of the `regex` crate has several lines: the expression, a marker below the error,
-    // and the reason.
-    let message = error.to_string();
-    let reason = message
-        .lines()
-        .rev()
-        .find_map(|line| line.strip_prefix("error: "))
-        .unwrap_or("it can't be parsed");
-    format!("{text:?} is not a regular expression: {reason}")
 }
 
 #[cfg(test)]
@@ -258,13 +242,8 @@ mod tests {
     #[test]
     fn a_regex_error_has_one_line_with_the_reason() {
         assert_eq!(
-            check_regex("a(b").unwrap_err(),
+            parse_regex("a(b").unwrap_err(),
             "\"a(b\" is not a regular expression: unclosed group"
-        );
-        assert!(
-            check_regex("(\\w{100}){100}")
-                .unwrap_err()
-                .contains("too much memory")
         );
     }
 

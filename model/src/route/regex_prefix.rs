@@ -7,7 +7,7 @@ use regex_syntax::hir::{Class, Hir, HirKind};
 /// `/users`, and `/` gives the empty string. Anchors, groups and `(?i)` make no difference.
 pub fn regex_prefix(regex: &str) -> String {
     let mut prefix = String::new();
-    if let Ok(expression) = regex_syntax::parse(regex) {
+    if let Ok(expression) = base::regex::parse(regex) {
         append_beginning(&expression, &mut prefix);
     }
     prefix.trim_end_matches('/').to_owned()

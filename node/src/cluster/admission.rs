@@ -182,7 +182,9 @@ pub(crate) fn stored_violations(
         before.remove(kind, name);
     }
     panics::with_stack("check", panics::STACK_BYTES, || {
-        find_violations(catalog, &before, config, change)
+        // These objects are already compiled for serving, so their regexes fit into the memory.
+        let violations = model::check::check_applied(config, change, catalog);
+        with_data_plane_violations(catalog, &before, config, change, violations)
     })
 }
 
@@ -224,6 +226,26 @@ fn find_violations(
     change: &Change,
 ) -> Vec<Violation> {
     let mut violations = model::check::check_applied(after, change, catalog);
+    // The data plane would compile all regular expressions. A full list may lack that violation.
+    if violations.len() >= VIOLATIONS_MAX
+        || violations.iter().any(model::check::exceeds_regex_budget)
+    {
+        violations.sort();
+        violations.dedup();
+        return violations;
+    }
+
+    with_data_plane_violations(catalog, config, after, change, violations)
+}
+
+/// Compiles a change, and adds the violations that the model's `violations` lack.
+fn with_data_plane_violations(
+    catalog: &Catalog,
+    config: &Config,
+    after: &Config,
+    change: &Change,
+    mut violations: Vec<Violation>,
+) -> Vec<Violation> {
     let model_messages: BTreeSet<(String, String)> = violations
         .iter()
         .map(|violation| (violation.path.clone(), violation.message.clone()))

@@ -7,7 +7,7 @@ use gateway_proxy::{Catalog, Gateway};
 use model::{
     Change, Config, Kind, Name, Op, Revision, Violation,
     api::{FoundProblem, ProblemKind},
-    check::VIOLATIONS_MAX,
+    check::{VIOLATIONS_MAX, exceeds_regex_budget},
     credential, removed,
 };
 use parking_lot::Mutex;
@@ -155,7 +155,8 @@ impl Progress {
 
     /// Remembers the objects with violations, or all objects if the list of violations is cut off.
     fn remember_refused(&mut self, change: &Change, violations: &[Violation]) {
-        let is_incomplete = violations.len() >= VIOLATIONS_MAX;
+        let is_incomplete =
+            violations.len() >= VIOLATIONS_MAX || violations.iter().any(exceeds_regex_budget);
         for (kind, name) in change.ops.iter().map(Op::target) {
             let path = format!("{}.{name}", kind.plural());
             let has_violation = violations
@@ -197,6 +198,25 @@ routes:
   shop: {{match: [{{path: {{prefix: '{shop}'}}}}], respond: {{status: 200}}}}"
         );
         Document::read(&text).unwrap().change(config)
+    }
+
+    #[test]
+    fn stored_regexes_over_the_budget_hide_no_other_problem() {
+        let matches = ["{headers: {a: {regex: '.{4000}'}}}"; 20].join(", ");
+        let text = format!(
+            "version: 1
+policies:
+  p: {{type: authorize, deny: [{{methods: [ANY]}}]}}
+routes:
+  r: {{match: [{matches}], respond: {{status: 200}}}}"
+        );
+        let mut config = Config::default();
+        config.apply(&Document::read(&text).unwrap().change(&config));
+
+        let problems = Progress::default().advance(&policies_standard::standard(), &config);
+        for object in ["policies.p.", "routes.r."] {
+            assert!(problems.iter().any(|one| one.subject.starts_with(object)));
+        }
     }
 
     #[test]

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use model::{Config, Kind, Name, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Error, Explain, LogField, PolicyType, Shadow, Stage, StartContext,
-    StateMap, Violations,
+    BuildContext, BuildResult, Error, Explain, LogField, PolicyType, Review, Shadow, Stage,
+    StartContext, StateMap, Violations,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
 };
@@ -32,6 +32,10 @@ impl PolicyType for Waf {
     const LOG_FIELDS: &'static [LogField] = &[RULE, SCORE];
     const EXPLAIN: Explain = Explain::Run;
     type Spec = Spec;
+
+    fn review(spec: &Spec, review: &mut Review) {
+        spec.review(review);
+    }
 
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();

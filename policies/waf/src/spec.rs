@@ -1,7 +1,8 @@
 //! The config of the policy.
 
+use base::regex::{Extent, RegexCost, RegexError, steps_per_byte};
 use model::Name;
-use policy::Violations;
+use policy::{Review, Violations};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use waf_engine::{CRITICAL, rules::Exception};
@@ -10,6 +11,8 @@ use crate::{firewall::Exceptions, programs::PARANOIA_MAX};
 
 /// The largest `threshold`. The engine stops after 100 findings, so a higher score could be missed.
 const THRESHOLD_MAX: u32 = 100 * CRITICAL;
+/// The steps for each byte of a name that the regexes of all exceptions may take together.
+const REGEX_STEPS_MAX: usize = 16;
 
 /// Refuses requests that carry attacks, such as SQL injection and cross-site scripting.
 #[derive(Deserialize, JsonSchema)]
@@ -85,6 +88,13 @@ impl ExceptionSpec {
         }
         Ok(exception)
     }
+
+    /// Returns the pattern of a target such as `ARGS:/^a/`.
+    fn regex(&self) -> Option<&str> {
+        let (_, selector) = self.target.as_deref()?.split_once(':')?;
+        let selector = selector.trim_matches('\'');
+        selector.strip_prefix('/')?.strip_suffix('/')
+    }
 }
 
 /// What to do with a request whose body is too large to be inspected.
@@ -97,6 +107,14 @@ enum Larger {
     Refuse,
     /// Only the beginning of the body is inspected.
     Pass,
+}
+
+/// Returns the steps that a regex, which ignores case, can take for each byte of a name.
+fn count_steps(regex: &str) -> Result<usize, RegexError> {
+    let estimate = steps_per_byte(&base::regex::parse(regex)?, Extent::Part);
+    // With the flag, the regex can be nested too deeply.
+    let cost = RegexCost::measure(&format!("(?i){regex}"), Extent::Part);
+    Ok(cost.map_or(estimate, |cost| cost.steps_per_byte))
 }
 
 fn threshold_default() -> u32 {
@@ -132,6 +150,26 @@ impl Spec {
             }
         }
         Exceptions::new(exceptions)
+    }
+
+    /// Refuses slow regexes. A name can fill a whole body, and its search does not yield.
+    pub(super) fn review(&self, review: &mut Review) {
+        let mut steps = 0;
+        for (index, spec) in self.except.iter().enumerate() {
+            let Some(regex) = spec.regex() else { continue };
+            let message = match count_steps(regex) {
+                Ok(more) if more <= REGEX_STEPS_MAX - steps => {
+                    steps += more;
+                    continue;
+                }
+                Ok(_) => "can take too long on a long name: write + instead of a count".to_owned(),
+                // `check` reports this.
+                Err(_) if spec.compile(true).is_err() => return,
+                Err(error) => error.to_string(),
+            };
+            review.refuse(format!("except[{index}].target"), message);
+            return;
+        }
     }
 
     pub(super) fn passes_larger(&self) -> bool {

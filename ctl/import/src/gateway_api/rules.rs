@@ -140,7 +140,7 @@ fn parse_condition(entry: &Value, rule: &mut Rule) -> Condition {
     let path = match (text("exact"), text("template"), text("regex")) {
         (Some(path), ..) => Path::Exact(path),
         (_, Some(template), _) => Path::Template(template),
-        (.., Some(regex)) if regex::Regex::new(&regex).is_ok() => Path::Regex(regex),
+        (.., Some(regex)) if crate::pattern::is_supported(&regex) => Path::Regex(regex),
         (.., Some(regex)) => {
             rule.close_itself(format!("the expression `{regex}` is not supported"));
             Path::ANY

@@ -233,7 +233,7 @@ impl Kong<'_> {
             origins.push("*".to_owned());
         }
 
-        let is_valid_origin = |text: &&String| *text == "*" || regex::Regex::new(text).is_ok();
+        let is_valid_origin = |text: &&String| *text == "*" || crate::pattern::is_supported(text);
         if let Some(invalid) = origins.iter().find(|text| !is_valid_origin(text)) {
             let text = format!(
                 "the origin `{invalid}` can't be read. Replace variables before the import"

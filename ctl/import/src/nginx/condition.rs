@@ -4,6 +4,7 @@
 //! match, or an expression that refuses requests. A *passive* directive, such as `add_header`,
 //! doesn't influence who answers a request.
 
+use base::regex::{Extent, Regex};
 use model::HostPattern;
 use serde_json::{Value, json};
 
@@ -355,7 +356,7 @@ impl Comparison<'_> {
         };
 
         // Give up unless the value is a valid regex.
-        regex::Regex::new(value).ok()?;
+        Regex::new(value, Extent::Part).ok()?;
         if self.is_regex {
             let regex = literal(&format!("{flags}{value}"));
             Some(format!("!{actual}.matches({regex})"))
@@ -386,7 +387,7 @@ impl Comparison<'_> {
     fn value_conditions(self, path: &Path) -> Option<Vec<Condition>> {
         let Self { value, flags, .. } = self;
         let (matcher, matches_empty) = if self.is_regex {
-            let regex = regex::Regex::new(value).ok()?;
+            let regex = Regex::new(value, Extent::Part).ok()?;
             (
                 json!({"regex": format!("{flags}.*(?:{value}).*")}),
                 regex.is_match(""),

@@ -38,7 +38,7 @@ pub(super) fn hosts(name: &str, domains: &[String]) -> Option<Vec<String>> {
 
 /// Lists the texts that a regex for hosts matches. `*` stands for a repetition or an open end.
 pub(super) fn expand_regex(regex: &str) -> Option<Vec<String>> {
-    let mut texts = expand(&regex_syntax::parse(regex).ok()?)?;
+    let mut texts = expand(&base::regex::parse(regex).ok()?)?;
     for text in &mut texts {
         if !regex.starts_with('^') && text.starts_with('.') {
             text.insert(0, '*');
@@ -55,7 +55,7 @@ fn expand(hir: &Hir) -> Option<Vec<String>> {
         HirKind::Empty | HirKind::Look(_) => vec![String::new()],
         HirKind::Literal(literal) => vec![String::from_utf8_lossy(&literal.0).into_owned()],
         // People rarely escape the dots of a host.
-        HirKind::Class(_) if regex_syntax::parse(".").is_ok_and(|dot| dot == *hir) => {
+        HirKind::Class(_) if base::regex::parse(".").is_ok_and(|dot| dot == *hir) => {
             vec![".".to_owned()]
         }
         HirKind::Class(_) => return None,

@@ -6,13 +6,15 @@
 
 use std::{borrow::Cow, cmp::Reverse};
 
-use base::percent;
+use base::{
+    percent,
+    regex::{Extent, Regex},
+};
 use http::{HeaderMap, HeaderName, Method};
 use model::{
     cluster::Role,
     route::{Listener, Match, Scheme, ValueMatch},
 };
-use regex::{Regex, RegexBuilder};
 use smallvec::SmallVec;
 
 use super::{
@@ -20,9 +22,6 @@ use super::{
     reading::Reading,
 };
 use crate::{message::forwarded, support::violations::Violations};
-
-/// The maximum memory for one compiled regular expression, in bytes.
-const REGEX_BYTES_MAX: usize = 1 << 20;
 
 /// The parts of a request on which its route depends.
 #[derive(Debug, Clone, Copy)]
@@ -427,9 +426,10 @@ impl ValueMatcher {
     fn matches(&self, actual: Option<&[u8]>) -> bool {
         match self {
             Self::Exact(expected) => actual == Some(expected.as_bytes()),
-            Self::Regex(regex) => actual
-                .and_then(|actual| std::str::from_utf8(actual).ok())
-                .is_some_and(|actual| regex.is_match(actual)),
+            // An invalid byte must not hide a value from `.*bot.*`.
+            Self::Regex(regex) => {
+                actual.is_some_and(|actual| regex.is_match(&String::from_utf8_lossy(actual)))
+            }
             Self::Present(expected) => actual.is_some() == *expected,
         }
     }
@@ -441,7 +441,7 @@ impl ValueMatcher {
         match self {
             Self::Exact(_) | Self::Regex(_) if is_hidden => "(hidden)".to_owned(),
             Self::Exact(expected) => format!("{expected:?}"),
-            Self::Regex(regex) => format!("regex {}", original_regex(regex)),
+            Self::Regex(regex) => format!("regex {}", regex.as_str()),
             Self::Present(true) => "any".to_owned(),
             Self::Present(false) => "none".to_owned(),
         }
@@ -450,7 +450,7 @@ impl ValueMatcher {
 
 /// Compiles a regular expression that must match the whole string.
 pub fn regex(text: &str, config_path: &str, violations: &mut Violations) -> Option<Regex> {
-    match compile_anchored(text) {
+    match Regex::new(text, Extent::Whole) {
         Ok(regex) => Some(regex),
         Err(error) => {
             violations.add(
@@ -460,26 +460,6 @@ pub fn regex(text: &str, config_path: &str, violations: &mut Violations) -> Opti
             None
         }
     }
-}
-
-fn compile_anchored(text: &str) -> Result<Regex, regex::Error> {
-    // The expression must also be valid alone: `)(` is valid only inside the group below.
-    RegexBuilder::new(text)
-        .size_limit(REGEX_BYTES_MAX)
-        .nest_limit(model::check::REGEX_LEVELS_MAX)
-        .build()?;
-    RegexBuilder::new(&format!(r"\A(?:{text})\z"))
-        .size_limit(REGEX_BYTES_MAX)
-        .build()
-}
-
-/// Returns the regular expression without the parts that [`regex`] has added.
-pub(crate) fn original_regex(regex: &Regex) -> &str {
-    let anchored = regex.as_str();
-    anchored
-        .strip_prefix(r"\A(?:")
-        .and_then(|rest| rest.strip_suffix(r")\z"))
-        .unwrap_or(anchored)
 }
 
 /// Returns the first value of a query parameter, decoded like a form (`+` is a space). This is for
@@ -554,6 +534,15 @@ mod tests {
                 && compiled.matches_other_conditions(&head, &Reading::default())
         );
         mismatch
+    }
+
+    #[test]
+    fn an_invalid_byte_does_not_hide_a_value_from_a_regex() {
+        let spec = r#"{"query":{"a":{"regex":".*bot.*"}}}"#;
+        assert_eq!(
+            explain_mismatch(spec, "GET", "/", Some("a=bot%FF"), &[]),
+            None
+        );
     }
 
     #[test]

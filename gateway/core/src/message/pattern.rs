@@ -8,12 +8,12 @@ mod coverage;
 
 use std::{borrow::Cow, cmp::Reverse, fmt};
 
+use base::regex::Regex;
 use compact_str::CompactString;
 use model::{
     route::{PathMatch, regex_prefix},
     template,
 };
-use regex::Regex;
 
 pub use self::coverage::{Address, Coverage};
 use super::matcher;
@@ -293,7 +293,7 @@ impl fmt::Display for PathPattern {
             Self::Prefix(text) if text.is_empty() => f.write_str("prefix /"),
             Self::Prefix(text) => write!(f, "prefix {text}"),
             Self::Template(template) => write!(f, "template {}", template.text),
-            Self::Regex(regex) => write!(f, "regex {}", matcher::original_regex(&regex.compiled)),
+            Self::Regex(regex) => write!(f, "regex {}", regex.compiled.as_str()),
         }
     }
 }
@@ -380,21 +380,16 @@ impl Template {
 fn capture_group<'p>(regex: &Regex, name: &str, path: &'p str) -> Option<&'p str> {
     let named = regex.capture_names().position(|group| group == Some(name));
     let number = named.or_else(|| name.parse().ok())?;
-    if number >= regex.captures_len() {
-        return None;
-    }
 
     // A route with `raw_path` was chosen by the equivalent path, in which the groups can differ.
     let equivalent = path::equivalent(path);
-    let Some(capture) = regex.captures(&equivalent)?.get(number) else {
-        return Some("");
-    };
+    let capture = regex.capture(&equivalent, number)?;
     if equivalent.len() == path.len() {
         // No escape was decoded, so the positions are the same in both forms.
-        return path.get(capture.range());
+        return path.get(capture);
     }
-    let start = path::original_position(path, capture.start());
-    let end = path::original_position(path, capture.end());
+    let start = path::original_position(path, capture.start);
+    let end = path::original_position(path, capture.end);
     path.get(start..end)
 }
 

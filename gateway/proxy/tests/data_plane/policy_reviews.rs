@@ -27,6 +27,11 @@ fn a_field_without_effect_is_refused() {
     for (common, fields, path) in [
         (CORS, "methods: [patch]", "methods[0]"),
         ("type: cors", "origins: ['*'], foreign: refuse", "foreign"),
+        (
+            "type: waf, shadow: false",
+            "except: [{rules: [941100], target: 'ARGS:/a[ab]{400}c/'}]",
+            "except[0].target",
+        ),
         ("type: ip", "allow: [], deny: [10.0.0.1]", "allow"),
         (
             "type: ip",

@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, ops::RangeInclusive};
 
-use regex::{Regex, RegexBuilder};
+use base::regex::{ASCII_WARNING, Extent, Regex, depends_on_ascii};
 
 use super::{Compiler, pattern::ticks_for_16_bytes};
 use crate::{
@@ -14,11 +14,14 @@ use crate::{
     syntax::{Form, Tree},
 };
 
-/// The maximum memory for a compiled regex, in bytes.
-const REGEX_BYTES_MAX: usize = 1 << 20;
-/// The maximum nesting depth of a regular expression. Compiling takes up to 14 KiB of stack for
-/// each level.
-const REGEX_LEVELS_MAX: u32 = 64;
+/// The names whose values have only ASCII characters.
+const ASCII_NAMES: [&str; 5] = [
+    "request.address",
+    "request.authority",
+    "request.host",
+    "request.method",
+    "request.path",
+];
 
 /// A macro that compiles to a loop.
 struct LoopMacro {
@@ -213,7 +216,13 @@ impl<'c> Compiler<'c> {
             );
         };
 
-        match compile_regex(&pattern) {
+        let is_ascii = matches!(&input, Code::Fact(index, _)
+            if ASCII_NAMES.contains(&self.names[*index].as_str()));
+        if !is_ascii && depends_on_ascii(&pattern) {
+            self.report_warning(span, ASCII_WARNING);
+        }
+
+        match Regex::new(&pattern, Extent::Part) {
             Ok(regex) => {
                 let search = RegexSearch {
                     input,
@@ -222,7 +231,7 @@ impl<'c> Compiler<'c> {
                 };
                 Code::Matches(Box::new(search), span)
             }
-            Err(error) => self.report_error(span, regex_error_message(&error)),
+            Err(error) => self.report_error(span, error.to_string()),
         }
     }
 
@@ -332,26 +341,6 @@ pub(super) fn sole_string_literal(arguments: &[Tree]) -> Option<Cow<'_, str>> {
         Form::Literal(value) => value.as_text(),
         _ => None,
     }
-}
-
-fn compile_regex(pattern: &str) -> Result<Regex, regex::Error> {
-    RegexBuilder::new(pattern)
-        .size_limit(REGEX_BYTES_MAX)
-        .dfa_size_limit(REGEX_BYTES_MAX)
-        .nest_limit(REGEX_LEVELS_MAX)
-        .build()
-}
-
-fn regex_error_message(error: &regex::Error) -> String {
-    if let regex::Error::CompiledTooBig(_) = error {
-        return "this regular expression is too large".to_owned();
-    }
-
-    // The last line of the error has the reason. The others mark the position.
-    let report = error.to_string();
-    let last_line = report.lines().last().unwrap_or_default();
-    let reason = last_line.trim_start_matches("error: ");
-    format!("invalid regular expression: {reason}")
 }
 
 fn unknown_function_message(name: &str) -> String {

@@ -130,7 +130,7 @@ impl Compiler<'_> {
 
     /// Like [`Self::mismatch`], for the literals that each match of a regex contains.
     fn regex_mismatch(&self, value: &Code, regex: &str) -> Option<String> {
-        let tree = regex_syntax::parse(regex).ok()?;
+        let tree = base::regex::parse(regex).ok()?;
         let parts = match tree.kind() {
             HirKind::Concat(parts) => parts.as_slice(),
             _ => std::slice::from_ref(&tree),

@@ -1,5 +1,6 @@
 //! Estimates how long a regular expression takes, in *ticks* of about 25 ns.
 
+use base::regex::{Extent, steps_per_byte};
 use regex_syntax::hir::{Hir, HirKind};
 
 /// Up to this number of choices, the automaton of a regular expression is small.
@@ -12,7 +13,11 @@ const TICKS_PER_CHOICE: u64 = 10;
 /// Estimates the ticks to search 16 bytes. Most patterns need 1 ns per byte. A pattern such as
 /// `a.{200}b`, which tracks many partial matches at once, needs up to 10 ns per partial match.
 pub(super) fn ticks_for_16_bytes(pattern: &str) -> u64 {
-    let choices = regex_syntax::parse(pattern).map_or(u64::MAX, |hir| choices(&hir));
+    let choices = base::regex::parse(pattern).map_or(u64::MAX, |hir| {
+        // `a{9000}b` has no choices, but tracks as many partial matches.
+        let repeated = steps_per_byte(&hir, Extent::Part).saturating_sub(pattern.len());
+        choices(&hir).max(repeated as u64)
+    });
     if choices <= FEW_CHOICES {
         SMALL_AUTOMATON_TICKS
     } else {
@@ -60,6 +65,7 @@ mod tests {
         for (pattern, least) in [
             ("a[ab]{40}c", 400),
             ("a(.{10}){20}", 2_000),
+            ("a{9000}b", 80_000),
             ("(a?){100}", 1_000),
             ("a..........b", 100),
         ] {

@@ -206,8 +206,8 @@ fn the_rules_of_a_route_share_a_budget_for_regular_expressions() {
         json!({"matches": matches, "backendRefs": [orders()]})
     };
 
-    // The estimate counts each \w, but the compiler merges them, which keeps this test fast.
-    let large = rule(&format!("/[{}]", r"\w".repeat(100)));
+    // The estimate counts each \pL, but the compiler merges them, which keeps this test fast.
+    let large = rule(&format!("/[{}]", r"\pL".repeat(100)));
     let mut cluster = Cluster::new();
     let route = route("shop/a", json!([large, large, rule("/a+")]));
     cluster.apply(std::slice::from_ref(&route));
@@ -222,6 +222,42 @@ fn the_rules_of_a_route_share_a_budget_for_regular_expressions() {
             .status(&route)
             .to_string()
             .contains("too large together")
+    );
+}
+
+#[test]
+fn only_a_route_that_already_has_a_slow_regex_may_keep_it() {
+    let slow = "/.*a.{400}c";
+    let with_regex = |name: &str, regex: &str| {
+        let matches = json!([{"path": {"type": "RegularExpression", "value": regex}}]);
+        route(
+            name,
+            json!([{"matches": matches, "backendRefs": [orders()]}]),
+        )
+    };
+    let mut cluster = Cluster::new();
+    cluster.apply(&[with_regex("shop/old", "/a+")]);
+    let mut stored = cluster.generated(Kind::Route, "shop.old.http-0");
+    stored["match"][0]["path"]["regex"] = json!(slow);
+    let served = cluster.config().with_ops(&[model::Op::Put {
+        kind: Kind::Route,
+        name: model::Name::new("k8s.prod.shop.old.http-0").unwrap(),
+        doc: model::document::canonical(&stored),
+    }]);
+
+    let new = with_regex("shop/new", slow);
+    cluster.apply(&[with_regex("shop/old", slow), new.clone()]);
+    let gaps = kubernetes::Gaps::new(&[], &model::Name::new("prod").unwrap(), &served);
+    let mut translator = cluster.phalanx.translator();
+    cluster.translation = translator
+        .translate_with_gaps(&cluster.objects, &gaps, &cluster.phalanx)
+        .unwrap();
+    assert_eq!(cluster.generated(Kind::Route, "shop.old.http-0"), stored);
+    assert!(
+        cluster
+            .status(&new)
+            .to_string()
+            .contains("can take too long")
     );
 }
 

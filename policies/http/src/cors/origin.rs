@@ -1,8 +1,8 @@
 //! The origins that a `cors` policy permits: exact ones, wildcards, regular expressions, or all.
 
+use base::regex::Regex;
 use http::HeaderValue;
 use policy::{Violations, message::matcher};
-use regex::Regex;
 use schemars::JsonSchema;
 use serde::Deserialize;
 

@@ -16,6 +16,8 @@ const BASE_STEPS_MAX: usize = 2_000_000;
 const STEPS_PER_BYTE: usize = 32;
 /// The number of steps between two calls of `Budget::may_continue`.
 const STEPS_BETWEEN_QUERIES: usize = 4_096;
+/// One step covers this many steps of a pattern's worst case, which ordinary texts never reach.
+const PATTERN_STEPS_FREE: usize = 32;
 /// The maximum stack that a check may use, in bytes.
 const STACK_BYTES_MAX: usize = 1 << 20;
 
@@ -50,6 +52,8 @@ pub(crate) struct Meter<'b> {
     /// The size of the checked part of the message.
     pub(crate) message_bytes: usize,
     steps: Cell<usize>,
+    /// The budget is charged this many times for each step.
+    weight: Cell<usize>,
     /// The step count at which the budget is queried next.
     next_query: Cell<usize>,
     /// The stack address at which the check began.
@@ -62,8 +66,19 @@ impl<'b> Meter<'b> {
             budget,
             message_bytes,
             steps: Cell::new(0),
+            weight: Cell::new(1),
             next_query: Cell::new(STEPS_BETWEEN_QUERIES),
             stack_start: stack_position(),
+        }
+    }
+
+    /// Charges the budget more for each step, so that slow patterns run on a helper thread. The
+    /// limit of the check itself stays.
+    pub(crate) fn expect_patterns(&self, steps_per_byte: usize) {
+        let weight = 1 + steps_per_byte / PATTERN_STEPS_FREE;
+        if weight > self.weight.get() {
+            self.weight.set(weight);
+            self.next_query.set(0);
         }
     }
 
@@ -83,10 +98,11 @@ impl<'b> Meter<'b> {
     fn query_budget(&self) {
         let steps = self.steps.get();
         let steps_max = BASE_STEPS_MAX + STEPS_PER_BYTE * self.message_bytes;
-        if steps > steps_max || !self.budget.may_continue(steps) {
+        let weight = self.weight.get();
+        if steps > steps_max || !self.budget.may_continue(steps.saturating_mul(weight)) {
             stop();
         }
-        self.next_query.set(steps + STEPS_BETWEEN_QUERIES);
+        self.next_query.set(steps + STEPS_BETWEEN_QUERIES / weight);
     }
 
     /// Charges memory before it is allocated.

@@ -3,6 +3,7 @@
 //! All schemas of an OpenAPI document are properties of one object schema. So the values to check
 //! become the members of one object, each named after its schema.
 
+use base::regex::{Extent, steps_per_byte};
 use expression::Spelling;
 use jsonschema::{
     Draft, PatternOptions, ValidationError, ValidationOptions, Validator,
@@ -70,6 +71,8 @@ struct SchemaSize {
     copied_bytes: usize,
     /// The estimated memory of the compiled schemas, in bytes.
     compiled_bytes: usize,
+    /// The steps for each byte that the slowest pattern can take.
+    pattern_steps: usize,
 }
 
 /// Values to validate, each against a named schema.
@@ -177,6 +180,7 @@ impl Validators {
             return;
         }
         tree.finish();
+        meter.expect_patterns(self.size.pattern_steps);
 
         let spelling = if has_fields {
             Spelling::Parameter
@@ -314,8 +318,12 @@ impl SchemaSize {
                 self.copied_bytes = self.copied_bytes.max(value_bytes(value));
             }
             match value {
+                Value::String(pattern) if keyword == "pattern" => self.add_pattern(pattern),
                 Value::Object(schemas) if SCHEMA_MAP_KEYWORDS.contains(&&**keyword) => {
                     for (name, schema) in schemas {
+                        if keyword == "patternProperties" {
+                            self.add_pattern(name);
+                        }
                         self.add(schema, direction, path_bytes + name.len());
                     }
                 }
@@ -327,6 +335,13 @@ impl SchemaSize {
         if direction == Direction::Request {
             spelling::add_keyword(keywords);
         }
+    }
+
+    fn add_pattern(&mut self, pattern: &str) {
+        // Syntax that only ECMAScript has, such as `\cA`, counts as slow.
+        let steps = base::regex::parse(pattern)
+            .map_or(usize::MAX, |tree| steps_per_byte(&tree, Extent::Part));
+        self.pattern_steps = self.pattern_steps.max(steps);
     }
 
     /// Runs `work` on a thread whose stack is large enough for these schemas.

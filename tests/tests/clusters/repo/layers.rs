@@ -25,7 +25,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("limits", &["base"]),
     ("floating", &["base"]),
     ("expression", &["base"]),
-    ("import", &["kubernetes", "model", "yaml"]),
+    ("import", &["base", "kubernetes", "model", "yaml"]),
     ("formats", &["expression"]),
     ("transcode", &[]),
     ("contract", &["base", "expression", "panics", "yaml"]),

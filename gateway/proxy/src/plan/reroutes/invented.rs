@@ -245,7 +245,7 @@ pub(in crate::plan) fn with_rare_values(path: &str) -> String {
 
 /// Returns up to `variants` example paths for a regular expression.
 fn regex_paths(regex: &str, variants: usize) -> Vec<String> {
-    let Ok(hir) = regex_syntax::parse(regex) else {
+    let Ok(hir) = base::regex::parse(regex) else {
         return Vec::new();
     };
     let texts = (0..variants).filter_map(|variant| example(&hir, variant));
@@ -337,7 +337,7 @@ fn matching_value(condition: &ValueMatch) -> Option<ExampleValue> {
 
 /// Returns a short text that a regular expression matches, apart from assertions such as `\b`.
 fn matching_text(regex: &str) -> Option<String> {
-    example(&regex_syntax::parse(regex).ok()?, 0)
+    example(&base::regex::parse(regex).ok()?, 0)
 }
 
 /// Returns a text that a parsed regular expression matches. Each `variant` chooses other

@@ -59,6 +59,24 @@ fn numbered(count: usize, schema: impl Fn(usize) -> Value) -> Value {
 }
 
 #[test]
+fn a_slow_pattern_exceeds_the_budget_of_a_worker_but_still_works() {
+    let body = json!("a".repeat(1_000)).to_string();
+    for (pattern, is_fast) in [("^a.{200}", true), ("a.{200}", false)] {
+        let schema = json!({"pattern": pattern});
+        let worker = Counter {
+            steps_max: Some(5_000),
+            ..Counter::default()
+        };
+        assert_eq!(
+            check(&schema, &body, &worker).is_empty(),
+            is_fast,
+            "{schema}"
+        );
+        assert_eq!(check(&schema, &body, &Unlimited), "");
+    }
+}
+
+#[test]
 fn unique_items_takes_few_steps_for_lists_that_look_alike() {
     let schema = json!({"uniqueItems": true});
     let tree =

@@ -1,0 +1,163 @@
+//! Limits the memory and the search time of the regular expressions in a change.
+
+use std::collections::BTreeMap;
+
+use base::regex::{Extent, RegexCost, RegexError};
+use serde_json::Value;
+
+use super::Violations;
+use crate::{Kind, PolicyCatalog, Violation, schema};
+
+/// The memory that each object may use by itself. So a change can have any number of usual objects.
+const OBJECT_BYTES: usize = 128 << 10;
+/// The further memory that the objects of a change share.
+const SHARED_BYTES: usize = 16 << 20;
+/// The steps for each byte that all searches without a DFA may take together. For a header of
+/// 32 KiB, that is up to half a second.
+const STEPS_MAX: usize = 384;
+
+const OVER_BUDGET: &str = "the regular expressions up to this one need too much memory together: \
+    write + instead of a large count, [a-z] instead of a Unicode class, and no count after .*";
+const TOO_SLOW: &str = "the regular expressions up to this one can take too long on a long text: \
+    write + instead of a large count, or replace the .* before it with a class that excludes the \
+    next character, as in [^=]*=.{400}";
+
+/// True if a violation says that compiling the change could use up the memory of a node.
+pub fn exceeds_regex_budget(violation: &Violation) -> bool {
+    violation.message == OVER_BUDGET
+}
+
+/// The cost of the regular expressions that were checked so far.
+#[derive(Debug, Default)]
+pub struct RegexBudget {
+    shared_bytes: usize,
+    steps: usize,
+    /// Many routes can have the same expression.
+    costs: BTreeMap<(String, Extent), Result<RegexCost, RegexError>>,
+}
+
+impl RegexBudget {
+    /// Checks the fields `regex` of an object, and the calls of `matches` in all its texts.
+    pub(super) fn check(
+        &mut self,
+        kind: Kind,
+        object: &Value,
+        catalog: &dyn PolicyCatalog,
+        violations: &mut Violations,
+    ) {
+        if !matches!(
+            kind,
+            Kind::Route | Kind::Policy | Kind::Group | Kind::Sink | Kind::Sso
+        ) {
+            return;
+        }
+        // Following the schema is slow, and few objects need it.
+        let json = object.to_string();
+        if !json.contains("regex") && !json.contains("matches") {
+            return;
+        }
+
+        let mut own_bytes_left = OBJECT_BYTES;
+        let root = schema::for_kind(kind).root(object);
+        root.walk(&mut String::new(), object, &mut |location, _, value| {
+            let Some(text) = value.as_str() else { return };
+            if location.ends_with(".regex") {
+                violations.report(
+                    location,
+                    self.admit(text, Extent::Whole, &mut own_bytes_left),
+                );
+            }
+            for regex in catalog.regexes_in_expressions(text) {
+                violations.report(
+                    location,
+                    self.admit(&regex, Extent::Part, &mut own_bytes_left),
+                );
+            }
+        });
+    }
+
+    /// Counts one regular expression of a match like an object. Returns the reason to refuse it.
+    pub fn check_one(&mut self, regex: &str) -> Option<String> {
+        if self.shared_bytes > SHARED_BYTES {
+            return Some(OVER_BUDGET.to_owned());
+        }
+        let mut own_bytes_left = OBJECT_BYTES;
+        self.admit(regex, Extent::Whole, &mut own_bytes_left).err()
+    }
+
+    fn admit(
+        &mut self,
+        regex: &str,
+        extent: Extent,
+        own_bytes_left: &mut usize,
+    ) -> Result<(), String> {
+        // The change is already refused, and measuring takes time.
+        if self.shared_bytes > SHARED_BYTES {
+            return Ok(());
+        }
+        let entry = self.costs.entry((regex.to_owned(), extent));
+        let cost = match entry.or_insert_with(|| RegexCost::measure(regex, extent)) {
+            Ok(cost) => *cost,
+            // The check of the field reports this.
+            Err(RegexError::Syntax(_)) => return Ok(()),
+            Err(error) => return Err(error.to_string()),
+        };
+
+        self.shared_bytes += cost.bytes.saturating_sub(*own_bytes_left);
+        *own_bytes_left = own_bytes_left.saturating_sub(cost.bytes);
+        if self.shared_bytes > SHARED_BYTES {
+            return Err(OVER_BUDGET.to_owned());
+        }
+        // `matches` counts towards the cost limit of its expression.
+        if extent == Extent::Whole {
+            if cost.steps_per_byte > STEPS_MAX - self.steps {
+                return Err(TOO_SLOW.to_owned());
+            }
+            self.steps += cost.steps_per_byte;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::policy::NoPolicyTypes;
+
+    /// Returns the errors of a change whose routes each have the regex in all their matches.
+    fn errors(regex: &str, routes: usize, matches: usize) -> Vec<String> {
+        let route = json!({"match": vec![json!({"headers": {"a": {"regex": regex}}}); matches]});
+        let mut budget = RegexBudget::default();
+        let mut violations = Violations::default();
+        for _ in 0..routes {
+            budget.check(Kind::Route, &route, &NoPolicyTypes, &mut violations);
+        }
+        violations.list.into_iter().map(|one| one.message).collect()
+    }
+
+    #[test]
+    fn a_change_may_have_many_usual_regexes() {
+        assert!(errors(r"\w{20}", 1, 320).is_empty());
+        assert!(errors("[^/]{1,255}", 200, 1).is_empty());
+    }
+
+    #[test]
+    fn large_regexes_share_a_budget_within_and_between_objects() {
+        assert!(errors(".{4000}", 1, 1).is_empty());
+        assert_eq!(errors(".{4000}", 1, 20), [OVER_BUDGET]);
+        assert_eq!(errors(".{4000}", 20, 1), [OVER_BUDGET]);
+    }
+
+    #[test]
+    fn a_slow_or_huge_regex_is_refused() {
+        assert_eq!(errors(".*a.{400}c", 1, 1), [TOO_SLOW]);
+        // Only the second one is too much.
+        assert_eq!(errors("/.+/.{1,255}", 2, 1), [TOO_SLOW]);
+        assert_eq!(
+            errors(r"(\w{1000}){1000}", 1, 1),
+            [RegexError::TooLarge.to_string()]
+        );
+    }
+}
