@@ -2,6 +2,7 @@
 //! script that stores the credentials, which a document can't contain.
 
 mod certificates;
+mod cors;
 mod forwarding;
 mod route;
 mod skipped;

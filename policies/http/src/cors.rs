@@ -76,7 +76,8 @@ pub(crate) struct Spec {
     #[serde(default)]
     #[schemars(length(max = 64), extend("x-text" = "plain"))]
     expose: Vec<String>,
-    /// Let browsers send cookies and other credentials. Not possible with the origin `*`.
+    /// Let browsers send cookies and other credentials. Not possible with the origins `*` and
+    /// `null`.
     #[serde(default)]
     credentials: bool,
     /// How long browsers may cache the answer to a preflight request.
@@ -194,6 +195,17 @@ impl PolicyType for Cors {
     }
 
     fn review(spec: &Spec, review: &mut Review) {
+        if spec.credentials {
+            let origins = Origins::compile(&spec.origins, "origins", &mut Violations::default());
+            let allows = |origin| origins.contains(&HeaderValue::from_static(origin));
+            // A regex for all origins is the documented way to accept this risk.
+            if allows("null") && !allows("https://any.invalid") {
+                let message = "would permit every web page to act as the visiting user, because \
+                               any page can get the origin `null`: remove it from `origins`";
+                review.refuse("credentials", message);
+            }
+        }
+
         if spec.headers.is_none() && !spec.names_its_origins() {
             let message = "browsers will block requests with JSON, because `*`, `null` and \
                            regexes in `origins` allow no headers by default: write `headers: \

@@ -99,7 +99,9 @@ impl References for Translator<'_> {
         Some(Name::min())
     }
 
-    fn cors(&mut self, policy: Value) -> Name {
+    fn cors(&mut self, mut policy: Value) -> Name {
+        self.output
+            .restrict_null_origin(&mut policy, &self.node.position, self.rule);
         let name = self
             .output
             .share(Kind::Policy, "cors", policy, &self.node.position);

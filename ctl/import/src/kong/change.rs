@@ -273,6 +273,8 @@ impl Kong<'_> {
             let text = "the gateway answers preflights itself (`preflight_continue`)";
             self.output.report(Effect::Changed, position, text, rule);
         }
+        self.output
+            .restrict_null_origin(&mut policy, position, rule);
         self.output.attach(rule, "cors", policy, position);
     }
 

@@ -283,7 +283,9 @@ impl Traefik<'_> {
         if config.is_on("sslredirect") {
             treatment.https_redirect = true;
         }
-        if let Some(policy) = cors_policy(config) {
+        if let Some(mut policy) = cors_policy(config) {
+            self.output
+                .restrict_null_origin(&mut policy, &config.position, rule);
             self.output.attach(rule, "cors", policy, &config.position);
         }
     }

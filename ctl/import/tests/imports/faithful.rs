@@ -393,3 +393,23 @@ fn implicit_headers_and_unread_options_are_reproduced_or_reported() {
         );
     }
 }
+
+#[test]
+fn the_origin_null_gets_no_credentials() {
+    let of_kong = kong(
+        "services: [{url: 'http://s', routes: [{paths: [/]}], plugins: [{name: cors, config: \
+         {origins: ['null', 'https://a.example'], credentials: true}}]}]",
+    );
+    assert_eq!(
+        of_kong.value["policies"]["cors"]["origins"],
+        json!(["https://a.example"])
+    );
+    assert!(reports(&of_kong, "origins that match `null`"));
+
+    let of_traefik = traefik(
+        "a: {rule: 'PathPrefix(`/`)', middlewares: [m], service: s}",
+        "  middlewares: {m: {headers: {accessControlAllowOriginListRegex: ['^null$'], \
+         accessControlAllowCredentials: true}}}",
+    );
+    assert!(reports(&of_traefik, "no longer allows credentials"));
+}

@@ -28,6 +28,16 @@ fn a_field_without_effect_is_refused() {
         (CORS, "methods: [patch]", "methods[0]"),
         ("type: cors", "origins: ['*'], foreign: refuse", "foreign"),
         (
+            "type: cors, credentials: true",
+            "origins: ['null']",
+            "credentials",
+        ),
+        (
+            "type: cors, credentials: true",
+            "origins: [{regex: 'https://a|nul+'}]",
+            "credentials",
+        ),
+        (
             "type: waf, shadow: false",
             "except: [{rules: [941100], target: 'ARGS:/a[ab]{400}c/'}]",
             "except[0].target",
@@ -193,6 +203,11 @@ fn similar_fields_that_work_are_accepted() {
         ),
         (FORWARD, "take: [Roles], groups: claims.roles"),
         ("type: cache", "query: {ignore: ['utm_*']}"),
+        ("type: cors, headers: []", "origins: ['null']"),
+        (
+            "type: cors, headers: []",
+            "origins: [{regex: '.*'}], credentials: true",
+        ),
         (
             "type: transform",
             r#"response: {edit: {remove: [$schema, "['*']"]}}"#,
