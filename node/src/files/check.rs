@@ -93,9 +93,7 @@ impl Files {
             .filter(is_error)
             .map(|violation| origins.locate_error(&violation.to_string()))
             .collect();
-        // An upgraded cluster still serves the stored objects that are now refused, so their
-        // warnings matter too.
-        let warnings = Plan::new(catalog.clone()).warnings(&after, &ops);
+        let warnings = find_warnings(catalog, &after, &ops, &parse_errors);
         Report {
             errors,
             warnings,
@@ -103,6 +101,46 @@ impl Files {
             objects: document.objects.len(),
         }
     }
+}
+
+/// Returns the warnings about `ops`, which put the objects of `config`.
+///
+/// An upgraded cluster still serves the stored objects that are now refused, so their warnings
+/// matter too. But an object with a parse error lacks its invalid fields. So a warning counts only
+/// if it holds both with and without such objects.
+fn find_warnings(
+    catalog: &Catalog,
+    config: &Config,
+    ops: &[Op],
+    parse_errors: &[Violation],
+) -> Vec<String> {
+    let plan = Plan::new(catalog.clone());
+    let mut warnings = plan.warnings(config, ops);
+
+    let mut complete = Vec::new();
+    let mut deletions = Vec::new();
+    for op in ops {
+        let (kind, name) = op.target();
+        let object = format!("{}.{name}", kind.plural());
+        let has_error = parse_errors
+            .iter()
+            .filter_map(|error| error.path.strip_prefix(&object))
+            .any(|rest| rest.is_empty() || rest.starts_with('.'));
+        if has_error {
+            deletions.push(Op::Delete {
+                kind,
+                name: name.clone(),
+            });
+        } else {
+            complete.push(op.clone());
+        }
+    }
+
+    if !deletions.is_empty() {
+        let independent = plan.warnings(&config.with_ops(&deletions), &complete);
+        warnings.retain(|warning| independent.contains(warning));
+    }
+    warnings
 }
 
 /// Returns the violations of `ops`, which put the objects of `document` that `stored` lacks.
@@ -286,6 +324,24 @@ routes:
             .iter()
             .filter(|warning| warning.contains("but goes to route open-"));
         assert_eq!(open_regexes.count(), PAIRS, "{report:?}");
+    }
+
+    #[test]
+    fn an_object_with_a_parse_error_causes_no_warnings() {
+        // Without its invalid field, the route would win against `m`, or lose.
+        for name in ["a", "z"] {
+            for field in ["match: [{path: /x}]", "host: [a.example]"] {
+                let report = check(&format!(
+                    "version: 1
+routes:
+  m: {{respond: {{status: 200}}, access_log: status == '500'}}
+  {name}: {{respond: {{status: 200}}, {field}}}"
+                ));
+                assert!(!report.errors.is_empty());
+                assert_eq!(report.warnings.len(), 1, "{report:?}");
+                assert!(report.warnings[0].starts_with("routes.m.access_log"));
+            }
+        }
     }
 
     #[test]
