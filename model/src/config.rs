@@ -19,8 +19,9 @@ use crate::{
     key::{Keys, StoredKey},
     objects::Diff,
     removed,
-    requirement::RoutePolicies,
+    requirement::{RoutePolicies, Share},
     rollout::Canaries,
+    team::LazyShares,
 };
 
 /// An object whose document this version cannot parse. The document is kept unchanged.
@@ -131,6 +132,8 @@ pub struct Config {
     pub(crate) consumer_aliases: Aliases,
     /// The names of groups by their aliases.
     pub(crate) group_aliases: Aliases,
+    /// Which team each request belongs to.
+    pub(crate) shares: LazyShares,
 }
 
 /// Evaluates an expression with the object map for a kind. API keys are stored differently, so they
@@ -231,6 +234,7 @@ impl Config {
             Kind::Group if let Some(entry) = self.groups.get(name) => {
                 change_aliases(&mut self.group_aliases, name, &entry.spec.aliases);
             }
+            Kind::Team => self.shares = LazyShares::default(),
             _ => {}
         }
     }
@@ -285,17 +289,38 @@ impl Config {
 
     /// Returns the effective policies of a route. Use this instead of [`Route::policies`], which
     /// lacks the required policies.
-    pub fn policies_of<'c>(&'c self, route: &'c Route) -> RoutePolicies<'c> {
-        RoutePolicies::new(route, &self.requirements)
+    ///
+    /// Requirements for requests that the teams' shares keep from the route are left out.
+    pub fn policies_of<'c>(&'c self, name: &Name, route: &'c Route) -> RoutePolicies<'c> {
+        let mut policies = RoutePolicies::new(route, &self.requirements);
+        if self.teams.is_empty() || policies.requirements.is_empty() {
+            return policies;
+        }
+
+        let team = self.team_of_route(name, route.kubernetes.as_deref());
+        let owned: Vec<Share<'_>> = match team.and_then(|team| self.teams.get(team)) {
+            Some(entry) => entry.spec.shares().collect(),
+            None if route.kubernetes.is_some() => vec![Share::ALL],
+            None => return policies,
+        };
+        let is_served = |part: Share<'_>| self.shares().team_of(part.host, part.prefix) == team;
+        policies
+            .requirements
+            .retain(|required| required.spec.concerns_within(route, &owned, is_served));
+        policies
     }
 
     /// Returns the effective policies of a route, and the policies of its steps.
-    pub fn all_policies_of<'c>(&'c self, route: &'c Route) -> impl Iterator<Item = &'c Name> {
+    pub fn all_policies_of<'c>(
+        &'c self,
+        name: &Name,
+        route: &'c Route,
+    ) -> impl Iterator<Item = &'c Name> + use<'c> {
         let steps = route
             .compose
             .iter()
             .flat_map(|compose| compose.steps.values());
-        self.policies_of(route)
+        self.policies_of(name, route)
             .names()
             .into_iter()
             .chain(steps.flat_map(|step| &step.policies))

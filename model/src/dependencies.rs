@@ -84,7 +84,7 @@ impl<'c> Dependencies<'c> {
             let is_called =
                 |upstream: &Name| route.spec.calls().any(|call| call.upstream == upstream);
             pending.retain(|(kind, name)| *kind != Kind::Upstream || is_called(name));
-            for requirement in &config.policies_of(&route.spec).requirements {
+            for requirement in &config.policies_of(name, &route.spec).requirements {
                 pending.push((Kind::Requirement, requirement.name.clone()));
             }
         }

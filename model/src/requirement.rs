@@ -74,6 +74,28 @@ impl Requirement {
         self.route_coverage(route) != Coverage::None
     }
 
+    /// Like [`Self::concerns`], but only for requests in the shares `owned`. `is_served` is false
+    /// for a part of them that lies in a more specific share of another team.
+    pub(crate) fn concerns_within(
+        &self,
+        route: &Route,
+        owned: &[Share<'_>],
+        is_served: impl Fn(Share<'_>) -> bool,
+    ) -> bool {
+        for region in Region::of_route(route) {
+            for required in self.for_shares().filter(|share| share.overlaps(region)) {
+                let mut parts = owned
+                    .iter()
+                    .filter_map(|share| share.narrow_to(region))
+                    .filter_map(|part| required.narrow_to(part.region()));
+                if parts.any(|part| is_served(part) && !self.exempts(part.region())) {
+                    return true;
+                }
+            }
+        }
+        false
+    }
+
     /// True if the requirement may hold for a request in this share.
     pub(crate) fn concerns_share(&self, share: Share<'_>) -> bool {
         self.coverage(share.region()) != Coverage::None
@@ -198,7 +220,7 @@ pub struct RouteRequirement<'c> {
 }
 
 impl<'c> RoutePolicies<'c> {
-    /// Finds the requirements that concern a route.
+    /// Finds the requirements that concern a route, whichever team its requests belong to.
     pub fn new(route: &'c Route, requirements: &'c Objects<Requirement>) -> Self {
         let mut relevant = Vec::new();
         for (name, entry) in requirements {

@@ -8,6 +8,7 @@ use base::cidr::Cidr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::shares::LazyShares;
 pub use self::shares::Shares;
 use crate::{
     HostPattern, Kind, Name,

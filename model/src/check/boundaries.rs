@@ -1,7 +1,7 @@
 //! Checks that each object stays within the bounds of its owner (ADR 0150): which objects it names,
 //! and for a team also its kind, its requests and its targets.
 
-use std::{cell::LazyCell, collections::BTreeSet};
+use std::collections::BTreeSet;
 
 use super::{Violations, references, team, text};
 use crate::{
@@ -20,7 +20,6 @@ const USABLE_KINDS: [Kind; 3] = [Kind::Policy, Kind::Upstream, Kind::Group];
 /// Run no other check unless this one has passed. The others follow references, so their errors
 /// could tell a team about the objects of other owners.
 pub fn boundaries(after: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> Vec<Violation> {
-    let shares = LazyCell::new(|| Shares::new(&after.teams));
     let mut violations = Violations::default();
     // Otherwise it is unclear which team a request belongs to.
     team::check_unique(after, change, &mut violations);
@@ -60,7 +59,7 @@ pub fn boundaries(after: &Config, change: &Change, catalog: &dyn PolicyCatalog) 
         };
         match kind {
             Kind::Route if let Some(route) = after.routes.get(&name) => {
-                bounds.check_route(&route.spec, &shares, &mut violations);
+                bounds.check_route(&route.spec, after.shares(), &mut violations);
                 check_timeouts(&bounds.team.uses.upstreams, &route.spec, &mut violations);
             }
             Kind::Upstream if let Some(upstream) = after.upstreams.get(&name) => {

@@ -4,6 +4,7 @@ use crate::{
     Config, Kind, Name, Owner, Scope,
     controller::KubernetesOrigin,
     owner::{controller_of, team_prefix},
+    team::Shares,
 };
 
 impl Config {
@@ -42,6 +43,11 @@ impl Config {
             }
         };
         Some(team)
+    }
+
+    /// Returns the shares of all teams.
+    pub(crate) fn shares(&self) -> &Shares {
+        self.shares.0.get_or_init(|| Shares::new(&self.teams))
     }
 
     /// Returns the routes of the selected teams and of their namespaces.

@@ -1,5 +1,10 @@
 //! Finds the team that a request belongs to. A *share* is an entry in a team's `owns`.
 
+use std::{
+    fmt,
+    sync::{Arc, OnceLock},
+};
+
 use ahash::HashMap;
 
 use super::Team;
@@ -26,6 +31,23 @@ struct Prefixes {
     teams: HashMap<Box<str>, Name>,
     /// The length of the longest prefix in bytes. The rest of a path is never read.
     bytes_max: usize,
+}
+
+/// The [`Shares`] of a config. They are indexed at the first use, not once for each loaded team.
+#[derive(Clone, Default)]
+pub(crate) struct LazyShares(pub(crate) Arc<OnceLock<Shares>>);
+
+/// The index follows from the teams, so it makes no difference between configs.
+impl PartialEq for LazyShares {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl fmt::Debug for LazyShares {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("LazyShares")
+    }
 }
 
 impl Shares {

@@ -16,7 +16,7 @@ use policy::{
     host::{Compiler, GroupedPolicy},
 };
 
-use crate::plan::{Plan, route::PolicyKinds};
+use crate::plan::{Plan, required, route::PolicyKinds};
 
 /// The routes that a change affects, and access to their compiled policies.
 pub(super) struct Affected<'c> {
@@ -47,6 +47,15 @@ impl<'c> Affected<'c> {
             routes,
             compiled: RefCell::new(compiled),
         }
+    }
+
+    /// Adds the routes that gain or lose a requirement, because the teams differ from `before`.
+    pub(super) fn with_routes_moved_by_teams(mut self, before: &Config) -> Self {
+        let moved = required::routes_moved_by_teams(before, self.kinds.config);
+        self.routes.extend(moved);
+        self.routes.sort_by_key(|(name, _)| *name);
+        self.routes.dedup_by_key(|(name, _)| *name);
+        self
     }
 
     /// Returns a policy, which is compiled at its first use. Returns `None` if it is missing or
@@ -107,15 +116,17 @@ fn find_affected_routes<'c>(
             .collect();
     }
 
-    let has_changed_policy = |route: &Route| {
+    let has_changed_policy = |name: &Name, route: &Route| {
         config
-            .all_policies_of(route)
+            .all_policies_of(name, route)
             .any(|name| changed_policies.contains(name))
     };
     config
         .routes
         .iter()
-        .filter(|(name, entry)| changed_routes.contains(name) || has_changed_policy(&entry.spec))
+        .filter(|(name, entry)| {
+            changed_routes.contains(name) || has_changed_policy(name, &entry.spec)
+        })
         .collect()
 }
 

@@ -137,7 +137,8 @@ fn find_violations(
     check_users_of_secrets(catalog, after, change, &mut violations);
     check_routes_of_policies(catalog, config, after, change, &mut violations);
 
-    let affected = Affected::new(PolicyKinds::new(catalog, after), &change.ops, None);
+    let affected = Affected::new(PolicyKinds::new(catalog, after), &change.ops, None)
+        .with_routes_moved_by_teams(config);
     certificates::check(config, &affected, change, &mut violations);
     combinations::check(config, &affected, &mut violations);
 
@@ -307,7 +308,7 @@ fn check_policy(catalog: &Catalog, after: &Config, name: &Name, violations: &mut
 
 /// Checks everything else that is recompiled when policies or requirements change: the routes that
 /// the gateway adds for policies, the routes and steps that use a policy whose type changed, and
-/// the routes that a changed requirement concerns.
+/// the routes that a changed requirement concerns, or that other shares expose to a requirement.
 fn check_routes_of_policies(
     catalog: &Catalog,
     before: &Config,
@@ -315,6 +316,14 @@ fn check_routes_of_policies(
     change: &Change,
     violations: &mut Violations,
 ) {
+    for (name, entry) in required::routes_moved_by_teams(before, after) {
+        if entry.spec.kubernetes.is_none()
+            && let Err(errors) = install::compile_route(catalog, name, entry, after)
+        {
+            violations.extend(errors);
+        }
+    }
+
     let changed_policies: BTreeSet<&Name> = change.put_names(Kind::Policy).collect();
     let requirements = required::changed(before, after);
     if changed_policies.is_empty() && requirements.is_empty() {
@@ -337,7 +346,7 @@ fn check_routes_of_policies(
             // fit.
             entry.spec.policies.iter().any(is_retyped)
         } else {
-            after.all_policies_of(&entry.spec).any(is_retyped)
+            after.all_policies_of(name, &entry.spec).any(is_retyped)
                 || requirements
                     .iter()
                     .any(|requirement| requirement.concerns(&entry.spec))

@@ -62,8 +62,8 @@ impl Affected<'_> {
     }
 
     /// Returns the policies of a route that run in this stage, in their order.
-    fn policies_in_stage(&self, route: &Route, stage: Stage) -> Vec<Name> {
-        let policies = self.kinds.config.policies_of(route);
+    fn policies_in_stage(&self, name: &Name, route: &Route, stage: Stage) -> Vec<Name> {
+        let policies = self.kinds.config.policies_of(name, route);
         let mut names = self.kinds.sort(policies.names()).into_vec();
         names.retain(|name| self.kinds.get(name).is_some_and(|kind| kind.stage == stage));
         names
@@ -71,8 +71,8 @@ impl Affected<'_> {
 
     /// Refuses pairs of authentication policies that no request can pass.
     fn check_authenticators(&self, name: &Name, route: &Route, violations: &mut Violations) {
-        let policies = self.kinds.config.policies_of(route);
-        let authenticating = self.policies_in_stage(route, Stage::Authenticate);
+        let policies = self.kinds.config.policies_of(name, route);
+        let authenticating = self.policies_in_stage(name, route, Stage::Authenticate);
         for (index, first) in authenticating.iter().enumerate() {
             for second in &authenticating[index + 1..] {
                 if !policies.can_meet(first, second) {
@@ -93,9 +93,9 @@ impl Affected<'_> {
 
     /// Refuses response headers of the route that a policy overwrites.
     fn check_response_headers(&self, name: &Name, route: &Route, violations: &mut Violations) {
-        let policies = self.kinds.config.policies_of(route);
+        let policies = self.kinds.config.policies_of(name, route);
         // Policies of the edge stage are the last to change a response.
-        let mut edge_policies = self.policies_in_stage(route, Stage::Edge);
+        let mut edge_policies = self.policies_in_stage(name, route, Stage::Edge);
         edge_policies.retain(|policy| policies.always_runs(policy));
 
         let changes = &route.response.headers;

@@ -59,7 +59,7 @@ pub(super) fn warnings(affected: &Affected<'_>) -> Vec<String> {
 
     let mut warnings = Vec::new();
     for &(name, entry) in &affected.routes {
-        let policies = config.policies_of(&entry.spec);
+        let policies = config.policies_of(name, &entry.spec);
         let Some(cache) = policies.names().into_iter().find(|policy| is_cache(policy)) else {
             continue;
         };

@@ -13,7 +13,7 @@ pub(super) fn warnings<'p>(
 ) -> Vec<String> {
     let mut warnings = Vec::new();
     for &(name, entry) in &affected.routes {
-        let capped = find_capped_body_limit(affected, &entry.spec);
+        let capped = find_capped_body_limit(affected, name, &entry.spec);
         let lost = find_lost_preflight(affected, name, &entry.spec, &new_plan);
         for problem in capped.into_iter().chain(lost) {
             warnings.push(format!("route {name}: {problem}"));
@@ -24,7 +24,7 @@ pub(super) fn warnings<'p>(
 
 /// Describes a body limit of a route that a lower limit cancels. All limits apply here, which
 /// surprises users of nginx and Kong, where the more specific limit replaces the general one.
-fn find_capped_body_limit(affected: &Affected<'_>, route: &Route) -> Option<String> {
+fn find_capped_body_limit(affected: &Affected<'_>, name: &Name, route: &Route) -> Option<String> {
     // A limit that groups can override is not compared.
     let fixed_limit = |name: &Name| {
         let policy = affected
@@ -37,7 +37,7 @@ fn find_capped_body_limit(affected: &Affected<'_>, route: &Route) -> Option<Stri
         let Some(policy_limit) = fixed_limit(policy) else {
             continue;
         };
-        let policies = affected.kinds.config.policies_of(route);
+        let policies = affected.kinds.config.policies_of(name, route);
         for other in policies.names() {
             if policies.always_runs(other)
                 && fixed_limit(other).is_some_and(|limit| limit < policy_limit)
@@ -85,7 +85,7 @@ fn find_lost_preflight<'p>(
             Some(PathMatch::Regex(_)) => continue,
             None => "/",
         };
-        let policies = affected.kinds.config.policies_of(route).names();
+        let policies = affected.kinds.config.policies_of(name, route).names();
         let cors = policies
             .into_iter()
             .find(|policy| answers_preflights(policy))?;

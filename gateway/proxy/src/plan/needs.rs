@@ -4,7 +4,10 @@
 use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
 
 use gateway_core::support::violations::Violations;
-use model::{Config, Kind, Name, Op, Route, route::UpstreamCall, upstream::Protocol};
+use model::{
+    Config, Kind, Name, Op, Route, requirement::RoutePolicies, route::UpstreamCall,
+    upstream::Protocol,
+};
 use policy::{
     Declaration, Stage,
     caller::CallerFact,
@@ -32,7 +35,8 @@ pub(super) fn check(
         };
 
         let facts = &policy.declaration().denies_by;
-        if let Some(problem) = find_missing(affected, route, Some(policy_name), facts, &[]) {
+        let policies = affected.kinds.config.policies_of(name, route);
+        if let Some(problem) = find_missing(affected, &policies, Some(policy_name), facts, &[]) {
             let message = format!(
                 "policy {policy_name} has a rule that would deny nobody, because it {problem}"
             );
@@ -61,10 +65,15 @@ pub(super) fn missing_facts(affected: &Affected<'_>, plan: &Plan) -> Vec<String>
                 Err(_) => continue,
             }
         };
+        let policies = config.policies_of(name, &entry.spec);
 
         // Each policy is paired with the `reader` for `find_missing`. The policies of steps have
         // none, because they run after all policies of the route.
-        let route_policies = route.policies.iter().map(|policy| (policy, Some(policy)));
+        let route_policies = route
+            .policies
+            .iter()
+            .filter(|policy| policies.contains(policy))
+            .map(|policy| (policy, Some(policy)));
         let step_policies = route
             .steps()
             .iter()
@@ -82,23 +91,23 @@ pub(super) fn missing_facts(affected: &Affected<'_>, plan: &Plan) -> Vec<String>
             // Overrides by group need the caller's groups. The exception is a public route that
             // shares the policy with authenticated routes, for which the overrides are meant.
             let is_shared_public_route = || {
-                let is_public = !route
-                    .policies
-                    .iter()
+                let is_public = !policies
+                    .names()
+                    .into_iter()
                     .any(|name| authenticates(affected, name));
                 is_public && on_authenticated_routes.contains(policy_name)
             };
             if policy.has_variants() && !is_shared_public_route() {
                 needs.push(CallerFact::Groups);
             }
-            let problem = find_missing(affected, &entry.spec, reader, &needs, variables);
+            let problem = find_missing(affected, &policies, reader, &needs, variables);
             if let Some(problem) = problem {
                 warnings.push(format!("route {name}: policy {policy_name} {problem}"));
             }
         }
 
         let variables: Vec<_> = route.variables().cloned().collect();
-        if let Some(problem) = find_missing(affected, &entry.spec, None, &[], &variables) {
+        if let Some(problem) = find_missing(affected, &policies, None, &[], &variables) {
             warnings.push(format!("route {name}: an expression {problem}"));
         }
     }
@@ -113,12 +122,12 @@ fn authenticates(affected: &Affected<'_>, policy: &Name) -> bool {
 fn policies_on_authenticated_routes<'c>(affected: &Affected<'c>) -> BTreeSet<&'c Name> {
     let config = affected.kinds.config;
     let mut policies = BTreeSet::<&Name>::new();
-    for entry in config.routes.values() {
+    for (route, entry) in &config.routes {
         let is_authenticated = config
-            .all_policies_of(&entry.spec)
+            .all_policies_of(route, &entry.spec)
             .any(|name| authenticates(affected, name));
         if is_authenticated {
-            policies.extend(config.all_policies_of(&entry.spec));
+            policies.extend(config.all_policies_of(route, &entry.spec));
         }
     }
     policies
@@ -128,7 +137,7 @@ fn policies_on_authenticated_routes<'c>(affected: &Affected<'c>) -> BTreeSet<&'c
 /// runs. With `None`, all policies of the route have run.
 fn find_missing(
     affected: &Affected<'_>,
-    route: &Route,
+    policies: &RoutePolicies<'_>,
     reader: Option<&Name>,
     facts: &[CallerFact],
     variables: &[expression::Name],
@@ -138,7 +147,7 @@ fn find_missing(
         let variable = variable.as_str();
         let is_needed =
             facts.contains(&fact) || variables.iter().any(|read| read.as_str() == variable);
-        if !is_needed || is_provided(affected, route, reader, fact) {
+        if !is_needed || is_provided(affected, policies, reader, fact) {
             continue;
         }
 
@@ -154,14 +163,14 @@ fn find_missing(
             "needs `{variable}`, which no earlier policy sets: add a policy that {advice}"
         ));
     }
-    find_dropped_claims(affected, route, reader, variables)
+    find_dropped_claims(affected, policies, reader, variables)
 }
 
 /// Describes the claims among these variables that the sessions of an earlier policy don't store.
 /// Another policy may give them to other callers, but a deny rule still misses the sessions.
 fn find_dropped_claims(
     affected: &Affected<'_>,
-    route: &Route,
+    policies: &RoutePolicies<'_>,
     reader: Option<&Name>,
     variables: &[expression::Name],
 ) -> Option<String> {
@@ -174,7 +183,7 @@ fn find_dropped_claims(
         return None;
     }
 
-    for name in earlier_policies(affected, route, reader) {
+    for name in earlier_policies(affected, policies, reader) {
         let Some(policy) = affected.policy(&name) else {
             continue;
         };
@@ -196,19 +205,22 @@ fn find_dropped_claims(
 /// fact.
 fn is_provided(
     affected: &Affected<'_>,
-    route: &Route,
+    policies: &RoutePolicies<'_>,
     reader: Option<&Name>,
     fact: CallerFact,
 ) -> bool {
-    earlier_policies(affected, route, reader)
+    earlier_policies(affected, policies, reader)
         .iter()
         .map(|name| affected.policy(name))
         .any(|policy| policy.is_none_or(|policy| policy.may_give(fact)))
 }
 
 /// Returns the policies of a route that can run before `reader`.
-fn earlier_policies(affected: &Affected<'_>, route: &Route, reader: Option<&Name>) -> Vec<Name> {
-    let policies = affected.kinds.config.policies_of(route);
+fn earlier_policies(
+    affected: &Affected<'_>,
+    policies: &RoutePolicies<'_>,
+    reader: Option<&Name>,
+) -> Vec<Name> {
     let names = affected.kinds.sort(policies.names());
     names
         .iter()
@@ -258,7 +270,7 @@ fn missing_http2_in_route(affected: &Affected<'_>, name: &Name, route: &Route) -
 
         let policies = match compose.and_then(|compose| compose.steps.get(step)) {
             Some(step) => step.policies.iter().collect(),
-            None => config.policies_of(route).names(),
+            None => config.policies_of(name, route).names(),
         };
         for policy in policies {
             if let Some(compiled) = affected.policy(policy)

@@ -11,14 +11,14 @@ pub(super) mod bypasses;
 pub(super) mod headers;
 pub(super) mod ways;
 
-use std::sync::Arc;
+use std::{cell::LazyCell, sync::Arc};
 
 use gateway_core::{
     message::path::{self, RawPath},
     support::violations::Violations,
 };
 use model::{
-    Config, Name, Requirement,
+    Config, Entry, Name, Requirement, Route,
     objects::Diff,
     requirement::{REQUIREMENTS_MAX, RoutePolicies},
 };
@@ -30,6 +30,8 @@ use crate::plan::{Matched, Plan, paths::Unrouted, route::PolicyKinds};
 /// their union.
 pub(crate) type RequirementSet = u128;
 const _: () = assert!(REQUIREMENTS_MAX <= RequirementSet::BITS as usize);
+/// Stands for the requirements of a policy that runs for all requests of its route.
+const ALWAYS: RequirementSet = RequirementSet::MAX;
 
 /// True if a policy runs for a request. It is skipped only if the request is `exempt` from all
 /// requirements that name the policy, which are `required_by`.
@@ -51,10 +53,14 @@ pub(crate) struct PartialRequirements {
 
 impl PartialRequirements {
     /// Returns `None` if all requests of the route have the same policies. Reports the policies
-    /// that can't be combined. `path` is the path of the route in the config.
+    /// that can't be combined.
+    ///
+    /// `policies` includes the requirements for other teams' requests, because shares respect case
+    /// and `for` does not: the route may get `/PAY` although another team owns `/pay`.
     pub(super) fn compile(
         policies: &RoutePolicies<'_>,
-        path: &str,
+        route_name: &Name,
+        route: &Route,
         kinds: &PolicyKinds<'_>,
         violations: &mut Violations,
     ) -> Option<Self> {
@@ -87,19 +93,19 @@ impl PartialRequirements {
             compiled.policies.push((name.clone(), required_by));
         }
 
+        let own = LazyCell::new(|| kinds.config.policies_of(route_name, route));
         for (role, first, second) in kinds.conflicts(&names) {
-            if policies.can_meet(first, second) {
-                let message =
-                    describe_conflict(role, &policies.describe(first), &policies.describe(second));
-                violations.add(format!("{path}.policies"), message);
-            } else if let Some(first) = compiled.requiring(first)
-                && let Some(second) = compiled.requiring(second)
-            {
+            if own.contains(first) && own.contains(second) && own.can_meet(first, second) {
+                let message = describe_conflict(role, &own.describe(first), &own.describe(second));
+                violations.add(format!("routes.{route_name}.policies"), message);
+            } else {
                 // An ambiguous path can still need both policies. `find_exemptions` refuses it.
-                compiled.conflicts.push([first, second]);
+                let sets = [first, second].map(|name| compiled.requiring(name).unwrap_or(ALWAYS));
+                compiled.conflicts.push(sets);
             }
         }
-        (!compiled.policies.is_empty()).then_some(compiled)
+        let needs_test = !compiled.policies.is_empty() || !compiled.conflicts.is_empty();
+        needs_test.then_some(compiled)
     }
 
     /// Returns the partial requirements that make a policy run, or `None` if it always runs.
@@ -159,6 +165,28 @@ pub(super) fn changed(old: &Config, new: &Config) -> Vec<Arc<Requirement>> {
         }
     }
     versions
+}
+
+/// Returns the routes that gain or lose a requirement if the teams differ between two configs.
+pub(crate) fn routes_moved_by_teams<'c>(
+    old: &Config,
+    new: &'c Config,
+) -> Vec<(&'c Name, &'c Entry<Route>)> {
+    let mut routes = Vec::new();
+    if old.teams.diff(&new.teams).next().is_none() {
+        return routes;
+    }
+
+    for (name, entry) in &new.routes {
+        let [before, after] = [old, new].map(|config| {
+            let requirements = config.policies_of(name, &entry.spec).requirements;
+            requirements.into_iter().map(|required| required.name)
+        });
+        if before.ne(after) {
+            routes.push((name, entry));
+        }
+    }
+    routes
 }
 
 /// Reports the errors in all requirements that depend on the types of their policies.

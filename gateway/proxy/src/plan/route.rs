@@ -167,7 +167,8 @@ impl CompiledRoute {
         let route_policies = RoutePolicies::new(spec, requirements);
         kinds.check_list(&spec.policies, &format!("{path}.policies"), &mut violations);
         let policies = kinds.sort(route_policies.names());
-        let partial = PartialRequirements::compile(&route_policies, &path, kinds, &mut violations);
+        let partial =
+            PartialRequirements::compile(&route_policies, name, spec, kinds, &mut violations);
 
         // `rare` is allocated only if the route needs one of its fields.
         let policy_types = || policies.iter().filter_map(|name| kinds.get(name));

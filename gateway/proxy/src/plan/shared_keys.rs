@@ -66,7 +66,7 @@ fn guarded_policies(catalog: &Catalog, config: &Config) -> BTreeMap<Name, bool> 
     let mut is_guarded: BTreeMap<Name, bool> = BTreeMap::new();
     let mut dependencies = Dependencies::new(config, catalog);
     for (route, entry) in &config.routes {
-        let policies = config.policies_of(&entry.spec);
+        let policies = config.policies_of(route, &entry.spec);
         let has_authorization = policies
             .names()
             .into_iter()

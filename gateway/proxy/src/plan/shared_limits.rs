@@ -23,7 +23,7 @@ pub(super) fn warnings(
     // One route is enough as an example for each limit.
     let mut reported = BTreeSet::new();
     for &(route, entry) in &affected.routes {
-        for name in config.all_policies_of(&entry.spec) {
+        for name in config.all_policies_of(route, &entry.spec) {
             if is_shared(name) && reported.insert(name) {
                 warnings.insert(format!(
                     "policy {name} has no `by`, so one caller of route {route} can use up the \

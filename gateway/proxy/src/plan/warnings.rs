@@ -181,12 +181,16 @@ fn unused_share_warnings(after: &Config, changed: &Changed<'_>) -> Vec<String> {
 
 /// Returns the hosts on which the requests of a route may get different policies. A wildcard
 /// matches itself, and the empty name stands for all other hosts.
-pub(super) fn hosts_to_examine<'c>(config: &'c Config, route: &'c Route) -> BTreeSet<&'c str> {
+pub(super) fn hosts_to_examine<'c>(
+    config: &'c Config,
+    name: &Name,
+    route: &'c Route,
+) -> BTreeSet<&'c str> {
     let mut hosts: BTreeSet<&str> = route.hosts.iter().map(String::as_str).collect();
     if hosts.is_empty() {
         hosts.insert("");
     }
-    for required in config.policies_of(route).requirements {
+    for required in config.policies_of(name, route).requirements {
         if required.is_partial {
             hosts.extend(required.spec.listed_shares().map(|share| share.host));
         }

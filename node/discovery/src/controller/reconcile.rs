@@ -162,7 +162,7 @@ impl<'a> Reconciler<'a> {
     /// counts, because requirements and other policies can name it.
     fn affects_checks(&self, config: &Config) -> bool {
         let old = &self.config;
-        if old.requirements != config.requirements {
+        if old.requirements != config.requirements || old.teams != config.teams {
             return true;
         }
 

@@ -314,8 +314,8 @@ fn unused_key_warnings(catalog: &Catalog, config: &Config, consumer: &Name) -> V
 
     let mut attached_policies = config
         .routes
-        .values()
-        .flat_map(|route| config.policies_of(&route.spec).names());
+        .iter()
+        .flat_map(|(name, route)| config.policies_of(name, &route.spec).names());
     if attached_policies.any(|name| key_policies.contains(name)) {
         return Vec::new();
     }

@@ -105,7 +105,7 @@ fn with_required_policies(config: &Config, object: Object) -> Object {
         return object;
     };
 
-    let policies = config.policies_of(&route.spec);
+    let policies = config.policies_of(&object.name, &route.spec);
     let required = policies
         .names()
         .into_iter()

@@ -3,6 +3,7 @@
 use model::{
     Config, HostPattern, Kind, Name, Route, Scope,
     api::PurgeRequest,
+    requirement::RoutePolicies,
     route::PathMatch,
     suggest::{most_similar, unknown_object},
 };
@@ -88,8 +89,7 @@ fn is_cache(config: &Config, policy: &Name) -> bool {
 }
 
 fn has_cache(config: &Config, route: &Route) -> bool {
-    config
-        .policies_of(route)
+    RoutePolicies::new(route, &config.requirements)
         .names()
         .into_iter()
         .any(|policy| is_cache(config, policy))

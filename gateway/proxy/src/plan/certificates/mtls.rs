@@ -269,9 +269,9 @@ impl<'a, 'c> ConfigView<'a, 'c> {
     }
 
     /// Returns the policies that authenticate the requests of a route.
-    fn authenticators(&self, route: &'c Route) -> Vec<&'c Name> {
+    fn authenticators(&self, name: &Name, route: &'c Route) -> Vec<&'c Name> {
         self.config
-            .all_policies_of(route)
+            .all_policies_of(name, route)
             .filter(|name| self.policies.kinds.enforcing_stage(name) == Some(Stage::Authenticate))
             .collect()
     }
@@ -282,7 +282,7 @@ impl<'a, 'c> ConfigView<'a, 'c> {
             return Vec::new();
         };
         let checks_certificates = self
-            .authenticators(&entry.spec)
+            .authenticators(route, &entry.spec)
             .into_iter()
             .filter_map(|name| self.policies.policy(name))
             .any(|policy| {
@@ -313,7 +313,7 @@ impl<'a, 'c> ConfigView<'a, 'c> {
     /// hosts that have no certificate. A host that other routes name does not count.
     fn describe_wider_route(&self, name: &Name) -> Option<String> {
         let route = &*self.config.routes.get(name)?.spec;
-        if route.redirect.is_some() || !self.authenticators(route).is_empty() {
+        if route.redirect.is_some() || !self.authenticators(name, route).is_empty() {
             return None;
         }
         let hosts = self.hosts.of_route(route);

@@ -45,9 +45,12 @@ impl Plan {
     }
 
     /// Installs the shares, and compiles the routes and TCP routes whose namespace has another
-    /// team.
+    /// team, and the routes that gain or lose a requirement.
     fn install_teams(&mut self, config: &Config, violations: &mut Violations) {
         self.router.set_teams(&config.teams);
+        for (name, entry) in required::routes_moved_by_teams(&self.config, config) {
+            self.put_route(name, entry, config, violations);
+        }
         for (name, entry) in &config.routes {
             let team = config.team_of_route(name, entry.spec.kubernetes.as_deref());
             if self.routes.get(name).is_some_and(|old| old.team() != team) {

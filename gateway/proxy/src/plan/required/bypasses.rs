@@ -242,7 +242,7 @@ fn invent_probes<'p>(plan: &'p Plan, way: &'p Way<'p>, target_path: &str) -> Vec
         listed_methods
     };
     let conditions = meet_conditions(way.matcher);
-    let mut hosts = hosts_to_examine(&plan.config, way.spec);
+    let mut hosts = hosts_to_examine(&plan.config, &route.name, way.spec);
     hosts.retain(|host| {
         route
             .hosts()

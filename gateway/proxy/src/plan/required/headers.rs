@@ -22,8 +22,8 @@ pub(in crate::plan) fn check(
         return;
     }
 
-    let policies = config.policies_of(route);
-    let changed = changed_headers(affected, route);
+    let policies = config.policies_of(name, route);
+    let changed = changed_headers(affected, name, route);
     for requirement in &policies.requirements {
         for required in &requirement.spec.policies {
             for header in written_headers(affected, required) {
@@ -59,7 +59,7 @@ fn written_headers(affected: &Affected<'_>, name: &Name) -> Vec<HeaderName> {
 
 /// Returns the request headers that a route and its owner's policies and upstreams change, in lower
 /// case.
-fn changed_headers(affected: &Affected<'_>, route: &Route) -> Vec<String> {
+fn changed_headers(affected: &Affected<'_>, route_name: &Name, route: &Route) -> Vec<String> {
     let mut headers = Vec::<String>::new();
     let splits = route.upstreams.iter().map(|split| &split.request.headers);
     let mirrors = route.mirror.iter().map(|mirror| &mirror.request.headers);
@@ -78,7 +78,7 @@ fn changed_headers(affected: &Affected<'_>, route: &Route) -> Vec<String> {
     }
 
     let config = affected.kinds.config;
-    for name in config.all_policies_of(route) {
+    for name in config.all_policies_of(route_name, route) {
         if config.owner(name.as_str()) != Owner::Platform
             && let Some(policy) = affected.policy(name)
         {

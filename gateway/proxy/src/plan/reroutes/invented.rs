@@ -79,7 +79,7 @@ fn partial_shares<'c>(
         {
             shares.extend(entry.spec.shares());
         }
-        for required in config.policies_of(route).requirements {
+        for required in config.policies_of(name, route).requirements {
             if required.is_partial {
                 shares.extend(required.spec.listed_shares());
             }
@@ -113,7 +113,7 @@ fn touched_routes<'c>(before: &'c Config, after: &'c Config) -> Vec<(&'c Name, &
     let changed_requirements = required::changed(before, after);
     if !changed_policies.is_empty() || !changed_requirements.is_empty() {
         for (name, entry) in &before.routes {
-            let used = before.policies_of(&entry.spec).names();
+            let used = before.policies_of(name, &entry.spec).names();
             let has_changed_policy = used
                 .into_iter()
                 .any(|policy| changed_policies.contains(policy));

@@ -117,26 +117,93 @@ fn equal_routes_of_other_owners_cause_no_warning() {
     );
 }
 
-#[test]
-fn an_error_names_only_requirements_for_requests_of_the_team() {
-    let cors = json!({"type": "cors", "origins": ["https://a.example"]});
-    for (share, is_named) in [("api.example/pay/a", true), ("api.example/web", false)] {
-        let requirement = json!({"policies": ["marker"], "for": [share]});
-        let plan = plan_with(&[
-            put(Kind::Policy, "marker", &cors),
-            put(Kind::Requirement, "marker", &requirement),
-        ]);
-        let change = Change {
-            base: plan.revision(),
-            ops: vec![
-                put(Kind::Policy, "pay.cors", &cors),
-                route("pay.all", "/", &["pay.cors"]),
-            ],
-        };
+fn cors(name: &str) -> Op {
+    let spec = json!({"type": "cors", "origins": ["https://a.example"]});
+    put(Kind::Policy, name, &spec)
+}
 
-        let violations = crate::check(&plan.catalog, &plan.config, &change);
-        assert_eq!(violations[0].path, "routes.pay.all.policies");
-        assert_eq!(format!("{violations:?}").contains("marker"), is_named);
+fn require_marker(share: &str) -> Op {
+    let spec = json!({"policies": ["marker"], "for": [share]});
+    put(Kind::Requirement, "marker", &spec)
+}
+
+/// True if the change passes the check, which must agree with the installation.
+fn is_accepted(plan: &Plan, op: Op) -> bool {
+    let change = Change {
+        base: plan.revision(),
+        ops: vec![op],
+    };
+    let violations = crate::check(&plan.catalog, &plan.config, &change);
+    let installed = plan.install(&plan.config.with_ops(&change.ops));
+    assert_eq!(violations.is_empty(), installed.is_ok(), "{violations:?}");
+    violations.is_empty()
+}
+
+#[test]
+fn a_requirement_conflicts_only_with_routes_that_can_get_its_requests() {
+    for (team, prefix, share, fits) in [
+        ("web", "/", "api.example/pay", true),
+        ("web", "/", "/pay/cards", true),
+        ("web", "/", "api.example/payment", false),
+        ("web", "/PAY", "api.example/pay", false),
+        ("pay", "/", "api.example/web", true),
+        ("pay", "/", "api.example/PAY/cards", false),
+        ("pay", "/", "*.example", false),
+        ("platform", "/", "api.example/pay", false),
+    ] {
+        let policy = format!("{team}.cors");
+        let plan = plan_with(&[cors("marker"), cors(&policy)]);
+        let own = || route(&format!("{team}.all"), prefix, &[&policy]);
+        for [first, second] in [
+            [own(), require_marker(share)],
+            [require_marker(share), own()],
+        ] {
+            let plan = apply(&plan, &[first]);
+            assert_eq!(is_accepted(&plan, second), fits, "{team} {prefix} {share}");
+        }
+    }
+}
+
+#[test]
+fn no_spelling_and_no_smaller_share_evades_the_requirement_of_another_team() {
+    let shrink = || put(Kind::Team, "pay", &json!({"owns": ["api.example/pay/v2"]}));
+    let plain = plan_with(&[
+        cors("marker"),
+        require_marker("api.example/pay"),
+        route("web.all", "/", &[]),
+    ]);
+    assert_eq!(plain.explain(&get("api.example/PAY")).policies.len(), 1);
+    let shrunk = apply(&plain, &[shrink()]);
+    assert_eq!(shrunk.explain(&get("api.example/pay")).policies.len(), 1);
+
+    let with_cors = apply(
+        &plain,
+        &[cors("web.cors"), route("web.all", "/", &["web.cors"])],
+    );
+    assert_eq!(with_cors.explain(&get("api.example/")).policies.len(), 1);
+    assert!(with_cors.explain(&get("api.example/PAY")).refused.is_some());
+    assert!(!is_accepted(&with_cors, shrink()));
+}
+
+#[test]
+fn a_route_from_kubernetes_is_closed_only_while_the_shares_expose_it_to_a_conflict() {
+    let origin = json!({
+        "kind": "HTTPRoute", "name": "cards/a", "created_s": 1, "rule": 0,
+        "listeners": [{"listener": "proxy-tls", "attached": true}],
+    });
+    let spec = json!({"policies": ["own"], "respond": {"status": 200}, "kubernetes": origin});
+    let mut plan = plan_with(&[
+        cors("marker"),
+        cors("own"),
+        require_marker("pay.example"),
+        put(Kind::Route, "k8s.prod.cards.a", &spec),
+    ]);
+    for (share, is_closed) in [("pay.example", false), ("pay.example/v2", true)] {
+        let team = || put(Kind::Team, "pay", &json!({"owns": [share]}));
+        assert!(is_accepted(&plan, team()));
+        plan = apply(&plan, &[team()]);
+        let policies = plan.explain(&get("free.example/")).policies;
+        assert_eq!(policies.is_empty(), is_closed, "{share}");
     }
 }
 

@@ -79,7 +79,7 @@ impl Search<'_, '_> {
         let routes = config
             .routes
             .iter()
-            .filter(|(_, entry)| config.policies_of(&entry.spec).contains(self.policy));
+            .filter(|(name, entry)| config.policies_of(name, &entry.spec).contains(self.policy));
 
         let mut warnings = Vec::new();
         for (route_name, entry) in routes.take(ROUTES_MAX) {
@@ -87,7 +87,7 @@ impl Search<'_, '_> {
                 warnings.extend(self.find_bypassed_policies(route_name, &entry.spec));
             }
 
-            let hosts = hosts_to_examine(config, &entry.spec);
+            let hosts = hosts_to_examine(config, route_name, &entry.spec);
             for host in hosts.into_iter().take(HOSTS_MAX) {
                 warnings.extend(self.examine_host(route_name, host, &required_hosts));
             }
@@ -121,7 +121,7 @@ impl Search<'_, '_> {
     /// Describes the policies of a route that the operations get around.
     fn find_bypassed_policies(&self, route_name: &Name, spec: &Route) -> Vec<String> {
         let mut warnings = Vec::new();
-        for policy_name in self.plan.config.policies_of(spec).names() {
+        for policy_name in self.plan.config.policies_of(route_name, spec).names() {
             if let Some(policy) = self.affected.policy(policy_name)
                 && let Some(description) = self
                     .operations
