@@ -3,10 +3,12 @@
 //!
 //! [`Gateway::start`] takes settings and a stream of configs, and starts a worker thread for each
 //! core. The modules are layers, from top to bottom: `server` accepts connections, `proxy` handles
-//! a request, and `plan` compiles configs and finds routes. Policy types come from a [`Catalog`].
+//! a request, and `plan` compiles configs and finds routes. `check` finds the errors and warnings
+//! of a change. Policy types come from a [`Catalog`].
 
 #![warn(clippy::too_many_lines)]
 
+mod check;
 #[doc(hidden)]
 pub mod fuzzing;
 mod gateway;
@@ -56,15 +58,11 @@ pub use upstream::{
     sources::{LookupFailure, NoInstance, Resolution, Source, SourceAnswers, Sources},
 };
 
-pub use gateway::{ConnectionCounts, Gateway, Installed, trial};
-pub use plan::{
-    Plan,
-    certificates::certificate_warnings,
-    check::{check, check_applied},
-    lost_hosts::UncoveredHost,
-    outranked::LostRequests,
-    reroutes::Effects,
-    sinks::Webhook,
+pub use check::{
+    certificates::certificate_warnings, check, check_applied, lost_hosts::UncoveredHost,
+    outranked::LostRequests, reroutes::Effects,
 };
+pub use gateway::{ConnectionCounts, Gateway, Installed, trial};
+pub use plan::{Plan, sinks::Webhook};
 pub use proxy::sinks::webhook::{WEBHOOK_TIMEOUT, WebhookFailure};
 pub use settings::{AuditLog, AuditPositions, Handovers, Options, Settings};

@@ -1,41 +1,25 @@
 //! A Plan: a config compiled for the data plane. It shares all unchanged parts with the previous
 //! Plan.
 
-mod affected;
-mod cancelled_fields;
-pub(crate) mod certificates;
-pub(crate) mod check;
-mod combinations;
 pub(crate) mod compose;
 pub(crate) mod explain;
-mod expressions;
-mod idle_caches;
-mod idle_policies;
 pub(crate) mod install;
 mod known_keys;
-pub(crate) mod lost_hosts;
 pub(crate) mod metrics;
-mod needs;
 pub(crate) mod new_path;
-pub(crate) mod outranked;
-mod own_routes;
-mod passed_canary;
+pub(crate) mod own_routes;
 pub(crate) mod paths;
 mod plain_http;
 pub(crate) mod required;
-pub(crate) mod reroutes;
 mod revocations;
 pub(crate) mod route;
 pub(crate) mod router;
-mod shared_keys;
-mod shared_limits;
 pub(crate) mod sinks;
 pub(crate) mod tcp;
-mod teams;
+pub(crate) mod teams;
 #[cfg(test)]
-mod testing;
+pub(crate) mod testing;
 mod underscores;
-mod warnings;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -149,7 +133,7 @@ pub struct Matched<'p> {
 
 impl<'p> Matched<'p> {
     /// Creates a match that is exempt from no requirement.
-    fn new(route: &'p Arc<CompiledRoute>, index: usize) -> Self {
+    pub(crate) fn new(route: &'p Arc<CompiledRoute>, index: usize) -> Self {
         Self {
             route,
             index,

@@ -15,7 +15,7 @@ use policy::host::{Compiler, GroupedPolicy};
 use upstream::compiled::CompiledUpstream;
 
 use self::stale::{dependent_policies, in_build_order, policies_with_changed_overrides};
-pub(super) use self::{
+pub(crate) use self::{
     routes::{compile_route, missing_upstreams},
     stale::{names_any, routes_with_secrets},
 };
@@ -196,7 +196,7 @@ impl Plan {
 
     /// Returns a Plan that finds the routes of `config`, but can't serve requests. Routes that
     /// can't be compiled stay unchanged.
-    pub(super) fn with_routes_of(&self, config: &Config) -> Plan {
+    pub(crate) fn with_routes_of(&self, config: &Config) -> Plan {
         let mut next = self.clone();
         next.install_routes(config, &mut Violations::default());
         next.config = config.clone();
@@ -377,7 +377,7 @@ impl Plan {
     }
 
     /// Compiles new and changed certificates, and returns their names. Removes deleted ones.
-    pub(super) fn install_certificates(
+    pub(crate) fn install_certificates(
         &mut self,
         config: &Config,
         violations: &mut Violations,

@@ -11,7 +11,7 @@ use crate::plan::{CompiledRoute, Matched, Plan, route::PolicyKinds, router::Rout
 
 /// The routes of all policies.
 #[derive(Clone)]
-pub(super) struct OwnRoutes {
+pub(crate) struct OwnRoutes {
     pub(super) all: Router,
     /// The routes with [`PolicyRoute::is_limited`].
     limited: Router,
@@ -26,7 +26,7 @@ impl OwnRoutes {
     }
 
     /// Compiles the routes of all policies of a config.
-    pub(super) fn compile(catalog: &Catalog, config: &Config) -> Result<Self, Vec<Violation>> {
+    pub(crate) fn compile(catalog: &Catalog, config: &Config) -> Result<Self, Vec<Violation>> {
         let mut routes = Self::new(RandomState::new());
         for (name, policy) in &config.policies {
             let Some(kind) = catalog.get(&policy.spec.kind) else {

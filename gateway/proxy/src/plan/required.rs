@@ -7,10 +7,6 @@
 //! Such a requirement is called *partial*. It is tested against all *readings* of a path: the ways
 //! in which a target could interpret the path.
 
-pub(super) mod bypasses;
-pub(super) mod headers;
-pub(super) mod ways;
-
 use std::{cell::LazyCell, sync::Arc};
 
 use gateway_core::{
@@ -152,7 +148,7 @@ fn describe_conflict(role: &str, first: &str, second: &str) -> String {
 }
 
 /// Returns the old and the new version of each requirement that differs between two configs.
-pub(super) fn changed(old: &Config, new: &Config) -> Vec<Arc<Requirement>> {
+pub(crate) fn changed(old: &Config, new: &Config) -> Vec<Arc<Requirement>> {
     let mut versions = Vec::new();
     for diff in old.requirements.diff(&new.requirements) {
         match diff {
@@ -190,7 +186,7 @@ pub(crate) fn routes_moved_by_teams<'c>(
 }
 
 /// Reports the errors in all requirements that depend on the types of their policies.
-pub(super) fn check(kinds: &PolicyKinds<'_>, violations: &mut Violations) {
+pub(crate) fn check(kinds: &PolicyKinds<'_>, violations: &mut Violations) {
     for (name, entry) in &kinds.config.requirements {
         let path = format!("requirements.{name}.policies");
         kinds.check_list(&entry.spec.policies, &path, violations);
@@ -209,7 +205,7 @@ impl<'p> Matched<'p> {
     /// Tests a request against the partial requirements of its route. `path` is the path that the
     /// target gets.
     #[inline]
-    pub(super) fn with_exemptions(self, host: &str, path: &str) -> Result<Self, Unrouted> {
+    pub(crate) fn with_exemptions(self, host: &str, path: &str) -> Result<Self, Unrouted> {
         match self.route.partial_requirements() {
             Some(partial) => Ok(Self {
                 exempt: partial.find_exemptions(host, path)?,
@@ -258,7 +254,7 @@ impl<'p> Matched<'p> {
 
 impl Plan {
     /// Returns the first requirement that needs this policy for a request.
-    pub(super) fn required_by(
+    pub(crate) fn required_by(
         &self,
         matched: Matched<'_>,
         policy: &Name,

@@ -3,7 +3,7 @@
 
 mod canary;
 mod conditions;
-pub(super) mod generated;
+pub(crate) mod generated;
 mod kinds;
 mod rare;
 mod team;

@@ -16,7 +16,7 @@ impl Plan {
     }
 
     /// True if a caller with this scope may see the request. Its path is as the client sent it.
-    pub(super) fn is_in_scope(&self, head: &Head<'_>, scope: &Scope) -> bool {
+    pub(crate) fn is_in_scope(&self, head: &Head<'_>, scope: &Scope) -> bool {
         let normalised = path::normalise(head.path);
         let path = normalised.as_deref().unwrap_or(head.path);
         scope.is_all() || self.router.team_of(head.host, path) == scope.team()
@@ -24,7 +24,7 @@ impl Plan {
 
     /// Returns the Plan of [`Config::part_for_team`](model::Config::part_for_team). It finds the
     /// routes of the team, but can't serve requests.
-    pub(super) fn part_for_team(&self, team: &Name) -> Plan {
+    pub(crate) fn part_for_team(&self, team: &Name) -> Plan {
         let config = self.config.part_for_team(team, &self.catalog);
         let mut routes = OrdMap::new();
         let mut raw_routes = 0;
@@ -53,7 +53,7 @@ impl Plan {
 
 /// Returns the name of an object, or `platform` or `kubernetes` if it is outside the scope. No
 /// object of a team can have these names, because they have no dot.
-pub(super) fn visible_name(name: &Name, scope: &Scope) -> Name {
+pub(crate) fn visible_name(name: &Name, scope: &Scope) -> Name {
     if scope.includes(name.as_str()) {
         return name.clone();
     }
@@ -67,7 +67,7 @@ pub(super) fn visible_name(name: &Name, scope: &Scope) -> Name {
 
 /// Returns a violation as a team may read it. `visible` are the violations of the same change in
 /// the team's part of the config.
-pub(super) fn redact(violation: Violation, visible: &[Violation], team: &Name) -> Violation {
+pub(crate) fn redact(violation: Violation, visible: &[Violation], team: &Name) -> Violation {
     if visible.contains(&violation) {
         return violation;
     }

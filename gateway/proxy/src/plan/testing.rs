@@ -4,7 +4,7 @@ use model::{Kind, Name, Op, document::canonical};
 use serde_json::Value;
 
 /// Returns the operation that stores an object, without checking it.
-pub(super) fn put(kind: Kind, name: &str, spec: &Value) -> Op {
+pub(crate) fn put(kind: Kind, name: &str, spec: &Value) -> Op {
     Op::Put {
         kind,
         name: Name::new(name).unwrap(),

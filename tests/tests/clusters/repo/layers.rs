@@ -534,6 +534,7 @@ const GATEWAY_LAYERS: &[&str] = &[
     "server",
     "proxy",
     "settings",
+    "check",
     "plan",
     "test_faults",
 ];

@@ -25,7 +25,7 @@ fn violations_of_route(route: &str) -> Vec<Violation> {
         &change,
         &policies_standard::standard(),
     ));
-    violations.extend(crate::plan::check::check(
+    violations.extend(crate::check(
         &policies_standard::standard(),
         &config,
         &change,

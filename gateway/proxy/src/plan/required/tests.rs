@@ -83,7 +83,7 @@ fn a_request_never_has_two_policies_of_a_type_that_allows_one() {
         json!({}),
     );
     let more = change(&cached, json!({}), json!({"all": {"policies": ["long"]}}));
-    let violations = crate::plan::check::check(&catalog, &cached, &more);
+    let violations = crate::check(&catalog, &cached, &more);
     assert_eq!(violations[0].path, "routes.r.policies");
     assert!(
         violations[0]
@@ -132,8 +132,7 @@ fn a_required_policy_can_not_be_deleted_or_get_a_type_that_needs_no_route() {
     let doc = r#"{"type":"token-issuer","host":"a.example","audience":["a"]}"#
         .as_bytes()
         .into();
-    let violations =
-        crate::plan::check::check(&catalog, &config, &only(Op::Put { kind, name, doc }));
+    let violations = crate::check(&catalog, &config, &only(Op::Put { kind, name, doc }));
     assert_eq!(violations[0].path, "requirements.all.policies[0]");
 }
 

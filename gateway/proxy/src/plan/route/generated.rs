@@ -33,7 +33,7 @@ impl CompiledRoute {
 /// Refuses a generated route that uses an upstream or policy from gwctl, and changes a header in
 /// which the gateway describes the caller. These targets rely on such headers, and the route's
 /// author is not their owner.
-pub(in crate::plan) fn check_headers(name: &Name, route: &Route, violations: &mut Violations) {
+pub(crate) fn check_headers(name: &Name, route: &Route, violations: &mut Violations) {
     let mut referenced = route.all_upstreams().chain(&route.policies);
     if route.kubernetes.is_none() || referenced.all(Name::belongs_to_controller) {
         return;

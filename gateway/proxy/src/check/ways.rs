@@ -11,9 +11,9 @@ use model::{
     template,
 };
 
-use crate::plan::{
-    Matched, Plan,
-    reroutes::invented::{ANY_VALUE, paths_with_prefix},
+use crate::{
+    check::reroutes::invented::{ANY_VALUE, paths_with_prefix},
+    plan::{Matched, Plan},
 };
 
 /// The variable for all segments after a prefix.
@@ -185,7 +185,7 @@ pub(super) fn target_paths<'p>(
 /// path may end early. Returns `None` if it contradicts `from`.
 ///
 /// For example, `/users/7` from `/users/{id}` to `/v1/{id}` is `/v1/7`.
-pub(in crate::plan) fn translate(path: &str, from: &str, to: &str) -> Option<String> {
+pub(super) fn translate(path: &str, from: &str, to: &str) -> Option<String> {
     let mut values = Vec::new();
     // The last variable gets the whole rest of the path.
     let segments = path.splitn(from.split('/').count(), '/');

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use model::{Kind, Name};
 
-use crate::plan::affected::Affected;
+use crate::check::affected::Affected;
 
 /// Returns a warning for each shared limit that is on a route, or that a group overrides.
 /// `changed` are the objects of the change.

@@ -1,5 +1,24 @@
 //! Checks a change for errors that only the data plane can detect, before the change is proposed to
-//! the cluster.
+//! the cluster. The modules also find the warnings about a change, and its effects on requests.
+
+mod affected;
+mod bypasses;
+mod cancelled_fields;
+pub(crate) mod certificates;
+mod combinations;
+mod expressions;
+mod idle_caches;
+mod idle_policies;
+pub(crate) mod lost_hosts;
+mod needs;
+pub(crate) mod outranked;
+mod passed_canary;
+mod required_headers;
+pub(crate) mod reroutes;
+mod shared_keys;
+mod shared_limits;
+mod warnings;
+mod ways;
 
 use std::collections::BTreeSet;
 
@@ -18,14 +37,16 @@ use upstream::{
     connection::transport,
 };
 
-use crate::plan::{
-    affected::{Affected, dependent_policies},
-    certificates, combinations, install,
-    own_routes::OwnRoutes,
-    passed_canary, required,
-    route::{PolicyKinds, generated},
-    sinks::Sinks,
-    teams,
+use crate::{
+    check::affected::{Affected, dependent_policies},
+    plan::{
+        install,
+        own_routes::OwnRoutes,
+        required,
+        route::{PolicyKinds, generated},
+        sinks::Sinks,
+        teams,
+    },
 };
 
 /// The kinds of objects whose changes can break a policy that refers to them. For example, a secret

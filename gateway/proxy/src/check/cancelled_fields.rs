@@ -9,7 +9,7 @@ use model::{
     upstream::{Balance, HashKey, Sticky},
 };
 
-use crate::plan::affected::Affected;
+use crate::check::affected::Affected;
 
 /// The objects that a change puts or deletes.
 type Changed<'c> = BTreeSet<(Kind, &'c Name)>;

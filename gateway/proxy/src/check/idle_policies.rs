@@ -3,7 +3,7 @@
 use http::{HeaderMap, HeaderValue, Method, header};
 use model::{Name, Route, route::PathMatch};
 
-use crate::plan::{Plan, affected::Affected};
+use crate::{check::affected::Affected, plan::Plan};
 
 /// Returns the warnings for the affected routes. `new_plan` returns the plan with the new routes,
 /// which is built only if it is needed.

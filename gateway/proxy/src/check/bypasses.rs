@@ -17,11 +17,12 @@ use model::{Config, HostPattern, Kind, Name, cluster::Role, drain::canonical_add
 use policy::Stage;
 
 use super::ways::{Way, target_paths};
-use crate::plan::{
-    Matched, Plan,
-    reroutes::invented::{ConditionValues, example_host, meet_conditions},
-    route::PolicyKinds,
-    warnings::{hosts_to_examine, runs},
+use crate::{
+    check::{
+        reroutes::invented::{ConditionValues, example_host, meet_conditions},
+        warnings::{hosts_to_examine, runs},
+    },
+    plan::{Matched, Plan, route::PolicyKinds},
 };
 
 /// The search ends after this many ways and requests, because their number can be quadratic.
@@ -53,7 +54,7 @@ struct Probe<'p> {
 
 /// Returns a warning for each route that gets around a requirement. `is_new` selects the
 /// requirements, routes and upstreams that are worth a warning.
-pub(in crate::plan) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> bool) -> Vec<String> {
+pub(super) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> bool) -> Vec<String> {
     let config = &plan.config;
     let all_ways = Way::by_upstream(plan, is_new);
     let tcp_routes = tcp_routes_by_upstream(config);

@@ -7,11 +7,11 @@ use http::HeaderName;
 use model::{Name, Owner, Route};
 use policy::{CONSUMER_HEADER, Stage};
 
-use crate::plan::affected::Affected;
+use crate::check::affected::Affected;
 
 /// Refuses a team's route that changes a request header which a required policy sets. The
 /// platform's routes may do so, because the platform also owns the requirements.
-pub(in crate::plan) fn check(
+pub(super) fn check(
     affected: &Affected<'_>,
     name: &Name,
     route: &Route,

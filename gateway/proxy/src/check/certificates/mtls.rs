@@ -10,7 +10,7 @@ use super::{
     changes_user_certificate,
     hosts::{DEFAULT_HOST, HostCertificate, Hosts, names_host},
 };
-use crate::plan::{affected::Affected, route::PolicyKinds};
+use crate::{check::affected::Affected, plan::route::PolicyKinds};
 
 /// The problems that a change adds. Older problems block no change, such as a renewal.
 #[derive(Default)]
@@ -84,7 +84,7 @@ pub(super) fn review(before: &Config, affected: &Affected<'_>, ops: &[Op]) -> Pr
 
 /// Returns a warning for each affected route that relies on the mTLS of a host, but also matches
 /// hosts without mTLS.
-pub(in crate::plan) fn wider_routes(affected: &Affected<'_>) -> Vec<String> {
+pub(in crate::check) fn wider_routes(affected: &Affected<'_>) -> Vec<String> {
     if affected.routes.is_empty() || !has_mtls(affected.kinds.config) {
         return Vec::new();
     }

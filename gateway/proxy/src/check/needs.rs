@@ -15,7 +15,10 @@ use policy::{
     host::{Fact, request_facts},
 };
 
-use crate::plan::{CompiledRoute, Plan, affected::Affected};
+use crate::{
+    check::affected::Affected,
+    plan::{CompiledRoute, Plan},
+};
 
 /// Refuses a route that names a policy whose rule would let all requests pass. A required policy
 /// only causes a warning, because its requirement may also cover public routes.

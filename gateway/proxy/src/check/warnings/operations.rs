@@ -13,7 +13,10 @@ use model::{Name, Route};
 use policy::{Operations, Stage};
 
 use super::{HOSTS_MAX, ROUTES_MAX, hosts_to_examine, runs};
-use crate::plan::{Matched, Plan, affected::Affected};
+use crate::{
+    check::affected::Affected,
+    plan::{Matched, Plan},
+};
 
 /// Returns the warnings for all policies with operations. `new_plan` returns the Plan with the new
 /// routes, which is built only if it is needed.

@@ -12,14 +12,15 @@ use gateway_core::{
 use http::{HeaderMap, Method};
 use model::{Config, Kind, Name, Op, Route, check::foreign_syntax};
 
-use crate::plan::{
-    Matched, Plan,
-    affected::Affected,
-    cancelled_fields, certificates, combinations, expressions, idle_caches, idle_policies, needs,
-    outranked::{self, LostRequests},
-    required::bypasses,
-    route::PolicyKinds,
-    shared_keys, shared_limits,
+use crate::{
+    check::{
+        affected::Affected,
+        bypasses, cancelled_fields, certificates, combinations, expressions, idle_caches,
+        idle_policies, needs,
+        outranked::{self, LostRequests},
+        shared_keys, shared_limits,
+    },
+    plan::{Matched, Plan, route::PolicyKinds},
 };
 
 /// The maximum number of routes that one check examines or reports.

@@ -15,11 +15,12 @@ use gateway_core::message::matcher::Head;
 use model::Name;
 
 use self::{claim::Claim, overlaps::ClaimIndex};
-use crate::plan::{
-    Matched, Plan,
-    affected::Affected,
-    reroutes::{find_lost, invented::ANY_HOST, protections},
-    route::PolicyKinds,
+use crate::{
+    check::{
+        affected::Affected,
+        reroutes::{find_lost, invented::ANY_HOST, protections},
+    },
+    plan::{Matched, Plan, route::PolicyKinds},
 };
 
 /// The number of pairs can be quadratic, so the search has a budget. Comparing a pair is one step.

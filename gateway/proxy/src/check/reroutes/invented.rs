@@ -21,12 +21,12 @@ use model::{
 };
 use regex_syntax::hir::{Hir, HirKind};
 
-use crate::plan::required::{self, ways::translate};
+use crate::{check::ways::translate, plan::required};
 
 /// The host of requests for routes without hosts (RFC 6761, section 6.4).
-pub(in crate::plan) const ANY_HOST: &str = "any.invalid";
+pub(in crate::check) const ANY_HOST: &str = "any.invalid";
 /// The value of path variables, and of headers and parameters that only need to be present.
-pub(in crate::plan) const ANY_VALUE: &str = "1";
+pub(in crate::check) const ANY_VALUE: &str = "1";
 /// The maximum number of (route, share of a requirement) pairs that get requests.
 const SHARES_MAX: usize = 10_000;
 /// The maximum size of the text for a repetition in a regular expression.
@@ -190,7 +190,7 @@ fn visit_route(
 }
 
 /// Returns a host that fits an exact name, a wildcard, or the empty pattern for all hosts.
-pub(in crate::plan) fn example_host(pattern: &str) -> String {
+pub(in crate::check) fn example_host(pattern: &str) -> String {
     if pattern.is_empty() {
         ANY_HOST.to_owned()
     } else {
@@ -211,7 +211,7 @@ fn matching_paths(condition: Option<&PathMatch>) -> Vec<String> {
 }
 
 /// Returns paths that differ as much as a condition allows. Some may not meet the condition.
-pub(in crate::plan) fn varied_paths(condition: Option<&PathMatch>) -> Vec<String> {
+pub(in crate::check) fn varied_paths(condition: Option<&PathMatch>) -> Vec<String> {
     let mut paths = match condition {
         Some(PathMatch::Regex(regex)) => regex_paths(regex, VARIANTS),
         _ => matching_paths(condition),
@@ -232,7 +232,7 @@ pub(in crate::plan) fn varied_paths(condition: Option<&PathMatch>) -> Vec<String
 }
 
 /// Replaces the invented values in a path, which can collide with the literals of a route.
-pub(in crate::plan) fn with_rare_values(path: &str) -> String {
+pub(in crate::check) fn with_rare_values(path: &str) -> String {
     let segments = path.split('/').map(|segment| {
         if segment == ANY_VALUE {
             RARE_VALUE
@@ -262,21 +262,21 @@ fn regex_paths(regex: &str, variants: usize) -> Vec<String> {
 }
 
 /// Returns the prefix and a path below it, because an exact route may take the prefix itself.
-pub(in crate::plan) fn paths_with_prefix(prefix: &str) -> Vec<String> {
+pub(in crate::check) fn paths_with_prefix(prefix: &str) -> Vec<String> {
     let prefix = prefix.trim_end_matches('/');
     let itself = if prefix.is_empty() { "/" } else { prefix };
     vec![itself.to_owned(), format!("{prefix}/{ANY_VALUE}")]
 }
 
 /// The parts of a request, besides its method, host and path, that a match can have conditions for.
-pub(in crate::plan) struct ConditionValues {
-    pub(in crate::plan) headers: HeaderMap,
-    pub(in crate::plan) query: String,
-    pub(in crate::plan) arrival: Arrival,
+pub(in crate::check) struct ConditionValues {
+    pub(in crate::check) headers: HeaderMap,
+    pub(in crate::check) query: String,
+    pub(in crate::check) arrival: Arrival,
 }
 
 /// Returns values that meet the conditions of a match, or `None` if no value is found for one.
-pub(in crate::plan) fn meet_conditions(matcher: &Match) -> Option<ConditionValues> {
+pub(in crate::check) fn meet_conditions(matcher: &Match) -> Option<ConditionValues> {
     let mut headers = HeaderMap::new();
     for (name, condition) in &matcher.headers {
         if let ExampleValue::Present(value) = matching_value(condition)? {

@@ -17,7 +17,10 @@ use model::{
 };
 use policy::Stage;
 
-use crate::plan::{Matched, Plan, affected::Affected, route::PolicyKinds, teams::visible_name};
+use crate::{
+    check::affected::Affected,
+    plan::{Matched, Plan, route::PolicyKinds, teams::visible_name},
+};
 
 /// The maximum number of (old route, new route) pairs in each list of a report.
 const PAIRS_MAX: usize = 100;

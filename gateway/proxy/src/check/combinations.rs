@@ -6,7 +6,10 @@ use gateway_core::support::violations::Violations;
 use model::{Config, Kind, Name, PolicyCatalog, Route};
 use policy::{Declaration, Stage, credential_source::CredentialSource};
 
-use crate::plan::{affected::Affected, install, needs, required};
+use crate::{
+    check::{affected::Affected, needs, required_headers},
+    plan::install,
+};
 
 /// Checks the routes that a change of the config `before` affects.
 pub(super) fn check(before: &Config, affected: &Affected<'_>, violations: &mut Violations) {
@@ -58,7 +61,7 @@ impl Affected<'_> {
     fn check_route(&self, name: &Name, route: &Route, violations: &mut Violations) {
         self.check_authenticators(name, route, violations);
         self.check_response_headers(name, route, violations);
-        required::headers::check(self, name, route, violations);
+        required_headers::check(self, name, route, violations);
     }
 
     /// Returns the policies of a route that run in this stage, in their order.

@@ -14,12 +14,11 @@ use model::{
     route::{Listener, Match, PathMatch, ValueMatch},
 };
 
-use crate::plan::{
-    Action, CompiledRoute, Matched,
-    reroutes::invented::{
+use crate::{
+    check::reroutes::invented::{
         ConditionValues, example_host, meet_conditions, varied_paths, with_rare_values,
     },
-    router,
+    plan::{Action, CompiledRoute, Matched, router},
 };
 
 /// The methods that are tried for a match without methods. `TRACE` stands for all others.

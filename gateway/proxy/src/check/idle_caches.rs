@@ -3,7 +3,7 @@
 use model::Name;
 use policy::{Dependence, Stage};
 
-use crate::plan::{CompiledRoute, affected::Affected};
+use crate::{check::affected::Affected, plan::CompiledRoute};
 
 /// A reason why responses differ between requests: the route or a policy depends on the caller or
 /// on the request. The fields are in order of importance, so the greatest value is the cause to
