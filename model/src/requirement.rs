@@ -240,18 +240,22 @@ impl<'c> RoutePolicies<'c> {
         }
     }
 
-    /// Returns each policy that runs for some request of the route, once. The policies that only
-    /// requirements name come first.
+    /// Returns each policy that runs for some request of the route, once. The required policies
+    /// come first, also if the route lists them, so that a route can't change their order.
     pub fn names(&self) -> Vec<&'c Name> {
         let mut names: Vec<&'c Name> = Vec::new();
         for &RouteRequirement { spec, .. } in &self.requirements {
             for name in &spec.policies {
-                if !self.listed.contains(name) && !names.contains(&name) {
+                if !names.contains(&name) {
                     names.push(name);
                 }
             }
         }
-        names.extend(self.listed);
+        for name in self.listed {
+            if self.required_by(name).next().is_none() {
+                names.push(name);
+            }
+        }
         names
     }
 

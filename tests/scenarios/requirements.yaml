@@ -57,3 +57,13 @@ steps:
   - {send: "GET /?q=%3Cscript%3Ealert(1)%3C/script%3E", host: www.example, expect: {status: 200, seen: []}}
   - apply: {version: 1, requirements: {baseline: {policies: [shield]}}}
   - {send: "GET /?q=%3Cscript%3Ealert(1)%3C/script%3E", host: www.example, expect: {status: 403, seen: []}}
+
+  # The list of a route does not move a required policy, which is the last to change the response.
+  - apply:
+      version: 1
+      policies:
+        frames: {type: transform, response: {headers: {set: {x-frame-options: DENY}}}}
+        embed: {type: transform, response: {headers: {remove: [x-frame-options]}}}
+      requirements: {frames: {for: [embed.example], policies: [frames]}}
+      routes: {embed: {hosts: [embed.example], policies: [embed, frames], upstream: blue}}
+  - {send: GET /, host: embed.example, expect: {status: 200, headers: {x-frame-options: DENY}}}

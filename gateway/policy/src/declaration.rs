@@ -65,12 +65,27 @@ pub struct Declaration {
     /// and `apply` requires `protocol: http2` of them.
     pub http2_upstreams: Vec<Name>,
     /// The request headers that the policy sets or adds, besides `identity_headers`. If the policy
-    /// is required, the routes of teams can't change headers of either list.
+    /// is required, a route must not undo these or its other declared changes (docs/adr/0103).
     pub written_request_headers: Vec<HeaderName>,
     /// The request headers that the policy removes or replaces, besides credentials.
     pub removed_request_headers: Vec<HeaderName>,
     /// The headers that the policy writes into responses. `cors` exposes them.
     pub response_headers: Vec<HeaderName>,
+    /// The response headers that the policy removes or replaces, even if another policy wrote them.
+    pub removed_response_headers: Vec<HeaderName>,
+    /// True if another service decides which request headers the policy changes. The headers in
+    /// which the gateway describes the client are never among them.
+    pub changes_any_request_header: bool,
+    /// True if another service decides which response headers the policy changes.
+    pub changes_any_response_header: bool,
+    /// The query parameters that the policy sets, adds or removes.
+    pub changed_parameters: Vec<String>,
+    /// True if the policy can set, move or remove members of request bodies.
+    pub changes_request_body: bool,
+    /// True if the policy can set, move or remove members of response bodies.
+    pub changes_response_body: bool,
+    /// True if the headers or the status that the policy writes can depend on the response body.
+    pub reveals_response_body: bool,
     /// The request headers that distinguish all responses of the route. They are added to `Vary`.
     pub varies_by: Vec<HeaderName>,
     /// What the policy's changes to messages depend on, besides the URL.

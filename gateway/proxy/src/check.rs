@@ -13,10 +13,10 @@ pub(crate) mod lost_hosts;
 mod needs;
 pub(crate) mod outranked;
 mod passed_canary;
-mod required_headers;
 pub(crate) mod reroutes;
 mod shared_keys;
 mod shared_limits;
+mod undone_policies;
 mod warnings;
 mod ways;
 
@@ -39,14 +39,7 @@ use upstream::{
 
 use crate::{
     check::affected::{Affected, dependent_policies},
-    plan::{
-        install,
-        own_routes::OwnRoutes,
-        required,
-        route::{PolicyKinds, generated},
-        sinks::Sinks,
-        teams,
-    },
+    plan::{install, own_routes::OwnRoutes, required, route::PolicyKinds, sinks::Sinks, teams},
 };
 
 /// The kinds of objects whose changes can break a policy that refers to them. For example, a secret
@@ -162,6 +155,7 @@ fn find_violations(
         .with_routes_moved_by_teams(config);
     certificates::check(config, &affected, change, &mut violations);
     combinations::check(config, &affected, &mut violations);
+    undone_policies::check(config, &affected, &change.ops, &mut violations);
 
     let mut violations = violations.into_vec();
     violations.sort();
@@ -199,7 +193,7 @@ fn check_route(
     let Some(entry) = after.routes.get(name) else {
         return;
     };
-    generated::check_headers(name, &entry.spec, violations);
+    undone_policies::check_reserved_headers(name, &entry.spec, violations);
     passed_canary::check(before, after, name, violations);
     if let Err(errors) = install::compile_route(catalog, name, entry, after) {
         violations.extend(errors);

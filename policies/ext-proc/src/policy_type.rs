@@ -9,7 +9,7 @@ use policy::{
 
 use crate::{
     request,
-    spec::{Processor, Spec},
+    spec::{Mode, Processor, Spec},
 };
 
 /// A shared handle to the policy. An exchange holds it, because it can outlive a config change.
@@ -40,11 +40,16 @@ impl Policy for ExtProc {
 
     fn declare(&self) -> Declaration {
         let http2_upstreams = vec![self.0.upstream.clone()];
+        let [request, response] = self.0.modes;
         // A processor may change anything, so this declaration is incomplete. The policy chain
         // then finds the changes by comparing each request before and after this policy.
         Declaration {
             http2_upstreams,
             marks_personal_responses: true,
+            changes_any_request_header: request != Mode::None,
+            changes_any_response_header: response != Mode::None,
+            changes_request_body: request.includes_body(),
+            changes_response_body: response.includes_body(),
             ..Declaration::default()
         }
     }

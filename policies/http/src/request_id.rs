@@ -119,6 +119,7 @@ impl Policy for RequestId {
 
     fn declare(&self) -> Declaration {
         let mut declaration = Declaration::complete();
+        declaration.written_request_headers = vec![self.header.clone()];
         if self.accept {
             declaration.reads = vec![self.header.clone()];
         }

@@ -17,8 +17,8 @@ use expression::COST_ON_HELPER;
 use http::{HeaderValue, Method, StatusCode, header};
 use model::{Code, Name, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Content, DIAGNOSTIC, Declaration, Error, Exchange, FieldNames,
-    Policy, PolicyType, Reason, Refusal, Review, Stage, StartContext, Upload, Verdict, Violations,
+    BuildContext, BuildResult, Content, DIAGNOSTIC, Declaration, Error, Exchange, Policy,
+    PolicyType, Reason, Refusal, Review, Stage, StartContext, Upload, Verdict, Violations,
     facts::{self, MessageFacts, RequestCopy},
     helper,
     message::new_body::{ChangeVersion, correct_request},
@@ -217,30 +217,7 @@ impl Policy for Transform {
 
     fn declare(&self) -> Declaration {
         let mappings = self.request.iter().chain(&self.response);
-        Declaration {
-            written_request_headers: self
-                .request
-                .iter()
-                .flat_map(|mapping| mapping.written_headers())
-                .cloned()
-                .collect(),
-            removed_request_headers: self
-                .request
-                .iter()
-                .flat_map(|mapping| mapping.removed_headers())
-                .cloned()
-                .collect(),
-            response_headers: self
-                .response
-                .iter()
-                .flat_map(|mapping| mapping.written_headers())
-                .cloned()
-                .collect(),
-            reads_content: self.request.is_some(),
-            field_names: self
-                .request
-                .as_ref()
-                .map_or(FieldNames::Unused, |mapping| mapping.field_names),
+        let mut declaration = Declaration {
             variables: mappings
                 .clone()
                 .flat_map(|mapping| mapping.variables.clone())
@@ -250,7 +227,22 @@ impl Policy for Transform {
                 .max()
                 .unwrap_or_default(),
             ..Declaration::complete()
+        };
+        if let Some(request) = &self.request {
+            declaration.written_request_headers = request.written_headers().cloned().collect();
+            declaration.removed_request_headers = request.removed_headers().to_vec();
+            declaration.changed_parameters = request.query.parameters().cloned().collect();
+            declaration.changes_request_body = request.changes_body();
+            declaration.reads_content = true;
+            declaration.field_names = request.field_names;
         }
+        if let Some(response) = &self.response {
+            declaration.response_headers = response.written_headers().cloned().collect();
+            declaration.removed_response_headers = response.removed_headers().to_vec();
+            declaration.changes_response_body = response.changes_body();
+            declaration.reveals_response_body = response.head_needs_body;
+        }
+        declaration
     }
 }
 

@@ -88,6 +88,11 @@ impl CompiledQuery {
         self.removed.is_empty() && self.added.is_empty()
     }
 
+    /// Returns the names of the parameters that are set, added or removed.
+    pub fn parameters(&self) -> impl Iterator<Item = &String> {
+        self.added.iter().map(|(name, _)| name).chain(&self.removed)
+    }
+
     /// Returns the variables that the expressions read.
     pub fn names(&self) -> impl Iterator<Item = &Name> {
         self.added.iter().flat_map(|(_, text)| match text {

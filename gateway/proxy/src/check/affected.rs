@@ -2,7 +2,7 @@
 //!
 //! `model::Dependencies` answers a wider question: it visits every route, and also follows
 //! upstreams and secrets. This search runs for each `apply`, so it visits all routes only if a
-//! policy, a requirement, a team, or a team's upstream with `headers` is affected.
+//! policy, a requirement or a team is affected.
 
 use std::{
     cell::RefCell,
@@ -93,8 +93,8 @@ fn find_changed_policies<'a>(
     policies
 }
 
-/// Returns the routes that `ops` put, the routes of changed teams, the routes to a team's changed
-/// upstream with `headers`, and the routes with a policy in `changed_policies`.
+/// Returns the routes that `ops` put, the routes of changed teams, and the routes with a policy in
+/// `changed_policies`.
 fn find_affected_routes<'c>(
     config: &'c Config,
     ops: &[Op],
@@ -108,7 +108,6 @@ fn find_affected_routes<'c>(
     let changed_teams: BTreeSet<&Name> = changed_names(ops, Kind::Team).collect();
     let mut changed_routes: BTreeSet<&Name> = changed_names(ops, Kind::Route).collect();
     changed_routes.extend(config.routes_of_teams(|team| changed_teams.contains(team)));
-    changed_routes.extend(routes_with_upstream_headers(config, ops));
     if changed_policies.is_empty() {
         return changed_routes
             .iter()
@@ -128,32 +127,6 @@ fn find_affected_routes<'c>(
             changed_routes.contains(name) || has_changed_policy(name, &entry.spec)
         })
         .collect()
-}
-
-/// Returns the routes to a team's upstream that `ops` put with `headers`. These could replace the
-/// headers of a required policy.
-fn routes_with_upstream_headers<'c>(config: &'c Config, ops: &[Op]) -> Vec<&'c Name> {
-    let mut upstreams = BTreeSet::new();
-    for name in changed_names(ops, Kind::Upstream) {
-        if config.owner(name.as_str()).team().is_some()
-            && let Some(entry) = config.upstreams.get(name)
-            && !entry.spec.headers.is_empty()
-        {
-            upstreams.insert(name);
-        }
-    }
-    if upstreams.is_empty() {
-        return Vec::new();
-    }
-
-    let mut routes = Vec::new();
-    for (name, entry) in &config.routes {
-        let mut used = entry.spec.all_upstreams();
-        if used.any(|upstream| upstreams.contains(upstream)) {
-            routes.push(name);
-        }
-    }
-    routes
 }
 
 /// Returns the policies that refer to a changed object whose kind is in `kinds`.

@@ -7,7 +7,7 @@ use model::{Config, Kind, Name, PolicyCatalog, Route};
 use policy::{Declaration, Stage, credential_source::CredentialSource};
 
 use crate::{
-    check::{affected::Affected, needs, required_headers},
+    check::{affected::Affected, needs},
     plan::install,
 };
 
@@ -61,7 +61,6 @@ impl Affected<'_> {
     fn check_route(&self, name: &Name, route: &Route, violations: &mut Violations) {
         self.check_authenticators(name, route, violations);
         self.check_response_headers(name, route, violations);
-        required_headers::check(self, name, route, violations);
     }
 
     /// Returns the policies of a route that run in this stage, in their order.

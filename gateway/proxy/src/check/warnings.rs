@@ -18,7 +18,7 @@ use crate::{
         bypasses, cancelled_fields, certificates, combinations, expressions, idle_caches,
         idle_policies, needs,
         outranked::{self, LostRequests},
-        shared_keys, shared_limits,
+        shared_keys, shared_limits, undone_policies,
     },
     plan::{Matched, Plan, route::PolicyKinds},
 };
@@ -93,6 +93,7 @@ impl Plan {
         warnings.extend(expressions::warnings(&self.catalog, after, ops));
 
         warnings.extend(capped(combinations::closed_routes(affected, changed)));
+        warnings.extend(capped(undone_policies::warnings(affected, ops)));
         warnings.extend(capped(idle_caches::warnings(affected)));
         warnings.extend(capped(needs::missing_facts(affected, self)));
         warnings.extend(capped(needs::missing_http2(affected, ops)));

@@ -147,6 +147,17 @@ impl Cluster {
         self.translation = self.translator.translate(&self.objects, &self.phalanx);
     }
 
+    /// Puts an object with gwctl. Like the controller, this then checks all routes again.
+    pub(crate) fn put(&mut self, kind: Kind, name: &str, spec: &Value) {
+        self.phalanx.config = self.phalanx.config.with_ops(&[Op::Put {
+            kind,
+            name: Name::new(name).unwrap(),
+            doc: document::canonical(spec),
+        }]);
+        self.translator = self.phalanx.translator();
+        self.apply(&[]);
+    }
+
     /// Returns the generated object `k8s.prod.NAME`, or null.
     pub(crate) fn generated(&self, kind: Kind, name: &str) -> Value {
         let generated = self

@@ -138,6 +138,28 @@ fn a_rule_with_objects_from_gwctl_cannot_forge_the_caller() {
 }
 
 #[test]
+fn only_the_rule_that_undoes_a_required_policy_is_closed() {
+    let rule =
+        |header: &str| json!({"filters": [set_header(header, "a")], "backendRefs": [orders()]});
+    let route = route("shop/a", json!([rule("X-Consumer"), rule("X-Team")]));
+    let mut cluster = Cluster::new();
+    cluster.apply(std::slice::from_ref(&route));
+    cluster.put(Kind::Policy, "keys", &json!({"type": "api-key"}));
+    cluster.put(Kind::Requirement, "all", &json!({"policies": ["keys"]}));
+
+    let generated = |name: &str| cluster.generated(Kind::Route, name);
+    assert_eq!(generated("shop.a.http-0")["respond"]["status"], 500);
+    assert_eq!(generated("shop.a.http-1")["upstream"], UPSTREAM);
+
+    let parent = &cluster.status(&route)["parents"][0];
+    assert_eq!(
+        condition(parent, "PartiallyInvalid"),
+        "True UnsupportedValue"
+    );
+    assert!(parent.to_string().contains("keys (required by all)"));
+}
+
+#[test]
 fn large_weights_keep_their_proportions() {
     let backend = |weight: u32| json!({"name": "orders", "port": 8080, "weight": weight});
     let (route, _) =

@@ -45,7 +45,7 @@ pub(super) struct Mapping {
     body: BodyChange,
     status: Option<Program>,
     headers: CompiledHeaders,
-    query: CompiledQuery,
+    pub(super) query: CompiledQuery,
     /// True if the body is changed, or an expression reads it.
     pub(super) reads_body: bool,
     /// True if the status, the headers or the condition read the body.

@@ -2,10 +2,7 @@
 
 use std::sync::Arc;
 
-use gateway_core::{
-    message::{headers::is_reserved, matcher::Head},
-    support::violations::Violations,
-};
+use gateway_core::message::matcher::Head;
 use model::{Entry, Name, Objects, Route, Violation, controller::KubernetesOrigin, route::Respond};
 
 use super::{CompiledRoute, PolicyKinds};
@@ -27,30 +24,6 @@ impl CompiledRoute {
     pub(crate) fn is_attached(&self, head: &Head<'_>) -> bool {
         self.kubernetes()
             .is_none_or(|origin| origin.is_attached(head.arrival.listener, head.host))
-    }
-}
-
-/// Refuses a generated route that uses an upstream or policy from gwctl, and changes a header in
-/// which the gateway describes the caller. These targets rely on such headers, and the route's
-/// author is not their owner.
-pub(crate) fn check_headers(name: &Name, route: &Route, violations: &mut Violations) {
-    let mut referenced = route.all_upstreams().chain(&route.policies);
-    if route.kubernetes.is_none() || referenced.all(Name::belongs_to_controller) {
-        return;
-    }
-
-    let split_changes = route.upstreams.iter().map(|split| &split.request.headers);
-    for changes in split_changes.chain([&route.request.headers]) {
-        let headers = changes
-            .set
-            .keys()
-            .chain(changes.add.keys())
-            .chain(&changes.remove);
-        for header in headers.filter(|header| is_reserved(&header.to_ascii_lowercase())) {
-            let message =
-                format!("a rule with an upstream or policy from gwctl can't change {header}");
-            violations.add(format!("routes.{name}"), message);
-        }
     }
 }
 

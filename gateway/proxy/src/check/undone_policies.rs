@@ -1,0 +1,426 @@
+//! Finds the routes that undo the changes of a required policy. See ADR 0103.
+//!
+//! A *writer* is a part of a route that changes messages: the route's own fields, one of its
+//! policies, or one of its upstreams. A [`Declaration`] describes each writer.
+
+use std::{
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use gateway_core::{
+    message::headers::{is_reserved, is_same_in_any_spelling},
+    support::violations::Violations,
+};
+use http::{HeaderName, header};
+use model::{
+    Config, Kind, Name, Op, Owner, Route, Upstream,
+    route::{HeaderChanges, PathRewrite},
+};
+use policy::{CONSUMER_HEADER, Declaration, Stage, caller::CallerFact, host::GroupedPolicy};
+
+use crate::{check::affected::Affected, plan::route::PolicyKinds};
+
+/// A writer that changes the same part of a message as a required policy, and can win.
+#[derive(PartialEq)]
+struct Conflict {
+    required: Name,
+    /// For example `its upstream orders`.
+    writer: String,
+    /// For example `the request header x-consumer`.
+    part: String,
+    /// False for a warning, as for a change that the platform has chosen: it owns the requirement.
+    is_error: bool,
+}
+
+impl Conflict {
+    fn describe(&self, config: &Config, name: &Name, route: &Route) -> String {
+        let Self { writer, part, .. } = self;
+        let required = config.policies_of(name, route).describe(&self.required);
+        format!(
+            "{writer} can undo policy {required}, because both can change {part}. Remove this \
+             change, or exempt the route's requests in the requirement's `except`"
+        )
+    }
+}
+
+/// Refuses the conflicts that `ops` add to the config `before`, and those of changed routes.
+pub(super) fn check(
+    before: &Config,
+    affected: &Affected<'_>,
+    ops: &[Op],
+    violations: &mut Violations,
+) {
+    let PolicyKinds { catalog, config } = affected.kinds;
+    let stored = LazyCell::new(|| Affected::new(PolicyKinds::new(catalog, before), &[], None));
+    for (name, route) in routes_to_examine(affected, ops) {
+        let is_unchanged = before
+            .routes
+            .get(name)
+            .is_some_and(|old| *old.spec == *route);
+        // The controller closes such a route after the change.
+        if is_unchanged && route.kubernetes.is_some() {
+            continue;
+        }
+
+        let mut errors = find_conflicts(affected, name, route);
+        errors.retain(|conflict| conflict.is_error);
+        if is_unchanged && !errors.is_empty() {
+            // A conflict that an older release has accepted must not block other changes.
+            let old = find_conflicts(&stored, name, route);
+            errors.retain(|conflict| !old.contains(conflict));
+        }
+        for conflict in errors {
+            violations.add(
+                format!("routes.{name}"),
+                conflict.describe(config, name, route),
+            );
+        }
+    }
+}
+
+/// Returns a warning for each conflict of the routes that a valid change affects.
+pub(super) fn warnings(affected: &Affected<'_>, ops: &[Op]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (name, route) in routes_to_examine(affected, ops) {
+        for conflict in find_conflicts(affected, name, route) {
+            let effect = if conflict.is_error && route.kubernetes.is_some() {
+                " will answer 500 until it changes in Kubernetes"
+            } else {
+                ""
+            };
+            let reason = conflict.describe(affected.kinds.config, name, route);
+            warnings.push(format!("route {name}{effect}: {reason}"));
+        }
+    }
+    warnings
+}
+
+/// Refuses a generated route that uses an upstream or policy from gwctl, and changes a header in
+/// which the gateway describes the caller. These targets rely on such headers even without a
+/// requirement, and the route's author is not their owner.
+pub(super) fn check_reserved_headers(name: &Name, route: &Route, violations: &mut Violations) {
+    let mut referenced = route.all_upstreams().chain(&route.policies);
+    if route.kubernetes.is_none() || referenced.all(Name::belongs_to_controller) {
+        return;
+    }
+
+    for header in declare_route(route).removed_request_headers {
+        if is_reserved(header.as_str()) {
+            let message =
+                format!("a rule with an upstream or policy from gwctl can't change {header}");
+            violations.add(format!("routes.{name}"), message);
+        }
+    }
+}
+
+/// Returns the affected routes, and the routes to a changed upstream that writes headers.
+fn routes_to_examine<'c>(affected: &Affected<'c>, ops: &[Op]) -> BTreeMap<&'c Name, &'c Route> {
+    let config = affected.kinds.config;
+    let mut routes = BTreeMap::new();
+    if config.requirements.is_empty() {
+        return routes;
+    }
+    for &(name, entry) in &affected.routes {
+        routes.insert(name, &*entry.spec);
+    }
+
+    let mut upstreams = BTreeSet::new();
+    for op in ops.iter().filter(|op| op.kind() == Kind::Upstream) {
+        if let Some(entry) = config.upstreams.get(op.name())
+            && !declare_upstream(&entry.spec)
+                .written_request_headers
+                .is_empty()
+        {
+            upstreams.insert(op.name());
+        }
+    }
+    if !upstreams.is_empty() {
+        for (name, entry) in &config.routes {
+            if entry
+                .spec
+                .all_upstreams()
+                .any(|used| upstreams.contains(used))
+            {
+                routes.insert(name, &*entry.spec);
+            }
+        }
+    }
+    routes
+}
+
+/// Compares each required policy of a route with each writer.
+fn find_conflicts(affected: &Affected<'_>, name: &Name, route: &Route) -> Vec<Conflict> {
+    let config = affected.kinds.config;
+    let is_platform = |name: &Name| config.owner(name.as_str()) == Owner::Platform;
+    let policies = config.policies_of(name, route);
+    let chain = affected.kinds.sort(policies.names());
+    let fields = declare_route(route);
+
+    let mut conflicts = Vec::new();
+    for (position, required_name) in chain.iter().enumerate() {
+        let requirements = || policies.requirements.iter();
+        if !requirements().any(|entry| entry.spec.policies.contains(required_name)) {
+            continue;
+        }
+        let Some(required) = affected.policy(required_name) else {
+            continue;
+        };
+        // An error would close a working rule, although the processor may never touch that part.
+        let is_tolerated =
+            is_platform(name) || (route.kubernetes.is_some() && is_processor(&required));
+        let mut report = |writer: String, part: String, is_platform_choice: bool| {
+            conflicts.push(Conflict {
+                required: required_name.clone(),
+                writer,
+                part,
+                is_error: !is_platform_choice && !is_tolerated,
+            });
+        };
+
+        for part in undone_by_later(&required, &fields) {
+            report("the route".to_owned(), part, false);
+        }
+        for upstream in route.all_upstreams() {
+            let Some(entry) = config.upstreams.get(upstream) else {
+                continue;
+            };
+            for part in undone_by_later(&required, &declare_upstream(&entry.spec)) {
+                report(
+                    format!("its upstream {upstream}"),
+                    part,
+                    is_platform(upstream),
+                );
+            }
+        }
+
+        // A policy is not the route's own if it would run with the required one anyway.
+        let listed = route.policies.iter().filter(|own| {
+            !requirements().any(|entry| {
+                let names = &entry.spec.policies;
+                names.contains(own) && (!entry.is_partial || names.contains(required_name))
+            })
+        });
+        let listed = listed.map(|own| (own, chain[..position].contains(own)));
+        let steps = route
+            .compose
+            .iter()
+            .flat_map(|compose| compose.steps.values());
+        let of_steps = steps
+            .flat_map(|step| &step.policies)
+            .map(|own| (own, false));
+        for (own_name, is_earlier) in listed.chain(of_steps) {
+            let Some(own) = affected.policy(own_name) else {
+                continue;
+            };
+            // The route's owner can't choose the values that these policies write.
+            let is_platform_choice =
+                is_platform(own_name) && (is_processor(&own) || own.stage == Stage::Authenticate);
+            for part in undone_by_policy(&required, &own, is_earlier) {
+                report(format!("its policy {own_name}"), part, is_platform_choice);
+            }
+        }
+    }
+    conflicts
+}
+
+/// Describes the changes of `required` that the route's policy `own` can undo. An earlier policy
+/// gets the request first, and the response last.
+fn undone_by_policy(
+    required: &GroupedPolicy,
+    own: &GroupedPolicy,
+    is_earlier: bool,
+) -> BTreeSet<String> {
+    let policy = required.declaration();
+    let writer = own.declaration();
+    let mut parts = BTreeSet::new();
+    if !is_earlier {
+        parts.extend(undone_by_later(required, writer));
+        if names_consumer(required) && names_consumer(own) {
+            parts.insert(format!("the request header {CONSUMER_HEADER}"));
+        }
+    }
+
+    // Limits add their headers before the hooks of all policies run.
+    if is_earlier || matches!(required.stage, Stage::EarlyLimit | Stage::Limit) {
+        for header in &policy.response_headers {
+            if writer.removed_response_headers.contains(header) {
+                parts.insert(format!("the response header {header}"));
+            }
+        }
+        for header in &policy.removed_response_headers {
+            if writer.changes_any_response_header || writer.response_headers.contains(header) {
+                parts.insert(format!("the response header {header}"));
+            }
+        }
+    }
+    parts
+}
+
+/// Describes the changes of `required` that a writer between the policy and the target can undo.
+/// Such a writer has the last word on the request. It can also move a member of the response body
+/// to a location where the policy does not look.
+fn undone_by_later(required: &GroupedPolicy, writer: &Declaration) -> BTreeSet<String> {
+    let policy = required.declaration();
+    let is_protected = |header: &HeaderName| {
+        let is_consumer = is_same_in_any_spelling(header, CONSUMER_HEADER);
+        has_header(&policy.identity_headers, header)
+            || (required.stage == Stage::Authenticate && is_consumer)
+            || (policy.changes_any_request_header && !is_reserved(header.as_str()))
+    };
+
+    let mut parts = BTreeSet::new();
+    for (changed, opposite) in [
+        (
+            &writer.written_request_headers,
+            &policy.removed_request_headers,
+        ),
+        (
+            &writer.removed_request_headers,
+            &policy.written_request_headers,
+        ),
+        (&writer.identity_headers, &policy.written_request_headers),
+    ] {
+        for header in changed {
+            if is_protected(header) || has_header(opposite, header) {
+                parts.insert(format!("the request header {header}"));
+            }
+        }
+    }
+    for parameter in &writer.changed_parameters {
+        if policy
+            .changed_parameters
+            .iter()
+            .any(|other| other.eq_ignore_ascii_case(parameter))
+        {
+            parts.insert(format!("the query parameter {parameter}"));
+        }
+    }
+
+    if policy.changes_request_body && writer.changes_request_body {
+        parts.insert("the request body".to_owned());
+    }
+    if policy.changes_response_body {
+        if writer.changes_response_body || writer.reveals_response_body {
+            parts.insert("what clients get of the response body".to_owned());
+        }
+        // A body that seems to have another format passes the policy unchanged.
+        for header in writer
+            .response_headers
+            .iter()
+            .chain(&writer.removed_response_headers)
+        {
+            if [header::CONTENT_TYPE, header::CONTENT_ENCODING].contains(header) {
+                parts.insert(format!("the response body or its {header}"));
+            }
+        }
+    }
+    parts
+}
+
+/// True if another service decides what the policy changes.
+fn is_processor(policy: &GroupedPolicy) -> bool {
+    let declaration = policy.declaration();
+    declaration.changes_any_request_header || declaration.changes_any_response_header
+}
+
+/// True if the policy can send a consumer's name to targets.
+fn names_consumer(policy: &GroupedPolicy) -> bool {
+    let facts = policy.declaration().gives.as_ref();
+    policy.stage == Stage::Authenticate
+        && facts.is_none_or(|facts| facts.contains(&CallerFact::Consumer))
+}
+
+fn has_header(headers: &[HeaderName], header: &HeaderName) -> bool {
+    headers
+        .iter()
+        .any(|other| is_same_in_any_spelling(other, header))
+}
+
+/// Declares the changes in the fields of a route, and of its splits, mirrors and steps.
+fn declare_route(route: &Route) -> Declaration {
+    let mut declaration = Declaration::default();
+    let splits = route
+        .upstreams
+        .iter()
+        .map(|split| (&*split.request, &*split.response));
+    for (request, response) in splits.chain([(&*route.request, &*route.response)]) {
+        declare_header_changes(&mut declaration, &request.headers);
+
+        let query = &request.query;
+        let parameters = query
+            .set
+            .keys()
+            .chain(query.add.keys())
+            .chain(&query.remove);
+        declaration.changed_parameters.extend(parameters.cloned());
+        if let Some(PathRewrite::Full(path)) = &request.path {
+            for pair in path.split(['?', '&']).skip(1) {
+                let name = pair.split_once('=').map_or(pair, |(name, _)| name);
+                declaration.changed_parameters.push(name.to_owned());
+            }
+        }
+
+        let headers = &response.headers;
+        let written = headers.set.keys().chain(headers.add.keys());
+        declaration.response_headers.extend(parse_headers(written));
+        declaration
+            .removed_response_headers
+            .extend(parse_headers(&headers.remove));
+    }
+
+    for mirror in &route.mirror {
+        declare_header_changes(&mut declaration, &mirror.request.headers);
+    }
+    for step in route
+        .compose
+        .iter()
+        .flat_map(|compose| compose.steps.values())
+    {
+        declare_replaced(&mut declaration, &parse_headers(step.headers.keys()));
+        declaration
+            .changed_parameters
+            .extend(step.query.keys().cloned());
+        declaration.changes_request_body |= step.body.as_ref().is_some_and(|body| body != "body");
+        declaration.changes_response_body = true;
+    }
+    declaration
+}
+
+fn declare_upstream(upstream: &Upstream) -> Declaration {
+    let mut declaration = Declaration::default();
+    declare_replaced(&mut declaration, &parse_headers(upstream.headers.keys()));
+    if upstream.token.is_some() {
+        declare_replaced(&mut declaration, &[header::AUTHORIZATION]);
+    }
+    declaration
+}
+
+fn declare_header_changes(declaration: &mut Declaration, changes: &HeaderChanges) {
+    // Many targets read only one value of a header, so an added value can replace the first.
+    let written = changes.set.keys().chain(changes.add.keys());
+    declare_replaced(declaration, &parse_headers(written));
+    declaration
+        .removed_request_headers
+        .extend(parse_headers(&changes.remove));
+}
+
+fn declare_replaced(declaration: &mut Declaration, headers: &[HeaderName]) {
+    declaration
+        .written_request_headers
+        .extend_from_slice(headers);
+    declaration
+        .removed_request_headers
+        .extend_from_slice(headers);
+}
+
+/// Skips invalid names, which other checks report.
+fn parse_headers<'n>(names: impl IntoIterator<Item = &'n String>) -> Vec<HeaderName> {
+    names
+        .into_iter()
+        .filter_map(|name| name.parse().ok())
+        .collect()
+}
+
+#[cfg(test)]
+mod tests;
