@@ -30,8 +30,9 @@ impl Variable<'_> {
         // Paths begin with a slash, so the first part is empty.
         let index = self.segment + 1;
         if self.is_rest {
-            // The last part of `splitn` keeps its slashes.
-            path.splitn(index + 1, '/').nth(index)
+            // The last part of `splitn` keeps its slashes. The rest is empty if the path lacks the
+            // slash before it.
+            path.splitn(index + 1, '/').chain([""]).nth(index)
         } else {
             path.split('/').nth(index)
         }

@@ -76,10 +76,10 @@ steps:
   - {send: GET /items, headers: {x-role: [user, admin]}, expect: {status: 400}}
   - {send: POST /db%3Awipe, headers: {x-method-override: DELETE}, expect: {status: 400}}
   # Express ignores the case of a path, and a slash at its end.
-  - {send: GET /Report, expect: {status: 400, seen: []}}
-  - {send: GET /report/, expect: {status: 400}}
+  - {send: GET /Report, expect: {status: 401, seen: []}}
+  - {send: GET /report/, expect: {status: 401}}
   - {send: GET /REPORT;x, expect: {status: 400}}
-  - {send: GET /Closed/a, expect: {status: 400}}
+  - {send: GET /Closed/a, expect: {status: 404}}
   - {send: DELETE /DB%3Awipe, expect: {status: 400}}
   - {send: POST /Items, headers: {x-http-method-override: DELETE}, expect: {status: 400}}
   - {send: GET /Items/A/, expect: {status: 200, seen: [{origin: blue, target: /Items/A/}]}}

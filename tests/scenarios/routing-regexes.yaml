@@ -22,6 +22,6 @@ steps:
   - {send: GET /staff/x.css, expect: {status: 401}}
   - {send: GET /admin/x.css, expect: {status: 401}}
   # No other spelling gets around a regex, or gets around a prefix by way of a regex.
-  - {send: GET /Admin/7, expect: {status: 400}}
+  - {send: GET /Admin/7, expect: {status: 401}}
   - {send: "GET /admin;a/7", expect: {status: 400}}
   - {send: "GET /staff;a/x.css", expect: {status: 400}}

@@ -54,6 +54,8 @@ pub struct Registration {
     pub name: &'static str,
     /// See [`PolicyType::STAGE`].
     pub stage: Stage,
+    /// See [`PolicyType::PROTECTS`].
+    pub protects: bool,
     shadow: Shadow,
     example: &'static str,
     overridable: &'static [&'static str],
@@ -92,6 +94,7 @@ impl Registration {
         Self {
             name: T::NAME,
             stage: T::STAGE,
+            protects: T::PROTECTS,
             shadow: T::SHADOW,
             example: T::EXAMPLE,
             overridable: T::OVERRIDABLE,

@@ -10,11 +10,13 @@ pub(crate) mod new_path;
 pub(crate) mod own_routes;
 pub(crate) mod paths;
 mod plain_http;
+mod protection;
 pub(crate) mod required;
 mod revocations;
 pub(crate) mod route;
 pub(crate) mod router;
 pub(crate) mod sinks;
+mod spellings;
 pub(crate) mod tcp;
 pub(crate) mod teams;
 #[cfg(test)]
@@ -31,7 +33,7 @@ use ahash::RandomState;
 use aws_lc_rs::hmac;
 use base::{clock::Timestamp, hash_secret::HashSecret};
 use gateway_core::{
-    message::{matcher::Head, reading::Reading},
+    message::{matcher::Head, pattern::PathPattern, reading::Reading},
     support::{Map, limits::Limits},
     tls::{CrlInfo, certificate::ServerCertificate, certificates::Certificates, tickets::Tickets},
 };
@@ -129,6 +131,8 @@ pub struct Matched<'p> {
     /// The requirements that cover some requests of the route, but that don't cover this
     /// request. A bit set, so 0 is empty.
     pub(crate) exempt: RequirementSet,
+    /// True if the route serves the request as another spelling of its own paths.
+    pub(crate) is_respelled: bool,
 }
 
 impl<'p> Matched<'p> {
@@ -138,7 +142,13 @@ impl<'p> Matched<'p> {
             route,
             index,
             exempt: 0,
+            is_respelled: false,
         }
+    }
+
+    /// Returns the path pattern of the match.
+    pub(crate) fn pattern(self) -> &'p PathPattern {
+        &self.route.matches[self.index].path
     }
 }
 

@@ -129,6 +129,7 @@ impl PolicyType for Concurrency {
     const NAME: &'static str = "concurrency";
     const EXAMPLE: &'static str = "{by: consumer, limit: 10}";
     const STAGE: Stage = Stage::Forward;
+    const PROTECTS: bool = true;
     const IS_FOR_TEAMS: bool = true;
     const OVERRIDABLE: &'static [&'static str] = &["limit", "shadow", "refusal"];
     type Spec = Spec;

@@ -338,7 +338,7 @@ def is_listed(request, route, old, new, report):
     paths = [result[2].split("?")[0].replace("//", "/").rstrip("/") for result in (old, new) if len(result) > 2]
     return (spelling and is_spelling_listed(spelling, route, old, new, report)
             or route in report.closed and (new == (501,) or new == (401,) and old == (404,))
-            or new == (400,) and report.has(f"`{path}` gets 400")
+            or report.has(f"`{path}` goes to the route for")
             or "/.well-known/acme-challenge" in path and report.has("folder for ACME challenges")
             or new == (404,) and (
                 len(old) == 1 and report.has("serves files for paths")

@@ -59,9 +59,8 @@ impl Output {
             .collect()
     }
 
-    /// Reports paths such as `/a/` that get 400 because the exact route for `/a` responds with an
-    /// error or has a further policy. Many targets ignore a trailing slash, so the data plane
-    /// refuses to forward them.
+    /// Reports paths such as `/a/` that the exact route for `/a` takes, because it responds with an
+    /// error or has a further policy. Many targets ignore a trailing slash.
     pub(super) fn report_trailing_slashes(&mut self, rules: &[Rule]) {
         for guard in rules {
             let is_error = self.responds_with_error(guard);
@@ -83,9 +82,9 @@ impl Output {
                     Effect::Changed
                 };
                 let text = format!(
-                    "`{path}/` gets 400 while `{path}` is closed, responds with an error or has a \
-                     further policy, because targets may treat both alike. To forward it, add the \
-                     match `exact: {path}/` to its route"
+                    "`{path}/` goes to the route for `{path}` while that is closed, responds with \
+                     an error or has a further protection, because targets may treat both alike. \
+                     To keep them apart, add the match `exact: {path}/` to the other route"
                 );
                 self.report(effect, &guard.position, &text, guard);
                 self.report(effect, &guard.position, &text, rule);

@@ -1,6 +1,6 @@
 # Imported from kong.yml. To see the changes: gwctl plan -f FILE
 # - kong.yml:13: paths with `%2F` get 400. `raw_path: true` would forward them, but `//admin` could then bypass a route for `/admin` that sets or removes further request headers, or that needs the old gateway's checks. Set it when the host has no such route (routes invoices, mutations)
-# - kong.yml:23: `/reports/` gets 400 while `/reports` is closed, responds with an error or has a further policy, because targets may treat both alike. To forward it, add the match `exact: /reports/` to its route (routes mutations, mutations-2, reports)
+# - kong.yml:23: `/reports/` goes to the route for `/reports` while that is closed, responds with an error or has a further protection, because targets may treat both alike. To keep them apart, add the match `exact: /reports/` to the other route (routes mutations, mutations-2, reports)
 # - kong.yml:42: the consumer `Acme` is now `acme`, also in the header `X-Consumer-Username`
 # - kong.yml:1: unusual paths and forwarding headers are treated differently: see docs/recipes/migrate.md#encoded-paths-and-headers
 # - kong.yml:10: these options of the plugin `rate-limiting` are left out: `policy` (routes billing, invoices, signed)

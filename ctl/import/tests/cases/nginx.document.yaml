@@ -4,7 +4,7 @@
 # - nginx.conf:10: nginx gives requests for unknown hosts to this `server`. Here they get 404, or go to a route without `hosts` (routes www.example, www.example-api-slash, www.example-login-if, www.example-login, www.example-assets-slash, www.example-health, www.example-assets, www.example-png-css, www.example-git, www.example-php, www.example-admin, www.example-api)
 # - nginx.conf:13: the folder for ACME challenges is left out: the nodes answer their own challenges
 # - nginx.conf:23: nginx decodes a path that it rewrites. Here escapes such as `%40` stay, and paths with `%2F`, `%5C` or `%252F` get 400. To forward them unchanged, set `raw_path: true` (route www.example-api)
-# - nginx.conf:31: `/login/` gets 400 while `/login` is closed, responds with an error or has a further policy, because targets may treat both alike. To forward it, add the match `exact: /login/` to its route (routes www.example-login, www.example)
+# - nginx.conf:31: `/login/` goes to the route for `/login` while that is closed, responds with an error or has a further protection, because targets may treat both alike. To keep them apart, add the match `exact: /login/` to the other route (routes www.example-login, www.example)
 # - nginx.conf:33: `limit_req` without `nodelay` delays a burst. Here the target gets it at once (route www.example-login)
 # - nginx.conf:36: `add_header` without `always` now applies to error responses too (route www.example-png-css)
 # - sites/status.conf:1: this `server` has no TLS, but its routes also take requests over HTTPS. To prevent that, add `scheme: http` to their `match` (route status.example)

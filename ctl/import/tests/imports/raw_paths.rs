@@ -196,7 +196,7 @@ fn a_trailing_slash_that_another_route_blocks_is_reported() {
         );
         let imported = nginx(&locations, &Options::default());
         assert_eq!(
-            route_for(&imported, "/upload/").is_none(),
+            route_for(&imported, "/upload/") == route_for(&imported, "/upload"),
             is_blocked,
             "{content}"
         );
@@ -204,7 +204,7 @@ fn a_trailing_slash_that_another_route_blocks_is_reported() {
         let found = imported
             .findings
             .iter()
-            .find(|finding| finding.text.contains("`/upload/` gets 400"));
+            .find(|finding| finding.text.contains("`/upload/` goes to"));
         assert_eq!(
             found.map(|finding| finding.effect),
             is_blocked.then_some(Effect::Breaking),

@@ -285,33 +285,31 @@ fn is_dot_segment_with_parameter(segment: &str) -> bool {
     matches!(name, "." | "..") && name.len() < segment.len()
 }
 
-/// True if the path may have [`loose_readings`]. This check does not allocate.
+/// True if the path has a capital letter, or a slash at its end. Express, ASP.NET and others serve
+/// the same page without them.
 #[inline]
 pub fn has_loose_readings(path: &str) -> bool {
     let has_trailing_slash = path.len() > 1 && path.ends_with('/');
-    has_trailing_slash || path.bytes().any(|byte| byte.is_ascii_uppercase())
+    has_trailing_slash || has_capitals(path)
 }
 
-/// Returns the variants that differ from the path: in lower case, without trailing slash, and both.
-/// Express, ASP.NET and others serve the same page for all of them.
-pub fn loose_readings(path: &str) -> Vec<String> {
+#[inline]
+pub(super) fn has_capitals(text: &str) -> bool {
+    text.bytes().any(|byte| byte.is_ascii_uppercase())
+}
+
+/// Returns the path in lower case, or `None` if it has no capital letter.
+pub fn to_lower_case(path: &str) -> Option<String> {
     // `equivalent` puts the escapes back into upper case.
-    let lower = equivalent(&path.to_ascii_lowercase()).into_owned();
-    let mut readings = vec![
-        without_trailing_slash(path).to_owned(),
-        without_trailing_slash(&lower).to_owned(),
-        lower,
-    ];
-    readings.retain(|reading| reading != path);
-    readings.dedup();
-    readings
+    has_capitals(path).then(|| equivalent(&path.to_ascii_lowercase()).into_owned())
 }
 
-/// Removes the trailing slash of any path but `/`.
-fn without_trailing_slash(path: &str) -> &str {
+/// Removes the slash at the end of a path, or adds one. Returns `None` for `/`.
+pub fn toggle_final_slash(path: &str) -> Option<String> {
     match path.strip_suffix('/') {
-        Some("") | None => path,
-        Some(rest) => rest,
+        Some("") => None,
+        Some(rest) => Some(rest.to_owned()),
+        None => Some([path, "/"].concat()),
     }
 }
 

@@ -5,15 +5,13 @@
 //! for each shape, instead of trying every pattern.
 
 mod coverage;
+mod spelling;
 
 use std::{borrow::Cow, cmp::Reverse, fmt};
 
 use base::regex::Regex;
 use compact_str::CompactString;
-use model::{
-    route::{PathMatch, regex_prefix},
-    template,
-};
+use model::{route::PathMatch, template};
 
 pub use self::coverage::{Address, Coverage};
 use super::matcher;
@@ -44,7 +42,9 @@ pub enum PathPattern {
 #[derive(Debug)]
 pub struct PathRegex {
     compiled: Regex,
-    /// The literal beginning, as returned by [`regex_prefix`].
+    /// The same with `(?i)`, if it has words and capitals.
+    any_case: Option<Regex>,
+    /// The literal beginning, as returned by [`model::route::regex_prefix`].
     prefix: Box<str>,
 }
 
@@ -138,8 +138,7 @@ impl PathPattern {
             Some(PathMatch::Template(text)) => ("template", Self::parse_template(text, is_raw)),
             Some(PathMatch::Regex(text)) => {
                 let compiled = matcher::regex(text, &format!("{config_path}.regex"), violations)?;
-                let prefix = regex_prefix(text).into();
-                return Some(Self::Regex(Box::new(PathRegex { compiled, prefix })));
+                return Some(Self::Regex(Box::new(PathRegex::new(compiled))));
             }
         };
         match parsed {
@@ -226,7 +225,7 @@ impl PathPattern {
             Self::Prefix(expected) => path
                 .strip_prefix(expected.as_str())
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
-            Self::Template(template) => template.matches(path),
+            Self::Template(template) => template.matches(path, str::eq),
             Self::Regex(regex) => regex.compiled.is_match(path),
         }
     }
@@ -238,7 +237,7 @@ impl PathPattern {
             Self::Template(template) => template::variables(&template.text)
                 .find(|variable| variable.name == name)?
                 .find(path),
-            Self::Regex(regex) => capture_group(&regex.compiled, name, path),
+            Self::Regex(regex) => capture_group(regex, name, path),
             Self::Exact(_) | Self::Prefix(_) => None,
         }
     }
@@ -361,11 +360,11 @@ impl Template {
         code.to_be_bytes()
     }
 
-    fn matches(&self, path: &str) -> bool {
+    fn matches(&self, path: &str, is_equal: impl Fn(&str, &str) -> bool) -> bool {
         let mut path_segments = path.split('/').skip(1);
         for segment in &self.segments {
             match (segment, path_segments.next()) {
-                (Segment::Literal(expected), Some(actual)) if **expected == *actual => {}
+                (Segment::Literal(expected), Some(actual)) if is_equal(expected, actual) => {}
                 (Segment::Wildcard, Some(actual)) if !actual.is_empty() => {}
                 (Segment::Rest, Some(_)) => return true,
                 _ => return false,
@@ -377,8 +376,11 @@ impl Template {
 
 /// Returns the capture of the group with this name or number. The capture is empty if the group did
 /// not participate in the match.
-fn capture_group<'p>(regex: &Regex, name: &str, path: &'p str) -> Option<&'p str> {
-    let named = regex.capture_names().position(|group| group == Some(name));
+fn capture_group<'p>(regex: &PathRegex, name: &str, path: &'p str) -> Option<&'p str> {
+    let named = regex
+        .compiled
+        .capture_names()
+        .position(|group| group == Some(name));
     let number = named.or_else(|| name.parse().ok())?;
 
     // A route with `raw_path` was chosen by the equivalent path, in which the groups can differ.

@@ -34,6 +34,18 @@ pub trait PolicyType: 'static {
     const EXAMPLE: &'static str = "{}";
     /// When policies of this type run.
     const STAGE: Stage;
+    /// True if the purpose of such policies is to keep requests from targets. `gwctl plan` reports
+    /// the requests that lose one. By default, the stage decides.
+    const PROTECTS: bool = matches!(
+        Self::STAGE,
+        Stage::Filter
+            | Stage::EarlyLimit
+            | Stage::Authenticate
+            | Stage::Authorize
+            | Stage::Limit
+            | Stage::Process
+            | Stage::Inspect
+    );
     /// Whether such policies can refuse requests, and so have counters and the field `shadow`.
     const SHADOW: Shadow = Shadow::Optional;
     /// The fields that groups may override.

@@ -108,7 +108,7 @@ fn explain_policies(
         return;
     }
 
-    let path = path.into_owned();
+    let path = matched.path_for_policies(&path).into_owned();
     if !settings.limits.underscores_in_headers {
         let dropped = plan.drop_punctuated(matched, &parsed.method, &mut parsed.headers);
         explanation.dropped_headers = dropped.iter().map(ToString::to_string).collect();

@@ -6,10 +6,10 @@
 //! The Gateway API has no field for `raw_path`, so a route from Kubernetes gets the unchanged path
 //! if all readings of the path belong to this route. Otherwise the path is normalised.
 //!
-//! A route *guards* a request against the matched route if it has an additional policy, or if the
-//! gateway answers it itself. If any reading of a request belongs to such a route, the request
-//! would *bypass* that route, and is refused. For example, `/Admin` must not reach a public route
-//! if `/admin` needs a login, because the target may ignore case.
+//! A route *guards* a request against the matched route if it has an additional protection, or if
+//! the gateway answers it itself. If any reading of a request belongs to such a route, the request
+//! would *bypass* that route, and is refused. For example, `/db%3Adrop` must not reach a public
+//! route if `/db:drop` needs a login. For case and a slash at the end, see `spellings.rs`.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -65,6 +65,14 @@ impl From<BadPath> for Unrouted {
     }
 }
 
+/// The routes of a request. They differ if the path is another spelling of a protected path.
+#[derive(Clone, Copy)]
+struct RoutePair<'p> {
+    /// The route that matches the path as it is spelled.
+    matched: Matched<'p>,
+    served: Matched<'p>,
+}
+
 impl Plan {
     /// Finds the route of a request. `sent` is the path as the client has sent it. Also returns the
     /// path for policies and the target. `reading` must be the first reading of the request.
@@ -80,26 +88,53 @@ impl Plan {
             return Err(Unrouted::MethodCase);
         }
 
-        let (matched, path) = self.find_by_path(head, sent, reading)?;
-        let allows_any_method = || matched.route.matches[matched.index].methods().is_empty();
-        if *head.method == Method::HEAD && allows_any_method() {
+        let (routed, path) = self.find_by_path(head, sent, reading)?;
+        let served = routed.served;
+        if served.is_respelled && served.route.reaches_target() {
+            self.check_respelled(head, &path, served, reading)?;
+        }
+
+        let methods = || served.route.matches[served.index].methods();
+        if *head.method == Method::HEAD
+            && (methods().is_empty() || methods().contains(&Method::GET))
+        {
             // Targets serve HEAD with their GET handler (RFC 9110, section 9.3.2).
             let as_get = Head {
                 method: &Method::GET,
                 ..*head
             };
             let (get_match, get_path) = self.find(&as_get, sent, &mut Reading::default())?;
-            if guards(get_match.route, matched.route) {
+            let needs_get_route = if methods().is_empty() {
+                changes_response(get_match.route, served)
+            } else {
+                self.has_more_protections(get_match, served)
+            };
+            if needs_get_route {
                 return Ok((get_match, get_path));
             }
         }
 
         if reading.count() > 1 {
             let equivalent = path::equivalent(&path);
-            self.check_readings(&with_path(head, &equivalent), matched, reading)?;
+            self.check_readings(&with_path(head, &equivalent), routed, reading)?;
         }
-        let matched = matched.with_exemptions(head.host, &path)?;
-        Ok((matched, path))
+        Ok((served, path))
+    }
+
+    /// Checks that another spelling reaches no page that the route's own spelling does not reach.
+    #[cold]
+    fn check_respelled(
+        &self,
+        head: &Head<'_>,
+        path: &str,
+        served: Matched<'_>,
+        reading: &Reading,
+    ) -> Result<(), Unrouted> {
+        match self.find_by_path(head, &self.proper_path(served, path)?, reading) {
+            Ok((proper, _)) if proper.served.route.reaches_target() => Ok(()),
+            Err(Unrouted::NoRoute) => Ok(()),
+            _ => Err(Unrouted::Guarded),
+        }
     }
 
     /// Finds the route in one reading of the method, the headers and the query, and checks all
@@ -110,14 +145,14 @@ impl Plan {
         head: &Head<'_>,
         sent: &'h str,
         reading: &Reading,
-    ) -> Result<(Matched<'_>, Cow<'h, str>), Unrouted> {
+    ) -> Result<(RoutePair<'_>, Cow<'h, str>), Unrouted> {
         let normalised = path::normalise(sent);
         // A borrowed result equals `sent`. An owned one may equal it too, which is tested below.
         let may_differ = !matches!(normalised, Ok(Cow::Borrowed(_)));
         let mut raw_error = None;
         if may_differ && self.raw_routes > 0 {
             match self.find_raw(head, sent, reading) {
-                Ok(Some(matched)) => return Ok((matched, Cow::Borrowed(sent))),
+                Ok(Some(routed)) => return Ok((routed, Cow::Borrowed(sent))),
                 Ok(None) => {}
                 // Another route may still match the normalised path.
                 Err(error) => raw_error = Some(error),
@@ -130,24 +165,23 @@ impl Plan {
         let Some(matched) = self.route_in(&head, reading) else {
             return Err(Unrouted::NoRoute);
         };
-        if self.bypasses_route_loosely(&head, matched, reading) {
-            return Err(Unrouted::Guarded);
-        }
+        let served = self.choose_spelling(&head, matched, reading)?;
+        let routed = RoutePair { matched, served };
 
         if may_differ {
-            let needs_raw_path = matched.route.raw_path && matched.route.kubernetes().is_none();
+            let needs_raw_path = asks_for_raw_path(served.route);
             if needs_raw_path && path != sent {
                 return Err(raw_error.unwrap_or(Unrouted::Changed));
             }
-            self.check_normal(&head, matched, reading)?;
+            self.check_normal(&head, routed, reading)?;
             if path == sent {
-                return Ok((matched, Cow::Borrowed(sent)));
+                return Ok((routed, Cow::Borrowed(sent)));
             }
         } else if memchr::memchr2(b';', b'%', path.as_bytes()).is_some() {
             // Only parameters and escapes need this check, and most paths have neither.
-            self.check_normal(&head, matched, reading)?;
+            self.check_normal(&head, routed, reading)?;
         }
-        Ok((matched, path))
+        Ok((routed, path))
     }
 
     /// Finds the route with `raw_path` that matches this unchanged path, if there is one.
@@ -159,30 +193,38 @@ impl Plan {
         head: &Head<'_>,
         sent: &str,
         reading: &Reading,
-    ) -> Result<Option<Matched<'_>>, Unrouted> {
-        let matched = self.route_in(&with_path(head, &path::equivalent(sent)), reading);
+    ) -> Result<Option<RoutePair<'_>>, Unrouted> {
+        let equivalent = path::equivalent(sent);
+        let head = &with_path(head, &equivalent);
+        let matched = self.route_in(head, reading);
         let Some(matched) = matched.filter(|matched| matched.route.raw_path) else {
             return Ok(None);
         };
 
         let raw = RawPath::read(sent)?;
+        let served = self.choose_spelling(head, matched, reading)?;
+        if !Arc::ptr_eq(served.route, matched.route) && !asks_for_raw_path(served.route) {
+            return Err(Unrouted::Guarded);
+        }
+        let routed = RoutePair { matched, served };
+
         // The author of a route in Kubernetes has not asked for raw paths. So they must not avoid
         // anything that another rule does, nor reach a page that no rule publishes.
         let must_keep_route = matched.route.kubernetes().is_some();
         for path in raw.readings() {
             let alternative = with_path(head, path);
-            let leaves_route = must_keep_route && !self.keeps_route(&alternative, matched, reading);
-            if leaves_route || self.bypasses_route(&alternative, matched, reading) {
+            let leaves_route = must_keep_route && !self.keeps_route(&alternative, routed, reading);
+            if leaves_route || self.bypasses_route(&alternative, routed, reading) {
                 return Err(Unrouted::Guarded);
             }
         }
-        Ok(Some(matched))
+        Ok(Some(routed))
     }
 
     /// True if this reading of a path belongs to the matched route too.
-    fn keeps_route(&self, head: &Head<'_>, matched: Matched<'_>, reading: &Reading) -> bool {
+    fn keeps_route(&self, head: &Head<'_>, routed: RoutePair<'_>, reading: &Reading) -> bool {
         self.route_in(head, reading)
-            .is_some_and(|other| Arc::ptr_eq(other.route, matched.route))
+            .is_some_and(|other| Arc::ptr_eq(other.route, routed.matched.route))
     }
 
     /// Checks that targets can't interpret a normalised path as another route's path: servlet
@@ -191,18 +233,18 @@ impl Plan {
     fn check_normal(
         &self,
         head: &Head<'_>,
-        matched: Matched<'_>,
+        routed: RoutePair<'_>,
         reading: &Reading,
     ) -> Result<(), Unrouted> {
-        let pattern = &matched.route.matches[matched.index].path;
+        let pattern = routed.matched.pattern();
         if let Some(path) = path::without_parameters(head.path)
             && (!pattern.contains(';') || pattern.matches(&path))
         {
             let stripped = with_path(head, &path);
-            if !self.keeps_route(&stripped, matched, reading) {
+            if !self.keeps_route(&stripped, routed, reading) {
                 return Err(Unrouted::Parameters);
             }
-            if self.bypasses_route_loosely(&stripped, matched, reading) {
+            if self.bypasses_route_loosely(&stripped, routed, reading) {
                 return Err(Unrouted::Guarded);
             }
         }
@@ -210,7 +252,7 @@ impl Plan {
         if path::has_other_spelling(head.path) {
             let raw = RawPath::read(head.path)?;
             let mut paths = raw.readings().filter(|path| !is_exempt(pattern, path));
-            if paths.any(|path| self.bypasses_route(&with_path(head, path), matched, reading)) {
+            if paths.any(|path| self.bypasses_route(&with_path(head, path), routed, reading)) {
                 return Err(Unrouted::Guarded);
             }
         }
@@ -224,25 +266,27 @@ impl Plan {
     fn check_readings(
         &self,
         head: &Head<'_>,
-        matched: Matched<'_>,
+        routed: RoutePair<'_>,
         reading: &mut Reading,
     ) -> Result<(), Unrouted> {
-        let pattern = &matched.route.matches[matched.index].path;
+        let pattern = routed.matched.pattern();
         while reading.advance()? {
             let path = reading.path(head.path, &[]);
             let alternative = with_path(head, &path);
-            let action = &matched.route.action;
+            let action = &routed.served.route.action;
             let is_refused = if matches!(action, Action::Respond(_) | Action::Redirect(_)) {
                 // The request reaches no target, so only policies matter.
-                self.route_in(&alternative, reading)
-                    .is_some_and(|other| other.route.has_more_policies_than(matched.route))
+                self.route_in(&alternative, reading).is_some_and(|other| {
+                    self.avoided(other.stated(), routed.served)
+                        .any(|lost| lost.policy.is_some())
+                })
             } else if path == head.path {
                 // Only the method, a header or the query differs in this reading.
                 self.route_in(&alternative, reading).is_none()
-                    || self.bypasses_route(&alternative, matched, reading)
+                    || self.bypasses_route(&alternative, routed, reading)
             } else {
-                let must_check_path = matched.route.raw_path || !is_exempt(pattern, &path);
-                must_check_path && self.bypasses_route(&alternative, matched, reading)
+                let must_check_path = routed.matched.route.raw_path || !is_exempt(pattern, &path);
+                must_check_path && self.bypasses_route(&alternative, routed, reading)
             };
             if is_refused {
                 return Err(reading.ambiguous().into());
@@ -254,41 +298,36 @@ impl Plan {
     /// True if another route guards this reading of a path, unchanged or with its brackets
     /// percent-encoded. The encoded form is ignored if the matched pattern itself contains a
     /// bracket.
-    fn bypasses_route(&self, head: &Head<'_>, matched: Matched<'_>, reading: &Reading) -> bool {
-        let pattern = &matched.route.matches[matched.index].path;
+    fn bypasses_route(&self, head: &Head<'_>, routed: RoutePair<'_>, reading: &Reading) -> bool {
+        let pattern = routed.matched.pattern();
         let is_guarded = |path: &str| {
             let other = self.route_in(&with_path(head, path), reading);
-            other.is_some_and(|other| guards(other.route, matched.route))
+            other.is_some_and(|other| self.guards(other, routed))
         };
         is_guarded(head.path)
             || path::encode_unsafe_characters(head.path)
                 .is_some_and(|path| pattern.matches(&path) && is_guarded(&path))
-            || self.bypasses_route_loosely(head, matched, reading)
+            || self.bypasses_route_loosely(head, routed, reading)
     }
 
-    /// True if a target that ignores case and trailing slashes could take the path for the path of
-    /// a route that has an additional policy or a fixed error. A pattern that itself contains the
-    /// uppercase letter or the slash is exempt.
-    #[inline]
+    /// True if another spelling of this reading has a protection that the request lacks.
     fn bypasses_route_loosely(
         &self,
         head: &Head<'_>,
-        matched: Matched<'_>,
+        routed: RoutePair<'_>,
         reading: &Reading,
     ) -> bool {
-        if !path::has_loose_readings(head.path)
-            || !matches!(matched.route.action, Action::Forward(_))
-        {
+        self.other_spellings(head, routed.matched, reading)
+            .into_iter()
+            .any(|other| self.has_more_protections(other, routed.served))
+    }
+
+    /// True if `other` guards a request against its routes.
+    fn guards(&self, other: Matched<'_>, RoutePair { matched, served }: RoutePair<'_>) -> bool {
+        if Arc::ptr_eq(other.route, matched.route) || Arc::ptr_eq(other.route, served.route) {
             return false;
         }
-
-        let pattern = &matched.route.matches[matched.index].path;
-        path::loose_readings(head.path).iter().any(|path| {
-            let Some(other) = self.route_in(&with_path(head, path), reading) else {
-                return false;
-            };
-            pattern.matches(path) && guards_loosely(other.route, matched.route)
-        })
+        is_answered_by_gateway(other.route) || self.has_more_protections(other, served)
     }
 }
 
@@ -303,25 +342,20 @@ fn is_exempt(pattern: &PathPattern, path: &str) -> bool {
     (pattern.contains('%') || pattern.contains(';')) && !pattern.matches(path)
 }
 
-/// True if the route `other` protects its requests in a way that `route` does not: by a policy, or
-/// because the gateway itself answers them.
-fn guards(other: &Arc<CompiledRoute>, route: &Arc<CompiledRoute>) -> bool {
-    if Arc::ptr_eq(other, route) {
-        return false;
-    }
-    let is_answered_by_gateway = !matches!(other.action, Action::Forward(_));
-    is_answered_by_gateway || other.has_more_policies_than(route)
+fn asks_for_raw_path(route: &CompiledRoute) -> bool {
+    route.raw_path && route.kubernetes().is_none()
 }
 
-/// Like [`guards`], for paths that differ only in case or in a trailing slash.
-fn guards_loosely(other: &Arc<CompiledRoute>, route: &Arc<CompiledRoute>) -> bool {
-    match &other.action {
-        // `/docs` often redirects to `/docs/`.
-        Action::Redirect(_) => false,
-        // A fixed error (4xx or 5xx) closes its paths.
-        Action::Respond(fixed) if fixed.status.as_u16() >= 400 => true,
-        _ => other.has_more_policies_than(route),
-    }
+fn is_answered_by_gateway(route: &CompiledRoute) -> bool {
+    !matches!(route.action, Action::Forward(_))
+}
+
+/// True if the route for GET does something that the route for HEAD would leave out.
+fn changes_response(get_route: &Arc<CompiledRoute>, head_match: Matched<'_>) -> bool {
+    let mut policies = get_route.spec().policies.iter();
+    !Arc::ptr_eq(get_route, head_match.route)
+        && (is_answered_by_gateway(get_route)
+            || policies.any(|name| !head_match.stated().runs(name)))
 }
 
 #[cfg(test)]

@@ -228,11 +228,14 @@ impl<'p> Matched<'p> {
         })
     }
 
-    /// Returns the version of the route, mixed with the match and the exemptions of the request.
-    /// Both can change the response.
-    pub(crate) fn version(self) -> u64 {
+    /// Returns the version of the route, mixed with the match, the exemptions and the spelling of the
+    /// request. All can change the response. `path` is the path that the target gets.
+    pub(crate) fn version(self, path: &str) -> u64 {
         // The match decides which prefix of the path is replaced.
-        let version = self.route.version().wrapping_add(self.index as u64);
+        let mut version = self.route.version().wrapping_add(self.index as u64);
+        if self.is_respelled {
+            version ^= SipHasher13::new().hash(path.as_bytes());
+        }
         match self.exempt {
             0 => version,
             exempt => version ^ SipHasher13::new().hash(&exempt.to_le_bytes()),

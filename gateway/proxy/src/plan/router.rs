@@ -24,10 +24,10 @@ use compact_str::CompactString;
 use gateway_core::message::{
     host,
     matcher::{CompiledMatch, Head},
-    pattern::{SEGMENTS_MAX, Shape},
+    pattern::{PathPattern, SEGMENTS_MAX, Shape},
     reading::Reading,
 };
-use model::{Name, controller::KubernetesOrigin, team::Shares};
+use model::{controller::KubernetesOrigin, team::Shares};
 use smallvec::SmallVec;
 
 use self::table::Table;
@@ -35,6 +35,7 @@ use crate::plan::CompiledRoute;
 
 mod owner;
 mod shares;
+mod spellings;
 mod table;
 
 /// The maximum number of labels in a host name: 253 bytes have room for 127.
@@ -51,6 +52,10 @@ pub(crate) struct Router {
     wildcards: Arc<[u32; LABELS_MAX + 1]>,
     /// The total number of wildcard hosts. If it is 0, suffixes need no look-up.
     wildcard_count: u32,
+    /// The number of patterns with capital letters.
+    capitals_count: u32,
+    /// The number of patterns that may protect a path with a slash at its end.
+    final_slash_count: u32,
     /// The candidates by the hash of their host, shape and literals.
     buckets: Table<Bucket>,
     hash_builder: RandomState,
@@ -231,6 +236,8 @@ impl Router {
             hosts: Table::new(),
             wildcards: Arc::new([0; LABELS_MAX + 1]),
             wildcard_count: 0,
+            capitals_count: 0,
+            final_slash_count: 0,
             buckets: Table::new(),
             hash_builder,
             next_host_id: 0,
@@ -245,9 +252,28 @@ impl Router {
         head: &Head<'_>,
         reading: &Reading,
     ) -> Option<(&Arc<CompiledRoute>, usize)> {
+        self.route_by(head, reading, |_, pattern| pattern.matches(head.path))
+    }
+
+    /// Like [`Self::route`], but `matches_path` decides about the patterns. It sees at least those
+    /// that match the path in any case.
+    #[inline]
+    pub(crate) fn route_by(
+        &self,
+        head: &Head<'_>,
+        reading: &Reading,
+        matches_path: impl Fn(&CompiledRoute, &PathPattern) -> bool,
+    ) -> Option<(&Arc<CompiledRoute>, usize)> {
         let segments = Segments::new(head.path);
         let team = self.team_of(head.host, head.path);
-        let find = |key: &str| self.best_candidate(self.host(key)?, head, team, reading, &segments);
+        let fits = |candidate: &Candidate| {
+            let matcher = candidate.matcher();
+            candidate.route.serves(team)
+                && matches_path(&candidate.route, &matcher.path)
+                && candidate.route.is_attached(head)
+                && matcher.matches_other_conditions(head, reading)
+        };
+        let find = |key: &str| self.best_candidate(self.host(key)?, &segments, fits);
 
         // A host with a leading dot must not be taken for the key of a wildcard.
         let exact_key = if head.host.starts_with('.') {
@@ -303,20 +329,11 @@ impl Router {
     fn best_candidate<'t>(
         &'t self,
         host: &'t Host,
-        head: &Head<'_>,
-        team: Option<&Name>,
-        reading: &Reading,
         segments: &Segments<'_>,
+        fits: impl Fn(&Candidate) -> bool,
     ) -> Option<&'t Candidate> {
         // Hashes can collide, so the host and the path are checked again.
-        let is_match = |candidate: &&Candidate| {
-            let matcher = candidate.matcher();
-            candidate.host_id == host.id
-                && candidate.route.serves(team)
-                && matcher.path.matches(head.path)
-                && candidate.route.is_attached(head)
-                && matcher.matches_other_conditions(head, reading)
-        };
+        let is_match = |candidate: &&Candidate| candidate.host_id == host.id && fits(candidate);
         let look_up = |entry: &ShapeCount| {
             let hash = self.path_hash(host.id, entry.shape, segments)?;
             self.buckets
@@ -357,7 +374,7 @@ impl Router {
                 hash_literal(&mut hasher, segments.prefix(depth)?);
             }
             Shape::Regex(Reverse(len)) => {
-                hash_lowercase(&mut hasher, segments.path.get(..usize::from(len))?)
+                hash_literal(&mut hasher, segments.path.get(..usize::from(len))?)
             }
             Shape::Template(code) => {
                 // `code` encodes the kind of each segment of the template.
@@ -385,6 +402,7 @@ impl Router {
 
     /// Adds a candidate for each combination of the route's hosts and matches.
     pub(crate) fn insert(&mut self, route: &Arc<CompiledRoute>) {
+        self.update_spelling_counts(route, 1);
         self.overlaps = Arc::default();
         for pattern in distinct_hosts(route) {
             let key = host_key(&pattern);
@@ -423,6 +441,7 @@ impl Router {
     /// Removes the candidates of a route, and the hosts that have none left. `route` must be the
     /// `Arc` that was inserted.
     pub(crate) fn remove(&mut self, route: &Arc<CompiledRoute>) {
+        self.update_spelling_counts(route, -1);
         self.overlaps = Arc::default();
         for pattern in distinct_hosts(route) {
             let key = host_key(&pattern);
@@ -495,25 +514,25 @@ fn pattern_hash(builder: &RandomState, host_id: u32, matcher: &CompiledMatch) ->
     let shape = matcher.path.shape();
     let mut hasher = shape_hasher(builder, host_id, shape);
     for literal in matcher.path.literals() {
-        match shape {
-            Shape::Regex(_) => hash_lowercase(&mut hasher, literal),
-            _ => hash_literal(&mut hasher, literal),
-        }
+        hash_literal(&mut hasher, literal);
     }
     (shape, hasher.finish())
 }
 
-/// Hashes a string in lower case, because a regular expression may ignore case.
-fn hash_lowercase(hasher: &mut ahash::AHasher, text: &str) {
-    for byte in text.bytes() {
-        hasher.write_u8(byte.to_ascii_lowercase());
-    }
-}
-
-/// Hashes a string and a terminator, so that `a`, `bc` and `ab`, `c` hash differently.
+/// Hashes a string regardless of its case. The end is marked, so that `a`, `bc` and `ab`, `c` hash
+/// differently.
 fn hash_literal(hasher: &mut ahash::AHasher, text: &str) {
-    hasher.write(text.as_bytes());
-    hasher.write_u8(b'/');
+    /// For each byte of a word, the bit that a small letter has and its capital lacks.
+    const CASE_BITS: u64 = u64::from_ne_bytes([b'a' - b'A'; 8]);
+
+    let (words, rest) = text.as_bytes().as_chunks();
+    for word in words {
+        hasher.write_u64(u64::from_ne_bytes(*word) | CASE_BITS);
+    }
+    let last_word = rest
+        .iter()
+        .fold(1, |word, byte| word << 8 | u64::from(*byte));
+    hasher.write_u64(last_word | CASE_BITS);
 }
 
 /// Returns the normalised hosts of a route without duplicates.

@@ -96,11 +96,12 @@ impl Flow<'_> {
             received: start.received,
             variant: Cell::new(self.variant),
         };
+        let path = matched.path_for_policies(&target.path);
         let request = RoutedRequest {
             route: &route.name,
             method: &head.method,
             host: &target.host,
-            path: &target.path,
+            path: &path,
             pattern: &route.matches[matched.index].path,
             query: target.query,
             headers: &mut head.headers,

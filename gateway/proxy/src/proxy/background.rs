@@ -45,7 +45,7 @@ impl RouteChain<'_> {
     fn action_effect(&self, exchange: &Exchange<'_>) -> Effect {
         let route = self.matched.route;
         let stable = Effect {
-            version: self.matched.version(),
+            version: self.matched.version(&self.target.path),
             dependence: route.dependence(),
         };
         let Some(canary) = route.canary() else {
@@ -108,6 +108,7 @@ impl RemainingChain for RouteChain<'_> {
             route,
             index,
             exempt,
+            is_respelled,
         } = self.matched;
         let detached = Detached {
             services: self.services.clone(),
@@ -116,6 +117,7 @@ impl RemainingChain for RouteChain<'_> {
             route: route.clone(),
             index,
             exempt,
+            is_respelled,
             target: RequestTarget {
                 authority: self.target.authority.clone(),
                 host: self.target.host.clone(),
@@ -140,6 +142,7 @@ struct Detached {
     route: Arc<CompiledRoute>,
     index: usize,
     exempt: RequirementSet,
+    is_respelled: bool,
     target: RequestTarget<'static>,
     version: Version,
     received: Option<Rc<ReceivedRequest>>,
@@ -155,6 +158,7 @@ impl Detached {
             route,
             index,
             exempt,
+            is_respelled,
             target,
             version,
             received,
@@ -198,6 +202,7 @@ impl Detached {
             route: &route,
             index,
             exempt,
+            is_respelled,
         };
         let outcome = flow.serve(Box::new(head), matched, &target, start).await;
 

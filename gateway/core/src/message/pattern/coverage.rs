@@ -37,13 +37,19 @@ impl PathPattern {
         }
     }
 
-    /// False if no path can match both patterns. `true` only means that they might.
+    /// False if no path can match both patterns, in any spelling. `true` only means that one might.
     pub fn may_overlap(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Prefix(left), Self::Prefix(right)) => self.matches(right) || other.matches(left),
+            (Self::Prefix(left), Self::Prefix(right)) => {
+                self.matches_any_case(right) || other.matches_any_case(left)
+            }
             (Self::Template(left), Self::Template(right)) => {
                 let mut pairs = left.segments.iter().zip(&right.segments);
-                pairs.all(|(a, b)| a == b || a.literal().is_none() || b.literal().is_none())
+                pairs.all(|(a, b)| {
+                    a.literal()
+                        .zip(b.literal())
+                        .is_none_or(|(a, b)| a.eq_ignore_ascii_case(b))
+                })
             }
             _ => self
                 .start()

@@ -1,0 +1,83 @@
+//! Says what protects a routed request. The data plane and all checks use this definition.
+
+use model::Name;
+use policy::Stage;
+
+use crate::plan::{Action, CompiledRoute, Matched, Plan, required::RequirementSet};
+
+/// Something that stands between a request and its target.
+#[derive(Clone, Copy)]
+pub(crate) struct Protection<'p> {
+    /// `None` stands for the fixed error of a route.
+    pub(crate) policy: Option<&'p Name>,
+}
+
+impl Plan {
+    /// Returns the protections of a request.
+    pub(crate) fn protections<'p>(
+        &self,
+        matched: Matched<'p>,
+    ) -> impl Iterator<Item = Protection<'p>> {
+        let error = matched
+            .route
+            .fixed_error()
+            .map(|_| Protection { policy: None });
+        let policies = matched.policies().filter_map(move |name| {
+            let spec = &self.config.policies.get(name)?.spec;
+            let kind = self.catalog.get(&spec.kind)?;
+            // A client gains nothing if it avoids a cache or compression.
+            let is_service = !kind.protects && matches!(kind.stage, Stage::Edge | Stage::Cache);
+            (!is_service && !spec.is_shadow()).then_some(Protection { policy: Some(name) })
+        });
+        error.into_iter().chain(policies)
+    }
+
+    /// Returns the protections of `guarded` that a request avoids if it is served as `open`.
+    pub(crate) fn avoided<'p>(
+        &self,
+        guarded: Matched<'p>,
+        open: Matched<'_>,
+    ) -> impl Iterator<Item = Protection<'p>> {
+        self.protections(guarded).filter(move |protection| {
+            open.route.fixed_error().is_none()
+                && protection.policy.is_none_or(|name| !open.runs(name))
+        })
+    }
+}
+
+impl Matched<'_> {
+    /// Returns the match with only the policies that run for all requests of its route. The others
+    /// are required, so they follow a request to any route.
+    pub(crate) fn stated(self) -> Self {
+        Self {
+            exempt: RequirementSet::MAX,
+            ..self
+        }
+    }
+
+    /// True if the policy runs for the request.
+    pub(crate) fn runs(self, policy: &Name) -> bool {
+        self.policies().any(|name| name == policy)
+    }
+}
+
+impl CompiledRoute {
+    /// False if the route answers by itself.
+    #[inline]
+    pub(crate) fn reaches_target(&self) -> bool {
+        matches!(self.action, Action::Forward(_) | Action::Compose(_))
+    }
+
+    /// Returns the status if the route answers all requests with 4xx or 5xx.
+    pub(crate) fn fixed_error(&self) -> Option<http::StatusCode> {
+        match &self.action {
+            Action::Respond(fixed) if fixed.status.as_u16() >= 400 => Some(fixed.status),
+            _ => None,
+        }
+    }
+
+    /// False if the route itself states no protection. This is a quick test that needs no Plan.
+    pub(crate) fn may_protect(&self) -> bool {
+        !self.spec().policies.is_empty() || self.fixed_error().is_some()
+    }
+}

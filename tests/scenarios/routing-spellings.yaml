@@ -1,0 +1,72 @@
+about: A protected route also takes its paths in another case, and with or without the last slash.
+origins: {site: {}, api: {}}
+keys: {alice: alice}
+config:
+  version: 1
+  upstreams:
+    site: {targets: [{address: <origin.site>}]}
+    api: {targets: [{address: <origin.api>}]}
+  consumers: {alice: {}}
+  policies:
+    keys: {type: api-key}
+    nobody: {type: ip, allow: [192.0.2.0/24]}
+    small: {type: body-limit, max: 1KiB}
+    zip: {type: compress}
+    once: {type: rate-limit, by: {expression: request.path}, limit: {requests: 1, per: 1h}}
+    rules: {type: authorize, deny: [{when: "request.path.matches('^/(v1|v2)/admin')"}]}
+    names: {type: authorize, deny: [{when: "request.params.name == 'root'"}]}
+  routes:
+    site: {match: [{methods: [GET, HEAD]}], policies: [small], upstream: site}
+    capitals: {match: [{path: {prefix: /api/Users}, methods: [GET]}], policies: [keys], upstream: api}
+    sign-up: {match: [{path: {exact: /api/Users/New}}], upstream: site}
+    closed: {match: [{path: {prefix: /WEB-INF}}], respond: {status: 404}}
+    users: {match: [{path: {template: "/users/{id}"}}], policies: [keys], upstream: api}
+    pictures: {match: [{path: {template: "/users/{id}/{file...}"}}], upstream: site}
+    orders:
+      match: [{path: {regex: "/[a-z]{2}/Orders/(?<id>[0-9]+)"}}]
+      policies: [keys]
+      request: {path: {full: "/o/{request.params.id}"}}
+      upstream: api
+    login: {match: [{path: {exact: /login}}], policies: [once], upstream: api}
+    docs: {match: [{path: {prefix: /docs}}], policies: [zip], upstream: api}
+    staff: {match: [{path: {prefix: /staff}}], policies: [keys], upstream: api}
+    office: {match: [{path: {prefix: /Staff}}], policies: [nobody], upstream: api}
+    v1: {match: [{path: {prefix: /v1}}], policies: [rules], request: {path: {prefix: /}}, upstream: api}
+    moved: {match: [{path: {prefix: /v1/old}}], redirect: {host: elsewhere.example}}
+    homes: {match: [{path: {regex: "/homes/(?<name>[a-z]+)"}}], policies: [names], upstream: api}
+    admin: {match: [{path: {regex: /admin/.*}}], policies: [keys], upstream: site}
+    products: {match: [{path: {regex: /products/.*}}], policies: [keys], upstream: api}
+    countries: {match: [{path: {regex: "/[A-Z]{2}/.*"}}], respond: {status: 404}}
+steps:
+  - {send: GET /api/users/1, expect: {status: 401}}
+  - {send: HEAD /API/USERS, expect: {status: 401}}
+  - {send: GET /web-inf/x, expect: {status: 404, seen: []}}
+  - {send: GET /users/1/, expect: {status: 401}}
+  - {send: GET /de/orders/7/, expect: {status: 401}}
+  - {send: GET /admin, expect: {status: 401}}
+  # An honest client is served, and the target gets its spelling.
+  - send: GET /api/users/Bob%40x
+    headers: {x-api-key: <key.alice>}
+    expect: {seen: [{origin: api, target: /api/users/Bob%40x}]}
+  - send: GET /users/1/
+    headers: {x-api-key: <key.alice>}
+    expect: {seen: [{origin: api, target: /users/1/}]}
+  - send: GET /de/orders/7/
+    headers: {x-api-key: <key.alice>}
+    expect: {seen: [{origin: api, target: /o/7}]}
+  # These spellings have no protection.
+  - {send: GET /Docs/a, expect: {body: site}}
+  - {send: GET /api/users/new, expect: {body: site}}
+  - {send: GET /products, expect: {body: site}}
+  - {send: GET /js/app.js, expect: {body: site}}
+  # Policies see the route's spelling.
+  - {send: GET /login/, expect: {body: api}}
+  - {send: GET /LOGIN, expect: {status: 429}}
+  - {send: GET /V1/admin, expect: {status: 403}}
+  - {send: GET /V1/items, expect: {seen: [{origin: api, target: /items}]}}
+  - {send: GET /Homes/root/, expect: {status: 403}}
+  - {send: GET /homes/Root, expect: {status: 400}}
+  # Two routes claim these spellings.
+  - {send: GET /STAFF, expect: {status: 400}}
+  - {send: GET /V1/old, expect: {status: 400}}
+  - {send: "GET /V1/old;x", expect: {status: 400}}
