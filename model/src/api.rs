@@ -25,6 +25,7 @@ mod tap;
 mod targets;
 mod traffic;
 mod trial;
+mod unprotected;
 mod waf;
 
 use std::collections::BTreeMap;
@@ -36,7 +37,7 @@ use serde_json::Value;
 pub use self::{
     cache::*, certificates::*, cluster::*, doctor::*, explain::*, history::*, keys::*, leases::*,
     login::*, node::*, objects::*, openapi::*, operation::*, parameters::*, report::*, requests::*,
-    rollouts::*, session::*, tap::*, targets::*, traffic::*, trial::*, waf::*,
+    rollouts::*, session::*, tap::*, targets::*, traffic::*, trial::*, unprotected::*, waf::*,
 };
 pub use crate::event::Verb;
 use crate::{Kind, Name, NodeId, Revision, Violation, revocation::RevokedTokens};

@@ -65,7 +65,6 @@ pub mod status;
 pub mod suggest;
 pub mod tcp_route;
 pub mod team;
-mod team_part;
 pub mod template;
 mod text_or_secret;
 pub mod texts;

@@ -63,11 +63,12 @@ impl<'a, T> Diff<'a, T> {
 }
 
 impl<T: 'static> Objects<T> {
-    /// Returns the objects with the selected names. Both maps share their entries.
-    pub(crate) fn filtered(&self, is_selected: impl Fn(&Name) -> bool) -> Self {
+    /// Returns the selected objects. Both maps share their entries.
+    #[must_use]
+    pub fn filtered(&self, mut is_selected: impl FnMut(&Name, &T) -> bool) -> Self {
         let mut selected = Self::default();
         for (name, entry) in &self.map {
-            if is_selected(name) {
+            if is_selected(name, &downcast::<T>(entry).spec) {
                 selected.map.insert(name.clone(), entry.clone());
             }
         }

@@ -97,7 +97,7 @@ impl Requirement {
     }
 
     /// True if the requirement may hold for a request in this share.
-    pub(crate) fn concerns_share(&self, share: Share<'_>) -> bool {
+    fn concerns_share(&self, share: Share<'_>) -> bool {
         self.coverage(share.region()) != Coverage::None
     }
 

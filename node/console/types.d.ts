@@ -446,6 +446,10 @@ export type LoginProviders = {
   providers: Array<LoginProvider>;
 };
 
+export type LossCause = "change" | "overlap" | "bypass";
+
+export type LossKind = "policy" | "refusal" | "mtls" | "unknown";
+
 export type Match = {
   headers?: Record<string, ValueMatch>;
   listener?: Listener;
@@ -1139,8 +1143,12 @@ export type UndrainResult = {
 };
 
 export type Unprotected = {
+  advice?: string;
+  cause: LossCause;
   examples: Array<string>;
   from: string;
+  kind: LossKind;
+  message?: string;
   policies: Array<string>;
   share: number;
   to: string;

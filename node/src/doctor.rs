@@ -24,7 +24,6 @@ mod names;
 mod outages;
 mod providers;
 mod refusals;
-mod regexes;
 mod registries;
 mod revisions;
 mod routes;
@@ -32,6 +31,7 @@ mod settings;
 mod sinks;
 mod stored;
 mod targets;
+mod unprotected;
 
 use std::{
     collections::BTreeMap,
@@ -121,7 +121,7 @@ const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 24] = [
     refusals::check_routes,
     refusals::check_connections,
     limit_keys::check,
-    regexes::check,
+    unprotected::check,
     canaries::check,
     sinks::check,
     certificates::check,
@@ -170,7 +170,7 @@ pub(crate) struct Doctor {
     critical_gauge: IntGaugeVec,
     incidents: Mutex<Incidents>,
     outages: Mutex<Outages>,
-    open_regexes: Mutex<regexes::OpenRegexes>,
+    unprotected: Mutex<unprotected::LastSearch>,
     recent_clients: Mutex<RecentClients>,
     /// When each current problem was first seen, by kind and subject, in Unix milliseconds.
     since_ms: Mutex<BTreeMap<(ProblemKind, String), u64>>,
@@ -210,7 +210,7 @@ impl Doctor {
             )?,
             incidents: Mutex::default(),
             outages: Mutex::default(),
-            open_regexes: Mutex::default(),
+            unprotected: Mutex::default(),
             recent_clients: Mutex::default(),
             since_ms: Mutex::default(),
             expiries: Mutex::default(),

@@ -5,20 +5,32 @@ mod affected;
 mod bypasses;
 mod cancelled_fields;
 pub(crate) mod certificates;
+mod claim;
 mod combinations;
+pub(crate) mod effects;
 mod expressions;
 mod idle_caches;
 mod idle_policies;
+mod invented;
+mod losses;
 pub(crate) mod lost_hosts;
+mod moves;
 mod needs;
-pub(crate) mod outranked;
+mod operations;
+mod outranked;
+mod overlaps;
 mod passed_canary;
-pub(crate) mod reroutes;
+mod path_search;
+mod replacements;
+mod search;
 mod shared_keys;
 mod shared_limits;
+mod takeovers;
 mod undone_policies;
+mod unreachable;
 mod warnings;
 mod ways;
+mod wider_routes;
 
 use std::collections::BTreeSet;
 
@@ -76,14 +88,9 @@ pub fn check_applied(
         return violations;
     };
 
-    // The whole config decides whether the change is valid, because the nodes must install it. The
-    // team's part decides what the errors say.
-    let old_part = config.part_for_team(&team, catalog);
-    let new_part = after.part_for_team(&team, catalog);
-    let visible = find_violations(catalog, &old_part, &new_part, change);
     let redacted: BTreeSet<Violation> = violations
         .into_iter()
-        .map(|violation| teams::redact(violation, &visible, &team))
+        .map(|violation| teams::redact(violation, &team))
         .collect();
     redacted.into_iter().collect()
 }
@@ -156,6 +163,9 @@ fn find_violations(
     certificates::check(config, &affected, change, &mut violations);
     combinations::check(config, &affected, &mut violations);
     undone_policies::check(config, &affected, &change.ops, &mut violations);
+    if violations.is_empty() {
+        takeovers::check(catalog, config, after, &change.ops, &mut violations);
+    }
 
     let mut violations = violations.into_vec();
     violations.sort();

@@ -59,8 +59,8 @@ pub use upstream::{
 };
 
 pub use check::{
-    certificates::certificate_warnings, check, check_applied, lost_hosts::UncoveredHost,
-    outranked::LostRequests, reroutes::Effects,
+    certificates::certificate_warnings, check, check_applied, effects::Effects,
+    lost_hosts::UncoveredHost,
 };
 pub use gateway::{ConnectionCounts, Gateway, Installed, trial};
 pub use plan::{Plan, sinks::Webhook};

@@ -233,6 +233,13 @@ function guardFields() {
   ];
 }
 
+/** @param {Api.Unprotected["kind"]} kind @param {string[]} policies */
+function describeLoss(kind, policies) {
+  if (kind === "unknown") return "is too complex to check";
+  if (kind === "refusal") return "loses a fixed refusal";
+  return `loses ${kind === "mtls" ? "mTLS" : policies.join(", ")}`;
+}
+
 /** @param {Dialog} dialog @param {Plan} plan @param {HTMLElement} back */
 function review(dialog, plan, back) {
   if (plan.steps.length === 0) {
@@ -260,10 +267,10 @@ function review(dialog, plan, back) {
     plan.warning && notice("warn", plan.warning),
     diff(plan.steps, plan.counts),
     plan.warnings?.map((warning) => notice("warn", sentence(warning))),
-    plan.unprotected?.map(({ from, to, policies, share, examples }) =>
+    plan.unprotected?.map(({ from, to, kind, policies, share, examples }) =>
       notice(
         "warn",
-        `Requests would lose a protection: ${from} → ${to} loses ${policies.join(", ")}. `,
+        `Requests would lose a protection: ${from} → ${to} ${describeLoss(kind, policies)}. `,
         share > 0 ? `They are ${percent(share)} of recent requests:` : "For example:",
         h("ul", {}, examples.map((request) => h("li", {}, h("code", {}, request)))),
       )

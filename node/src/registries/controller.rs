@@ -197,20 +197,9 @@ impl Cluster for Leader {
                     .routes
                     .keys()
                     .filter(|name| name.belongs_to_controller());
-                plan.lost_requests(&generated.collect())
+                plan.lost_requests(generated)
             });
-
-            let mut warnings = BTreeMap::new();
-            for lost in finding.await.unwrap_or_default() {
-                // Warn the route that loses the requests, and also an unprotected route that takes
-                // them.
-                for route in lost.open_route.iter().chain([&lost.route]) {
-                    warnings
-                        .entry(route.clone())
-                        .or_insert_with(|| lost.warning());
-                }
-            }
-            warnings
+            finding.await.unwrap_or_default()
         })
     }
 }

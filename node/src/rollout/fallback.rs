@@ -126,7 +126,7 @@ async fn find_moves(
         .answers;
     let requests: Vec<RecentRequest> = answers.into_values().flatten().collect();
     let plan = node.with_gateway(Gateway::plan).ok()?;
-    let routing = panics::spawn_blocking(move || plan.effects(&old, &current, &requests).reroutes);
+    let routing = panics::spawn_blocking(move || plan.reroutes(&old, &current, &requests));
 
     let mut moves: Vec<Vec<String>> = Vec::new();
     for reroute in routing.await.ok()? {

@@ -12,8 +12,8 @@ use clap::Args;
 use model::{
     Kind, Name,
     api::{
-        Apply, ApplyRequest, CommonParameters, ListObjects, NoBody, Object, ObjectSpec, PutObject,
-        WriteResult,
+        Apply, ApplyRequest, CommonParameters, ListObjects, LossCause, NoBody, Object, ObjectSpec,
+        PutObject, WriteResult,
     },
     owner::team_prefix,
 };
@@ -534,9 +534,11 @@ impl<S: Spec> Writer<'_, S> {
             Err(failure) => return Err(failure),
         };
 
+        // An overlap or a bypass removes nothing, and the write warns of it.
         let is_intended = planned
             .unprotected
             .iter()
+            .filter(|loss| loss.cause == LossCause::Change)
             .flat_map(|loss| &loss.policies)
             .all(|policy| self.options.fields.disables(policy));
         if is_intended {

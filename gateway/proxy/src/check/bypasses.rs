@@ -13,23 +13,24 @@ use std::{
 
 use gateway_core::message::matcher::Head;
 use http::Method;
-use model::{Config, HostPattern, Kind, Name, cluster::Role, drain::canonical_address};
-use policy::Stage;
-
-use super::ways::{Way, target_paths};
-use crate::{
-    check::{
-        reroutes::invented::{ConditionValues, example_host, meet_conditions},
-        warnings::{hosts_to_examine, runs},
-    },
-    plan::{Matched, Plan, route::PolicyKinds},
+use model::{
+    Config, HostPattern, Kind, Name,
+    api::{LossCause, LossKind, Unprotected},
+    cluster::Role,
+    drain::canonical_address,
 };
 
-/// The search ends after this many ways and requests, because their number can be quadratic.
-const STEPS_MAX: usize = 4_000_000;
-/// The warning for a search that has reached [`STEPS_MAX`].
-const INCOMPLETE: &str = "too many routes share a target to find all ways around requirements: \
-    check important requests with `gwctl route explain`";
+use super::{
+    invented::{self, ConditionValues, example_host, meet_conditions},
+    losses::{Selection, View},
+    search::Search,
+    warnings::hosts_to_examine,
+    ways::{Way, target_paths},
+};
+use crate::plan::{Matched, Plan};
+
+/// The cost of a way or a probe, in the steps of a [`Search`].
+const STEPS_PER_PROBE: usize = 25;
 /// For each path and policy, at most this many requests that need it are compared with the others.
 const GUARDED_MAX: usize = 8;
 /// The methods that are tried for a match without methods, because other routes may take some.
@@ -47,35 +48,42 @@ struct Probe<'p> {
     matched: Matched<'p>,
     /// The request for messages, as `GET api.example/admin`.
     request: String,
+    /// The same with its headers and parameters.
+    example: String,
     /// An exact name or a wildcard. Empty stands for all other hosts.
     host: &'p str,
     path: String,
 }
 
-/// Returns a warning for each route that gets around a requirement. `is_new` selects the
-/// requirements, routes and upstreams that are worth a warning.
-pub(super) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> bool) -> Vec<String> {
+/// Returns an example for each route that gets around a requirement, if a route or an upstream
+/// is selected.
+pub(super) fn find(
+    view: &View<'_>,
+    selection: &Selection<'_>,
+    search: &Search<'_>,
+) -> Vec<Unprotected> {
+    let plan = view.plan;
     let config = &plan.config;
+    if !has_avoidable_requirement(config) {
+        return Vec::new();
+    }
+
+    let is_new = &|kind: Kind, name: &Name| selection.contains(&(kind, name));
     let all_ways = Way::by_upstream(plan, is_new);
     let tcp_routes = tcp_routes_by_upstream(config);
     let prefixes = requirement_prefixes(config);
-    let has_new_requirement = config
-        .requirements
-        .keys()
-        .any(|name| is_new(Kind::Requirement, name));
 
     let mut report = Report {
-        plan,
+        view,
         is_new,
-        warnings: BTreeMap::new(),
+        losses: BTreeMap::new(),
     };
-    let mut steps = 0;
     for upstreams in upstreams_by_target(config) {
         let tcp_route = upstreams
             .iter()
             .find_map(|name| tcp_routes.get(name).copied());
         let is_tcp_new = tcp_route.is_some_and(|name| is_new(Kind::TcpRoute, name));
-        let is_touched = |way: &Way<'_>| has_new_requirement || is_tcp_new || way.is_new;
+        let is_touched = |way: &Way<'_>| is_tcp_new || way.is_new;
         let ways_to_target = upstreams
             .iter()
             .filter_map(|name| all_ways.get(name))
@@ -89,7 +97,7 @@ pub(super) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> bool) -> Vec
             by_start.entry(way.start()).or_default().push(way);
         }
         for path in target_paths(ways_to_target, &prefixes) {
-            let ways_to_path = segment_prefixes(&path)
+            let mut ways_to_path = segment_prefixes(&path)
                 .filter_map(|start| by_start.get(start))
                 .flatten()
                 .copied();
@@ -105,14 +113,25 @@ pub(super) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> bool) -> Vec
             probes.sort_by_key(|probe| !probe.way.is_new);
             report.compare(&probes, &path, tcp_route);
 
-            steps += ways_to_path.count() + probes.len();
-            if steps > STEPS_MAX {
-                let warnings = report.warnings.into_values();
-                return warnings.chain([INCOMPLETE.to_owned()]).collect();
+            let steps = STEPS_PER_PROBE * (ways_to_path.clone().count() + probes.len());
+            if let Some(way) = ways_to_path.next()
+                && !search.spend(way.matched.route, steps)
+            {
+                return report.losses.into_values().collect();
             }
         }
     }
-    report.warnings.into_values().collect()
+    report.losses.into_values().collect()
+}
+
+/// True if a route could get around a requirement. Only TCP routes get around a requirement that
+/// holds for all requests.
+fn has_avoidable_requirement(config: &Config) -> bool {
+    let has_tcp_routes = !config.tcp_routes.is_empty();
+    config
+        .requirements
+        .values()
+        .any(|entry| has_tcp_routes || entry.spec.listed_shares().next().is_some())
 }
 
 /// Returns the path prefixes that requirements name, and the empty prefix for the root.
@@ -162,72 +181,85 @@ fn upstreams_by_target(config: &Config) -> BTreeSet<Vec<&Name>> {
     by_target.into_values().collect()
 }
 
-/// Collects the warnings of a search.
+/// Collects the results of a search.
 struct Report<'r> {
-    plan: &'r Plan,
+    view: &'r View<'r>,
     is_new: &'r dyn Fn(Kind, &Name) -> bool,
-    /// The first warning for each pair of a requirement and a route.
-    warnings: BTreeMap<(Name, Name), String>,
+    /// The first loss for each pair of a requirement and a route.
+    losses: BTreeMap<(Name, Name), Unprotected>,
 }
 
 impl Report<'_> {
     /// Compares the requests that reach one path of a target. `tcp_route` leads to the same target.
     fn compare(&mut self, probes: &[Probe<'_>], path: &str, tcp_route: Option<&Name>) {
-        let is_new = self.is_new;
-        for ((requirement, policy), guarded) in by_required_policy(self.plan, probes) {
-            let is_requirement_new = is_new(Kind::Requirement, &requirement);
-            let should_report = |probe: &Probe<'_>| is_requirement_new || probe.way.is_new;
+        let view = self.view;
+        for ((requirement, policy), guarded) in by_required_policy(view.plan, probes) {
+            let mut add = |guarded: &Probe<'_>,
+                           to: &Name,
+                           subject: String,
+                           advice: &str,
+                           examples| {
+                let Probe { way, request, .. } = guarded;
+                let message = format!(
+                    "requirement {requirement}: {subject} reaches {path} of upstream {} without \
+                     policy {policy}, which {request} needs",
+                    way.upstream
+                );
+                let loss = Unprotected {
+                    policies: vec![policy.clone()],
+                    examples,
+                    ..Unprotected::new(&way.matched.route.name, to, LossKind::Policy)
+                };
+                let entry = self.losses.entry((requirement.clone(), to.clone()));
+                entry.or_insert(loss.explained(LossCause::Bypass, message, advice));
+            };
 
             // A TCP route runs no policies, so it bypasses every guarded probe.
-            if let Some(tcp_route) = tcp_route
-                && (is_new(Kind::TcpRoute, tcp_route) || should_report(guarded[0]))
+            if let Some(route) = tcp_route
+                && ((self.is_new)(Kind::TcpRoute, route) || guarded[0].way.is_new)
             {
-                let loss = describe_loss(guarded[0], path, policy);
-                let text = format!("TCP route {tcp_route} {loss}. Use an HTTP route instead");
-                self.warn(&requirement, tcp_route, &text);
+                let subject = format!("TCP route {route}");
+                add(
+                    guarded[0],
+                    route,
+                    subject,
+                    "use an HTTP route instead",
+                    Vec::new(),
+                );
             }
 
-            for open in probes.iter().filter(|probe| !runs(probe.matched, policy)) {
+            for open in probes.iter().filter(|probe| !probe.matched.runs(policy)) {
+                let Probe {
+                    matched,
+                    request,
+                    host,
+                    path,
+                    ..
+                } = open;
                 let bypassed = guarded
                     .iter()
                     .take(GUARDED_MAX)
-                    .filter(|probe| should_report(open) || should_report(probe))
+                    .filter(|probe| open.way.is_new || probe.way.is_new)
                     .find(|probe| !is_deliberate(open.way, probe.way));
-                if let Some(bypassed) = bypassed {
-                    let text = describe_bypass(open, &describe_loss(bypassed, path, policy));
-                    self.warn(&requirement, &open.matched.route.name, &text);
+                if let Some(bypassed) = bypassed
+                    && !view.routed(host, *matched).has_policy(view, policy)
+                {
+                    let route = &matched.route.name;
+                    let conditions = matched.route.matches[matched.index].describe(Role::Viewer);
+                    let subject = format!("{request} (route {route}, {conditions})");
+                    let advice =
+                        format!("let the requirement cover {host}{path}, or narrow the route");
+                    add(
+                        bypassed,
+                        route,
+                        subject,
+                        &advice,
+                        vec![open.example.clone()],
+                    );
                 }
             }
         }
     }
-
-    fn warn(&mut self, requirement: &Name, route: &Name, text: &str) {
-        self.warnings
-            .entry((requirement.clone(), route.clone()))
-            .or_insert_with(|| format!("requirement {requirement}: {text}"));
-    }
-}
-
-fn describe_bypass(open: &Probe<'_>, loss: &str) -> String {
-    let Probe {
-        matched: Matched { route, index, .. },
-        request,
-        host,
-        path,
-        ..
-    } = open;
-    let advice = format!("Let the requirement cover {host}{path}, or narrow the route");
-    let conditions = route.matches[*index].describe(Role::Viewer);
-    format!(
-        "{request} (route {}, {conditions}) {loss}. {advice}",
-        route.name
-    )
-}
-
-fn describe_loss(guarded: &Probe<'_>, path: &str, policy: &Name) -> String {
-    let upstream = guarded.way.upstream;
-    let request = &guarded.request;
-    format!("reaches {path} of upstream {upstream} without policy {policy}, which {request} needs")
 }
 
 /// Invents a request for each host on which this way leads to a path of the target.
@@ -242,7 +274,14 @@ fn invent_probes<'p>(plan: &'p Plan, way: &'p Way<'p>, target_path: &str) -> Vec
     } else {
         listed_methods
     };
-    let conditions = meet_conditions(way.matcher);
+    let Some(ConditionValues {
+        headers,
+        query,
+        arrival,
+    }) = meet_conditions(way.matcher)
+    else {
+        return Vec::new();
+    };
     let mut hosts = hosts_to_examine(&plan.config, &route.name, way.spec);
     hosts.retain(|host| {
         route
@@ -251,41 +290,29 @@ fn invent_probes<'p>(plan: &'p Plan, way: &'p Way<'p>, target_path: &str) -> Vec
     });
     hosts.retain(|host| route.serves(plan.router.team_of(host, &path)));
 
-    let takes_way = |method: &Method, host: &str| {
-        // If no value was found for a condition, the match is assumed to get the request.
-        let Some(ConditionValues {
-            headers,
-            query,
-            arrival,
-        }) = &conditions
-        else {
-            return true;
-        };
-        let head = Head {
-            method,
-            host,
-            path: &path,
-            query: Some(query),
-            headers,
-            arrival: *arrival,
-        };
-        plan.route(&head)
-            .is_some_and(|winner| Arc::ptr_eq(winner.route, route) && winner.index == index)
-    };
-
     let mut probes = Vec::new();
     for host in hosts {
-        if let Some(method) = methods.iter().find(|method| takes_way(method, host))
-            && let Ok(matched) = way.matched.with_exemptions(host, &path)
-        {
-            probes.push(Probe {
+        let name = example_host(host);
+        probes.extend(methods.iter().find_map(|method| {
+            let head = Head {
+                method,
+                host: &name,
+                path: &path,
+                query: Some(&query),
+                headers: &headers,
+                arrival,
+            };
+            let matched = plan.matched(&head)?;
+            let takes_way = Arc::ptr_eq(matched.route, route) && matched.index == index;
+            takes_way.then(|| Probe {
                 way,
                 matched,
-                request: format!("{method} {}{path}", example_host(host)),
+                request: format!("{method} {name}{path}"),
+                example: invented::describe(&head),
                 host,
                 path: path.clone(),
-            });
-        }
+            })
+        }));
     }
     probes
 }
@@ -295,17 +322,9 @@ fn by_required_policy<'p>(
     plan: &Plan,
     probes: &'p [Probe<'p>],
 ) -> BTreeMap<(Name, &'p Name), Vec<&'p Probe<'p>>> {
-    let kinds = PolicyKinds::new(&plan.catalog, &plan.config);
-
-    // A client gains nothing if it avoids a cache or compression.
-    let protects = |name: &&Name| {
-        kinds
-            .get(name)
-            .is_some_and(|kind| !matches!(kind.stage, Stage::Edge | Stage::Cache))
-    };
     let mut required = BTreeMap::<_, Vec<_>>::new();
     for probe in probes.iter().filter(|probe| probe.way.is_forwarded) {
-        for policy in probe.matched.policies().filter(protects) {
+        for policy in plan.protections(probe.matched).filter_map(|own| own.policy) {
             if let Some(name) = plan.required_by(probe.matched, policy, probe.host, &probe.path) {
                 required.entry((name, policy)).or_default().push(probe);
             }

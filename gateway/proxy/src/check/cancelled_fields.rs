@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
-    Config, Kind, Name, Route, Upstream, size,
+    Config, Kind, Name, Route, Scope, Upstream, size,
     upstream::{Balance, HashKey, Sticky},
 };
 
-use crate::check::affected::Affected;
+use crate::{check::affected::Affected, plan::teams::visible_name};
 
 /// The objects that a change puts or deletes.
 type Changed<'c> = BTreeSet<(Kind, &'c Name)>;
@@ -18,6 +18,7 @@ type Changed<'c> = BTreeSet<(Kind, &'c Name)>;
 pub(super) fn warnings(
     affected: &Affected<'_>,
     changed: &Changed<'_>,
+    scope: &Scope,
     body_bytes_max: Option<u64>,
 ) -> Vec<String> {
     let config = affected.kinds.config;
@@ -27,7 +28,7 @@ pub(super) fn warnings(
         .values()
         .any(|entry| entry.spec.sticky.is_some());
     if has_sticky_upstream {
-        warnings.extend(broken_sessions(config, changed));
+        warnings.extend(broken_sessions(config, changed, scope));
     }
     if let Some(node_limit) = body_bytes_max {
         warnings.extend(unreachable_body_limits(affected, changed, node_limit));
@@ -126,7 +127,7 @@ fn http_only_fields(spec: &Upstream) -> Vec<(&'static str, &'static str)> {
 
 /// Finds splits in which only some upstreams are sticky, and routes that overwrite each other's
 /// cookie.
-fn broken_sessions(config: &Config, changed: &Changed<'_>) -> Vec<String> {
+fn broken_sessions(config: &Config, changed: &Changed<'_>, scope: &Scope) -> Vec<String> {
     let is_changed = |name: &Name, route: &Route| {
         changed.contains(&(Kind::Route, name))
             || route
@@ -154,11 +155,12 @@ fn broken_sessions(config: &Config, changed: &Changed<'_>) -> Vec<String> {
             ));
         }
 
-        let scope = (&route.hosts, &cookie.cookie, &cookie.path);
-        let (first_name, first_route) = *first_routes.entry(scope).or_insert((name, route));
+        let key = (&route.hosts, &cookie.cookie, &cookie.path);
+        let (first_name, first_route) = *first_routes.entry(key).or_insert((name, route));
         if (is_changed(name, route) || is_changed(first_name, first_route))
             && are_separate_services(route, first_route)
         {
+            let [first_name, name] = [first_name, name].map(|name| visible_name(name, scope));
             warnings.push(format!(
                 "routes {first_name} and {name} overwrite each other's sticky cookie {}: give \
                  their upstreams different cookies",
@@ -263,8 +265,13 @@ mod tests {
             let ops = [put(kind, "x", &spec)];
             let config = before.with_ops(&ops);
             let affected = Affected::new(PolicyKinds::new(&catalog, &config), &ops, None);
-            let found =
-                warnings(&affected, &ops.iter().map(Op::target).collect(), Some(1024)).concat();
+            let found = warnings(
+                &affected,
+                &ops.iter().map(Op::target).collect(),
+                &Scope::ALL,
+                Some(1024),
+            )
+            .concat();
             assert!(
                 found.contains(expected) && found.is_empty() == expected.is_empty(),
                 "{spec}: {found}"

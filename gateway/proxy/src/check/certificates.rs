@@ -1,7 +1,7 @@
 //! Checks changes of certificates, so that mTLS is never turned off as a side effect (ADR 0018).
 //! Also warns about chains that clients may refuse.
 
-mod hosts;
+pub(super) mod hosts;
 mod mtls;
 #[cfg(test)]
 mod tests;
@@ -14,7 +14,7 @@ use gateway_core::{
 use model::{Certificate, Change, Config, Kind, Name, Op, certificate::ClientAuth, objects::Diff};
 use policy::Catalog;
 
-pub(super) use self::mtls::wider_routes;
+pub(super) use self::mtls::has_mtls;
 use crate::{check::affected::Affected, plan::route::PolicyKinds};
 
 /// Checks the certificates that a change of the config `before` puts, and its effects on mTLS.

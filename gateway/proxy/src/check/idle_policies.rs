@@ -5,16 +5,12 @@ use model::{Name, Route, route::PathMatch};
 
 use crate::{check::affected::Affected, plan::Plan};
 
-/// Returns the warnings for the affected routes. `new_plan` returns the plan with the new routes,
-/// which is built only if it is needed.
-pub(super) fn warnings<'p>(
-    affected: &Affected<'_>,
-    new_plan: impl Fn() -> &'p Plan,
-) -> Vec<String> {
+/// Returns the warnings for the affected routes. `new_plan` has the new routes.
+pub(super) fn warnings(affected: &Affected<'_>, new_plan: &Plan) -> Vec<String> {
     let mut warnings = Vec::new();
     for &(name, entry) in &affected.routes {
         let capped = find_capped_body_limit(affected, name, &entry.spec);
-        let lost = find_lost_preflight(affected, name, &entry.spec, &new_plan);
+        let lost = find_lost_preflight(affected, name, &entry.spec, new_plan);
         for problem in capped.into_iter().chain(lost) {
             warnings.push(format!("route {name}: {problem}"));
         }
@@ -54,11 +50,11 @@ fn find_capped_body_limit(affected: &Affected<'_>, name: &Name, route: &Route) -
 }
 
 /// Describes a request of the route `name` whose CORS preflight no policy answers.
-fn find_lost_preflight<'p>(
+fn find_lost_preflight(
     affected: &Affected<'_>,
     name: &Name,
     route: &Route,
-    new_plan: impl Fn() -> &'p Plan,
+    new_plan: &Plan,
 ) -> Option<String> {
     let answers_preflights = |name: &Name| {
         let Some(policy) = affected.policy(name) else {
@@ -92,7 +88,7 @@ fn find_lost_preflight<'p>(
 
         // The example is valid only if the match has no further conditions.
         let mut headers = HeaderMap::new();
-        let request = new_plan().route_for(host, &method.parse().ok()?, path, &headers);
+        let request = new_plan.route_for(host, &method.parse().ok()?, path, &headers);
         let is_valid_example = request.is_some_and(|matched| {
             matched.route.name == *name && matched.policies().any(answers_preflights)
         });
@@ -104,7 +100,7 @@ fn find_lost_preflight<'p>(
             header::ACCESS_CONTROL_REQUEST_METHOD,
             HeaderValue::from_str(method).ok()?,
         );
-        let preflight = new_plan().route_for(host, &Method::OPTIONS, path, &headers);
+        let preflight = new_plan.route_for(host, &Method::OPTIONS, path, &headers);
         if !preflight.is_some_and(|matched| matched.policies().any(answers_preflights)) {
             return Some(format!(
                 "policy {cors} never gets the preflight of browsers for {method} {path}: add \

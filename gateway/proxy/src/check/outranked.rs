@@ -1,413 +1,166 @@
-//! Finds the routes that don't get the requests that they seem to match. It invents requests that
-//! two routes match, and asks the router which route wins.
+//! Finds the requests that fit a protected route, but go to a route without its protection.
 //!
 //! A [`Claim`] is one match of a route on one of its hosts. Its competitors are the claims that may
-//! match the same requests. A protection is a policy that controls access. Only problems that
-//! involve a selected route, usually a changed one, are reported.
+//! match the same requests.
 
-mod claim;
-mod intersection;
-mod overlaps;
-
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use gateway_core::message::matcher::Head;
-use model::Name;
-
-use self::{claim::Claim, overlaps::ClaimIndex};
-use crate::{
-    check::{
-        affected::Affected,
-        reroutes::{find_lost, invented::ANY_HOST, protections},
-    },
-    plan::{Matched, Plan, route::PolicyKinds},
+use model::{
+    Kind, Name,
+    api::{LossCause, LossKind, Unprotected},
 };
 
-/// The number of pairs can be quadratic, so the search has a budget. Comparing a pair is one step.
-const STEPS_MAX: usize = 2_000_000;
-/// The cost of an invented path, in steps.
-const STEPS_PER_PATH: usize = 10;
-/// At most this many unchanged routes are tested for whether they still get any request.
-const UNCHANGED_ROUTES_MAX: usize = 100;
-/// What to do about a regex that seems to be meant as a prefix.
-const REGEX_END_ADVICE: &str = "append `.*` to take longer paths too, or `$` if the path ends here";
+use super::{
+    claim::Claim,
+    losses::{Selection, View},
+    overlaps::ClaimIndex,
+    path_search::Spelling,
+    search::{Attempt, Search},
+};
+use crate::plan::Matched;
 
-/// Requests that a route does not get.
-#[derive(Debug, Clone)]
-pub struct LostRequests {
-    /// The route that seems to match the requests.
-    pub route: Name,
-    /// The route that takes the requests, if it lacks the protection of `route`.
-    pub open_route: Option<Name>,
-    /// True if `open_route` takes them with a regular expression.
-    pub is_by_regex: bool,
-    /// The problem, with an example request.
-    pub what: String,
-    /// What to do.
-    pub next: &'static str,
-}
+/// The cost of comparing the protections and the paths of two claims, in the steps of a [`Search`].
+const STEPS_PER_PAIR: usize = 20;
 
-impl LostRequests {
-    fn new(claim: &Claim<'_>, what: String, next: &'static str) -> Self {
-        Self {
-            route: claim.route.name.clone(),
-            open_route: None,
-            is_by_regex: false,
-            what,
-            next,
-        }
-    }
-
-    /// Returns the problem and the advice as one text.
-    pub fn warning(&self) -> String {
-        format!("{}: {}", self.what, self.next)
-    }
-}
-
-impl Plan {
-    /// Returns the requests that the selected routes lose, or take from other routes.
-    pub fn lost_requests(&self, selected: &BTreeSet<&Name>) -> Vec<LostRequests> {
-        let kinds = PolicyKinds::new(&self.catalog, &self.config);
-        find(self, &Affected::new(kinds, &[], Some(self)), selected)
-    }
-
-    /// Like [`Plan::lost_requests`], but looks only for lost protections, which is much faster.
-    pub fn unprotected_requests(&self, selected: &BTreeSet<&Name>) -> Vec<LostRequests> {
-        let kinds = PolicyKinds::new(&self.catalog, &self.config);
-        let policies = Affected::new(kinds, &[], Some(self));
-        let mut search = Search::new(self, &policies);
-        search.find_all_unprotected(&overlaps::related_claims(self, selected))
-    }
-}
-
-/// Like [`Plan::lost_requests`], for a Plan whose policies are not installed. Lost protections come
-/// first.
+/// Returns one example for each pair of routes of which one is selected.
 pub(super) fn find(
-    plan: &Plan,
-    policies: &Affected<'_>,
-    selected: &BTreeSet<&Name>,
-) -> Vec<LostRequests> {
-    let claims = overlaps::related_claims(plan, selected);
-    let mut search = Search::new(plan, policies);
-    let mut losses = search.find_all_unprotected(&claims);
-    let reported: BTreeSet<Name> = losses.iter().map(|lost| lost.route.clone()).collect();
+    view: &View<'_>,
+    selection: &Selection<'_>,
+    search: &Search<'_>,
+) -> Vec<Unprotected> {
+    let mut losses = BTreeMap::new();
+    let selected = view.claims(selection);
+    let is_selected = |claim: &Claim<'_>| selection.contains(&(Kind::Route, &claim.route.name));
+    let index = ClaimIndex::near(view.plan, &selected, |_| true);
 
-    // The claims of one route are adjacent.
-    let routes = claims.chunk_by(|a, b| a.route.name == b.route.name);
-    let (changed, unchanged): (Vec<_>, Vec<_>) = routes.partition(|claims| claims[0].is_selected);
-    for claim in changed.iter().copied().flatten() {
-        losses.extend(find_plain_regex(claim));
-    }
-    let unchanged = unchanged.into_iter().take(UNCHANGED_ROUTES_MAX);
-    for claims in changed.into_iter().chain(unchanged) {
-        if reported.contains(&claims[0].route.name) {
-            continue;
-        }
-        for claim in claims {
-            losses.extend(search.find_open_subpath(claim));
-        }
-        losses.extend(find_unreachable(plan, claims, selected));
+    // The claims of a group have the same competitors, so each group needs only one look-up.
+    let mut groups = BTreeMap::<_, Vec<&Claim<'_>>>::new();
+    for claim in index.claims().filter(|claim| claim.route.may_protect()) {
+        let route = claim.route;
+        let key = (
+            claim.host,
+            claim.path().start(),
+            &route.spec().policies,
+            route.fixed_error(),
+            route.team(),
+        );
+        groups.entry(key).or_default().push(claim);
     }
 
-    // A route with several hosts has each finding once for each host.
-    losses.dedup_by(|a, b| a.what == b.what);
-    losses
-}
-
-/// The search for requests that a less protected route takes.
-struct Search<'p, 'c> {
-    plan: &'p Plan,
-    policies: &'p Affected<'c>,
-    /// The part of the budget [`STEPS_MAX`] that is used up.
-    steps: usize,
-}
-
-impl<'p, 'c> Search<'p, 'c> {
-    fn new(plan: &'p Plan, policies: &'p Affected<'c>) -> Self {
-        Self {
-            plan,
-            policies,
-            steps: 0,
+    for ((_, _, policies, error, team), group) in groups {
+        let mut competitors = index.overlapping(group[0]);
+        if !search.spend(group[0].route, competitors.len()) {
+            break;
         }
-    }
+        competitors.retain(|Claim { route, .. }| {
+            (error.is_some() || route.spec().policies != *policies)
+                && (team.is_none() || route.serves(team))
+        });
+        let has_selected_competitor = competitors.iter().copied().any(is_selected);
 
-    fn is_over_budget(&self) -> bool {
-        self.steps > STEPS_MAX
-    }
-
-    /// Returns examples of requests that fit a protected claim, but go to a route without its
-    /// protection.
-    fn find_all_unprotected(&mut self, claims: &[Claim<'_>]) -> Vec<LostRequests> {
-        // The claims of a group have the same competitors, so each group needs only one look-up.
-        let mut groups = BTreeMap::<_, Vec<&Claim<'_>>>::new();
-        for claim in claims.iter().filter(|claim| claim.may_protect()) {
-            let key = (
-                claim.host,
-                claim.path().start(),
-                &claim.route.spec().policies,
-                claim.denies(),
-            );
-            groups.entry(key).or_default().push(claim);
-        }
-        if groups.is_empty() {
-            return Vec::new();
-        }
-
-        let index = ClaimIndex::new(claims);
-        let mut losses = Vec::new();
-        for group in groups.values() {
-            let first = group[0];
-            let mut competitors = index.overlapping(first);
-            self.steps += competitors.len();
-            competitors.retain(|competitor| competitor.may_expose(first));
-            if !competitors.is_empty() && (first.denies() || self.is_protected(first)) {
-                for claim in group {
-                    losses.extend(self.find_unprotected(claim, &competitors));
-                }
-            }
-
-            if self.is_over_budget() {
-                let what =
-                    "too many routes overlap to find all requests that avoid a protected route";
-                let advice = "check important requests with `gwctl route explain`";
-                losses.push(LostRequests::new(first, what.to_owned(), advice));
-                break;
-            }
-        }
-
-        first_of_each_pair(losses)
-    }
-
-    fn is_protected(&self, claim: &Claim<'_>) -> bool {
-        !protections(self.policies, claim.matched()).is_empty()
-    }
-
-    /// Returns an example for each competitor that takes requests from `claim` and lacks its
-    /// protection.
-    fn find_unprotected(
-        &mut self,
-        claim: &Claim<'_>,
-        competitors: &[&Claim<'_>],
-    ) -> Vec<LostRequests> {
-        self.steps += competitors.len();
-        if self.is_over_budget() {
-            return Vec::new();
-        }
-
-        let winners = competitors
-            .iter()
-            .copied()
-            .filter(|competitor| competitor.may_take_from(claim));
-        let involves_selected_route =
-            claim.is_selected || winners.clone().any(|competitor| competitor.is_selected);
-        if !involves_selected_route {
-            return Vec::new();
-        }
-
-        // An exception, such as `/admin/health` below `/admin`, is taken to be public on purpose.
-        let (exceptions, others): (Vec<_>, Vec<_>) =
-            winners.partition(|competitor| competitor.is_exception_to(claim));
-
-        let mut losses = Vec::new();
-        for competitor in others {
-            if !competitor.is_selected && !claim.is_selected {
+        for claim in group {
+            if !(has_selected_competitor || is_selected(claim))
+                || !search.spend(claim.route, competitors.len())
+            {
                 continue;
             }
-            let path_pairs = claim.paths().len() * competitor.paths().len();
-            self.steps += STEPS_PER_PATH * path_pairs + exceptions.len();
-            if self.is_over_budget() {
-                break;
-            }
-
-            let paths = self.find_shared_paths(claim, competitor);
-            let loss = claim.find_request(competitor, &paths, |head| {
-                let router = &self.plan.router;
-                let is_exception = exceptions.iter().any(|exception| {
-                    exception.matches(head) && router.may_take(exception.route, head)
-                });
-                if is_exception || !router.may_take(claim.route, head) {
-                    return None;
-                }
-                self.describe_loss(claim, competitor, head)
+            let guarded = view.routed(claim.host, claim.matched().stated());
+            let open = competitors.iter().copied().filter(|competitor| {
+                competitor.may_take_from(claim)
+                    && search.spend(claim.route, STEPS_PER_PAIR)
+                    && guarded
+                        .loss(view.routed(claim.host, competitor.matched().stated()))
+                        .is_some()
             });
-            losses.extend(loss);
-        }
-        losses
-    }
+            // An exception, such as `/admin/health` below `/admin`, is taken to be public on purpose.
+            let (exceptions, others): (Vec<_>, Vec<_>) =
+                open.partition(|competitor| competitor.is_exception_to(claim));
 
-    /// Returns paths that both claims match. Mixing their examples is fast, but a path for two
-    /// regexes may need the literals of both in any order.
-    fn find_shared_paths(&mut self, claim: &Claim<'_>, competitor: &Claim<'_>) -> Vec<String> {
-        let mut paths = claim.shared_paths(competitor);
-        if paths.is_empty()
-            && let Some((first, second)) = claim.regex().zip(competitor.regex())
-        {
-            let mut tried = 0;
-            paths.extend(intersection::find_path(first, second, &mut tried));
-            self.steps += STEPS_PER_PATH * tried;
-        }
-        paths
-    }
-
-    /// Reports a protected regex that ends with a word, such as `/v[0-9]+/admin`, if the paths
-    /// below it go to a route without its protection. In other proxies, it would match them too.
-    fn find_open_subpath(&self, claim: &Claim<'_>) -> Option<LostRequests> {
-        let regex = claim.regex()?;
-        let (_, last_segment) = regex.rsplit_once('/')?;
-        // Alternatives of words count too, as in `/(admin|staff)`.
-        let ends_with_word = last_segment
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "-_(|)".contains(c));
-        let is_relevant = claim.is_selected && claim.may_protect();
-        let is_already_reported = || find_plain_regex(claim).is_some();
-        if !is_relevant || !ends_with_word || is_already_reported() {
-            return None;
-        }
-
-        claim.find_request(claim, claim.paths(), |head| {
-            let path = format!("{}/1", head.path);
-            let subpath_request = Head {
-                path: &path,
-                ..*head
-            };
-            let winner = self.plan.matched(&subpath_request)?;
-            let name = &winner.route.name;
-            if claim.matches(&subpath_request)
-                || !self.plan.router.may_take(claim.route, &subpath_request)
-            {
-                return None;
+            for competitor in others {
+                let pair = (claim.route.name.clone(), competitor.route.name.clone());
+                if losses.contains_key(&pair) || !(is_selected(claim) || is_selected(competitor)) {
+                    continue;
+                }
+                if let Some(loss) = find_example(view, claim, competitor, &exceptions, search) {
+                    losses
+                        .entry((loss.from.clone(), loss.to.clone()))
+                        .or_insert(loss);
+                }
             }
-
-            let policy = self.first_lost_policy(claim, winner, &subpath_request)?;
-            let what =
-                format!("{claim} does not get {path}, and route {name} lacks policy {policy}");
-            Some(LostRequests::new(claim, what, REGEX_END_ADVICE))
-        })
-    }
-
-    /// Returns a policy that would protect this request on `claim`, but not on `winner`.
-    fn first_lost_policy(
-        &self,
-        claim: &Claim<'_>,
-        winner: Matched<'_>,
-        head: &Head<'_>,
-    ) -> Option<Name> {
-        let intended = claim.matched().with_exemptions(head.host, head.path).ok()?;
-        let expected = protections(self.policies, intended);
-        let actual = protections(self.policies, winner);
-        find_lost(expected, &actual).into_iter().next()
-    }
-
-    /// Returns `None` unless `competitor` gets the request, and lacks a protection of `claim`.
-    fn describe_loss(
-        &self,
-        claim: &Claim<'_>,
-        competitor: &Claim<'_>,
-        head: &Head<'_>,
-    ) -> Option<LostRequests> {
-        let winner = self.plan.matched(head)?;
-        if winner.route.name != competitor.route.name || winner.index != competitor.index {
-            return None;
         }
-
-        let (loss, advice) = if claim.denies() {
-            (
-                "does not refuse it".to_owned(),
-                "make the refusing route more specific, or narrow the other route",
-            )
-        } else {
-            let policy = self.first_lost_policy(claim, winner, head)?;
-            let advice = "add the policy there, or make the protected route more specific. For an \
-                          exception, use an exact path or a longer prefix";
-            (format!("lacks policy {policy}"), advice)
-        };
-        let what = format!(
-            "{} fits {claim}, but goes to {competitor}, which {loss}",
-            describe_request(head)
-        );
-        Some(LostRequests {
-            open_route: Some(competitor.route.name.clone()),
-            is_by_regex: competitor.regex().is_some(),
-            ..LostRequests::new(claim, what, advice)
-        })
     }
+    losses.into_values().collect()
 }
 
-/// Keeps one example for each pair of routes, and a second if only one of the two is by a regex.
-fn first_of_each_pair(losses: Vec<LostRequests>) -> Vec<LostRequests> {
-    let mut seen = BTreeSet::new();
-    let mut examples = Vec::new();
-    for lost in losses {
-        let pair = (lost.route.clone(), lost.open_route.clone());
-        if seen.insert((pair, lost.is_by_regex)) {
-            examples.push(lost);
+/// Searches for a request that `competitor` takes from `claim`, and that fits no exception.
+fn find_example<'p>(
+    view: &View<'p>,
+    claim: &Claim<'p>,
+    competitor: &Claim<'p>,
+    exceptions: &[&Claim<'p>],
+    search: &Search<'_>,
+) -> Option<Unprotected> {
+    let spelling = if competitor.route.reaches_target() {
+        Spelling::AnyCase
+    } else {
+        Spelling::Exact
+    };
+    // A third route may serve the competitor's requests as other spellings of its own paths.
+    let mut respelled = None;
+    let found = search.find(claim, spelling, competitor, |head| {
+        search.spend(claim.route, exceptions.len());
+        if let Some(exception) = exceptions.iter().find(|exception| exception.fits(head)) {
+            return Attempt::TakenBy(exception.matched());
         }
-    }
-    examples
-}
-
-/// Reports the route with these claims if other routes take all of its requests.
-fn find_unreachable(
-    plan: &Plan,
-    claims: &[Claim<'_>],
-    selected: &BTreeSet<&Name>,
-) -> Option<LostRequests> {
-    let mut report = None;
-    for claim in claims {
-        let name = &claim.route.name;
-        let is_taken = |winner: &Matched<'_>| {
-            winner.route.name != *name && claim.implies_conditions_of(*winner)
-        };
-        // The search ends at the first request that the route does get.
-        let reached = claim.find_request(claim, claim.paths(), |head| {
-            // An example that has another owner says nothing about the route's own requests.
-            if !plan.router.may_take(claim.route, head) {
-                return Some(());
-            }
-            let Some(winner) = plan.route(head).filter(is_taken) else {
-                return Some(());
-            };
-            let winner = &winner.route.name;
-            if report.is_none() && (claim.is_selected || selected.contains(winner)) {
-                let request = describe_request(head);
-                let what = format!(
-                    "route {name} gets no requests. For example, {request} goes to route {winner}"
-                );
-                report = Some(LostRequests::new(
-                    claim,
-                    what,
-                    "narrow that route, or delete one of the two",
-                ));
-            }
-            None
+        let attempt = view.plan.if_routed_to(competitor, head, |winner| {
+            describe(view, claim, winner, head).map_or(Attempt::Missed, Attempt::Found)
         });
-        // Without example paths, nothing proves that the route is unreachable.
-        if reached.is_some() || claim.paths().is_empty() {
-            return None;
+        if let Attempt::TakenBy(third) = attempt
+            && third.is_respelled
+            && respelled.is_none()
+            && !Claim::list(view.plan, third.route).any(|other| other.is_exception_to(claim))
+        {
+            respelled = describe(view, claim, third, head);
         }
-    }
-    report
+        attempt
+    });
+    found.or(respelled)
 }
 
-/// Reports a regex without operators, such as `/admin`. In nginx, Kong and Traefik, it also matches
-/// longer paths. It is valid, unlike `^/admin`, whose lone anchor shows that a prefix is meant.
-fn find_plain_regex(claim: &Claim<'_>) -> Option<LostRequests> {
-    let regex = claim.regex()?;
-    // Neither the flag that ignores case nor an escaped dot counts as an operator.
-    let path = regex.trim_start_matches("(?i)").replace(r"\.", ".");
-    let is_literal = |c: char| c.is_ascii_alphanumeric() || "/-_.".contains(c);
-    if !path.chars().all(is_literal) {
-        return None;
-    }
+/// Returns the loss if `winner` serves a request of `claim` without its protection.
+fn describe(
+    view: &View<'_>,
+    claim: &Claim<'_>,
+    winner: Matched<'_>,
+    head: &Head<'_>,
+) -> Option<Unprotected> {
+    let guarded = view.routed(head.host, claim.matched().stated());
+    let loss = guarded.loss_with_example(view.routed(head.host, winner), head);
+    let loss = loss.filter(|_| claim.fits(head))?;
+    let competitor = Claim::list(view.plan, winner.route).find(|other| other.is_winner(winner))?;
 
-    let what = format!("{claim} does not get {path}/1, because a regex must match the whole path");
-    Some(LostRequests::new(claim, what, REGEX_END_ADVICE))
-}
-
-/// Returns `GET api.example/admin`. Headers and the query are left out, because they can be secret.
-fn describe_request(head: &Head<'_>) -> String {
-    let host = if head.host == ANY_HOST { "" } else { head.host };
-    format!("{} {host}{}", head.method, head.path)
+    let policies: Vec<&str> = loss.policies.iter().map(Name::as_str).collect();
+    let (lack, advice) = match loss.kind {
+        LossKind::Policy => (
+            format!("lacks policy {}", policies.join(" and policy ")),
+            "add the policy there, or make the protected route more specific. For an \
+                 exception, use an exact path or a longer prefix",
+        ),
+        _ => (
+            "does not refuse it".to_owned(),
+            "make the refusing route more specific, or narrow the other route",
+        ),
+    };
+    let spelling = if claim.path().matches(head.path) {
+        ""
+    } else {
+        " if the target ignores case"
+    };
+    let request = &loss.examples[0];
+    let message =
+        format!("{request} fits {claim}{spelling}, but goes to {competitor}, which {lack}");
+    Some(loss.explained(LossCause::Overlap, message, advice))
 }
 
 #[cfg(test)]

@@ -1,8 +1,6 @@
 //! Collects the warnings about a valid change. Other modules find most of them.
 
-mod operations;
-
-use std::{cell::LazyCell, collections::BTreeSet};
+use std::collections::BTreeSet;
 
 use base::clock::Timestamp;
 use gateway_core::{
@@ -10,23 +8,21 @@ use gateway_core::{
     support::violations::Violations,
 };
 use http::{HeaderMap, Method};
-use model::{Config, Kind, Name, Op, Route, check::foreign_syntax};
+use model::{Config, Kind, Name, Op, Route, Scope, api::Unprotected, check::foreign_syntax};
 
 use crate::{
     check::{
-        affected::Affected,
-        bypasses, cancelled_fields, certificates, combinations, expressions, idle_caches,
-        idle_policies, needs,
-        outranked::{self, LostRequests},
-        shared_keys, shared_limits, undone_policies,
+        cancelled_fields, combinations, expressions, idle_caches, idle_policies,
+        losses::{self, Selection, View},
+        needs, operations, shared_keys, shared_limits, undone_policies, unreachable,
     },
-    plan::{Matched, Plan, route::PolicyKinds},
+    plan::{Matched, Plan},
 };
 
 /// The maximum number of routes that one check examines or reports.
-const ROUTES_MAX: usize = 100;
+pub(super) const ROUTES_MAX: usize = 100;
 /// The operations of a route are examined on at most this many hosts.
-const HOSTS_MAX: usize = 32;
+pub(super) const HOSTS_MAX: usize = 32;
 
 /// The objects that a change puts or deletes.
 type Changed<'c> = BTreeSet<(Kind, &'c Name)>;
@@ -34,57 +30,55 @@ type Changed<'c> = BTreeSet<(Kind, &'c Name)>;
 impl Plan {
     /// Returns warning messages for a valid change. `after` is the config with the change applied.
     /// The most important warnings come first, because callers show only the first few.
-    ///
-    /// For the change of a team, only its part of the config is examined.
     pub fn warnings(&self, after: &Config, ops: &[Op]) -> Vec<String> {
-        let Some(team) = after.team_of_change(ops) else {
-            return self.find_warnings(after, ops);
-        };
-        let part = after.part_for_team(&team, &self.catalog);
-        self.part_for_team(&team).find_warnings(&part, ops)
+        let plan = self.with_routes_of(after);
+        let view = View::new(&plan, ops);
+        let gaps = view.find_gaps(&select(&view, ops));
+        self.all_warnings(&view, ops, gaps, &Scope::ALL)
     }
 
-    fn find_warnings(&self, after: &Config, ops: &[Op]) -> Vec<String> {
+    /// Returns the warnings about `gaps`, and all others, without names from outside the scope.
+    pub(super) fn all_warnings(
+        &self,
+        view: &View<'_>,
+        ops: &[Op],
+        gaps: Vec<Unprotected>,
+        scope: &Scope,
+    ) -> Vec<String> {
+        let after = &view.plan.config;
         let changed: Changed<'_> = ops.iter().map(Op::target).collect();
-        let affected = Affected::new(PolicyKinds::new(&self.catalog, after), ops, Some(self));
-        let new_plan = LazyCell::new(|| self.with_routes_of(after));
-        let mut warnings = Vec::new();
 
-        if has_avoidable_requirement(after) {
-            // Deleting a route or requirement can open a bypass anywhere, so everything is
-            // examined.
-            let is_all_new = ops.iter().any(deletes_route_or_requirement);
-            let is_new = |kind: Kind, name: &Name| is_all_new || changed.contains(&(kind, name));
-            warnings.extend(bypasses::warnings(&new_plan, &is_new));
-        }
-        if !affected.routes.is_empty() {
-            let selected = affected.routes.iter().map(|(name, _)| *name).collect();
-            let lost = outranked::find(&new_plan, &affected, &selected);
-            // Not capped: before an upgrade, `gwnode check` must name every lost protection.
-            warnings.extend(lost.iter().map(LostRequests::warning));
-        }
+        // Not capped: before an upgrade, `gwnode check` must name every lost protection.
+        let mut lost = unreachable::find(view, &select(view, ops), scope);
+        let reported: BTreeSet<&Name> = gaps.iter().map(|gap| &gap.from).collect();
+        lost.retain(|(route, _)| !reported.contains(route));
+        let visible = gaps
+            .into_iter()
+            .filter_map(|gap| losses::visible(gap, scope));
+        let mut warnings: Vec<String> = visible.map(|gap| gap.warning()).collect();
+        warnings.extend(lost.into_iter().map(|(_, warning)| warning));
 
-        warnings.extend(self.policy_warnings(&affected, ops, &changed, || &*new_plan));
+        warnings.extend(self.policy_warnings(view, ops, &changed));
         if changed.iter().any(|(kind, _)| *kind == Kind::Certificate) {
             warnings.extend(self.lost_host_warnings(after));
         }
         warnings.extend(foreign_syntax_warnings(after, &changed));
 
-        let cancelled = cancelled_fields::warnings(&affected, &changed, self.limits.body_bytes_max);
+        let cancelled =
+            cancelled_fields::warnings(&view.affected, &changed, scope, self.limits.body_bytes_max);
         warnings.extend(capped(cancelled));
         warnings.extend(unused_share_warnings(after, &changed));
         warnings
     }
 
-    /// Returns the warnings about policies and their routes. `new_plan` returns the Plan with the
-    /// new routes, which is built only if it is needed.
-    fn policy_warnings<'p>(
+    /// Returns the warnings about policies and their routes.
+    fn policy_warnings(
         &self,
-        affected: &Affected<'_>,
+        view: &View<'_>,
         ops: &[Op],
         changed: &Changed<'_>,
-        new_plan: impl Fn() -> &'p Plan,
     ) -> BTreeSet<String> {
+        let affected = &view.affected;
         let after = affected.kinds.config;
         let mut warnings = BTreeSet::new();
         warnings.extend(shared_keys::warnings(&self.catalog, after, changed));
@@ -98,9 +92,8 @@ impl Plan {
         warnings.extend(capped(needs::missing_facts(affected, self)));
         warnings.extend(capped(needs::missing_http2(affected, ops)));
         warnings.extend(capped(shared_limits::warnings(affected, changed)));
-        warnings.extend(capped(certificates::wider_routes(affected)));
-        warnings.extend(capped(idle_policies::warnings(affected, &new_plan)));
-        warnings.extend(operations::warnings(affected, &new_plan));
+        warnings.extend(capped(idle_policies::warnings(affected, view.plan)));
+        warnings.extend(capped(operations::bypassed_policies(affected)));
         warnings
     }
 
@@ -140,18 +133,14 @@ fn capped<T>(results: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
     results.into_iter().take(ROUTES_MAX)
 }
 
-/// True if a route could get around a requirement. Only TCP routes get around a requirement that
-/// holds for all requests.
-fn has_avoidable_requirement(config: &Config) -> bool {
-    let has_tcp_routes = !config.tcp_routes.is_empty();
-    config
-        .requirements
-        .values()
-        .any(|entry| has_tcp_routes || entry.spec.listed_shares().next().is_some())
-}
-
-fn deletes_route_or_requirement(op: &Op) -> bool {
-    matches!(op, Op::Delete { .. }) && matches!(op.kind(), Kind::Route | Kind::Requirement)
+/// Returns the objects that `ops` change, and the routes that they affect.
+pub(super) fn select<'n>(view: &View<'n>, ops: &'n [Op]) -> Selection<'n> {
+    let routes = view
+        .affected
+        .routes
+        .iter()
+        .map(|(name, _)| (Kind::Route, *name));
+    routes.chain(ops.iter().map(Op::target)).collect()
 }
 
 /// Warns about values of changed routes that look like the syntax of another gateway.
@@ -198,9 +187,4 @@ pub(super) fn hosts_to_examine<'c>(
         }
     }
     hosts
-}
-
-/// True if the policy runs for the request.
-pub(super) fn runs(matched: Matched<'_>, policy: &Name) -> bool {
-    matched.policies().any(|name| name == policy)
 }

@@ -12,7 +12,7 @@ use model::{
 };
 
 use crate::{
-    check::reroutes::invented::{ANY_VALUE, paths_with_prefix},
+    check::invented::{ANY_VALUE, paths_with_prefix},
     plan::{Matched, Plan},
 };
 

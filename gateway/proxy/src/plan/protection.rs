@@ -10,6 +10,10 @@ use crate::plan::{Action, CompiledRoute, Matched, Plan, required::RequirementSet
 pub(crate) struct Protection<'p> {
     /// `None` stands for the fixed error of a route.
     pub(crate) policy: Option<&'p Name>,
+    /// False if the config does not show that this is meant as a protection: a `transform` may
+    /// hide data, and a fixed 503 may close a path. No spelling of a path gets around it, but its
+    /// loss is not reported.
+    pub(crate) is_certain: bool,
 }
 
 impl Plan {
@@ -18,16 +22,20 @@ impl Plan {
         &self,
         matched: Matched<'p>,
     ) -> impl Iterator<Item = Protection<'p>> {
-        let error = matched
-            .route
-            .fixed_error()
-            .map(|_| Protection { policy: None });
+        let error = matched.route.fixed_error().map(|status| Protection {
+            policy: None,
+            is_certain: status.is_client_error(),
+        });
         let policies = matched.policies().filter_map(move |name| {
             let spec = &self.config.policies.get(name)?.spec;
             let kind = self.catalog.get(&spec.kind)?;
             // A client gains nothing if it avoids a cache or compression.
             let is_service = !kind.protects && matches!(kind.stage, Stage::Edge | Stage::Cache);
-            (!is_service && !spec.is_shadow()).then_some(Protection { policy: Some(name) })
+            let is_required = !matched.route.spec().policies.contains(name);
+            (!is_service && !spec.is_shadow()).then_some(Protection {
+                policy: Some(name),
+                is_certain: kind.protects || is_required,
+            })
         });
         error.into_iter().chain(policies)
     }

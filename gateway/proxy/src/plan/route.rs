@@ -325,20 +325,6 @@ impl CompiledRoute {
         self.partial_requirements()?.requiring(policy)
     }
 
-    /// True if this route names a policy that does not run for all requests of `other`. Required
-    /// policies don't count, because they follow every reading of a request to any route.
-    pub(crate) fn has_more_policies_than(&self, other: &Self) -> bool {
-        self.spec
-            .policies
-            .iter()
-            .any(|name| !other.always_runs(name))
-    }
-
-    /// True if this policy runs for all requests of the route.
-    fn always_runs(&self, policy: &Name) -> bool {
-        self.policies.contains(policy) && self.requiring(policy).is_none()
-    }
-
     /// Returns the condition that a request must fulfil to appear in the access log.
     pub(crate) fn log_condition(&self) -> Option<&Arc<Condition>> {
         self.rare.as_ref()?.log_condition.as_ref()

@@ -19,7 +19,7 @@ use model::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{history, reroutes, warnings};
+use super::{effects, history};
 use crate::{
     admin::server::{Context, Refusal},
     cluster::{
@@ -60,8 +60,8 @@ struct GuardSettings {
 #[derive(Default)]
 pub(super) struct PreparedGuard {
     pub(super) guard: Option<Guard>,
-    /// The first node's warnings about rules that clients can bypass. `None` without a first node.
-    pub(super) checked_warnings: Option<Vec<String>>,
+    /// The warnings of the data plane. Only determined if there is a guard.
+    pub(super) warnings: Vec<String>,
     /// The requests that lose a protection. Only determined if there is a guard.
     pub(super) unprotected: Vec<Unprotected>,
 }
@@ -92,14 +92,15 @@ pub(super) async fn prepare(
     let duration_ms = base::clock::millis(duration);
     let Some(first) = first else {
         // The leader reports violations, because its config is the newest.
-        let Preview { moves, unprotected } = preview(node, ops.to_vec()).await.unwrap_or_default();
+        let (Preview { moves, unprotected }, warnings) =
+            preview(node, ops.to_vec()).await.unwrap_or_default();
         return Ok(PreparedGuard {
             guard: Some(Guard {
                 duration_ms,
                 first_node: None,
                 moves,
             }),
-            checked_warnings: None,
+            warnings,
             unprotected,
         });
     };
@@ -133,7 +134,7 @@ pub(super) async fn prepare(
             first_node: Some(process),
             moves,
         }),
-        checked_warnings: Some(warnings),
+        warnings,
         unprotected,
     })
 }
@@ -341,13 +342,9 @@ async fn check_change(node: Arc<Node>, question: CheckChange) -> Result<CheckRes
 
     let process = member.process();
     let ops = question.into_ops().map_err(|error| error.to_string())?;
-    let routing_ops = warnings::routing_ops(&ops);
-    let preview = preview(&node, ops).await;
-    let warnings = if preview.is_ok() {
-        let config = node.config.borrow().clone();
-        warnings::bypasses(&node, &config, routing_ops).await
-    } else {
-        Vec::new()
+    let (preview, warnings) = match preview(&node, ops).await {
+        Ok((preview, warnings)) => (Ok(preview), warnings),
+        Err(violations) => (Err(violations), Vec::new()),
     };
     Ok(CheckResult {
         process,
@@ -356,8 +353,8 @@ async fn check_change(node: Arc<Node>, question: CheckChange) -> Result<CheckRes
     })
 }
 
-/// Checks operations on this node. Returns their effect on requests.
-async fn preview(node: &Node, ops: Vec<Op>) -> Result<Preview, Vec<Violation>> {
+/// Checks operations on this node. Returns their effect on requests, and their warnings.
+async fn preview(node: &Node, ops: Vec<Op>) -> Result<(Preview, Vec<String>), Vec<Violation>> {
     let config = node.config.borrow().clone();
     let catalog = node.catalog.clone();
     let base = config.clone();
@@ -377,13 +374,14 @@ async fn preview(node: &Node, ops: Vec<Op>) -> Result<Preview, Vec<Violation>> {
     }
 
     // Only the platform can guard a change.
-    let effects = reroutes::find(node, &model::Scope::ALL, &config, ops)
+    let effects = effects::find(node, &model::Scope::ALL, &config, &ops)
         .await
         .unwrap_or_default();
-    Ok(Preview {
+    let preview = Preview {
         moves: group_moves(&effects.reroutes),
         unprotected: effects.unprotected,
-    })
+    };
+    Ok((preview, effects.warnings))
 }
 
 /// Returns the sets of routes that these moves connect. For example, the moves `a` to `b`, `b` to

@@ -402,12 +402,13 @@ async fn undo(
             Refusal::unless_empty(model::check::boundaries(&after, &change, &node.catalog))?;
             let ops = change.ops;
 
-            let warnings = warnings::losses_of_owners(&past.config, &ops);
+            let mut warnings = warnings::losses_of_owners(&past.config, &ops);
             // The preview fails while only one other node serves a guarded change. Ignore that,
             // because every node must be able to revert such a change.
-            let effects = super::reroutes::find(node, &call.caller.scope, &past.config, ops)
+            let effects = super::effects::find(node, &call.caller.scope, &past.config, &ops)
                 .await
                 .unwrap_or_default();
+            warnings.extend(effects.warnings);
             let planned = WriteResult {
                 revision: current,
                 counts,

@@ -18,7 +18,7 @@ use raft::{BaseCondition, Edit, Expect};
 use serde_json::Value;
 
 use super::{
-    certificates, files, history, keys, reroutes, search::Search, steps, traffic, violations,
+    certificates, effects, files, history, keys, search::Search, steps, traffic, violations,
     warnings, write,
 };
 use crate::{
@@ -436,12 +436,8 @@ async fn preview(
     warnings.extend(overwritten.map(|violation| violation.to_string()));
     warnings.extend(warnings::certificates(node, config, &change.ops));
 
-    // Both searches compile the changed routes. The first one has its own thread.
-    let finding_bypasses = warnings::bypasses(node, config, warnings::routing_ops(&change.ops));
-    let finding_effects = reroutes::find(node, &call.caller.scope, config, change.ops);
-    let (bypasses, effects) = tokio::join!(finding_bypasses, finding_effects);
-    warnings.extend(bypasses);
-    let effects = effects?;
+    let effects = effects::find(node, &call.caller.scope, config, &change.ops).await?;
+    warnings.extend(effects.warnings);
 
     reply::json(&WriteResult {
         revision: config.revision,

@@ -1,8 +1,6 @@
 //! Warnings about changes that are accepted: objects that have no effect because of the settings of
-//! this node, rules that clients can bypass, routes and requests that other owners lose, and
-//! members that were not waited for.
+//! this node, routes and requests that other owners lose, and members that were not waited for.
 
-use gateway_proxy::Gateway;
 use model::{
     Config, Kind, Name, Op, Registry, Route, TcpRoute, cluster::Cluster, requirement::Share,
     tcp_route::PROXY_TLS, team::Shares,
@@ -11,7 +9,7 @@ use model::{
 use crate::{node::Node, settings::Settings};
 
 /// The maximum number of warnings about one change.
-const WARNINGS_MAX: usize = 10;
+pub(super) const WARNINGS_MAX: usize = 10;
 
 /// Returns the operations of a change that can cause warnings about routes or expressions, or that
 /// policies need to compile.
@@ -35,25 +33,6 @@ pub(super) fn routing_ops(ops: &[Op]) -> Vec<Op> {
         .filter(|op| KINDS.contains(&op.kind()))
         .cloned()
         .collect()
-}
-
-/// Returns a warning for each rule that clients can bypass, and for each policy that can't work,
-/// after these valid operations.
-pub(super) async fn bypasses(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<String> {
-    let Ok(plan) = node.with_gateway(Gateway::plan) else {
-        return Vec::new();
-    };
-    // While a guarded change is served by one other node first, only that node may compile it.
-    if ops.is_empty() || plan.config().held_back.is_some() {
-        return Vec::new();
-    }
-
-    let after = config.with_ops(&ops);
-    let search = panics::spawn_blocking(move || plan.warnings(&after, &ops));
-    // Warnings are optional, so a panic in the search does not fail the request.
-    let mut warnings = search.await.unwrap_or_default();
-    warnings.truncate(WARNINGS_MAX);
-    warnings
 }
 
 /// Returns the warnings about the certificates that these operations change in the config `before`.

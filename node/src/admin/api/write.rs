@@ -19,7 +19,7 @@ use model::{
 };
 use raft::{Edit, Error, Expect};
 
-use super::{guard, history, reroutes, warnings};
+use super::{effects, guard, history, warnings};
 use crate::{
     admin::{
         allowance::{ALLOWANCES, Allowance},
@@ -275,16 +275,18 @@ pub(crate) async fn submit(
     let allowance = ALLOWANCES.for_objects(edit.ops.len());
     let mut result = Box::pin(commit_and_wait(node, call, edit, &allowance)).await?;
 
-    // Report the requests that have lost a protection. For a guarded write, that is already done.
-    if result.changed && !result.guarded && may_compile {
-        let finding = reroutes::find_unprotected(
+    // For a guarded write, this is already done.
+    if !result.guarded && may_compile {
+        let finding = effects::find_applied(
             node,
             &call.caller.scope,
             before,
             routing_ops,
             result.revision,
         );
-        result.unprotected = Box::pin(finding).await;
+        let effects = Box::pin(finding).await.unwrap_or_default();
+        result.unprotected = effects.unprotected;
+        result.warnings.extend(effects.warnings);
     }
     Ok(result)
 }
@@ -306,15 +308,6 @@ async fn commit_and_wait(
 
     // The commit consumes the operations, so everything that depends on them is derived first.
     let mut warnings = find_early_warnings(node, member, &edit.ops);
-    let unchecked_ops = match prepared.checked_warnings {
-        // The node that serves the change first has already looked for rules that clients can
-        // bypass.
-        Some(bypasses) => {
-            warnings.extend(bypasses);
-            Vec::new()
-        }
-        None => warnings::routing_ops(&edit.ops),
-    };
     let needed_keys = rotation::needed_keys(&node.catalog, &edit.ops);
     let must_await_revocation = call.common.wait.is_none() && revokes_access(node, &edit.ops);
 
@@ -356,8 +349,9 @@ async fn commit_and_wait(
         let cluster = member.consensus.cluster();
         warnings.extend(warnings::stopped_members(&cluster.borrow()));
     }
-    let config = member.consensus.config().borrow().clone();
-    warnings.extend(warnings::bypasses(node, &config, unchecked_ops).await);
+    if changed {
+        warnings.extend(prepared.warnings);
+    }
 
     Ok(WriteResult {
         revision,

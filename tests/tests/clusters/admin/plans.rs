@@ -73,10 +73,10 @@ fn plans_name_paths_that_lose_their_protection_before_anybody_calls_them() {
     let line = "  pay -> cards loses the policy keys: for example GET /pay/cards\n";
     assert!(planned.contains(line), "{planned}");
 
-    let examples = ["GET /pay", "GET /pay/{id}"];
-    let expected = json!([
-        {"from": "pay", "to": "all", "policies": ["keys"], "share": 0.0, "examples": examples},
-    ]);
+    let expected = json!([{
+        "from": "pay", "to": "all", "kind": "policy", "cause": "change", "policies": ["keys"],
+        "share": 0.0, "examples": ["GET /pay"],
+    }]);
     for (method, path, body) in [
         ("DELETE", "/v1/routes/pay?dry_run=true", Value::Null),
         (

@@ -155,7 +155,7 @@ fn options_that_drop_a_protection_need_a_confirmation() {
     gwctl.must("route set books --add policies=small");
     let named = gwctl.must("route set books --remove policies=keys");
     assert!(named.contains("books loses the policy keys"), "{named}");
-    gwctl.must("route set books --policy keys");
+    gwctl.must("route set books --add policies=keys");
     let confirmed = gwctl.must("route set books --policy small --yes");
     assert!(
         confirmed.contains("books loses the policy keys"),

@@ -79,7 +79,7 @@ fn each_way_to_a_protected_path_gets_a_warning_with_a_request() {
         ),
         (
             json!({"upstream": "u"}),
-            "keys, which GET api/admin needs. Let the requirement cover /admin, or",
+            "keys, which GET api/admin needs: let the requirement cover /admin, or",
         ),
         (
             json!({"hosts": ["*.x"], "upstream": "twin"}),

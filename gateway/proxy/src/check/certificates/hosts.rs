@@ -9,26 +9,26 @@ use gateway_core::tls::{CertificateInfo, client};
 use model::{Certificate, Config, HostPattern, Name, Route, certificate::ClientMode};
 
 /// Stands for all hosts that get a default certificate.
-pub(super) const DEFAULT_HOST: &str = "*";
+const DEFAULT_HOST: &str = "*";
 
 /// A certificate, with its requirements for clients.
-pub(super) struct HostCertificate<'c> {
-    pub(super) name: &'c Name,
+pub(in crate::check) struct HostCertificate<'c> {
+    pub(in crate::check) name: &'c Name,
     pub(super) spec: &'c Certificate,
     /// `None` without mTLS.
     pub(super) mode: Option<ClientMode>,
     /// The client CAs in DER format.
-    pub(super) authorities: BTreeSet<Vec<u8>>,
+    pub(in crate::check) authorities: BTreeSet<Vec<u8>>,
 }
 
 /// The certificates of a config, by host. Certificates from Kubernetes are left out, because they
 /// have no mTLS, and a certificate with mTLS always takes precedence over them.
-pub(super) struct Hosts<'c> {
-    pub(super) by_host: BTreeMap<String, Vec<Rc<HostCertificate<'c>>>>,
+pub(in crate::check) struct Hosts<'c> {
+    pub(in crate::check) by_host: BTreeMap<String, Vec<Rc<HostCertificate<'c>>>>,
 }
 
 impl<'c> Hosts<'c> {
-    pub(super) fn new(config: &'c Config) -> Self {
+    pub(in crate::check) fn new(config: &'c Config) -> Self {
         let mut by_host = BTreeMap::<String, Vec<_>>::new();
         for (name, entry) in &config.certificates {
             if name.belongs_to_controller() {
@@ -71,7 +71,7 @@ impl<'c> Hosts<'c> {
     }
 
     /// Returns a certificate of this host that requires a client certificate.
-    pub(super) fn requiring(&self, host: &str) -> Option<&Rc<HostCertificate<'c>>> {
+    pub(in crate::check) fn requiring(&self, host: &str) -> Option<&Rc<HostCertificate<'c>>> {
         self.candidates(host)
             .iter()
             .find(|certificate| certificate.mode == Some(ClientMode::Required))

@@ -8,7 +8,7 @@ use policy::{Stage, credential_source::CredentialSource};
 
 use super::{
     changes_user_certificate,
-    hosts::{DEFAULT_HOST, HostCertificate, Hosts, names_host},
+    hosts::{HostCertificate, Hosts, names_host},
 };
 use crate::{check::affected::Affected, plan::route::PolicyKinds};
 
@@ -64,40 +64,24 @@ pub(super) fn review(before: &Config, affected: &Affected<'_>, ops: &[Op]) -> Pr
         let trusted = new.trusted_by(route);
         // One set of CAs is always fine. Several are only reported if this change adds one.
         if trusted.len() > old.trusted_by(route).len().max(1) {
+            // A team does not see the names of certificates.
+            let names = match new.config.owner(route.as_str()).team() {
+                Some(_) => String::new(),
+                None => format!(" {} and {}", trusted[0].name, trusted[1].name),
+            };
             let message = format!(
-                "route {route} checks client certificates, but the certificates {} and {} of its \
+                "route {route} checks client certificates, but the certificates{names} of its \
                  hosts differ in client.ca, so each CA can issue the names of the other. Limit \
-                 the route's hosts, or give both certificates the same CAs",
-                trusted[0].name, trusted[1].name
+                 the route's hosts, or give both certificates the same CAs"
             );
             let is_refused = !is_rotation;
             problems.add(is_refused, format!("routes.{route}.hosts"), message);
-        }
-
-        // Warn only about routes that this change opens to hosts without mTLS.
-        if changes_certificate && old.describe_wider_route(route).is_none() {
-            problems.warnings.extend(new.describe_wider_route(route));
         }
     }
     problems
 }
 
-/// Returns a warning for each affected route that relies on the mTLS of a host, but also matches
-/// hosts without mTLS.
-pub(in crate::check) fn wider_routes(affected: &Affected<'_>) -> Vec<String> {
-    if affected.routes.is_empty() || !has_mtls(affected.kinds.config) {
-        return Vec::new();
-    }
-
-    let view = ConfigView::new(affected);
-    affected
-        .routes
-        .iter()
-        .filter_map(|(name, _)| view.describe_wider_route(name))
-        .collect()
-}
-
-fn has_mtls(config: &Config) -> bool {
+pub(in crate::check) fn has_mtls(config: &Config) -> bool {
     config
         .certificates
         .values()
@@ -308,40 +292,4 @@ impl<'a, 'c> ConfigView<'a, 'c> {
         }
         trusted
     }
-
-    /// Describes a route without authentication that serves a host with mTLS, but also takes the
-    /// hosts that have no certificate. A host that other routes name does not count.
-    fn describe_wider_route(&self, name: &Name) -> Option<String> {
-        let route = &*self.config.routes.get(name)?.spec;
-        if route.redirect.is_some() || !self.authenticators(name, route).is_empty() {
-            return None;
-        }
-        let hosts = self.hosts.of_route(route);
-        let matches_hosts_without_mtls =
-            hosts.contains(DEFAULT_HOST) && self.hosts.requiring(DEFAULT_HOST).is_none();
-        if !matches_hosts_without_mtls {
-            return None;
-        }
-
-        let host = hosts
-            .into_iter()
-            .filter(|host| self.hosts.requiring(host).is_some() && self.may_serve(name, host))
-            .find(|host| has_exact_host(route, host) || !self.has_route_with_exact_host(host))?;
-        Some(format!(
-            "host {host} requires a client certificate, but its route {name} also takes host \
-             names without mTLS. Give the route exact hosts, or a policy of type \
-             client-certificate"
-        ))
-    }
-
-    fn has_route_with_exact_host(&self, host: &str) -> bool {
-        self.config
-            .routes
-            .values()
-            .any(|entry| has_exact_host(&entry.spec, host))
-    }
-}
-
-fn has_exact_host(route: &Route, host: &str) -> bool {
-    route.hosts.iter().any(|listed| listed == host)
 }

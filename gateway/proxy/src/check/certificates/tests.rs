@@ -57,14 +57,17 @@ fn expect(config: &Config, op: Op, outcome: Outcome) -> Config {
         .iter()
         .map(ToString::to_string)
         .collect();
-    let warnings = certificate_warnings(&catalog, config, &change.ops).concat();
+    let after = config.with_ops(&change.ops);
+    let effects = Plan::empty().effects(&model::Scope::ALL, config, &after, &change.ops, &[]);
+    let mut warnings = certificate_warnings(&catalog, config, &change.ops).concat();
+    warnings.extend(effects.unprotected.into_iter().map(|loss| loss.message));
     let is_met = match outcome {
         Quiet => refusals.is_empty() && warnings.is_empty(),
         Warned(text) => refusals.is_empty() && warnings.contains(text),
         Refused(text) => refusals.contains(text),
     };
     assert!(is_met, "refusals: {refusals}\nwarnings: {warnings}");
-    config.with_ops(&change.ops)
+    after
 }
 
 #[test]

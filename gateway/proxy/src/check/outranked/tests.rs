@@ -3,7 +3,7 @@
 use model::{Config, Op, document::Document};
 use serde_json::{Value, json};
 
-use super::*;
+use crate::Plan;
 
 /// Reads a route from words such as `prefix=/admin method=POST policy=keys`.
 fn route(words: &str) -> Value {

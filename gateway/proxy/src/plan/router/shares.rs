@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use gateway_core::message::{matcher::Head, path};
+use gateway_core::message::path;
 use model::{Name, Objects, Team, team::Shares};
 
 use super::Router;
-use crate::plan::CompiledRoute;
 
 impl Router {
     /// Replaces the shares of all teams.
@@ -25,11 +24,6 @@ impl Router {
             return shares.team_of(host, &path::fully_decoded(path));
         }
         shares.team_of(host, path)
-    }
-
-    /// False if the shares of the teams keep this request from the route.
-    pub(crate) fn may_take(&self, route: &CompiledRoute, head: &Head<'_>) -> bool {
-        route.serves(self.team_of(head.host, head.path))
     }
 
     /// True if all requests for a host belong to this team, or to no team for `None`.

@@ -94,7 +94,7 @@ fn routes_from_kubernetes_follow_the_team_of_their_namespace() {
 }
 
 #[test]
-fn equal_routes_of_other_owners_cause_no_warning() {
+fn equal_routes_of_other_teams_cause_no_warning() {
     let keys = json!({"type": "api-key"});
     let plan = plan_with(&[
         put(Kind::Policy, "web.keys", &keys),
@@ -107,12 +107,19 @@ fn equal_routes_of_other_owners_cause_no_warning() {
         route("pay.cards", "/pay/cards", &["pay.keys"]),
     ];
     let after = apply(&plan, &ops);
-    assert_eq!(plan.warnings(&after.config, &ops), Vec::<String>::new());
 
-    // The platform learns only of the copy that waits for its handover.
-    let losses = after.lost_requests(&after.routes.keys().collect());
+    // Only the copy that waits for its handover has a problem.
+    let effects = plan.effects(&pay(), &plan.config, &after.config, &ops, &[]);
+    let [warning] = &effects.warnings[..] else {
+        panic!("{effects:?}");
+    };
     assert!(
-        losses.iter().all(|lost| lost.route.as_str() == "pay.cards"),
+        warning.starts_with("GET api.example/pay/cards goes to route platform "),
+        "{warning}"
+    );
+    let losses = after.lost_requests(after.routes.keys());
+    assert!(
+        losses.keys().map(Name::as_str).eq(["old", "pay.cards"]),
         "{losses:?}"
     );
 }
@@ -220,11 +227,10 @@ fn effects_count_only_requests_of_the_team_and_hide_other_names() {
         put(Kind::Policy, "marker", &json!({"type": "api-key"})),
         route("marker", "/", &["marker"]),
     ]);
-    let after = plan
-        .config
-        .with_ops(&[route("pay.cards", "/pay/cards", &[])]);
+    let ops = [route("pay.cards", "/pay/cards", &[])];
+    let after = plan.config.with_ops(&ops);
 
-    let effects = plan.effects_in(&pay(), &plan.config, &after, &requests);
+    let effects = plan.effects(&pay(), &plan.config, &after, &ops, &requests);
     assert_eq!(effects.reroutes[0].share, 0.5);
     assert_eq!(effects.unprotected[0].from.as_str(), "platform");
     assert!(!format!("{effects:?}").contains("marker"), "{effects:?}");
@@ -238,7 +244,14 @@ fn a_smaller_share_can_remove_a_protection() {
         route("web.all", "/", &[]),
     ]);
     let team = put(Kind::Team, "pay", &json!({"owns": ["api.example/pay/v2"]}));
-    let effects = plan.effects(&plan.config, &plan.config.with_ops(&[team]), &[]);
+    let ops = [team];
+    let effects = plan.effects(
+        &Scope::ALL,
+        &plan.config,
+        &plan.config.with_ops(&ops),
+        &ops,
+        &[],
+    );
     assert_eq!(
         effects.unprotected[0].to_string(),
         "pay.all -> web.all loses the policy pay.keys"

@@ -1,11 +1,9 @@
-//! Reports unprotected routes whose regular expression captures requests of a protected route.
-//! A change only warns of this once, and the path stays open until someone corrects the route.
+//! Reports the requests that get past a protection which the config states.
 
 use gateway_proxy::{Gateway, Plan};
 use model::{
     Revision,
-    api::{FoundProblem, ProblemKind},
-    route::{Match, PathMatch},
+    api::{FoundProblem, LossKind, ProblemKind},
 };
 
 use super::CheckContext;
@@ -15,7 +13,7 @@ const PAIRS_MAX: usize = 50;
 
 /// The problems of the last examined revision.
 #[derive(Default)]
-pub(super) struct OpenRegexes {
+pub(super) struct LastSearch {
     revision: Revision,
     problems: Vec<FoundProblem>,
 }
@@ -24,11 +22,11 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
     let Ok(plan) = context.node.with_gateway(Gateway::plan) else {
         return Vec::new();
     };
-    let mut cached = context.doctor.open_regexes.lock();
+    let mut cached = context.doctor.unprotected.lock();
     // During a staged change, the node may serve a partial config under the number of the complete
     // revision. Its result must not be cached.
     if cached.revision != plan.revision() && plan.config().held_back.is_none() {
-        *cached = OpenRegexes {
+        *cached = LastSearch {
             revision: plan.revision(),
             problems: find(&plan),
         };
@@ -37,34 +35,23 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
 }
 
 fn find(plan: &Plan) -> Vec<FoundProblem> {
-    let is_regex = |rule: &Match| matches!(rule.path, Some(PathMatch::Regex(_)));
-    let regex_routes = plan
-        .config()
-        .routes
-        .iter()
-        .filter(|(_, entry)| entry.spec.matches.iter().any(is_regex))
-        .map(|(name, _)| name)
-        .collect();
+    let mut losses = plan.unprotected();
+    losses.retain(|loss| loss.kind != LossKind::Unknown);
+    losses.truncate(PAIRS_MAX);
 
     let mut problems = Vec::new();
-    for bypass in plan.unprotected_requests(&regex_routes) {
-        if problems.len() == PAIRS_MAX {
-            break;
-        }
-        if bypass.is_by_regex
-            && let Some(open_route) = bypass.open_route
-        {
-            let clients = format!("can avoid the protection of route {}", bypass.route);
-            let mut problem = FoundProblem::new(
-                ProblemKind::RouteBypassed,
-                &open_route,
-                bypass.what,
-                clients,
-                bypass.next,
-            );
-            problem.routes = vec![open_route, bypass.route];
-            problems.push(problem);
-        }
+    for loss in losses {
+        let clients = format!("can avoid the protection of route {}", loss.from);
+        let mut problem = FoundProblem::new(
+            ProblemKind::RouteBypassed,
+            &loss.to,
+            loss.message,
+            clients,
+            loss.advice,
+        );
+        problem.routes = vec![loss.to, loss.from];
+        problem.routes.dedup();
+        problems.push(problem);
     }
     problems
 }
@@ -77,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stored_regex_below_a_protected_prefix_is_a_problem() {
+    fn each_route_that_outranks_a_protected_one_is_a_problem() {
         let respond = json!({"status": 200});
         let document = json!({
             "version": 1,
@@ -89,6 +76,7 @@ mod tests {
                     "respond": respond,
                 },
                 "reports": {"match": [{"path": {"regex": "/admin/[0-9]+"}}], "respond": respond},
+                "site": {"hosts": ["a.example"], "respond": respond},
                 "styles": {"match": [{"path": {"regex": ".*[.]css"}}], "respond": respond},
             },
         });
@@ -105,6 +93,6 @@ mod tests {
             .into_iter()
             .map(|problem| problem.subject)
             .collect();
-        assert_eq!(subjects, ["reports"]);
+        assert_eq!(subjects, ["reports", "site"]);
     }
 }

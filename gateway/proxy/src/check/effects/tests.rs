@@ -16,17 +16,17 @@ fn effects(before: &Value, after: &Value, requests: &[RecentRequest]) -> Effects
             .ops
             .extend(document.prune(&config, model::Owner::Platform, &[]));
         config.apply(&change);
-        config
+        (config, change.ops)
     };
-    let before = apply(&Config::default(), before);
-    let after = apply(&before, after);
+    let (before, _) = apply(&Config::default(), before);
+    let (after, ops) = apply(&before, after);
     let plan = Plan::empty().install(&before).unwrap();
-    let found = plan.effects(&before, &after, requests);
+    let found = plan.effects(&Scope::ALL, &before, &after, &ops, requests);
 
     // After a write, the node may already serve the new routes.
     assert_eq!(
         plan.with_routes_of(&after)
-            .effects(&before, &after, requests),
+            .effects(&Scope::ALL, &before, &after, &ops, requests),
         found
     );
     found
@@ -37,6 +37,7 @@ fn unprotected(before: &Value, after: &Value) -> Vec<String> {
     let Effects {
         reroutes,
         unprotected,
+        ..
     } = effects(before, after, &[]);
     assert!(reroutes.is_empty() && unprotected.iter().all(|one| one.share == 0.0));
     let describe = |one: &Unprotected| {
@@ -83,6 +84,7 @@ fn shares_come_from_the_weights_of_requests() {
     let Effects {
         reroutes,
         unprotected,
+        ..
     } = effects(&before, &after, &requests);
     assert_eq!(
         (reroutes.len(), reroutes[0].samples, reroutes[0].share),
@@ -109,12 +111,15 @@ fn a_new_route_with_conditions_is_found_without_traffic() {
     });
     assert_eq!(
         unprotected(&before, &after),
-        ["pay cards keys POST any.example/pay/cards/{id}"]
+        [
+            "pay cards keys POST any.example/pay/cards/1 with header x-beta with parameter v over \
+             plain HTTP"
+        ]
     );
 }
 
 #[test]
-fn another_credential_or_no_route_is_no_loss() {
+fn an_equal_policy_or_no_route_is_no_loss() {
     let before = with_keys(json!({"pay": route("/pay", &["keys"])}));
     assert!(
         unprotected(
@@ -201,6 +206,7 @@ fn each_policy_that_keeps_requests_out_needs_a_replacement() {
         document
     };
     let lost = |before: &[&str], after: &[&str]| unprotected(&document(before), &document(after));
+    assert_eq!(lost(&["reads"], &["safe"]), ["pay pay reads GET /pay"]);
     assert_eq!(lost(&["gold"], &["keys"]), ["pay pay gold GET /pay"]);
     assert_eq!(
         lost(&["reads", "safe"], &["safe"]),
@@ -211,7 +217,7 @@ fn each_policy_that_keeps_requests_out_needs_a_replacement() {
         ["pay pay shield GET /pay"]
     );
 
-    for (before, after) in [("keys", "gold"), ("reads", "safe"), ("shield", "wall")] {
+    for (before, after) in [("keys", "gold"), ("shield", "wall")] {
         assert!(lost(&[before], &[after]).is_empty(), "{before}");
     }
     let mut open = document(&["gold"]);
@@ -252,32 +258,65 @@ fn a_route_with_regular_expressions_is_found_without_traffic() {
     };
     assert_eq!(
         unprotected(&document(&["keys"]), &document(&[])),
-        ["pay pay keys GET /v1/{id}/a"]
+        ["pay pay keys GET /v1/00/a with header x-a"]
     );
 }
 
 #[test]
-fn requests_are_compared_only_if_a_change_can_affect_routing() {
-    let document = |route: &Value| {
-        let document = json!({"version": 1, "routes": {"pay": route}});
-        Document::read(&document.to_string()).unwrap()
+fn requests_that_leave_a_match_by_any_condition_are_found() {
+    let document = |matcher: &Value| {
+        let closed = json!({"hosts": ["a"], "match": [matcher], "respond": {"status": 403}});
+        json!({"routes": {"closed": closed, "all": route("/", &[])}})
     };
-    let empty = Config::default();
-    let before = empty.with_ops(&document(&json!({"upstream": "a"})).change(&empty).ops);
-    assert!(!keeps_routing(&empty, &before) && !keeps_routing(&before, &empty));
-
-    for (route, is_kept) in [
-        (json!({"upstream": "b", "labels": {"team": "shop"}}), true),
-        (json!({"upstream": "a", "hosts": ["h"]}), false),
+    let operation = |condition: Value| json!({"query": {"op": condition}});
+    for (before, after, example) in [
         (
-            json!({"upstream": "a", "match": [{"methods": ["GET"]}]}),
-            false,
+            operation(json!({"regex": "drop|delete"})),
+            operation(json!({"exact": "drop"})),
+            "GET a/ with parameter op",
         ),
-        (json!({"upstream": "a", "policies": ["keys"]}), false),
-        (json!({"upstream": "a", "raw_path": true}), false),
-        (json!({"respond": {"status": 200}}), false),
+        (
+            json!({}),
+            json!({"headers": {"x": {"present": false}}}),
+            "GET a/ with header x",
+        ),
+        (
+            json!({}),
+            json!({"scheme": "https"}),
+            "GET a/ over plain HTTP",
+        ),
+        (
+            json!({}),
+            json!({"methods": ["GET", "POST", "PUT", "DELETE", "TRACE"]}),
+            "PATCH a/",
+        ),
     ] {
-        let after = before.with_ops(&document(&route).change(&before).ops);
-        assert_eq!(keeps_routing(&before, &after), is_kept, "{route}");
+        let lost = effects(&document(&before), &document(&after), &[]).unprotected;
+        assert_eq!(lost[0].to_string(), "closed -> all loses a fixed refusal");
+        assert_eq!(lost[0].examples, [example]);
     }
+}
+
+#[test]
+fn a_search_that_gives_up_does_not_look_safe() {
+    let mut pay = route("/", &["keys"]);
+    let mut open = route("/", &[]);
+    pay["match"][0]["path"] = json!({"regex": "/[ab]*a[ab]{20}"});
+    open["match"][0]["path"] = json!({"regex": "/[ab]*b[ab]{20}$"});
+    let after = with_keys(json!({"pay": pay, "open": open}));
+    let lost = effects(&with_keys(json!({})), &after, &[]).unprotected;
+    assert_eq!(lost[0].kind, LossKind::Unknown);
+}
+
+#[test]
+fn a_long_list_of_losses_is_cut() {
+    let document = |policies: &[&str]| {
+        let routes = (0..=PAIRS_MAX)
+            .map(|number| (format!("r{number}"), route(&format!("/{number}"), policies)));
+        with_keys(routes.collect())
+    };
+    assert_eq!(
+        unprotected(&document(&["keys"]), &document(&[])).len(),
+        PAIRS_MAX
+    );
 }

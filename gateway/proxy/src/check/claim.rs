@@ -1,0 +1,304 @@
+//! One match of a route on one host: its example requests, and how it relates to other matches.
+
+use std::{cell::OnceCell, fmt, sync::Arc};
+
+use gateway_core::message::{
+    matcher::{CompiledMatch, Head},
+    pattern::PathPattern,
+    reading::Reading,
+};
+use http::Method;
+use model::{
+    HostPattern,
+    cluster::Role,
+    route::{Match, PathMatch},
+};
+
+use crate::{
+    check::{
+        invented::{RARE_PATH, example_path, with_other_segments},
+        path_search,
+    },
+    plan::{CompiledRoute, Matched, Plan, router},
+};
+
+/// The methods that are tried for a match without methods, the most common first. `TRACE` stands
+/// for all others.
+static EXAMPLE_METHODS: [Method; 7] = [
+    Method::GET,
+    Method::POST,
+    Method::PUT,
+    Method::DELETE,
+    Method::PATCH,
+    Method::OPTIONS,
+    Method::TRACE,
+];
+/// The number of methods at the start of that list which a route must narrow to be an exception.
+const COMMON_METHODS: usize = 4;
+
+/// One match of a route, combined with one host of the route.
+#[derive(Clone)]
+pub(super) struct Claim<'p> {
+    plan: &'p Plan,
+    pub(super) route: &'p Arc<CompiledRoute>,
+    /// The index of the match in its route.
+    pub(super) index: usize,
+    pub(super) spec: &'p Match,
+    /// An exact name, a wildcard, or empty for all hosts.
+    pub(super) host: &'p str,
+    /// The cached result of [`Self::example`].
+    example: OnceCell<Option<String>>,
+}
+
+impl<'p> Claim<'p> {
+    /// Returns all claims of a route.
+    pub(super) fn list(
+        plan: &'p Plan,
+        route: &'p Arc<CompiledRoute>,
+    ) -> impl Iterator<Item = Self> {
+        let matches = route.spec().matches_or_any().enumerate();
+        matches.flat_map(move |(index, spec)| {
+            route.hosts().map(move |host| Self {
+                plan,
+                route,
+                index,
+                spec,
+                host,
+                example: OnceCell::new(),
+            })
+        })
+    }
+
+    /// Returns the part of the claim on these hosts.
+    pub(super) fn on_hosts(&self, pattern: &'p str) -> Option<Self> {
+        Some(Self {
+            host: HostPattern::new(self.host).intersection(pattern)?,
+            ..self.clone()
+        })
+    }
+
+    /// True if a request was routed to this match.
+    pub(super) fn is_winner(&self, matched: Matched<'_>) -> bool {
+        Arc::ptr_eq(self.route, matched.route) && self.index == matched.index
+    }
+
+    /// Returns the claim in another Plan that has the same requests and the same precedence.
+    pub(super) fn counterpart(&self, plan: &'p Plan) -> Option<Self> {
+        let route = plan.routes.get(&self.route.name)?;
+        let is_alike = route.created == self.route.created
+            && route.raw_path == self.route.raw_path
+            && route.https_redirect == self.route.https_redirect
+            && route.team() == self.route.team()
+            && route.kubernetes() == self.route.kubernetes();
+        Self::list(plan, route)
+            .find(|other| is_alike && other.host == self.host && other.spec == self.spec)
+    }
+
+    pub(super) fn matched(&self) -> Matched<'p> {
+        Matched::new(self.route, self.index)
+    }
+
+    fn matcher(&self) -> &'p CompiledMatch {
+        &self.route.matches[self.index]
+    }
+
+    pub(super) fn path(&self) -> &'p PathPattern {
+        &self.matcher().path
+    }
+
+    /// Returns the regular expression for the path, if the match has one.
+    pub(super) fn regex(&self) -> Option<&'p str> {
+        match &self.spec.path {
+            Some(PathMatch::Regex(regex)) => Some(regex),
+            _ => None,
+        }
+    }
+
+    /// True if the claim is for `/` and all paths below it.
+    pub(super) fn has_all_paths(&self) -> bool {
+        self.path().matches("/") && self.path().matches(RARE_PATH)
+    }
+
+    /// True if the claim is for all requests of its hosts that no other route takes.
+    pub(super) fn is_fallback(&self) -> bool {
+        let Match {
+            methods,
+            headers,
+            query,
+            ..
+        } = self.spec;
+        methods.is_empty() && headers.is_empty() && query.is_empty() && self.has_all_paths()
+    }
+
+    /// False if the shares of the teams keep the requests for this host and path from the route.
+    pub(super) fn serves(&self, host: &str, path: &str) -> bool {
+        self.route.serves(self.plan.router.team_of(host, path))
+    }
+
+    /// Returns the hosts on which both claims may get requests.
+    pub(super) fn common_hosts(&self, other: &Self) -> Vec<&'p str> {
+        let Some(host) = HostPattern::new(self.host).intersection(other.host) else {
+            return Vec::new();
+        };
+        let team = |claim: &Self| claim.plan.config.teams.get(claim.route.team()?);
+        let Some(team) = team(self).or_else(|| team(other)) else {
+            return vec![host];
+        };
+        let shares = team.spec.shares();
+        let mut hosts: Vec<&str> = shares
+            .filter_map(|share| HostPattern::new(host).intersection(share.host))
+            .collect();
+        hosts.dedup();
+        hosts
+    }
+
+    /// False if the claims have no request in common, in any spelling.
+    pub(super) fn may_overlap(&self, other: &Claim<'_>) -> bool {
+        self.path().may_overlap(other.path()) && HostPattern::new(self.host).overlaps(other.host)
+    }
+
+    /// False if the claims have no request in common, or if `other` has precedence.
+    pub(super) fn may_take_from(&self, other: &Claim<'_>) -> bool {
+        // If the hosts differ, the more specific one always wins.
+        let has_precedence = || {
+            HostPattern::new(other.host).contains(self.host)
+                && (self.host != other.host
+                    || router::precedence((self.route, self.index), (other.route, other.index))
+                        .is_lt())
+        };
+        // A route for GET gets HEAD only from the routes that allow both.
+        let takes_head = || {
+            self.allows(&Method::HEAD) && !self.allows(&Method::GET) && !other.allows(&Method::HEAD)
+        };
+        self.may_overlap(other)
+            && (has_precedence() || takes_head() || self.path().is_respelling_of(other.path()))
+    }
+
+    /// True if this claim names a part of the requests of `wider`, as `/admin/health` does for
+    /// `/admin`. Then its author knew which requests it takes.
+    pub(super) fn is_exception_to(&self, wider: &Claim<'_>) -> bool {
+        let is_inside = |path: &str| wider.path().matches_any_case(path);
+        let is_path_inside = match self.path() {
+            PathPattern::Regex(_) if self.regex_may_win_by_accident(wider) => false,
+            PathPattern::Regex(_) => {
+                self.example().is_none_or(is_inside)
+                    && path_search::is_subset(self.path(), wider.path()) == Ok(true)
+            }
+            // An exact path inside a wider pattern is always deliberate.
+            PathPattern::Exact(_) if !matches!(wider.path(), PathPattern::Exact(_)) => return true,
+            _ => self.example().is_some_and(is_inside),
+        };
+        if !is_path_inside || !self.repeats_conditions_of(wider) {
+            return false;
+        }
+
+        // A header, a parameter or a scheme makes no exception, because any client can choose them.
+        let has_fewer_methods = wider.methods().iter().any(|method| {
+            (!wider.spec.methods.is_empty() || EXAMPLE_METHODS[..COMMON_METHODS].contains(method))
+                && !self.allows(method)
+        });
+        self.has_fewer_paths_than(wider)
+            || has_fewer_methods
+            || !HostPattern::new(self.host).contains(wider.host)
+            || self.spec.port != wider.spec.port
+    }
+
+    /// True if the author of this claim's regex may not expect it to outrank `wider`. That holds if
+    /// `wider` is a prefix, or another regex of the same host that is at least as long.
+    fn regex_may_win_by_accident(&self, wider: &Claim<'_>) -> bool {
+        match self.regex().zip(wider.regex()) {
+            Some((ours, theirs)) => {
+                self.host == wider.host && ours != theirs && ours.len() <= theirs.len()
+            }
+            None => wider.path().prefix().is_some(),
+        }
+    }
+
+    /// False if this claim adds no literal to the paths of `wider`. `/admin/{id}` adds none to the
+    /// prefix `/admin`, and `/staff` takes a whole alternative of `/(admin|staff).*`.
+    fn has_fewer_paths_than(&self, wider: &Claim<'_>) -> bool {
+        with_other_segments(self.example().unwrap_or_default())
+            .any(|path| wider.path().matches_any_case(&path) && !self.path().matches(&path))
+    }
+
+    /// False if `wider` selects requests by a method, header, parameter or port that this claim
+    /// ignores.
+    fn repeats_conditions_of(&self, wider: &Claim<'_>) -> bool {
+        let has_header = |name: &String| {
+            self.spec
+                .headers
+                .keys()
+                .any(|header| header.eq_ignore_ascii_case(name))
+        };
+        let has_parameter = |name: &String| self.spec.query.contains_key(name);
+        let ignores_method = !wider.allows(&Method::GET) && self.spec.methods.is_empty();
+        let ignores_port = wider.spec.port.is_some() && self.spec.port.is_none();
+        if ignores_method || ignores_port {
+            return false;
+        }
+        wider.spec.headers.keys().all(has_header) && wider.spec.query.keys().all(has_parameter)
+    }
+
+    /// Returns the methods of the match, or examples if it allows all methods.
+    fn methods(&self) -> &'p [Method] {
+        if self.spec.methods.is_empty() {
+            &EXAMPLE_METHODS
+        } else {
+            self.matcher().methods()
+        }
+    }
+
+    fn allows(&self, method: &Method) -> bool {
+        self.spec.methods.is_empty() || self.methods().contains(method)
+    }
+
+    /// Returns the methods to try for requests of both claims.
+    pub(super) fn methods_with(&self, other: &Self) -> &'p [Method] {
+        if self.spec.methods.is_empty() {
+            other.methods()
+        } else {
+            self.methods()
+        }
+    }
+
+    /// True if a request meets all conditions but the path.
+    pub(super) fn meets_conditions(&self, head: &Head<'_>) -> bool {
+        // A protected route for GET also gets HEAD.
+        if *head.method == Method::HEAD && !self.allows(head.method) {
+            return self.meets_conditions(&Head {
+                method: &Method::GET,
+                ..*head
+            });
+        }
+        HostPattern::new(self.host).contains(head.host)
+            && self.route.is_attached(head)
+            && self
+                .matcher()
+                .matches_other_conditions(head, &Reading::default())
+    }
+
+    /// True if the claim would get this request if there were no other routes, and case did not
+    /// matter.
+    pub(super) fn fits(&self, head: &Head<'_>) -> bool {
+        self.path().matches_any_case(head.path)
+            && self.meets_conditions(head)
+            && self.serves(head.host, head.path)
+    }
+
+    /// Returns a simple path of the claim.
+    pub(super) fn example(&self) -> Option<&str> {
+        let invent = || example_path(self.path()).filter(|path| self.path().matches(path));
+        self.example.get_or_init(invent).as_deref()
+    }
+}
+
+impl fmt::Display for Claim<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "route {} ({})",
+            self.route.name,
+            self.matcher().describe(Role::Viewer)
+        )
+    }
+}

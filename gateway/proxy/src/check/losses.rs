@@ -1,0 +1,271 @@
+//! Decides whether a request loses a protection. The searches only supply pairs of routed requests:
+//! a *guarded* one, and an *open* one that may get past its protections.
+
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use gateway_core::message::{matcher::Head, reading::Reading};
+use model::{
+    HostPattern, Kind, Name, Op, Scope,
+    api::{LossCause, LossKind, Unprotected},
+    route::Scheme,
+};
+
+use super::{
+    affected::Affected,
+    bypasses,
+    certificates::{has_mtls, hosts::Hosts},
+    claim::Claim,
+    invented, operations, outranked, replacements,
+    search::{Attempt, Search},
+    wider_routes,
+};
+use crate::plan::{Action, Matched, Plan, route::PolicyKinds, teams::visible_name};
+
+/// The objects whose problems are reported.
+pub(super) type Selection<'n> = BTreeSet<(Kind, &'n Name)>;
+
+/// One version of the config.
+pub(super) struct View<'p> {
+    /// Only its routes and its config belong to this version.
+    pub(super) plan: &'p Plan,
+    pub(super) affected: Affected<'p>,
+    /// The certificates, if any of them has mTLS.
+    pub(super) mtls: Option<Hosts<'p>>,
+    /// A cache of the policies to which a policy delegates.
+    pub(super) members: RefCell<BTreeMap<Name, Vec<Name>>>,
+}
+
+/// A request that one version of the config has routed.
+#[derive(Clone, Copy)]
+pub(super) struct Routed<'v> {
+    view: &'v View<'v>,
+    host: &'v str,
+    matched: Matched<'v>,
+}
+
+impl Plan {
+    /// Returns the requests that get past a protection which the config states.
+    pub fn unprotected(&self) -> Vec<Unprotected> {
+        let routes = self.routes.keys().map(|name| (Kind::Route, name));
+        View::new(self, &[]).find_gaps(&routes.collect())
+    }
+
+    /// Returns the route of a request, or `None` if it has none or is refused.
+    pub(super) fn matched(&self, head: &Head<'_>) -> Option<Matched<'_>> {
+        let (matched, _) = self.find(head, head.path, &mut Reading::default()).ok()?;
+        Some(matched)
+    }
+
+    /// Routes a request, and continues with `then` if `claim` gets it.
+    pub(super) fn if_routed_to<'p, T>(
+        &'p self,
+        claim: &Claim<'_>,
+        head: &Head<'_>,
+        then: impl FnOnce(Matched<'p>) -> Attempt<'p, T>,
+    ) -> Attempt<'p, T> {
+        match self.matched(head) {
+            Some(winner) if claim.is_winner(winner) => then(winner),
+            Some(winner) => Attempt::TakenBy(winner),
+            None => self
+                .rival(claim, head)
+                .map_or(Attempt::Missed, Attempt::TakenBy),
+        }
+    }
+
+    /// Returns a route other than the claim's that wants a disputed request.
+    fn rival(&self, claim: &Claim<'_>, head: &Head<'_>) -> Option<Matched<'_>> {
+        let winner = self.route(head)?;
+        let mut rivals = self.other_spellings(head, winner, &Reading::default());
+        rivals.retain(|other| other.route.may_protect());
+        [winner]
+            .into_iter()
+            .chain(rivals)
+            .find(|other| !claim.is_winner(*other))
+    }
+}
+
+impl<'p> View<'p> {
+    /// The compiled policies of `plan` are reused, unless `ops` change them.
+    pub(super) fn new(plan: &'p Plan, ops: &[Op]) -> Self {
+        let config = &plan.config;
+        Self {
+            plan,
+            affected: Affected::new(PolicyKinds::new(&plan.catalog, config), ops, Some(plan)),
+            mtls: has_mtls(config).then(|| Hosts::new(config)),
+            members: RefCell::default(),
+        }
+    }
+
+    pub(super) fn routed<'v>(&'v self, host: &'v str, matched: Matched<'v>) -> Routed<'v> {
+        Routed {
+            view: self,
+            host,
+            matched,
+        }
+    }
+
+    /// Returns the claims of the selected routes.
+    pub(super) fn claims(&self, selection: &Selection<'_>) -> Vec<Claim<'p>> {
+        let names = selection.iter().filter(|(kind, _)| *kind == Kind::Route);
+        let routes = names.filter_map(|(_, name)| self.plan.routes.get(*name));
+        routes
+            .flat_map(|route| Claim::list(self.plan, route))
+            .collect()
+    }
+
+    /// Returns the ways in which the selected objects let requests past a protection that this
+    /// version states.
+    pub(super) fn find_gaps(&self, selection: &Selection<'_>) -> Vec<Unprotected> {
+        let search = Search::new(&[&self.plan.config], self.plan.routes.len());
+        let mut gaps = bypasses::find(self, selection, &search);
+        gaps.extend(outranked::find(self, selection, &search));
+        gaps.extend(wider_routes::find(self, selection, &search));
+        gaps.extend(operations::find(self, selection));
+        gaps.extend(search.unfinished().as_ref().map(unfinished));
+        gaps
+    }
+
+    pub(super) fn requires_certificate(&self, host: &str) -> bool {
+        self.mtls
+            .as_ref()
+            .is_some_and(|hosts| hosts.requiring(host).is_some())
+    }
+
+    /// True if `host` requires a client certificate here, and `other_host` of `other` lets in more
+    /// clients. New CAs of the same certificate are an edit, like new entries in a policy.
+    pub(super) fn loses_mtls(&self, host: &str, other: &Self, other_host: &str) -> bool {
+        let Some(own) = self.mtls.as_ref().and_then(|hosts| hosts.requiring(host)) else {
+            return false;
+        };
+        let next = other
+            .mtls
+            .as_ref()
+            .and_then(|hosts| hosts.requiring(other_host));
+        next.is_none_or(|next| {
+            next.name != own.name && !next.authorities.is_subset(&own.authorities)
+        })
+    }
+}
+
+impl Routed<'_> {
+    /// Returns what a client avoids of this request's protections if it is served as `open`.
+    pub(super) fn loss(self, open: Routed<'_>) -> Option<Unprotected> {
+        let route = open.matched.route;
+        let is_served = match &route.action {
+            Action::Respond(fixed) => fixed.status.is_success(),
+            Action::Redirect(_) => false,
+            Action::Forward(_) | Action::Compose(_) => true,
+        };
+        if !is_served {
+            return None;
+        }
+
+        let mut is_refusal_lost = false;
+        let mut policies = Vec::new();
+        for protection in self.view.plan.protections(self.matched) {
+            match protection.policy {
+                _ if !protection.is_certain => {}
+                None => is_refusal_lost = !self.is_fallback_beside(open),
+                Some(policy) if open.has_policy(self.view, policy) => {}
+                Some(policy) => policies.push(policy.clone()),
+            }
+        }
+
+        let kind = if is_refusal_lost {
+            LossKind::Refusal
+        } else if !policies.is_empty() {
+            LossKind::Policy
+        } else if self.view.loses_mtls(self.host, open.view, open.host) {
+            LossKind::Mtls
+        } else {
+            return None;
+        };
+        Some(Unprotected {
+            policies,
+            ..Unprotected::new(&self.matched.route.name, &route.name, kind)
+        })
+    }
+
+    /// True if the request gets this policy of `view`, or one that replaces it.
+    pub(super) fn has_policy(self, view: &View<'_>, policy: &Name) -> bool {
+        let mut own = self.matched.policies();
+        own.any(|own| replacements::replaces(self.view, own, view, policy))
+    }
+
+    /// Like [`Self::loss`], with the open request as the example.
+    pub(super) fn loss_with_example(
+        self,
+        open: Routed<'_>,
+        head: &Head<'_>,
+    ) -> Option<Unprotected> {
+        let needs_tls =
+            open.matched.route.https_redirect || open.view.requires_certificate(head.host);
+        if needs_tls && head.arrival.scheme(head.headers) == Scheme::Http {
+            return None;
+        }
+        let mut loss = self.loss(open)?;
+        loss.examples.push(invented::describe(head));
+        Some(loss)
+    }
+
+    /// True if this route is a fallback, also in the config of `open`. It is meant to lose requests.
+    fn is_fallback_beside(self, open: Routed<'_>) -> bool {
+        let Matched { route, index, .. } = self.matched;
+        route.name != open.matched.route.name
+            && Claim::list(self.view.plan, route).any(|claim| {
+                claim.index == index
+                    && claim.is_fallback()
+                    && HostPattern::new(claim.host).contains(open.host)
+                    && claim.counterpart(open.view.plan).is_some()
+            })
+    }
+}
+
+/// Reports that a search has given up. A pipeline must not take that for safety.
+pub(super) fn unfinished(route: &Name) -> Unprotected {
+    Unprotected::new(route, route, LossKind::Unknown).explained(
+        LossCause::Overlap,
+        format!("the overlaps of route {route} are too complex to find all requests that avoid a protection"),
+        "check important requests with `gwctl route explain`",
+    )
+}
+
+/// Returns a loss as a caller with this scope may see it, or `None` if it concerns only others.
+pub(super) fn visible(mut loss: Unprotected, scope: &Scope) -> Option<Unprotected> {
+    let [has_from, has_to] = [&loss.from, &loss.to].map(|name| scope.includes(name.as_str()));
+    if has_from && has_to {
+        return Some(loss);
+    }
+    let from = visible_name(&loss.from, scope);
+    let to = visible_name(&loss.to, scope);
+    if loss.kind == LossKind::Unknown {
+        return Some(unfinished(&to));
+    }
+    if !has_from && !has_to {
+        return None;
+    }
+
+    // A team knows all policies of its own routes, also the shared and required ones.
+    if !has_from {
+        loss.policies = Vec::from_iter(loss.policies.first().map(|name| visible_name(name, scope)));
+    }
+    // Such a request can have the host or the path of another owner.
+    if loss.cause == LossCause::Bypass {
+        loss.examples.clear();
+    }
+    if loss.cause != LossCause::Change {
+        let request = loss.examples.first().map_or("a request", String::as_str);
+        loss.message =
+            format!("{request} goes to route {to} and avoids a protection that route {from} has");
+        let advice = if has_to {
+            "narrow your route, or ask the platform"
+        } else {
+            "ask the platform to delete or narrow its route"
+        };
+        loss.advice = advice.to_owned();
+    }
+    Some(Unprotected { from, to, ..loss })
+}

@@ -1,0 +1,235 @@
+//! Finds the requests that had a protection before a change, and are served without it afterwards.
+//!
+//! Between two claims that the change keeps, no request moves. So a loss needs a kept claim with
+//! weaker protections, a claim that is *gone*, or a claim that is *added*.
+
+use std::collections::BTreeSet;
+
+use gateway_core::message::{matcher::Head, pattern::PathPattern};
+use model::{Config, HostPattern, Name, api::Unprotected, objects::Diff, requirement::Share};
+
+use super::{
+    claim::Claim,
+    effects::PAIRS_MAX,
+    losses::{self, View},
+    overlaps::ClaimIndex,
+    path_search::Spelling,
+    search::{Attempt, Search},
+};
+use crate::plan::{CompiledRoute, Plan};
+
+/// The claims that a change touches.
+pub(super) struct Moves<'p> {
+    old: &'p View<'p>,
+    new: &'p View<'p>,
+    /// The shares that get another team.
+    moved_shares: Vec<Share<'p>>,
+    /// Both versions of each kept claim whose protections may differ.
+    kept: Vec<[Claim<'p>; 2]>,
+    gone: Vec<Claim<'p>>,
+    added: Vec<Claim<'p>>,
+    /// The new claims that may get the requests of `gone`.
+    heirs: ClaimIndex<'p>,
+    /// The hosts of certificates on which mTLS lets in more clients than before.
+    opened_hosts: BTreeSet<&'p str>,
+    /// True if a requirement is deleted or edited.
+    may_lift_requirement: bool,
+}
+
+impl<'p> Moves<'p> {
+    pub(super) fn new(old: &'p View<'p>, new: &'p View<'p>) -> Self {
+        let before = &old.plan.config;
+        let after = &new.plan.config;
+        let certificates = old.mtls.iter().chain(&new.mtls);
+        let hosts = certificates.flat_map(|hosts| hosts.by_host.keys().map(String::as_str));
+        let mut requirements = before.requirements.diff(&after.requirements);
+        let mut moves = Self {
+            old,
+            new,
+            moved_shares: moved_shares(before, after),
+            kept: Vec::new(),
+            gone: Vec::new(),
+            added: Vec::new(),
+            heirs: ClaimIndex::default(),
+            opened_hosts: hosts
+                .filter(|host| old.loses_mtls(host, new, host))
+                .collect(),
+            may_lift_requirement: requirements.any(|diff| !matches!(diff, Diff::Put(_, None, _))),
+        };
+
+        let mut touched: BTreeSet<&Name> = before
+            .routes
+            .diff(&after.routes)
+            .map(|diff| diff.name())
+            .collect();
+        touched.extend(old.affected.routes.iter().map(|(name, _)| *name));
+        if !moves.opened_hosts.is_empty() || !before.teams.ptr_eq(&after.teams) {
+            touched.extend(before.routes.keys());
+        }
+        for name in touched {
+            let claims = |plan: &'p Plan| {
+                plan.routes
+                    .get(name)
+                    .into_iter()
+                    .flat_map(move |route| Claim::list(plan, route))
+            };
+            for claim in claims(old.plan) {
+                match moves.counterpart(&claim, new) {
+                    Some(kept) => moves.kept.push([claim, kept]),
+                    None => moves.gone.push(claim),
+                }
+            }
+            for claim in claims(new.plan) {
+                if moves.counterpart(&claim, old).is_none() {
+                    moves.added.push(claim);
+                }
+            }
+        }
+        moves.heirs = ClaimIndex::near(new.plan, &moves.gone, |_| true);
+        moves
+    }
+
+    /// Returns the other version of a claim, if the change keeps the claim.
+    fn counterpart(&self, claim: &Claim<'p>, other: &View<'p>) -> Option<Claim<'p>> {
+        let is_moved = !claim.route.belongs_to_platform()
+            && self.moved_shares.iter().any(|share| {
+                HostPattern::new(share.host).overlaps(claim.host)
+                    && claim
+                        .path()
+                        .may_overlap(&PathPattern::Prefix(share.prefix.into()))
+            });
+        claim.counterpart(other.plan).filter(|_| !is_moved)
+    }
+
+    /// Returns the routes that may get requests of other routes, although they need not change.
+    pub(super) fn heirs(&self) -> impl Iterator<Item = &'p Name> {
+        self.heirs.claims().map(|claim| &claim.route.name)
+    }
+
+    /// Returns an invented example for each pair of claims between which requests lose a protection.
+    pub(super) fn find_losses(&self) -> Vec<Unprotected> {
+        let old = self.old.plan;
+        let new = self.new.plan;
+        let search = Search::new(
+            &[&old.config, &new.config],
+            old.routes.len().max(new.routes.len()),
+        );
+        let is_protected = |route: &CompiledRoute| {
+            !route.policies.is_empty() || route.may_protect() || !self.opened_hosts.is_empty()
+        };
+        let mut losses = Vec::new();
+        let mut pairs = BTreeSet::new();
+        let mut compare = |from: &Claim<'p>, to: &Claim<'p>| {
+            if pairs.len() < PAIRS_MAX
+                && let Some(loss) = self.find_loss(from, to, &search)
+            {
+                pairs.insert([&from.route.name, &to.route.name]);
+                losses.push(loss);
+            }
+        };
+
+        for [from, to] in &self.kept {
+            compare(from, to);
+        }
+        for from in self.gone.iter().filter(|claim| is_protected(claim.route)) {
+            let heirs = self.heirs.overlapping(from);
+            if !search.spend(from.route, heirs.len()) {
+                break;
+            }
+            for to in heirs.into_iter().filter(|to| to.may_overlap(from)) {
+                if may_take_spelling(from, to)
+                    || to.path().has_capitals()
+                    || self.counterpart(to, self.old).is_none()
+                {
+                    compare(from, to);
+                }
+            }
+        }
+        let protected = ClaimIndex::near(self.old.plan, &self.added, is_protected);
+        for to in &self.added {
+            let rivals = protected.overlapping(to);
+            if !search.spend(to.route, rivals.len()) {
+                break;
+            }
+            for from in rivals {
+                if to.may_overlap(from)
+                    && self.counterpart(from, self.new).is_some()
+                    && may_take_spelling(to, from)
+                {
+                    compare(from, to);
+                }
+            }
+        }
+
+        losses.extend(search.unfinished().as_ref().map(losses::unfinished));
+        losses
+    }
+
+    /// Searches for a request that went to `from`, and loses a protection on `to`.
+    fn find_loss(
+        &self,
+        from: &Claim<'p>,
+        to: &Claim<'p>,
+        search: &Search<'_>,
+    ) -> Option<Unprotected> {
+        let Self { old, new, .. } = *self;
+        let find = |to: &Claim<'p>| {
+            let attempt = |head: &Head<'_>| {
+                old.plan.if_routed_to(from, head, |guarded| {
+                    new.plan.if_routed_to(to, head, |open| {
+                        let loss = old
+                            .routed(head.host, guarded)
+                            .loss_with_example(new.routed(head.host, open), head);
+                        loss.map_or(Attempt::Missed, Attempt::Found)
+                    })
+                })
+            };
+            // A protected route also serves the other spellings of its paths.
+            let found = search.find(from, Spelling::Any, to, attempt);
+            if found.is_none() && to.route.may_protect() {
+                return search.find(to, Spelling::Any, from, attempt);
+            }
+            found
+        };
+
+        // Most pairs lose nothing, whichever of their partial requirements hold for a request.
+        let loses = |guarded, open| {
+            old.routed(from.host, guarded)
+                .loss(new.routed(from.host, open))
+                .is_some()
+        };
+        let may_lose = loses(from.matched().stated(), to.matched().stated())
+            || loses(
+                from.matched(),
+                if self.may_lift_requirement {
+                    to.matched().stated()
+                } else {
+                    to.matched()
+                },
+            );
+        if may_lose && let Some(loss) = find(to) {
+            return Some(loss);
+        }
+        self.opened_hosts
+            .iter()
+            .find_map(|host| find(&to.on_hosts(host)?))
+    }
+}
+
+/// True if `to` outranks `from`, or may name a spelling that `from` has served so far.
+fn may_take_spelling(to: &Claim<'_>, from: &Claim<'_>) -> bool {
+    to.may_take_from(from) || to.path().prefix().is_none() || to.path().has_capitals()
+}
+
+/// Returns the shares that a team has in only one of two configs.
+fn moved_shares<'c>(before: &'c Config, after: &'c Config) -> Vec<Share<'c>> {
+    let mut moved = Vec::new();
+    for diff in before.teams.diff(&after.teams) {
+        let [old, new] = [before, after].map(|config| {
+            let team = config.teams.get(diff.name());
+            BTreeSet::from_iter(team.into_iter().flat_map(|entry| entry.spec.shares()))
+        });
+        moved.extend(old.symmetric_difference(&new));
+    }
+    moved
+}

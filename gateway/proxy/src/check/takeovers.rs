@@ -1,0 +1,161 @@
+//! Refuses a team's route that newly takes requests from a protected route of the platform. The
+//! team's targets would get these requests with their credentials. See ADR 0150.
+
+use std::collections::BTreeSet;
+
+use gateway_core::{
+    message::{matcher::Head, reading::Reading},
+    support::violations::Violations,
+};
+use model::{Config, Kind, Name, Op, Owner};
+use policy::Catalog;
+
+use super::{
+    claim::Claim,
+    invented,
+    overlaps::ClaimIndex,
+    path_search::Spelling,
+    search::{Attempt, Search},
+};
+use crate::plan::{CompiledRoute, Plan};
+
+const ADVICE: &str = "Narrow `match`, or leave out `hosts`: a prefix leaves longer paths to the \
+    platform. Or ask the platform to narrow its route, or to use a requirement instead. A \
+    requirement with an `authorize` policy can also close paths";
+
+/// Checks the routes of teams that `ops` change. `after` is `before` with `ops` applied.
+pub(super) fn check(
+    catalog: &Catalog,
+    before: &Config,
+    after: &Config,
+    ops: &[Op],
+    violations: &mut Violations,
+) {
+    let routes = ops
+        .iter()
+        .filter(|op| op.kind() == Kind::Route)
+        .map(Op::name);
+    let changed: Vec<&Name> = routes
+        .filter(|name| after.owner(name.as_str()).team().is_some())
+        .collect();
+    let Some(mut config) = relevant_part(after, &changed) else {
+        return;
+    };
+
+    // Only the teams' routes differ between these Plans, even if `ops` also create the platform's.
+    let new = Plan::new(catalog.clone()).with_routes_of(&config);
+    for &name in &changed {
+        config.remove(Kind::Route, name);
+        if let Some(stored) = before.get(Kind::Route, name) {
+            config.insert(Kind::Route, name.clone(), stored);
+        }
+    }
+    let old = new.with_routes_of(&config);
+
+    let routes = changed.iter().filter_map(|name| new.routes.get(*name));
+    let claims = routes.flat_map(|route| Claim::list(&new, route));
+    let added: Vec<Claim<'_>> = claims
+        .filter(|claim| claim.counterpart(&old).is_none())
+        .collect();
+    let index = ClaimIndex::near(&old, &added, CompiledRoute::belongs_to_platform);
+    let search = Search::new(&[after], changed.len());
+    for claim in &added {
+        let mut rivals = index.overlapping(claim);
+        search.spend(claim.route, rivals.len());
+        rivals.retain(|rival| claim.may_take_from(rival) && is_protected(&old, rival));
+        let request = rivals.into_iter().find_map(|rival| {
+            let attempt = |head: &Head<'_>| attempt([&old, &new], rival, claim, head);
+            let found = search.find(rival, Spelling::Any, claim, attempt);
+            found.or_else(|| search.find(claim, Spelling::Any, rival, attempt))
+        });
+
+        let path = format!("routes.{}", claim.route.name);
+        if let Some(request) = request {
+            violations.add(
+                path,
+                format!("would take {request} from a protected route of the platform. {ADVICE}"),
+            );
+        } else if search.unfinished().is_some() {
+            let problem = "is too complex to compare with the protected routes of the platform";
+            return violations.add(path, format!("{problem}. {ADVICE}"));
+        }
+    }
+}
+
+/// Returns the config with only the routes that can compete with the changed ones, or `None` if no
+/// protected route of the platform can.
+fn relevant_part(config: &Config, changed: &[&Name]) -> Option<Config> {
+    let teams: BTreeSet<&str> = changed
+        .iter()
+        .filter_map(|name| config.owner(name.as_str()).team())
+        .collect();
+    if teams.is_empty() {
+        return None;
+    }
+    let is_on_their_host = |host: &String| {
+        let mut teams = teams.iter().filter_map(|team| config.teams.get(*team));
+        teams.any(|team| team.spec.has_share_on(host))
+    };
+
+    let mut has_protected_route = false;
+    let mut part = config.clone();
+    part.routes = config.routes.filtered(|name, route| {
+        let owner = config.owner(name.as_str());
+        if let Some(team) = owner.team() {
+            return teams.contains(team);
+        }
+        let can_compete = route.hosts.is_empty() || route.hosts.iter().any(is_on_their_host);
+        let may_protect = !route.policies.is_empty() || route.respond.is_some();
+        has_protected_route |= can_compete && may_protect && owner == Owner::Platform;
+        can_compete
+    });
+    has_protected_route.then_some(part)
+}
+
+/// True if the route itself states a protection. Required policies follow a request to the team's
+/// route, and a fallback for `/` is meant to lose.
+fn is_protected(plan: &Plan, claim: &Claim<'_>) -> bool {
+    let listed = &claim.route.spec().policies;
+    let mut protections = plan.protections(claim.matched());
+    !claim.has_all_paths()
+        && protections
+            .any(|own| own.is_certain && own.policy.is_none_or(|name| listed.contains(name)))
+}
+
+/// Succeeds if `claim` takes the request from `rival`, or if a policy would be enough to take it as
+/// another spelling of the claim's own paths.
+fn attempt<'p>(
+    [old, new]: [&'p Plan; 2],
+    rival: &Claim<'_>,
+    claim: &Claim<'_>,
+    head: &Head<'_>,
+) -> Attempt<'p, String> {
+    // A refused request counts too. Otherwise such examples could hide the others.
+    let winners = [old, new].map(|plan| plan.matched(head).or_else(|| plan.route(head)));
+    let [Some(before), Some(after)] = winners else {
+        return Attempt::Missed;
+    };
+    if !rival.is_winner(before) {
+        return Attempt::TakenBy(before);
+    }
+
+    let [old_spellings, new_spellings] =
+        [old, new].map(|plan| plan.other_spellings(head, before, &Reading::default()));
+    let had_spelling = old_spellings
+        .iter()
+        .any(|other| other.route.team() == claim.route.team());
+    let gains_spelling = !had_spelling
+        && new_spellings
+            .into_iter()
+            .any(|other| claim.is_winner(other));
+    if gains_spelling || (claim.is_winner(after) && !(after.is_respelled && had_spelling)) {
+        Attempt::Found(invented::describe(head))
+    } else if rival.is_winner(after) {
+        Attempt::Missed
+    } else {
+        Attempt::TakenBy(after)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,89 @@
+//! The cases that the oracle does not generate.
+
+use model::Change;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::plan::testing::put;
+
+fn route(name: &str, matcher: &Value, policies: &[&str]) -> Op {
+    let spec = json!({"match": [matcher], "policies": policies, "upstream": "u"});
+    put(Kind::Route, name, &spec)
+}
+
+/// Returns the errors for the route `web.r`, beside the platform's `/billing` and these objects.
+fn errors(stored: &[Op], matcher: &Value) -> String {
+    let config = Config::default().with_ops(&[
+        put(Kind::Team, "web", &json!({"owns": ["a"]})),
+        put(
+            Kind::Upstream,
+            "u",
+            &json!({"targets": [{"address": "a:1"}]}),
+        ),
+        put(Kind::Policy, "keys", &json!({"type": "api-key"})),
+        route("fallback", &json!({}), &[]),
+        route(
+            "secret",
+            &json!({"path": {"prefix": "/billing"}, "methods": ["GET"]}),
+            &["keys"],
+        ),
+    ]);
+    let change = Change {
+        base: config.revision,
+        ops: vec![route("web.r", matcher, &[])],
+    };
+    let errors = crate::check(
+        &policies_standard::standard(),
+        &config.with_ops(stored),
+        &change,
+    );
+    errors.iter().map(ToString::to_string).collect()
+}
+
+#[test]
+fn no_match_hides_a_takeover() {
+    for matcher in [
+        json!({"path": {"template": "/{page...}"}}),
+        json!({"path": {"prefix": "/Billing"}}),
+        json!({"path": {"regex": "/billing/(%2F.|%00.|invoices.*)"}}),
+        json!({"path": {"prefix": "/billing/a"}, "headers": {"x": {"regex": r"\x00|.{3,}"}}}),
+        json!({"methods": ["HEAD"]}),
+    ] {
+        let found = errors(&[], &matcher);
+        assert!(
+            found.contains("would take") && !found.contains("secret"),
+            "{matcher}: {found}"
+        );
+    }
+}
+
+#[test]
+fn a_team_keeps_the_requests_that_it_has() {
+    let stored = [route(
+        "web.r",
+        &json!({"path": {"prefix": "/billing/pay"}}),
+        &[],
+    )];
+    for (prefix, is_accepted) in [
+        ("/billing/pay", true),
+        ("/billing/pay/v2", true),
+        ("/billing/a", false),
+    ] {
+        let found = errors(
+            &stored,
+            &json!({"path": {"prefix": prefix}, "methods": ["GET"]}),
+        );
+        assert_eq!(found.is_empty(), is_accepted, "{prefix}: {found}");
+    }
+}
+
+#[test]
+fn a_route_that_exceeds_the_budget_of_the_search_is_refused() {
+    let stored = [route(
+        "files",
+        &json!({"path": {"regex": "/x[ab]*a[ab]{20}"}}),
+        &["keys"],
+    )];
+    let found = errors(&stored, &json!({"path": {"regex": "/x[ab]*b[ab]{20}$"}}));
+    assert!(found.contains("too complex"), "{found}");
+}

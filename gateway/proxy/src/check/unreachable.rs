@@ -1,0 +1,156 @@
+//! Warns about routes that don't get the requests that they seem to match.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gateway_core::message::matcher::Head;
+use model::{Kind, Name, Scope};
+
+use super::{
+    claim::Claim,
+    invented,
+    losses::{Selection, View},
+    overlaps::ClaimIndex,
+    path_search::Spelling,
+    search::{Attempt, Search},
+};
+use crate::plan::{Plan, teams::visible_name};
+
+/// At most this many unchanged routes are tested for whether they still get any request.
+const UNCHANGED_ROUTES_MAX: usize = 100;
+/// What to do about a regex that seems to be meant as a prefix.
+const REGEX_END_ADVICE: &str = "append `.*` to take longer paths too, or `$` if the path ends here";
+
+impl Plan {
+    /// Returns a warning for each of these routes that loses requests to another route, or takes
+    /// requests from a protected route.
+    pub fn lost_requests<'n>(
+        &self,
+        routes: impl Iterator<Item = &'n Name>,
+    ) -> BTreeMap<Name, String> {
+        let view = View::new(self, &[]);
+        let selection = routes.map(|name| (Kind::Route, name)).collect();
+        let mut warnings = BTreeMap::from_iter(find(&view, &selection, &Scope::ALL));
+        for loss in view.find_gaps(&selection) {
+            warnings.insert(loss.from.clone(), loss.warning());
+            warnings.insert(loss.to.clone(), loss.warning());
+        }
+        warnings
+    }
+}
+
+/// Returns the warnings that involve a selected route, each with the route that loses requests.
+pub(super) fn find(
+    view: &View<'_>,
+    selection: &Selection<'_>,
+    scope: &Scope,
+) -> Vec<(Name, String)> {
+    let plan = view.plan;
+    let search = Search::new(&[&plan.config], selection.len());
+    let mut claims = view.claims(selection);
+    let mut warnings = Vec::new();
+    for claim in &claims {
+        let found =
+            find_plain_regex(claim).or_else(|| find_open_subpath(view, claim, scope, &search));
+        let warning = found.map(|problem| format!("{problem}: {REGEX_END_ADVICE}"));
+        warnings.extend(warning.map(|text| (claim.route.name.clone(), text)));
+    }
+    // A route with several hosts has each finding once for each host.
+    warnings.dedup();
+
+    let is_selected = |name: &Name| selection.contains(&(Kind::Route, name));
+    let others = ClaimIndex::near(plan, &claims, |route| {
+        !is_selected(&route.name) && scope.includes(route.name.as_str())
+    });
+    let outranked = others.claims().filter(|other| {
+        claims.len() > UNCHANGED_ROUTES_MAX || claims.iter().any(|claim| claim.may_take_from(other))
+    });
+    let outranked: BTreeSet<_> = outranked
+        .take(UNCHANGED_ROUTES_MAX)
+        .map(|claim| (Kind::Route, &claim.route.name))
+        .collect();
+    claims.extend(view.claims(&outranked));
+
+    // The claims of one route are adjacent.
+    for claims in claims.chunk_by(|a, b| a.route.name == b.route.name) {
+        let name = &claims[0].route.name;
+        let mut example = None;
+        let is_reached = claims.iter().any(|claim| {
+            let reached = search.find(claim, Spelling::Exact, claim, |head| {
+                match plan.route(head) {
+                    Some(winner) if winner.route.name != *name => {
+                        let other = &winner.route.name;
+                        if example.is_none()
+                            && claim.fits(head)
+                            && (is_selected(name) || is_selected(other))
+                        {
+                            example = Some((invented::describe(head), visible_name(other, scope)));
+                        }
+                        Attempt::TakenBy(winner)
+                    }
+                    _ => Attempt::Found(()),
+                }
+            });
+            reached.is_some() || search.unfinished().is_some()
+        });
+        if !is_reached && let Some((request, winner)) = example {
+            let warning = format!(
+                "route {name} gets no requests. For example, {request} goes to route {winner}: \
+                 narrow that route, or delete one of the two"
+            );
+            warnings.push((name.clone(), warning));
+        }
+    }
+    warnings
+}
+
+/// Reports a protected regex that ends with a word, such as `/v[0-9]+/admin`, if the paths below it
+/// go to a route without its protection. In other proxies, it would match them too.
+fn find_open_subpath(
+    view: &View<'_>,
+    claim: &Claim<'_>,
+    scope: &Scope,
+    search: &Search<'_>,
+) -> Option<String> {
+    let (_, last_segment) = claim.regex()?.rsplit_once('/')?;
+    // Alternatives of words count too, as in `/(admin|staff)`.
+    let ends_with_word = last_segment
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "-_(|)".contains(c));
+    if !claim.route.may_protect() || !ends_with_word {
+        return None;
+    }
+
+    let describe = |head: &Head<'_>| {
+        let path = &format!("{}/1", head.path.trim_end_matches('/'));
+        if claim.path().matches(path) || !claim.serves(head.host, path) {
+            return None;
+        }
+        let winner = view.plan.matched(&Head { path, ..*head })?;
+        let guarded = view.routed(head.host, claim.matched().stated());
+        let loss = guarded.loss(view.routed(head.host, winner))?;
+        let policy = loss.policies.first()?;
+        let name = visible_name(&loss.to, scope);
+        Some(format!(
+            "{claim} does not get {path}, and route {name} lacks policy {policy}"
+        ))
+    };
+    search.find(claim, Spelling::Exact, claim, |head| {
+        Attempt::Found(describe(head))
+    })?
+}
+
+/// Reports a regex without operators, such as `/admin`. In nginx, Kong and Traefik, it also matches
+/// longer paths. It is valid, unlike `^/admin`, whose lone anchor shows that a prefix is meant.
+fn find_plain_regex(claim: &Claim<'_>) -> Option<String> {
+    let regex = claim.regex()?;
+    // Neither the flag that ignores case nor an escaped dot counts as an operator.
+    let path = regex.trim_start_matches("(?i)").replace(r"\.", ".");
+    let is_literal = |c: char| c.is_ascii_alphanumeric() || "/-_.".contains(c);
+    if !path.chars().all(is_literal) {
+        return None;
+    }
+
+    Some(format!(
+        "{claim} does not get {path}/1, because a regex must match the whole path"
+    ))
+}

@@ -1,0 +1,111 @@
+//! Finds the routes that rely on the mTLS of a host, but also take hosts without mTLS.
+
+use std::collections::BTreeSet;
+
+use gateway_core::message::matcher::Head;
+use model::{
+    HostPattern,
+    api::{LossCause, Unprotected},
+};
+use policy::Stage;
+
+use super::{
+    claim::Claim,
+    losses::{Selection, View},
+    path_search::Spelling,
+    search::{Attempt, Search},
+};
+use crate::plan::Matched;
+
+/// Returns an example for each selected route that serves requests without authentication, on hosts
+/// with and without mTLS. A route that names each of its hosts does so on purpose.
+pub(super) fn find(
+    view: &View<'_>,
+    selection: &Selection<'_>,
+    search: &Search<'_>,
+) -> Vec<Unprotected> {
+    let mut losses = Vec::new();
+    let Some(certificates) = &view.mtls else {
+        return losses;
+    };
+    let mut mtls_hosts: Vec<&str> = certificates.by_host.keys().map(String::as_str).collect();
+    mtls_hosts.retain(|host| view.requires_certificate(host));
+    let routes = view.plan.routes.values();
+    let named_hosts: BTreeSet<&str> = routes.flat_map(|route| route.hosts()).collect();
+
+    for claims in view
+        .claims(selection)
+        .chunk_by(|a, b| a.route.name == b.route.name)
+    {
+        let route = claims[0].route;
+        // A host that other routes name does not rely on this one.
+        let mut hosts = mtls_hosts
+            .iter()
+            .filter(|host| !named_hosts.contains(**host) || route.hosts().any(|own| own == **host));
+        let wide = claims
+            .iter()
+            .filter(|claim| !HostPattern::new(claim.host).is_exact());
+        let is_open =
+            wide.clone().next().is_some() && !authenticates(view, claims[0].matched().stated());
+        if !is_open {
+            continue;
+        }
+
+        losses.extend(hosts.find_map(|host| {
+            let mut guarded = claims.iter().filter_map(|claim| claim.on_hosts(host));
+            let mtls_host = guarded.find_map(|claim| find_mtls_host(view, &claim, search))?;
+            // The wildcard of a route covers several labels, and that of a certificate only one.
+            let deeper = format!("*.{mtls_host}");
+            let open = wide
+                .clone()
+                .flat_map(|claim| [Some(claim.clone()), claim.on_hosts(&deeper)]);
+            open.flatten().find_map(|claim| {
+                search.find(&claim, Spelling::Exact, &claim, |head| {
+                    attempt(view, &claim, &mtls_host, head)
+                })
+            })
+        }));
+    }
+    losses
+}
+
+fn authenticates(view: &View<'_>, matched: Matched<'_>) -> bool {
+    let mut policies = matched.policies();
+    policies.any(|name| view.affected.kinds.enforcing_stage(name) == Some(Stage::Authenticate))
+}
+
+/// Returns a host with mTLS on which the claim gets a request.
+fn find_mtls_host(view: &View<'_>, claim: &Claim<'_>, search: &Search<'_>) -> Option<String> {
+    search.find(claim, Spelling::Exact, claim, |head| {
+        if !view.requires_certificate(head.host) {
+            return Attempt::Missed;
+        }
+        view.plan
+            .if_routed_to(claim, head, |_| Attempt::Found(head.host.to_owned()))
+    })
+}
+
+/// Succeeds if the claim serves the request without any authentication.
+fn attempt<'p>(
+    view: &View<'p>,
+    claim: &Claim<'_>,
+    mtls_host: &str,
+    head: &Head<'_>,
+) -> Attempt<'p, Unprotected> {
+    view.plan.if_routed_to(claim, head, |winner| {
+        let is_anonymous = !authenticates(view, winner) && !view.requires_certificate(head.host);
+        let loss = view
+            .routed(mtls_host, winner)
+            .loss_with_example(view.routed(head.host, winner), head);
+        let Some(loss) = loss.filter(|_| is_anonymous) else {
+            return Attempt::Missed;
+        };
+        let message = format!(
+            "host {mtls_host} requires a client certificate, but its route {} also takes host \
+             names without mTLS, as in {}",
+            loss.to, loss.examples[0]
+        );
+        let advice = "give the route exact hosts, or a policy of type client-certificate";
+        Attempt::Found(loss.explained(LossCause::Bypass, message, advice))
+    })
+}

@@ -1,0 +1,124 @@
+//! Finds the effects of a change on the requests of all nodes, and the data plane's warnings.
+
+use std::{sync::Arc, time::Duration};
+
+use gateway_proxy::{Effects, Gateway, MatchedNames, Plan, RecentRequest};
+use model::{
+    Config, Kind, Op, Revision, Scope,
+    api::{LossKind, Unprotected},
+};
+
+use super::warnings::{WARNINGS_MAX, routing_ops};
+use crate::{
+    admin::server::Refusal,
+    node::{Node, questions::GetRecentRequests},
+};
+
+/// How long a plan waits for the requests of other nodes. Late nodes are left out.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Returns the effects on requests if `ops` were applied to `config`. Fails while another node
+/// serves a change first, because only that node may compile the change.
+pub(crate) async fn find(
+    node: &Node,
+    scope: &Scope,
+    config: &Config,
+    ops: &[Op],
+) -> Result<Effects, Refusal> {
+    let ops = routing_ops(ops);
+    if ops.is_empty() {
+        return Ok(Effects::default());
+    }
+    let after = config.with_ops(&ops);
+    let mut requests = Vec::new();
+    let needs_requests = ops.iter().any(affects_requests);
+    if needs_requests && let Some(member) = node.member.get() {
+        let question = GetRecentRequests(MatchedNames::new(&[config, &after]));
+        let answers = member.ask_within(&question, ANSWER_TIMEOUT).await.answers;
+        requests.extend(answers.into_values().flatten());
+    }
+
+    let plan = node
+        .with_gateway(Gateway::plan)
+        .map_err(|_| Refusal::draining())?;
+    if let Some(revision) = plan.config().held_back {
+        if !needs_requests {
+            return Ok(Effects::default());
+        }
+        if !scope.is_all() {
+            let detail = "the platform tries a change on one node: try again when it has ended";
+            return Err(raft::Error::Unconfirmed(detail.to_owned()).into());
+        }
+        let detail = format!(
+            "revision {revision} is on one node first, and only that node can preview a change. \
+             Ask that node, or wait: see `gwctl rollout status`"
+        );
+        return Err(raft::Error::Unconfirmed(detail).into());
+    }
+
+    let configs = [config.clone(), after].map(Arc::new);
+    Ok(compute(plan, scope, configs, ops, requests).await)
+}
+
+/// Returns the effects of the [`routing_ops`] that were applied to `before`, and have created
+/// `revision`. It does not look for reroutes.
+pub(super) async fn find_applied(
+    node: &Node,
+    scope: &Scope,
+    before: Arc<Config>,
+    ops: Vec<Op>,
+    revision: Revision,
+) -> Option<Effects> {
+    let plan = node.with_gateway(Gateway::plan).ok()?;
+    if ops.is_empty() || plan.config().held_back.is_some() {
+        return None;
+    }
+
+    // The committed config saves parsing the change again, unless it has other changes too.
+    let committed = node
+        .member
+        .get()
+        .map(|member| member.consensus.config().borrow().clone());
+    let new = match committed {
+        Some(config) if config.revision == revision && revision == before.revision.next() => config,
+        _ => Arc::new(before.with_ops(&ops)),
+    };
+
+    // Most writes remove no protection, and must not wait for the requests of other nodes.
+    let effects = compute(plan, scope, [before.clone(), new], ops.clone(), Vec::new()).await;
+    if effects.unprotected.is_empty() {
+        return Some(effects);
+    }
+    Some(find(node, scope, &before, &ops).await.unwrap_or(effects))
+}
+
+/// Runs [`Plan::effects`] on a thread of its own.
+async fn compute(
+    plan: Arc<Plan>,
+    scope: &Scope,
+    [before, after]: [Arc<Config>; 2],
+    ops: Vec<Op>,
+    requests: Vec<RecentRequest>,
+) -> Effects {
+    let scope = scope.clone();
+    let first_name = ops.first().map(Op::name);
+    let unknown = first_name.map(|name| Unprotected::new(name, name, LossKind::Unknown));
+    let finding =
+        panics::spawn_blocking(move || plan.effects(&scope, &before, &after, &ops, &requests));
+
+    // After a panic, a pipeline must not take an empty list for safety.
+    let mut effects = finding.await.unwrap_or_else(|_| Effects {
+        unprotected: Vec::from_iter(unknown),
+        warnings: vec!["a bug has ended the preview of this change: please report it".to_owned()],
+        ..Effects::default()
+    });
+    effects.warnings.truncate(WARNINGS_MAX);
+    effects
+}
+
+fn affects_requests(op: &Op) -> bool {
+    matches!(
+        op.kind(),
+        Kind::Route | Kind::Policy | Kind::Requirement | Kind::Team
+    )
+}
