@@ -17,6 +17,8 @@ pub(crate) mod lost_hosts;
 mod moves;
 mod needs;
 mod operations;
+#[cfg(test)]
+mod oracle;
 mod outranked;
 mod overlaps;
 mod passed_canary;

@@ -1,0 +1,413 @@
+//! The oracle for the promise that no protection is lost silently.
+//!
+//! It generates a config and a change, routes all requests over their alphabet, and compares who is
+//! served. It shares no logic with the searches. `PROPTEST_CASES` sets the number of changes.
+
+mod state;
+mod world;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use model::{Change, Config, Op, Scope};
+use serde_json::Value;
+
+use self::{
+    state::{
+        LIMITS_STAY, Outcome, REDIRECTS_KEEP_SPELLING, SHARES_RESPECT_CASE, SLASH_MATTERS, State,
+    },
+    world::{CERTIFICATE, Dice, IMPOSSIBLE, Needs, PATHS, Request, Rule, WITHIN_LIMIT, World},
+};
+use crate::plan::{Action, Plan, paths::Unrouted};
+
+/// The number of changes that each run of the tests generates.
+const CHANGES: u64 = 100;
+/// The number of examples that are printed for each kind of fault.
+const EXAMPLES_MAX: usize = 3;
+
+/// Reads a request such as `GET a.t/a with header x-h`.
+fn parse_example(example: &str) -> Option<Request<'_>> {
+    let mut words = example.split(' ');
+    let method = words.next()?;
+    let url = words.next()?;
+    let (host, path) = url.split_at(url.find('/')?);
+    Some(Request {
+        method,
+        host: if host.is_empty() { "other" } else { host },
+        path,
+        has_header: words.clone().any(|word| word == "x-h"),
+        is_plain: words.any(|word| word == "plain"),
+    })
+}
+
+/// Returns all requests that these configs can tell apart.
+fn all_requests(worlds: [&World; 2]) -> Vec<Request<'static>> {
+    let mut hosts = BTreeSet::from(["other"]);
+    let mut methods = BTreeSet::from(["PUT"]);
+    let mut headers = BTreeSet::from([false]);
+    for world in worlds {
+        let text = format!("{world:?}");
+        for (pattern, host) in [("a.t", "a.t"), ("b.t", "b.t"), ("*.t", "c.t")] {
+            hosts.extend(text.contains(pattern).then_some(host));
+        }
+        hosts.extend(world.pay_share.map(|_| "a.t"));
+        hosts.extend((world.mtls == Some("*.t")).then_some("d.c.t"));
+        methods.extend(world.rules.iter().filter_map(|rule| rule.method));
+        headers.extend(world.rules.iter().map(|rule| rule.needs_header));
+    }
+
+    let mut requests = Vec::new();
+    for &host in &hosts {
+        for &method in &methods {
+            for &has_header in &headers {
+                requests.extend(PATHS.iter().map(|path| Request {
+                    method,
+                    host,
+                    path,
+                    has_header,
+                    is_plain: false,
+                }));
+            }
+        }
+    }
+    requests
+}
+
+/// One change.
+struct Trial {
+    before: State,
+    after: State,
+    ops: Vec<Op>,
+}
+
+/// One example for each kind of fault.
+type Faults = BTreeMap<&'static str, String>;
+
+impl Trial {
+    /// Returns `None` if a config is invalid, or nothing changes.
+    fn new(empty: &Plan, old: World, new: World) -> Option<Self> {
+        let old_ops = old.ops();
+        let new_ops = new.ops();
+        let mut ops = new_ops.clone();
+        ops.retain(|op| !old_ops.contains(op));
+        for (kind, name) in old_ops.iter().map(Op::target) {
+            if new_ops.iter().all(|op| op.target() != (kind, name)) {
+                let name = name.clone();
+                ops.push(Op::Delete { kind, name });
+            }
+        }
+        if ops.is_empty() {
+            return None;
+        }
+
+        let install = |world: World, plan: &Plan, ops: &[Op]| {
+            let plan = plan.install(&plan.config.with_ops(ops)).ok()?;
+            // An invalid route from Kubernetes answers 500.
+            let has_closed_route = plan.routes.values().any(
+                |route| matches!(&route.action, Action::Respond(fixed) if fixed.status == 500),
+            );
+            (!has_closed_route).then_some(State { world, plan })
+        };
+        let before = install(old, empty, &old_ops)?;
+        let after = install(new, &before.plan, &ops)?;
+        Some(Self { before, after, ops })
+    }
+
+    /// Describes a fault, without the routes that it does not need.
+    fn describe(&self, empty: &Plan, kind: &str) -> Option<String> {
+        let example = self.run().remove(kind)?;
+        let worlds = [&self.before.world, &self.after.world];
+        let mut rules = worlds.iter().flat_map(|world| &world.rules);
+        let smaller = rules.find_map(|rule| {
+            let [old, new] = worlds.map(|world| world.without(&rule.name));
+            Self::new(empty, old, new)?.describe(empty, kind)
+        });
+        let [before, after] = worlds;
+        Some(smaller.unwrap_or(format!("{example}\nbefore: {before:?}\nafter: {after:?}")))
+    }
+
+    /// Returns `unprotected` and the warnings, as `gwctl plan` gets them.
+    fn plan(&self, scope: &Scope) -> (Vec<Value>, Vec<String>) {
+        let plan = &self.before.plan;
+        let after: &Config = &self.after.plan.config;
+        let effects = plan.effects(scope, &plan.config, after, &self.ops, &[]);
+        let losses = effects.unprotected.iter();
+        let losses = losses.map(|loss| serde_json::json!(loss)).collect();
+        (losses, effects.warnings)
+    }
+
+    fn run(&self) -> Faults {
+        let Self { before, after, .. } = self;
+        let mut faults = Faults::new();
+        let mut sent_before = Vec::new();
+        let mut sent_after = Vec::new();
+        let mut losses = BTreeMap::new();
+        let mut takeover = None;
+        for request in all_requests([&before.world, &after.world]) {
+            let old = before.send(request).ok();
+            let new = after.send(request);
+            self.check_data_plane(request, &new, &mut faults);
+            sent_before.extend(old.map(|old| (request, old)));
+            let Ok(new) = new else { continue };
+            sent_after.push((request, new));
+            let Some(old) = old else { continue };
+            if self.accepted_move(request, old, new).is_some() {
+                continue;
+            }
+
+            if new.reaches_target && self.lost_needs(old, new) != 0 {
+                let is_proper = !old.is_respelled && !new.is_respelled;
+                let to = is_proper.then_some(&*new.rule.name);
+                losses.insert((&*old.rule.name, to), request);
+            }
+            if self.is_kept_from_teams(old.rule)
+                && !old.is_respelled
+                && ["web", "pay"].contains(&new.rule.owner())
+            {
+                takeover = Some(request);
+            }
+        }
+
+        // `gwnode check` and `doctor` must name each gap. A new gap is also a loss by the change.
+        let old_gaps = before.gaps(&sent_before);
+        let warnings = after.plan.warnings(&after.plan.config, &after.world.ops());
+        for ((from, to), request) in after.gaps(&sent_after) {
+            let names = |text: &str, name: &str| text.contains(&format!("route {name} "));
+            let is_said = warnings.iter().any(|text| {
+                let kind = if to == Some(from) { "mTLS" } else { " fits " };
+                text.contains(kind) && names(text, from) && names(text, to.unwrap_or(from))
+            });
+            if !is_said {
+                let kind = to.map_or("silent spelling", |_| "silent overlap");
+                faults.insert(kind, format!("{from} -> {to:?}: {request:?}"));
+            }
+            let was_served = before.send(request).is_ok_and(|old| old.reaches_target);
+            if !was_served && old_gaps.keys().all(|(old, _)| *old != from) {
+                losses.insert((from, to), request);
+            }
+        }
+
+        let (reported, _) = self.plan(&Scope::ALL);
+        for ((from, to), request) in losses {
+            let is_said = reported.iter().any(|loss| match to {
+                Some(to) => loss["from"] == from && loss["to"] == to,
+                None => {
+                    loss["from"] == from
+                        || before
+                            .rule(loss["from"].as_str().unwrap())
+                            .is_some_and(|rule| before.fits_any_spelling(rule, request))
+                }
+            });
+            if !is_said {
+                let kind = match before.rule(from) {
+                    Some(rule) if rule.status == 403 => "silent loss of a refusal",
+                    _ => "silent loss",
+                };
+                faults.insert(kind, format!("{from} -> {to:?}: {request:?}"));
+            }
+        }
+        for loss in &reported {
+            if self.is_true(loss) != Some(true) {
+                faults.insert("untrue report", loss.to_string());
+            }
+        }
+        self.check_team(takeover, &warnings, &mut faults);
+        faults
+    }
+
+    fn is_kept_from_teams(&self, rule: &Rule) -> bool {
+        rule.owner().is_empty()
+            && !rule.path.has_all_paths()
+            && self.before.world.stated_needs(rule) != 0
+    }
+
+    /// Returns why a request in an unusual spelling may lose its protection without a report.
+    fn accepted_move(
+        &self,
+        request: Request<'_>,
+        old: Outcome<'_>,
+        new: Outcome<'_>,
+    ) -> Option<&'static str> {
+        let Self { before, after, .. } = self;
+        if [before, after]
+            .iter()
+            .any(|state| state.world.has_two_owners(request))
+        {
+            return Some(SHARES_RESPECT_CASE);
+        }
+        if new.is_respelled && !old.is_respelled && old.needs & !new.needs == WITHIN_LIMIT {
+            return Some(LIMITS_STAY);
+        }
+        if !old.is_respelled {
+            return None;
+        }
+        if before.has_route_for_slash(old.rule, request) {
+            return Some(SLASH_MATTERS);
+        }
+        if after
+            .rule(&old.rule.name)
+            .is_some_and(|rule| rule.status == 302)
+        {
+            return Some(REDIRECTS_KEEP_SPELLING);
+        }
+        let had_plain_route = before.world.rules.iter().any(|rule| {
+            rule.is_unconditional() && rule.status == 200 && before.fits(rule, request)
+        });
+        (!had_plain_route).then_some("for most clients, this spelling had no route at all")
+    }
+
+    /// Returns what a request needed before the change, and no longer needs.
+    fn lost_needs(&self, old: Outcome<'_>, new: Outcome<'_>) -> Needs {
+        // Accepted: each new route takes requests from a fallback that answers 404.
+        let is_fallback_kept = self.after.rule(&old.rule.name).is_some_and(|rule| {
+            old.rule.is_fallback() && rule.is_fallback() && rule.name != new.rule.name
+        });
+        let accepted = if is_fallback_kept { IMPOSSIBLE } else { 0 };
+        old.needs & !new.needs & !accepted
+    }
+
+    /// Checks that required policies run, and that only a disputed path gets 400.
+    fn check_data_plane(
+        &self,
+        request: Request<'_>,
+        outcome: &Result<Outcome<'_>, Unrouted>,
+        faults: &mut Faults,
+    ) {
+        let world = &self.after.world;
+        let required = world.required_needs(request);
+        let fault = match outcome {
+            Ok(winner) if winner.reaches_target && required & !winner.needs != 0 => {
+                "required policy does not run"
+            }
+            Ok(winner) if winner.is_respelled && world.stated_needs(winner.rule) == 0 => {
+                "open route takes another spelling"
+            }
+            Ok(_) | Err(Unrouted::NoRoute) => return,
+            Err(_) => {
+                let protected = world.rules.iter().filter(|rule| {
+                    (world.stated_needs(rule) != 0 || rule.status != 200)
+                        && self.after.fits_any_spelling(rule, request)
+                });
+                if protected.count() + usize::from(required != 0) > 1 {
+                    return;
+                }
+                "honest client is refused"
+            }
+        };
+        faults.insert(fault, format!("{request:?}"));
+    }
+
+    /// True if each example of a report gets past the protection that the report names.
+    fn is_true(&self, loss: &Value) -> Option<bool> {
+        let from = loss["from"].as_str()?;
+        let examples = loss["examples"].as_array()?;
+        for example in examples {
+            let request = parse_example(example.as_str()?)?;
+            let new = self.after.send(request).ok()?;
+            let expected = match loss["cause"].as_str().unwrap_or("change") {
+                "change" => {
+                    let old = self.before.send(request).ok()?;
+                    (old.rule.name == from).then_some(old.needs)?
+                }
+                "overlap" => {
+                    let rule = self.after.rule(from)?;
+                    let is_claimed = self.after.fits_any_spelling(rule, request)
+                        && !new.rule.is_exception_to(rule);
+                    is_claimed.then(|| self.after.world.stated_needs(rule))?
+                }
+                _ if loss["kind"] == "mtls" => self.after.world.mtls.map(|_| CERTIFICATE)?,
+                _ => self
+                    .after
+                    .world
+                    .policy_needs(self.after.world.requirement?.2),
+            };
+            if !new.reaches_target || loss["to"] != new.rule.name || expected & !new.needs == 0 {
+                return Some(false);
+            }
+        }
+        Some(!examples.is_empty())
+    }
+
+    /// Checks the change of a team. `takeover` is a request that it takes from a protected route of
+    /// the platform, and `all_warnings` are about the whole config.
+    fn check_team(
+        &self,
+        takeover: Option<Request<'_>>,
+        all_warnings: &[String],
+        faults: &mut Faults,
+    ) {
+        let plan = &self.before.plan;
+        let Some(team) = plan.config.team_of_change(&self.ops) else {
+            return;
+        };
+        let change = Change {
+            base: plan.revision(),
+            ops: self.ops.clone(),
+        };
+        let errors = crate::check(&plan.catalog, &plan.config, &change);
+        if let Some(request) = takeover
+            && errors.is_empty()
+        {
+            faults.insert("team takes a protected route", format!("{request:?}"));
+        }
+        for error in &errors {
+            if let Some(example) = error.message.strip_prefix("would take ") {
+                let request = parse_example(example).unwrap();
+                let taker = self
+                    .after
+                    .rule(error.path.trim_start_matches("routes."))
+                    .unwrap();
+                let is_true = self.after.fits_any_spelling(taker, request)
+                    && self
+                        .before
+                        .send(request)
+                        .is_ok_and(|old| self.is_kept_from_teams(old.rule));
+                if !is_true {
+                    faults.insert("untrue refusal", error.to_string());
+                }
+            }
+        }
+
+        let (losses, warnings) = self.plan(&Scope::new(Some(team.clone())));
+        let shown = format!("{errors:?} {losses:?} {warnings:?}");
+        for rule in &self.after.world.rules {
+            let number = rule.name.rsplit('.').next().unwrap();
+            if rule.owner() != team.as_str() && shown.contains(number) {
+                faults.insert("team sees a foreign name", shown.clone());
+            }
+
+            let is_changed = self.ops.iter().any(|op| op.name().as_str() == rule.name);
+            let names_rule = |text: &String| text.contains(&format!("route {} ", rule.name));
+            let mut missing = all_warnings.iter().filter(|text| names_rule(text));
+            if is_changed
+                && !warnings.iter().any(names_rule)
+                && let Some(warning) = missing.next()
+            {
+                faults.insert("team lacks a warning", warning.clone());
+            }
+        }
+    }
+}
+
+#[test]
+fn no_protection_is_lost_silently_and_each_report_is_true() {
+    let changes = std::env::var("PROPTEST_CASES").map_or(CHANGES, |count| count.parse().unwrap());
+    let mut dice = Dice(proptest::selected_seed().unwrap_or_default());
+    let empty = Plan::empty();
+
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for _ in 0..changes {
+        let trial = (0..100).find_map(|_| {
+            let old = World::generate(&mut dice);
+            Trial::new(&empty, old.clone(), old.changed(&mut dice))
+        });
+        let trial = trial.expect("most generated changes are valid");
+        for kind in trial.run().into_keys() {
+            let count = counts.entry(kind).or_default();
+            *count += 1;
+            if *count <= EXAMPLES_MAX {
+                println!("{kind}: {}\n", trial.describe(&empty, kind).unwrap());
+            }
+        }
+    }
+    assert!(counts.is_empty(), "in {changes} changes: {counts:?}");
+}
