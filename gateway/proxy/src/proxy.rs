@@ -23,6 +23,7 @@ mod forward;
 mod outbound;
 mod outer_caches;
 pub(crate) mod owned_streams;
+mod processed_headers;
 mod public_urls;
 mod record;
 mod redirect;

@@ -167,6 +167,7 @@ fn find_conflicts(affected: &Affected<'_>, name: &Name, route: &Route) -> Vec<Co
             continue;
         };
         // An error would close a working rule, although the processor may never touch that part.
+        // The data plane keeps the headers that the processor does change.
         let is_tolerated =
             is_platform(name) || (route.kubernetes.is_some() && is_processor(&required));
         let mut report = |writer: String, part: String, is_platform_choice: bool| {

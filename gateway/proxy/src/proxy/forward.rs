@@ -262,6 +262,7 @@ impl Flow<'_> {
         self.rewrite_uri(&mut head.uri, request_target, query, forwarding)?;
         let version = std::mem::replace(&mut head.version, Version::HTTP_11);
 
+        let processed = self.save_processed_headers(forwarding.matched, &head.headers);
         let mut overrides = self.hooks.overrides;
         self.change_headers(
             &forwarding.matched.route.request,
@@ -270,6 +271,9 @@ impl Flow<'_> {
         );
         if let Some(split) = forwarding.split {
             self.change_headers(&split.request, &mut head.headers, &mut overrides);
+        }
+        if let Some(processed) = processed {
+            processed.restore(&mut head.headers);
         }
         if self.hooks.delivery().is_some() {
             // A hook reads the response. This comes last, so that no policy or route can undo it.

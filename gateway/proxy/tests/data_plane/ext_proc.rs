@@ -105,6 +105,44 @@ fn denial() -> Vec<u8> {
 }
 
 #[tokio::test]
+async fn a_filter_from_kubernetes_replaces_the_headers_of_a_processor_unless_it_is_required() {
+    let mut rig = Rig::start(json!({})).await;
+    let route = json!({
+        "hosts": ["h"],
+        "policies": ["p"],
+        "request": {"headers": {"set": {"x_user": "root", "x-own": "1"}, "remove": ["x-role"]}},
+        "upstream": "u",
+        "kubernetes": {
+            "kind": "HTTPRoute", "name": "shop/a", "created_s": 1, "rule": 0,
+            "listeners": [{"listener": "proxy", "attached": true}],
+        },
+    });
+    let requirement = json!({"for": ["h"], "policies": ["p"]});
+
+    for (object, expected) in [
+        (
+            (Kind::Route, "k8s.prod.a", route),
+            [None, Some("root"), None, Some("1")],
+        ),
+        (
+            (Kind::Requirement, "all", requirement),
+            [Some("ann"), None, Some("guest"), Some("1")],
+        ),
+    ] {
+        rig.gateway.put(&[object]).await;
+        let (mut client, mut call) = rig.send(GET).await;
+        let changes = set_headers(&[("x-user", "ann"), ("x-role", "guest")]);
+        call.reply(REQUEST_HEADERS, &changes).await;
+        call.reply(RESPONSE_HEADERS, &[]).await;
+        assert_eq!(client.response().await.status, 200);
+
+        let seen = rig.origin.last();
+        let names = ["x-user", "x_user", "x-role", "x-own"];
+        assert_eq!(names.map(|name| header(&seen.head, name)), expected);
+    }
+}
+
+#[tokio::test]
 async fn a_processor_changes_headers_but_not_framing_or_those_of_the_gateway() {
     let mut rig = Rig::start(json!({})).await;
     let (mut client, mut call) = rig.send(POST).await;
