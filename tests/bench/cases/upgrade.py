@@ -31,7 +31,10 @@ from harness.sizes import add_size, size
 # The previous release (0.3.0).
 OLD_COMMIT = "ac54af62d0430b8a61556c7d73b4fdfaac608aab"
 # Routes that only the previous release accepts, by name.
-REFUSED_ROUTES = {}
+REFUSED_ROUTES = {
+    "slow-regex": {"match": [{"path": {"exact": "/slow"}}, {"path": {"regex": "/slow/.*a.{400}c"}}],
+                   "respond": {"status": 200}},
+}
 # The arguments of a gwctl command that raises the feature level, if this build has a new level.
 NEW_FEATURE = ()
 
