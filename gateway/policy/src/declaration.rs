@@ -86,6 +86,10 @@ pub struct Declaration {
     pub changes_response_body: bool,
     /// True if the headers or the status that the policy writes can depend on the response body.
     pub reveals_response_body: bool,
+    /// True if the policy can change the status of the target's response.
+    pub changes_status: bool,
+    /// True if the policy skips responses whose status is not 2xx.
+    pub skips_error_responses: bool,
     /// The request headers that distinguish all responses of the route. They are added to `Vary`.
     pub varies_by: Vec<HeaderName>,
     /// What the policy's changes to messages depend on, besides the URL.

@@ -48,6 +48,7 @@ impl Policy for ExtProc {
             marks_personal_responses: true,
             changes_any_request_header: request != Mode::None,
             changes_any_response_header: response != Mode::None,
+            changes_status: response != Mode::None,
             changes_request_body: request.includes_body(),
             changes_response_body: response.includes_body(),
             ..Declaration::default()

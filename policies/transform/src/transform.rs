@@ -241,6 +241,8 @@ impl Policy for Transform {
             declaration.removed_response_headers = response.removed_headers().to_vec();
             declaration.changes_response_body = response.changes_body();
             declaration.reveals_response_body = response.head_needs_body;
+            declaration.changes_status = response.changes_status();
+            declaration.skips_error_responses = !response.has_condition();
         }
         declaration
     }

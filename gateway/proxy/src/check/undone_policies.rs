@@ -8,14 +8,19 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
+use expression::Spelling;
 use gateway_core::{
-    message::headers::{is_reserved, is_same_in_any_spelling},
+    message::{
+        headers::{is_reserved, is_same_in_any_spelling},
+        query_edit,
+    },
     support::violations::Violations,
 };
 use http::{HeaderName, header};
 use model::{
     Config, Kind, Name, Op, Owner, Route, Upstream,
     route::{HeaderChanges, PathRewrite},
+    template,
 };
 use policy::{CONSUMER_HEADER, Declaration, Stage, caller::CallerFact, host::GroupedPolicy};
 
@@ -292,7 +297,7 @@ fn undone_by_later(required: &GroupedPolicy, writer: &Declaration) -> BTreeSet<S
         if policy
             .changed_parameters
             .iter()
-            .any(|other| other.eq_ignore_ascii_case(parameter))
+            .any(|other| may_be_same_parameter(parameter, other))
         {
             parts.insert(format!("the query parameter {parameter}"));
         }
@@ -316,7 +321,41 @@ fn undone_by_later(required: &GroupedPolicy, writer: &Declaration) -> BTreeSet<S
             }
         }
     }
+    parts.extend(changed_inputs(policy, writer));
     parts
+}
+
+/// Describes the parts of a response that `writer` changes before `policy` decides by them.
+fn changed_inputs(policy: &Declaration, writer: &Declaration) -> Vec<String> {
+    let read = |variable| {
+        policy
+            .variables
+            .iter()
+            .filter(move |name| name.as_str() == variable)
+    };
+
+    let mut parts = Vec::new();
+    let reads_status = policy.skips_error_responses || read("response.status").next().is_some();
+    if reads_status && writer.changes_status {
+        parts.push("the response or its status".to_owned());
+    }
+    for header in writer
+        .response_headers
+        .iter()
+        .chain(&writer.removed_response_headers)
+    {
+        if read("response.headers").any(|name| name.key().is_none_or(|key| header == key)) {
+            parts.push(format!("the response or its {header}"));
+        }
+    }
+    parts
+}
+
+/// True if targets may take two names for the same. An expression in `written` can give any name.
+fn may_be_same_parameter(written: &str, required: &str) -> bool {
+    written.contains('{')
+        || Spelling::Parameter.matches(written, required)
+        || Spelling::Parameter.matches(required, written)
 }
 
 /// True if another service decides what the policy changes.
@@ -355,11 +394,13 @@ fn declare_route(route: &Route) -> Declaration {
             .chain(query.add.keys())
             .chain(&query.remove);
         declaration.changed_parameters.extend(parameters.cloned());
-        if let Some(PathRewrite::Full(path)) = &request.path {
-            for pair in path.split(['?', '&']).skip(1) {
-                let name = pair.split_once('=').map_or(pair, |(name, _)| name);
-                declaration.changed_parameters.push(name.to_owned());
-            }
+        if let Some(PathRewrite::Full(path)) = &request.path
+            && let Some(query) = template::split_query(path).query
+        {
+            let names = query.split('&').map(query_edit::name);
+            declaration
+                .changed_parameters
+                .extend(names.map(String::from));
         }
 
         let headers = &response.headers;

@@ -219,6 +219,10 @@ impl Mapping {
         self.refuses(format) || (refuses_data && format.is_none() && is_data(headers))
     }
 
+    pub(super) fn changes_status(&self) -> bool {
+        self.status.is_some()
+    }
+
     /// True if the mapping has a condition of its own.
     pub(super) fn has_condition(&self) -> bool {
         self.when.is_some()

@@ -75,7 +75,10 @@ fn base() -> Config {
         ("clean", transform("request", remove("x-zone"))),
         (
             "query",
-            transform("request", json!({"query": {"set": {"t": "a"}}})),
+            transform(
+                "request",
+                json!({"query": {"set": {"t": "a", "t_id": "a"}}}),
+            ),
         ),
         (
             "role",
@@ -107,6 +110,17 @@ fn base() -> Config {
         (
             "pay.wrap",
             transform("response", json!({"body": "{'data': body}"})),
+        ),
+        (
+            "pay.status",
+            transform("response", json!({"status": "404"})),
+        ),
+        (
+            "marked",
+            transform(
+                "response",
+                json!({"when": "'x-pii' in response.headers", "body": "{}"}),
+            ),
         ),
         ("pay.copy", transform("response", copy)),
         (
@@ -142,6 +156,7 @@ fn warnings(stored: &[Op], new: &Op) -> String {
 #[test]
 fn one_rule_holds_for_all_owners_whichever_object_comes_first() {
     let own = |policy: &str| json!({"policies": [policy]});
+    let rewrite = |path: &str| json!({"request": {"path": {"full": path}}});
     let side = json!([{"upstream": "pay.u", "request": remove("x-zone")}]);
     let step = json!({"upstream": "pay.u", "headers": {"x-user": "a"}});
     let composed = json!({"compose": {"steps": {"a": step}}});
@@ -158,11 +173,11 @@ fn one_rule_holds_for_all_owners_whichever_object_comes_first() {
             json!({"request": {"query": {"remove": ["t"]}}}),
             "parameter t",
         ),
-        (
-            "query",
-            json!({"request": {"path": {"full": "/a?t=b"}}}),
-            "parameter t",
-        ),
+        ("query", rewrite("/a?t=b"), "parameter t"),
+        ("query", rewrite("/a?t%2Eid=b"), "parameter t.id"),
+        ("query", rewrite("/a?{'t'}=b"), "parameter {'t'}"),
+        ("ssn", own("pay.status"), "status"),
+        ("marked", json!({"response": remove("x-pii")}), "x-pii"),
         ("role", own("pay.admin"), "request body"),
         ("ssn", own("pay.wrap"), "response body"),
         ("ssn", own("pay.copy"), "response body"),
@@ -176,6 +191,7 @@ fn one_rule_holds_for_all_owners_whichever_object_comes_first() {
         // These routes are harmless.
         ("staff", json!({"request": set("x-other")}), ""),
         ("staff", own("pay.keys"), ""),
+        ("marked", own("pay.status"), ""),
         ("id", own("pay.id"), ""),
         ("zone", own("zone"), ""),
         ("clean", own("pay.strip"), ""),
