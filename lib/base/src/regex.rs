@@ -5,6 +5,7 @@
 
 mod ascii;
 mod overlap;
+mod time_limit;
 
 use std::ops::Range;
 
@@ -22,7 +23,7 @@ use regex_syntax::{
     },
 };
 
-pub use self::overlap::steps_per_byte;
+pub use self::{overlap::steps_per_byte, time_limit::with_time_limit};
 
 /// The maximum nesting depth. Compiling takes up to 14 KiB of stack for each level.
 const LEVELS_MAX: u32 = 64;
@@ -69,6 +70,8 @@ pub enum Extent {
 pub struct Regex {
     source: Box<str>,
     compiled: meta::Regex,
+    /// At least 1, for a search with a DFA.
+    steps_per_byte: usize,
 }
 
 impl Regex {
@@ -77,9 +80,11 @@ impl Regex {
     /// # Errors
     /// If it is invalid or too large.
     pub fn new(source: &str, extent: Extent) -> Result<Self, RegexError> {
+        let tree = parse(source)?;
         Ok(Self {
             source: source.into(),
-            compiled: compile(&prepare(parse(source)?, extent))?,
+            steps_per_byte: steps_per_byte(&tree, extent).max(1),
+            compiled: compile(&prepare(tree, extent))?,
         })
     }
 
@@ -91,7 +96,8 @@ impl Regex {
     /// True if the expression matches its [`Extent`] of the text.
     #[inline]
     pub fn is_match(&self, text: &str) -> bool {
-        self.compiled.is_match(text)
+        let steps = self.steps_per_byte.saturating_mul(text.len());
+        time_limit::run(steps, || self.compiled.is_match(text))
     }
 
     /// Returns the optional name of each group. Group 0 is the whole match.

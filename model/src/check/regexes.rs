@@ -12,13 +12,13 @@ use crate::{Kind, PolicyCatalog, Violation, schema};
 const OBJECT_BYTES: usize = 128 << 10;
 /// The further memory that the objects of a change share.
 const SHARED_BYTES: usize = 16 << 20;
-/// The steps for each byte that all searches without a DFA may take together. For a header of
-/// 32 KiB, that is up to half a second.
+/// The steps for each byte that a search without a DFA may take. For a header of 32 KiB, that is
+/// up to half a second. The router limits the sum of its searches.
 const STEPS_MAX: usize = 384;
 
 const OVER_BUDGET: &str = "the regular expressions up to this one need too much memory together: \
     write + instead of a large count, [a-z] instead of a Unicode class, and no count after .*";
-const TOO_SLOW: &str = "the regular expressions up to this one can take too long on a long text: \
+const TOO_SLOW: &str = "the regular expression can take too long on a long text: \
     write + instead of a large count, or replace the .* before it with a class that excludes the \
     next character, as in [^=]*=.{400}";
 
@@ -31,7 +31,6 @@ pub fn exceeds_regex_budget(violation: &Violation) -> bool {
 #[derive(Debug, Default)]
 pub struct RegexBudget {
     shared_bytes: usize,
-    steps: usize,
     /// Many routes can have the same expression.
     costs: BTreeMap<(String, Extent), Result<RegexCost, RegexError>>,
 }
@@ -109,11 +108,8 @@ impl RegexBudget {
             return Err(OVER_BUDGET.to_owned());
         }
         // `matches` counts towards the cost limit of its expression.
-        if extent == Extent::Whole {
-            if cost.steps_per_byte > STEPS_MAX - self.steps {
-                return Err(TOO_SLOW.to_owned());
-            }
-            self.steps += cost.steps_per_byte;
+        if extent == Extent::Whole && cost.steps_per_byte > STEPS_MAX {
+            return Err(TOO_SLOW.to_owned());
         }
         Ok(())
     }
@@ -153,8 +149,7 @@ mod tests {
     #[test]
     fn a_slow_or_huge_regex_is_refused() {
         assert_eq!(errors(".*a.{400}c", 1, 1), [TOO_SLOW]);
-        // Only the second one is too much.
-        assert_eq!(errors("/.+/.{1,255}", 2, 1), [TOO_SLOW]);
+        assert!(errors("/.+/.{1,255}", 2, 1).is_empty());
         assert_eq!(
             errors(r"(\w{1000}){1000}", 1, 1),
             [RegexError::TooLarge.to_string()]

@@ -11,8 +11,9 @@
 //! would *bypass* that route, and is refused. For example, `/db%3Adrop` must not reach a public
 //! route if `/db:drop` needs a login. For case and a slash at the end, see `spellings.rs`.
 
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, sync::Arc, time::Duration};
 
+use base::regex::with_time_limit;
 use gateway_core::message::{
     matcher::Head,
     path::{self, BadPath, RawPath},
@@ -22,6 +23,9 @@ use gateway_core::message::{
 use http::Method;
 
 use crate::plan::{Action, CompiledRoute, Matched, Plan};
+
+/// The time after which no further regex searches a request. Other requests wait for the worker.
+const REGEX_TIME_MAX: Duration = Duration::from_millis(250);
 
 /// Why a request is not routed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -51,6 +55,9 @@ pub(crate) enum Unrouted {
     /// another route or matches no route.
     #[error(transparent)]
     Ambiguous(#[from] Ambiguous),
+    /// The regular expressions have reached [`REGEX_TIME_MAX`].
+    #[error("the regular expressions of the routes take too long on this request")]
+    TooSlow,
     /// No route matches.
     #[error("no route matches this request")]
     NoRoute,
@@ -82,6 +89,18 @@ impl Plan {
         sent: &'h str,
         reading: &mut Reading,
     ) -> Result<(Matched<'_>, Cow<'h, str>), Unrouted> {
+        with_time_limit(REGEX_TIME_MAX, || {
+            self.find_in_all_readings(head, sent, reading)
+        })
+        .unwrap_or(Err(Unrouted::TooSlow))
+    }
+
+    fn find_in_all_readings<'h>(
+        &self,
+        head: &Head<'_>,
+        sent: &'h str,
+        reading: &mut Reading,
+    ) -> Result<(Matched<'_>, Cow<'h, str>), Unrouted> {
         // Methods are case-sensitive (RFC 9110, section 9.1), but Django and others ignore case.
         let method = head.method.as_str();
         if method.bytes().any(|byte| byte.is_ascii_lowercase()) {
@@ -103,7 +122,8 @@ impl Plan {
                 method: &Method::GET,
                 ..*head
             };
-            let (get_match, get_path) = self.find(&as_get, sent, &mut Reading::default())?;
+            let (get_match, get_path) =
+                self.find_in_all_readings(&as_get, sent, &mut Reading::default())?;
             let needs_get_route = if methods().is_empty() {
                 changes_response(get_match.route, served)
             } else {
