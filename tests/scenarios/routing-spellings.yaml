@@ -11,6 +11,7 @@ config:
     keys: {type: api-key}
     nobody: {type: ip, allow: [192.0.2.0/24]}
     small: {type: body-limit, max: 1KiB}
+    hide: {type: transform, response: {headers: {set: {x-hidden: "1"}}}}
     zip: {type: compress}
     once: {type: rate-limit, by: {expression: request.path}, limit: {requests: 1, per: 1h}}
     rules: {type: authorize, deny: [{when: "request.path.matches('^/(v1|v2)/admin')"}]}
@@ -37,17 +38,35 @@ config:
     admin: {match: [{path: {regex: /admin/.*}}], policies: [keys], upstream: site}
     products: {match: [{path: {regex: /products/.*}}], policies: [keys], upstream: api}
     countries: {match: [{path: {regex: "/[A-Z]{2}/.*"}}], respond: {status: 404}}
+    costly: {match: [{path: {regex: "/Files/[a-z]{0,200}/[a-z]{0,200}"}}], policies: [keys], upstream: api}
+    slugs: {match: [{path: {template: "/blog/{slug}/"}}, {path: {template: "/blog/{slug}"}}], upstream: site}
+    drafts: {match: [{path: {exact: /blog/drafts}}, {path: {exact: /blog/edit/}}], policies: [keys], upstream: site}
+    listings:
+      match:
+        - path: {regex: "/static/(.*/)?"}
+        - path: {template: "/downloads/{folder}/"}
+        - path: {regex: "/wiki/.*[A-Z].*"}
+      respond: {status: 403}
+    invoices: {match: [{path: {regex: "/invoices/[A-F0-9]+"}}], policies: [keys], upstream: site}
+    codes: {match: [{path: {regex: "/codes/[A-Z]+"}}], policies: [keys], upstream: api}
+    hidden: {match: [{path: {prefix: /h}}], policies: [hide], upstream: site}
+    uploads: {match: [{path: {template: "/h/up/{rest...}"}}], policies: [small], upstream: site}
+    v1-uploads: {match: [{path: {prefix: /v1/up}}], policies: [rules, small], upstream: api}
 steps:
+  - {send: GET /files/a/b, expect: {status: 401}}
+  - {send: GET /blog/drafts/, expect: {status: 401}}
+  - {send: GET /blog/edit, expect: {status: 401}}
+  - {send: GET /invoices/ab12, expect: {status: 401}}
   - {send: GET /api/users/1, expect: {status: 401}}
   - {send: HEAD /API/USERS, expect: {status: 401}}
   - {send: GET /web-inf/x, expect: {status: 404, seen: []}}
   - {send: GET /users/1/, expect: {status: 401}}
   - {send: GET /de/orders/7/, expect: {status: 401}}
   - {send: GET /admin, expect: {status: 401}}
-  # An honest client is served, and the target gets its spelling.
+  # An honest client is served, and a target that the open route lacks gets the route's case.
   - send: GET /api/users/Bob%40x
     headers: {x-api-key: <key.alice>}
-    expect: {seen: [{origin: api, target: /api/users/Bob%40x}]}
+    expect: {seen: [{origin: api, target: /api/Users/Bob%40x}]}
   - send: GET /users/1/
     headers: {x-api-key: <key.alice>}
     expect: {seen: [{origin: api, target: /users/1/}]}
@@ -59,6 +78,11 @@ steps:
   - {send: GET /api/users/new, expect: {body: site}}
   - {send: GET /products, expect: {body: site}}
   - {send: GET /js/app.js, expect: {body: site}}
+  - {send: GET /static/app.js, expect: {body: site}}
+  - {send: GET /downloads/a.zip, expect: {body: site}}
+  - {send: GET /wiki/abc, expect: {body: site}}
+  - {send: GET /codes/new, expect: {body: site}}
+  - {send: GET /h/up, expect: {headers: {x-hidden: "1"}}}
   # Policies see the route's spelling.
   - {send: GET /login/, expect: {body: api}}
   - {send: GET /LOGIN, expect: {status: 429}}
@@ -70,3 +94,5 @@ steps:
   - {send: GET /STAFF, expect: {status: 400}}
   - {send: GET /V1/old, expect: {status: 400}}
   - {send: "GET /V1/old;x", expect: {status: 400}}
+  - {send: GET /h/UP/a, expect: {status: 400}}
+  - {send: GET /v1/UP, expect: {status: 400}}

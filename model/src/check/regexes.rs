@@ -95,7 +95,7 @@ impl RegexBudget {
             return Ok(());
         }
         let entry = self.costs.entry((regex.to_owned(), extent));
-        let cost = match entry.or_insert_with(|| RegexCost::measure(regex, extent)) {
+        let cost = match entry.or_insert_with(|| measure(regex, extent)) {
             Ok(cost) => *cost,
             // The check of the field reports this.
             Err(RegexError::Syntax(_)) => return Ok(()),
@@ -113,6 +113,19 @@ impl RegexBudget {
         }
         Ok(())
     }
+}
+
+/// Includes the copy that ignores case, which the router builds for a path with capitals.
+fn measure(regex: &str, extent: Extent) -> Result<RegexCost, RegexError> {
+    let cost = RegexCost::measure(regex, extent)?;
+    if extent == Extent::Part || !regex.contains(|letter: char| letter.is_ascii_uppercase()) {
+        return Ok(cost);
+    }
+    let any_case = RegexCost::measure(&format!("(?i){regex}"), extent)?;
+    Ok(RegexCost {
+        bytes: cost.bytes.max(any_case.bytes),
+        steps_per_byte: cost.steps_per_byte.max(any_case.steps_per_byte),
+    })
 }
 
 #[cfg(test)]
@@ -149,6 +162,7 @@ mod tests {
     #[test]
     fn a_slow_or_huge_regex_is_refused() {
         assert_eq!(errors(".*a.{400}c", 1, 1), [TOO_SLOW]);
+        assert_eq!(errors("/[a-z]*A[a-z]{400}", 1, 1), [TOO_SLOW]);
         assert!(errors("/.+/.{1,255}", 2, 1).is_empty());
         assert_eq!(
             errors(r"(\w{1000}){1000}", 1, 1),

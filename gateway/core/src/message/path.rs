@@ -293,8 +293,9 @@ pub fn has_loose_readings(path: &str) -> bool {
     has_trailing_slash || has_capitals(path)
 }
 
+/// True if the text has a capital letter of ASCII.
 #[inline]
-pub(super) fn has_capitals(text: &str) -> bool {
+pub fn has_capitals(text: &str) -> bool {
     text.bytes().any(|byte| byte.is_ascii_uppercase())
 }
 

@@ -13,7 +13,8 @@ use serde_json::Value;
 
 use self::{
     state::{
-        LIMITS_STAY, Outcome, REDIRECTS_KEEP_SPELLING, SHARES_RESPECT_CASE, SLASH_MATTERS, State,
+        LIMITS_STAY, Outcome, PARENT_DIFFERS, REDIRECTS_KEEP_SPELLING, SHARES_RESPECT_CASE,
+        SLASH_MATTERS, State,
     },
     world::{CERTIFICATE, Dice, IMPOSSIBLE, Needs, PATHS, Request, Rule, WITHIN_LIMIT, World},
 };
@@ -248,6 +249,12 @@ impl Trial {
             .is_some_and(|rule| rule.status == 302)
         {
             return Some(REDIRECTS_KEEP_SPELLING);
+        }
+        if after
+            .rule(&old.rule.name)
+            .is_some_and(|rule| after.leaves_parent(rule, request, new.needs))
+        {
+            return Some(PARENT_DIFFERS);
         }
         let had_plain_route = before.world.rules.iter().any(|rule| {
             rule.is_unconditional() && rule.status == 200 && before.fits(rule, request)

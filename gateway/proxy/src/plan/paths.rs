@@ -1,7 +1,7 @@
 //! Routes a request, and checks every reading of it: each way in which a target could interpret it.
 //!
 //! Most routes get a normalised path, and routes with `raw_path` get the unchanged path. In both
-//! cases, policies and the target see the same bytes.
+//! cases, policies and the target see the same bytes, apart from case and a slash at the end.
 //!
 //! The Gateway API has no field for `raw_path`, so a route from Kubernetes gets the unchanged path
 //! if all readings of the path belong to this route. Otherwise the path is normalised.
@@ -82,7 +82,7 @@ struct RoutePair<'p> {
 
 impl Plan {
     /// Finds the route of a request. `sent` is the path as the client has sent it. Also returns the
-    /// path for policies and the target. `reading` must be the first reading of the request.
+    /// path for the target. `reading` must be the first reading of the request.
     pub(crate) fn find<'h>(
         &self,
         head: &Head<'_>,
@@ -138,10 +138,15 @@ impl Plan {
             let equivalent = path::equivalent(&path);
             self.check_readings(&with_path(head, &equivalent), routed, reading)?;
         }
+        if served.is_respelled
+            && let Some(proper) = self.path_for_other_target(routed.matched, served, &path)
+        {
+            return Ok((served, proper.into()));
+        }
         Ok((served, path))
     }
 
-    /// Checks that another spelling reaches no page that the route's own spelling does not reach.
+    /// Checks that no redirect or fixed response takes the route's own spelling of this path.
     #[cold]
     fn check_respelled(
         &self,

@@ -262,7 +262,7 @@ impl Router {
         &self,
         head: &Head<'_>,
         reading: &Reading,
-        matches_path: impl Fn(&CompiledRoute, &PathPattern) -> bool,
+        matches_path: impl Fn(&Arc<CompiledRoute>, &PathPattern) -> bool,
     ) -> Option<(&Arc<CompiledRoute>, usize)> {
         let segments = Segments::new(head.path);
         let team = self.team_of(head.host, head.path);

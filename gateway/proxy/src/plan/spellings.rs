@@ -4,12 +4,15 @@
 use std::{borrow::Cow, sync::Arc};
 
 use gateway_core::message::{matcher::Head, path, pattern::PathPattern, reading::Reading};
+use model::{HostPattern, Name};
 use policy::Stage;
 
 use crate::plan::{Action, CompiledRoute, Matched, Plan, paths::Unrouted, route::PolicyKinds};
 
 /// The maximum number of patterns that are compared if they differ only in case.
 const RESPELLINGS_MAX: usize = 4;
+/// A segment that only a wildcard matches.
+const RARE_SEGMENT: &str = "zq";
 
 impl Matched<'_> {
     /// Returns the path in the route's spelling, so that its policies decide alike for all spellings.
@@ -29,7 +32,7 @@ impl Plan {
     /// `matched`, unless the route of another spelling has more protections.
     ///
     /// # Errors
-    /// If these routes let in different clients.
+    /// If none of these routes has the protections of all others.
     #[inline]
     pub(super) fn choose_spelling<'p>(
         &'p self,
@@ -38,16 +41,19 @@ impl Plan {
         reading: &Reading,
     ) -> Result<Matched<'p>, Unrouted> {
         let matched = matched.with_exemptions(head.host, head.path)?;
-        let mut guards = self.other_spellings(head, matched, reading);
-        guards.retain(|other| self.has_more_protections(*other, matched));
-        if guards.is_empty() {
+        let others = self.other_spellings(head, matched, reading);
+        let mut guards = others
+            .iter()
+            .filter(|other| self.has_more_protections(**other, matched))
+            .peekable();
+        if guards.peek().is_none() {
             return Ok(matched);
         }
 
-        for guard in &guards {
+        for guard in guards {
             let guard = guard.with_exemptions(head.host, head.path)?;
-            let is_enough = !self.disputes(matched, guard)
-                && !guards
+            let is_enough = !self.needs_own_route(matched, guard)
+                && !others
                     .iter()
                     .any(|other| self.has_more_protections(*other, guard));
             if is_enough {
@@ -60,17 +66,57 @@ impl Plan {
         Err(Unrouted::Guarded)
     }
 
-    /// True if `matched` keeps out clients that `guard` lets in, or has a required policy that `guard`
-    /// lacks. Its limits and inspections don't count: the guard's own spelling avoids them anyway.
-    fn disputes(&self, matched: Matched<'_>, guard: Matched<'_>) -> bool {
+    /// True if a request would get past a protection of `matched` on the route `guard`. For a strict
+    /// target, the two spellings are different pages. Only the limits of `guard` may replace those
+    /// that `matched` lists.
+    fn needs_own_route(&self, matched: Matched<'_>, guard: Matched<'_>) -> bool {
         let kinds = PolicyKinds::new(&self.catalog, &self.config);
-        let decides_access = |stage: Stage| stage.controls_access() || stage == Stage::Process;
-        self.avoided(matched, guard)
-            .filter_map(|lost| lost.policy)
-            .any(|name| {
-                kinds.enforcing_stage(name).is_some_and(decides_access)
-                    || !matched.route.spec().policies.contains(name)
-            })
+        let is_own_limit = |name: &Name| {
+            matches!(
+                kinds.enforcing_stage(name),
+                Some(Stage::Limit | Stage::Forward)
+            ) && matched.route.spec().policies.contains(name)
+        };
+        let mut lost = self.avoided(matched, guard).filter_map(|lost| lost.policy);
+        // On the guard's route, such a policy would see another path than the target.
+        let decides_by_path = |name| self.decides_access(name) && self.may_read_path(name);
+        lost.any(|name| !is_own_limit(name))
+            || (guard.route.reaches_target() && matched.policies().any(decides_by_path))
+    }
+
+    fn decides_access(&self, policy: &Name) -> bool {
+        PolicyKinds::new(&self.catalog, &self.config)
+            .enforcing_stage(policy)
+            .is_some_and(|stage| stage.controls_access() || stage == Stage::Process)
+    }
+
+    fn may_read_path(&self, policy: &Name) -> bool {
+        self.policies.get(policy).is_some_and(|policy| {
+            let declaration = policy.declaration();
+            let mut variables = declaration.variables.iter();
+            declaration.reads_content
+                || declaration.delegates_authentication
+                || policy.stage == Stage::Process
+                || variables.any(|name| matches!(name.as_str(), "request.path" | "request.params"))
+        })
+    }
+
+    /// Returns the path of a respelled request in the case of its route, if it goes to other
+    /// targets than `matched` has. Nobody has published their `/PUBLIC`, but only `/public`.
+    pub(super) fn path_for_other_target(
+        &self,
+        matched: Matched<'_>,
+        served: Matched<'_>,
+        sent: &str,
+    ) -> Option<String> {
+        if self.share_target(matched.route, served.route) {
+            return None;
+        }
+        let proper = served.pattern().proper_spelling(sent)?;
+        if proper.len() == sent.len() {
+            return Some(proper);
+        }
+        path::toggle_final_slash(&proper)
     }
 
     /// Returns the path of a respelled request in the spelling of its route, or else in lower case.
@@ -81,19 +127,8 @@ impl Plan {
         if let Some(proper) = served.pattern().proper_spelling(path) {
             return Ok(proper);
         }
-        let mut policies = served
-            .route
-            .spec()
-            .policies
-            .iter()
-            .filter_map(|name| self.policies.get(name));
-        let may_read_path = policies.any(|policy| {
-            let mut variables = policy.declaration().variables.iter();
-            policy.declaration().reads_content
-                || policy.stage == Stage::Process
-                || variables.any(|name| matches!(name.as_str(), "request.path" | "request.params"))
-        });
-        if may_read_path {
+        let mut policies = served.route.spec().policies.iter();
+        if policies.any(|name| self.may_read_path(name)) {
             return Err(Unrouted::Guarded);
         }
         Ok(path.to_ascii_lowercase())
@@ -104,8 +139,8 @@ impl Plan {
         other.route.may_protect() && self.avoided(other.stated(), served).next().is_some()
     }
 
-    /// Returns the other routes that would get a request in another spelling. A spelling does not
-    /// count if the pattern of `matched` itself tells it apart.
+    /// Returns the other routes that would get a request in another spelling. If the pattern of
+    /// `matched` itself tells a spelling apart, only a more specific route counts.
     #[inline]
     pub(crate) fn other_spellings(
         &self,
@@ -122,6 +157,15 @@ impl Plan {
 
         let mut others = self.other_cases(head, matched, reading);
         let sent = head.path;
+        if let Some(path) = &path::to_lower_case(sent) {
+            let specific = self.more_specific_routes(&Head { path, ..*head }, matched, reading);
+            others.extend(
+                specific
+                    .into_iter()
+                    .filter(|other| !other.pattern().matches(sent)),
+            );
+        }
+
         let has_slash = sent.ends_with('/');
         if (has_slash || self.router.protects_final_slash())
             && let Some(path) = &path::toggle_final_slash(head.path)
@@ -129,36 +173,65 @@ impl Plan {
             let head = Head { path, ..*head };
             let mut toggled = self.other_cases(&head, matched, reading);
             toggled.extend(self.other_route(&head, matched, reading));
-            if has_slash {
-                toggled.extend(
-                    self.route_above(&head, matched, reading)
-                        .filter(|other| !other.pattern().matches_any_case(sent)),
-                );
-            } else {
+            let specific = self.more_specific_routes(&head, matched, reading);
+            toggled.extend(
+                specific
+                    .into_iter()
+                    .filter(|other| !other.pattern().matches_any_case(sent)),
+            );
+            if !has_slash {
                 toggled.retain(|other| self.takes_without_slash(*other, matched, path));
             }
             others.append(&mut toggled);
         }
+        others.retain(|other| !self.belongs_to_other_team(head, other.route));
         others
     }
 
-    /// Returns the route that names `/users`, if `matched` gets `/users/` only as the empty rest of
-    /// a pattern such as `/users/.*`.
-    fn route_above(
+    /// True if a team owns this very spelling, as with the share `/Pay`, and the route is another's.
+    fn belongs_to_other_team(&self, head: &Head<'_>, route: &CompiledRoute) -> bool {
+        let owner = self.router.team_of(head.host, head.path);
+        let team = owner.and_then(|name| self.config.teams.get(name));
+        let mut shares = team.into_iter().flat_map(|team| team.spec.shares());
+        !route.serves(owner)
+            && shares.any(|share| {
+                path::has_capitals(share.prefix)
+                    && head.path.starts_with(share.prefix)
+                    && HostPattern::new(share.host).contains(head.host)
+            })
+    }
+
+    /// Returns the routes that name a spelling which the more general pattern of `matched` lacks.
+    /// For example, `/{slug}/` and `/users/.*` get `/users/`, and the result is for `/users`.
+    fn more_specific_routes(
         &self,
         head: &Head<'_>,
         matched: Matched<'_>,
         reading: &Reading,
-    ) -> Option<Matched<'_>> {
+    ) -> Vec<Matched<'_>> {
         let own = matched.pattern();
-        if own.ends_with_slash() || own.matches(head.path) {
-            return None;
+        let path = head.path;
+        if matches!(own, PathPattern::Exact(_) | PathPattern::Prefix(_)) || own.matches(path) {
+            return Vec::new();
         }
-        let other =
-            self.route_spelling(head, reading, |pattern| pattern.matches_any_case(head.path))?;
-        let is_more_specific =
-            other.pattern().rank() < own.rank() && other.pattern().start().len() > 1;
-        is_more_specific.then_some(other)
+
+        let mut others = Vec::from_iter(
+            self.route_spelling(head, matched, reading, |other| other.matches(path)),
+        );
+        if self.router.has_capitals() || path::has_capitals(path) {
+            others.extend(
+                self.route_spelling(head, matched, reading, |other| other.matches_any_case(path)),
+            );
+        }
+
+        let has_empty_rest =
+            !own.ends_with_slash() && !path.ends_with('/') && !own.matches_any_case(path);
+        others.retain(|other| {
+            let pattern = other.pattern();
+            pattern.word_count() > own.word_count()
+                || (has_empty_rest && pattern.rank() < own.rank() && pattern.start().len() > 1)
+        });
+        others
     }
 
     /// True if `other`, which gets `with_slash`, also takes that path without its last slash.
@@ -172,12 +245,31 @@ impl Plan {
         if !pattern.names_final_slash() {
             return false;
         }
-        // `/products` is often another page than `/products/.*`. It is left to a route that names
-        // it, or that leads to other targets.
-        let is_named = matched.pattern().prefix() == with_slash.strip_suffix('/');
-        let may_be_same_page =
-            || !other.route.reaches_target() || self.share_target(other.route, matched.route);
-        pattern.ends_with_slash() || (!is_named && may_be_same_page())
+
+        // A pattern for directories, such as `/files/.*/`, is not meant for files.
+        let child = format!("{with_slash}{RARE_SEGMENT}");
+        if pattern.matches_any_case(&format!("{child}/")) && !pattern.matches_any_case(&child) {
+            return false;
+        }
+        let path = with_slash.trim_end_matches('/');
+        let (parent, _) = path.rsplit_once('/').unwrap_or_default();
+        let is_answered = !other.route.reaches_target();
+        if is_answered && pattern.matches_any_case(&format!("{parent}/{RARE_SEGMENT}/")) {
+            return false;
+        }
+
+        // `/products` is often another page than `/products/.*`.
+        let is_named = matched.pattern().prefix() == Some(path);
+        pattern.ends_with_slash()
+            || (!is_named && (is_answered || self.guards_same_target(other.route, matched)))
+    }
+
+    /// True if `route` keeps clients from a target that `matched` lets them reach. Only then does it
+    /// take a path that may well be another page.
+    fn guards_same_target(&self, route: &CompiledRoute, matched: Matched<'_>) -> bool {
+        let mut policies = route.spec().policies.iter();
+        self.share_target(route, matched.route)
+            && policies.any(|name| !matched.runs(name) && self.decides_access(name))
     }
 
     /// True if two routes have an upstream or the first target of one in common.
@@ -212,7 +304,7 @@ impl Plan {
                             .iter()
                             .all(|other| pattern.is_respelling_of(other.pattern()))
                 };
-                let Some(other) = self.route_spelling(&head, reading, is_next) else {
+                let Some(other) = self.route_spelling(&head, matched, reading, is_next) else {
                     break;
                 };
                 if Arc::ptr_eq(other.route, matched.route) {
@@ -237,7 +329,7 @@ impl Plan {
         if !matched.pattern().matches(head.path) {
             return None;
         }
-        self.route_spelling(head, reading, |pattern| pattern.matches(head.path))
+        self.route_spelling(head, matched, reading, |pattern| pattern.matches(head.path))
             .filter(|other| !Arc::ptr_eq(other.route, matched.route))
     }
 
@@ -245,11 +337,26 @@ impl Plan {
     fn route_spelling(
         &self,
         head: &Head<'_>,
+        matched: Matched<'_>,
         reading: &Reading,
         matches_path: impl Fn(&PathPattern) -> bool,
     ) -> Option<Matched<'_>> {
         let (route, index) = self.router.route_by(head, reading, |route, pattern| {
-            !matches!(route.action, Action::Redirect(_)) && matches_path(pattern)
+            if matches!(route.action, Action::Redirect(_)) || !matches_path(pattern) {
+                return false;
+            }
+            // An open route makes no exception if its own spelling lies outside its team's shares.
+            if !route.belongs_to_platform()
+                && let Some(proper) = pattern.proper_spelling(head.path)
+                && !route.serves(self.router.team_of(head.host, &proper))
+                && !self.has_more_protections(Matched::new(route, 0), matched)
+            {
+                return false;
+            }
+            // `/orders/new` is often another page than `/orders/[A-Z]+`.
+            !pattern.has_capitals_only_in_classes()
+                || pattern.matches(head.path)
+                || self.guards_same_target(route, matched)
         })?;
         Some(Matched::new(route, index))
     }

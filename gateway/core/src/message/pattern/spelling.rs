@@ -3,14 +3,11 @@
 
 use std::ops::Range;
 
-use base::regex::{Extent, Regex, RegexCost};
+use base::regex::{Extent, Regex};
 use model::route::regex_prefix;
 
 use super::{PathPattern, PathRegex};
 use crate::message::path;
-
-/// The maximum memory of the copy of a regex that ignores case.
-const ANY_CASE_BYTES_MAX: usize = 256 << 10;
 
 impl PathPattern {
     /// Returns the path, the prefix without trailing slash, the template or the regex.
@@ -30,22 +27,40 @@ impl PathPattern {
         }
     }
 
+    /// True if only classes have capitals, as in `/orders/[A-Z0-9]+`.
+    pub fn has_capitals_only_in_classes(&self) -> bool {
+        matches!(self, Self::Regex(_))
+            && self.has_capitals()
+            && !literal_characters(self.text()).any(|letter| letter.is_ascii_uppercase())
+    }
+
+    /// Returns the number of segments with a literal word: 1 for `/users/{id}`.
+    pub fn word_count(&self) -> usize {
+        let mut count = 0;
+        let mut is_counted = false;
+        for character in literal_characters(self.text()) {
+            if character == '/' {
+                is_counted = false;
+            } else if character.is_ascii_alphabetic() && !is_counted {
+                is_counted = true;
+                count += 1;
+            }
+        }
+        count
+    }
+
     /// True if the pattern itself ends with a slash.
     pub fn ends_with_slash(&self) -> bool {
         self.text().trim_end_matches('$').ends_with('/')
     }
 
     /// True if the pattern may name paths that end with a slash, as `/admin/` and `/admin/.*` do.
-    /// A pattern for all directories, such as `/files/.*/`, names none: it is about the slash.
     pub fn names_final_slash(&self) -> bool {
         let text = self.text().trim_end_matches('$');
         let may_end_with_slash = match self {
             Self::Prefix(_) => false,
             Self::Exact(_) | Self::Template(_) => text.ends_with('/') || text.ends_with("...}"),
-            Self::Regex(_) => {
-                let is_for_directories = text.ends_with(".*/") || text.ends_with(".+/");
-                !is_for_directories && !text.ends_with(|last: char| last.is_ascii_alphanumeric())
-            }
+            Self::Regex(_) => !text.ends_with(|last: char| last.is_ascii_alphanumeric()),
         };
         may_end_with_slash && names_word(text)
     }
@@ -104,7 +119,8 @@ impl PathRegex {
         let text = compiled.as_str();
         // Without a word, as in `/[A-Z]{2}/.*`, the capitals are what the regex is about.
         let any_case = if path::has_capitals(text) && names_word(text) {
-            compile_if_cheap(&format!("(?i){text}"))
+            // The checks refuse a regex for which this fails.
+            Regex::new(&format!("(?i){text}"), Extent::Whole).ok()
         } else {
             None
         };
@@ -132,29 +148,24 @@ impl PathRegex {
     }
 }
 
-/// Ignoring case can make a regex far more costly than the one that the checks have accepted.
-fn compile_if_cheap(text: &str) -> Option<Regex> {
-    let cost = RegexCost::measure(text, Extent::Whole).ok()?;
-    if cost.steps_per_byte > 0 || cost.bytes > ANY_CASE_BYTES_MAX {
-        return None;
-    }
-    Regex::new(text, Extent::Whole).ok()
+fn names_word(text: &str) -> bool {
+    literal_characters(text).any(|character| character.is_ascii_alphabetic())
 }
 
-/// True if a regex or template has a letter outside of classes, escapes, flags and names.
-fn names_word(text: &str) -> bool {
+/// Returns the characters of a regex or template outside of classes, escapes, flags and names.
+fn literal_characters(text: &str) -> impl Iterator<Item = char> {
     let mut characters = text.chars();
-    while let Some(character) = characters.next() {
-        match character {
-            '\\' => characters.next(),
-            '[' => characters.find(|end| *end == ']'),
-            '{' => characters.find(|end| *end == '}'),
-            '(' if characters.as_str().starts_with('?') => {
-                characters.find(|end| matches!(end, ')' | ':' | '>'))
-            }
-            _ if character.is_ascii_alphabetic() => return true,
-            _ => continue,
-        };
-    }
-    false
+    std::iter::from_fn(move || {
+        loop {
+            match characters.next()? {
+                '\\' => characters.next(),
+                '[' => characters.find(|end| *end == ']'),
+                '{' => characters.find(|end| *end == '}'),
+                '(' if characters.as_str().starts_with('?') => {
+                    characters.find(|end| matches!(end, ')' | ':' | '>'))
+                }
+                character => return Some(character),
+            };
+        }
+    })
 }

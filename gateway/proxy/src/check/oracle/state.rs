@@ -17,6 +17,8 @@ use crate::plan::{Action, Plan, paths::Unrouted};
 pub(super) const SHARES_RESPECT_CASE: &str = "the shares of teams respect case";
 pub(super) const SLASH_MATTERS: &str =
     "a route for just this spelling says that the last slash matters";
+pub(super) const PARENT_DIFFERS: &str =
+    "a limit for /a/.* leaves /a alone, and closing all directories closes no file";
 pub(super) const LIMITS_STAY: &str =
     "another spelling gets the limits of the protected route, like its own";
 pub(super) const REDIRECTS_KEEP_SPELLING: &str =
@@ -102,11 +104,22 @@ impl State {
     pub(super) fn has_route_for_slash(&self, rule: &Rule, request: Request<'_>) -> bool {
         let tells_apart = |other: &Rule| {
             other.path.text == request.path
-                || !other.path.any_case.is_match(&toggle_slash(request.path))
+                || (other.path.words >= rule.path.words
+                    && !other.path.any_case.is_match(&toggle_slash(request.path)))
         };
         let mut others = self.world.rules.iter();
         !rule.path.any_case.is_match(request.path)
             && others.any(|other| self.fits(other, request) && tells_apart(other))
+    }
+
+    /// True if `rule` needs a further slash, and is not meant for a request that has `needs`.
+    pub(super) fn leaves_parent(&self, rule: &Rule, request: Request<'_>, needs: Needs) -> bool {
+        let only_limits = self.world.stated_needs(rule) & !needs == WITHIN_LIMIT
+            && !rule.path.text.ends_with('/');
+        let closes_directories = rule.status == 403 && rule.path.text.ends_with("{p}/");
+        !request.path.ends_with('/')
+            && !rule.path.any_case.is_match(request.path)
+            && (only_limits || closes_directories)
     }
 
     /// Returns why a request may be served without the protection that `rule` states.
@@ -132,6 +145,9 @@ impl State {
         }
         if self.has_route_for_slash(rule, request) {
             return Some(SLASH_MATTERS);
+        }
+        if self.leaves_parent(rule, request, winner.needs) {
+            return Some(PARENT_DIFFERS);
         }
         if winner.is_respelled
             && self.fits(rule, request)

@@ -61,6 +61,23 @@ fn no_spelling_of_a_path_leaves_its_share() {
 }
 
 #[test]
+fn a_share_with_capitals_loses_no_request_to_a_protected_route_around_it() {
+    let plan = plan_with(&[
+        put(Kind::Team, "pay", &json!({"owns": ["api.example/Pay"]})),
+        put(
+            Kind::Upstream,
+            "u",
+            &json!({"targets": [{"address": "a:1"}]}),
+        ),
+        put(Kind::Route, "pay.all", &json!({"upstream": "u"})),
+        put(Kind::Policy, "web.keys", &json!({"type": "api-key"})),
+        route("web.all", "/", &["web.keys"]),
+    ]);
+    let route = plan.explain(&get("api.example/Pay/cards")).route;
+    assert_eq!(route.unwrap().as_str(), "pay.all");
+}
+
+#[test]
 fn routes_from_kubernetes_follow_the_team_of_their_namespace() {
     let origin = json!({
         "kind": "HTTPRoute", "name": "cards/a", "created_s": 1, "rule": 0,
