@@ -77,6 +77,18 @@ impl<'p> Claim<'p> {
         })
     }
 
+    /// Returns the hosts that routes with overlapping paths name.
+    pub(super) fn hosts_of_rivals(&self) -> impl Iterator<Item = &'p str> {
+        let rivals = self.plan.routes.values().filter(|route| {
+            !route.spec().hosts.is_empty()
+                && route
+                    .matches
+                    .iter()
+                    .any(|other| other.path.may_overlap(self.path()))
+        });
+        rivals.flat_map(|route| route.hosts())
+    }
+
     /// True if a request was routed to this match.
     pub(super) fn is_winner(&self, matched: Matched<'_>) -> bool {
         Arc::ptr_eq(self.route, matched.route) && self.index == matched.index

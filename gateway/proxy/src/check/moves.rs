@@ -174,22 +174,30 @@ impl<'p> Moves<'p> {
     ) -> Option<Unprotected> {
         let Self { old, new, .. } = *self;
         let find = |to: &Claim<'p>| {
-            let attempt = |head: &Head<'_>| {
+            // A third route may serve the requests of `to` as other spellings of its own paths.
+            let mut respelled = None;
+            let mut attempt = |head: &Head<'_>| {
                 old.plan.if_routed_to(from, head, |guarded| {
-                    new.plan.if_routed_to(to, head, |open| {
-                        let loss = old
-                            .routed(head.host, guarded)
-                            .loss_with_example(new.routed(head.host, open), head);
-                        loss.map_or(Attempt::Missed, Attempt::Found)
-                    })
+                    let guarded = old.routed(head.host, guarded);
+                    let loss = |open| guarded.loss_with_example(new.routed(head.host, open), head);
+                    let attempt = new.plan.if_routed_to(to, head, |open| {
+                        loss(open).map_or(Attempt::Missed, Attempt::Found)
+                    });
+                    if let Attempt::TakenBy(third) = attempt
+                        && third.is_respelled
+                        && respelled.is_none()
+                    {
+                        respelled = loss(third);
+                    }
+                    attempt
                 })
             };
             // A protected route also serves the other spellings of its paths.
-            let found = search.find(from, Spelling::Any, to, attempt);
+            let mut found = search.find(from, Spelling::Any, to, &mut attempt);
             if found.is_none() && to.route.may_protect() {
-                return search.find(to, Spelling::Any, from, attempt);
+                found = search.find(to, Spelling::Any, from, attempt);
             }
-            found
+            found.or(respelled)
         };
 
         // Most pairs lose nothing, whichever of their partial requirements hold for a request.
@@ -218,7 +226,10 @@ impl<'p> Moves<'p> {
 
 /// True if `to` outranks `from`, or may name a spelling that `from` has served so far.
 fn may_take_spelling(to: &Claim<'_>, from: &Claim<'_>) -> bool {
-    to.may_take_from(from) || to.path().prefix().is_none() || to.path().has_capitals()
+    to.may_take_from(from)
+        || to.path().prefix().is_none()
+        || to.path().has_capitals()
+        || from.path().names_final_slash()
 }
 
 /// Returns the shares that a team has in only one of two configs.

@@ -13,8 +13,8 @@ use serde_json::Value;
 
 use self::{
     state::{
-        LIMITS_STAY, Outcome, PARENT_DIFFERS, REDIRECTS_KEEP_SPELLING, SHARES_RESPECT_CASE,
-        SLASH_MATTERS, State,
+        LIMITS_STAY, OUTRANKED, Outcome, PARENT_DIFFERS, REDIRECTS_KEEP_SPELLING,
+        SHARES_RESPECT_CASE, SLASH_MATTERS, State,
     },
     world::{CERTIFICATE, Dice, IMPOSSIBLE, Needs, PATHS, Request, Rule, WITHIN_LIMIT, World},
 };
@@ -151,7 +151,8 @@ impl Trial {
             let Ok(new) = new else { continue };
             sent_after.push((request, new));
             let Some(old) = old else { continue };
-            if self.accepted_move(request, old, new).is_some() {
+            let is_unchanged = old.rule.name == new.rule.name && old.needs == new.needs;
+            if is_unchanged || self.accepted_move(request, old, new).is_some() {
                 continue;
             }
 
@@ -163,6 +164,7 @@ impl Trial {
             if self.is_kept_from_teams(old.rule)
                 && !old.is_respelled
                 && ["web", "pay"].contains(&new.rule.owner())
+                && !self.had_own_spelling(request, new)
             {
                 takeover = Some(request);
             }
@@ -181,8 +183,11 @@ impl Trial {
                 let kind = to.map_or("silent spelling", |_| "silent overlap");
                 faults.insert(kind, format!("{from} -> {to:?}: {request:?}"));
             }
-            let was_served = before.send(request).is_ok_and(|old| old.reaches_target);
-            if !was_served && old_gaps.keys().all(|(old, _)| *old != from) {
+            // The loop above has compared the requests that were served or refused.
+            let was_compared = before.send(request).is_ok_and(|old| {
+                old.reaches_target || (old.rule.status == 403 && !old.rule.is_fallback())
+            });
+            if !was_compared && old_gaps.keys().all(|(old, _)| *old != from) {
                 losses.insert((from, to), request);
             }
         }
@@ -215,6 +220,13 @@ impl Trial {
         faults
     }
 
+    /// Accepted: a team may protect the other spellings of a path that it already serves.
+    fn had_own_spelling(&self, request: Request<'_>, new: Outcome<'_>) -> bool {
+        let path = &request.path.to_lowercase();
+        let old = self.before.send(Request { path, ..request });
+        new.is_respelled && old.is_ok_and(|old| old.rule.owner() == new.rule.owner())
+    }
+
     fn is_kept_from_teams(&self, rule: &Rule) -> bool {
         rule.owner().is_empty()
             && !rule.path.has_all_paths()
@@ -240,6 +252,9 @@ impl Trial {
         }
         if !old.is_respelled {
             return None;
+        }
+        if before.loses_own_spelling(old.rule, request) {
+            return Some(OUTRANKED);
         }
         if before.has_route_for_slash(old.rule, request) {
             return Some(SLASH_MATTERS);
@@ -363,11 +378,14 @@ impl Trial {
                     .after
                     .rule(error.path.trim_start_matches("routes."))
                     .unwrap();
-                let is_true = self.after.fits_any_spelling(taker, request)
-                    && self
-                        .before
-                        .send(request)
-                        .is_ok_and(|old| self.is_kept_from_teams(old.rule));
+                let was_protected = match self.before.send(request) {
+                    Ok(old) => self.is_kept_from_teams(old.rule),
+                    // Two protected routes have disputed the request.
+                    Err(_) => self.before.world.rules.iter().any(|rule| {
+                        self.is_kept_from_teams(rule) && self.before.fits(rule, request)
+                    }),
+                };
+                let is_true = was_protected && self.after.fits_any_spelling(taker, request);
                 if !is_true {
                     faults.insert("untrue refusal", error.to_string());
                 }

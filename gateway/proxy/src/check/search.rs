@@ -142,10 +142,24 @@ impl<'c> Search<'c> {
     ) -> Option<T> {
         // Examples in the proper spelling are easier to understand.
         let mut may_differ = spelling == Spelling::Any;
+        let mut is_disputed = false;
         let mut found = self.find_in_shares(loose, Spelling::Exact, exact, &mut |head| {
             may_differ = true;
-            attempt(head)
+            let result = attempt(head);
+            is_disputed |=
+                matches!(result, Attempt::TakenBy(other) if is_other_spelling(other, head.path));
+            result
         });
+        // On some hosts, a third route may outrank the route that has claimed the spelling.
+        if is_disputed && matches!(found, Ok(None)) {
+            let hosts = BTreeSet::from_iter(exact.hosts_of_rivals().chain(loose.hosts_of_rivals()));
+            for narrower in hosts.into_iter().filter_map(|host| exact.on_hosts(host)) {
+                found = self.find_in_shares(loose, Spelling::Exact, &narrower, &mut attempt);
+                if !matches!(found, Ok(None)) {
+                    break;
+                }
+            }
+        }
         if matches!(found, Ok(None))
             && spelling != Spelling::Exact
             && (may_differ || loose.path().has_capitals() || exact.path().has_capitals())
@@ -334,7 +348,15 @@ impl<'c> Search<'c> {
             let only_this = PathPattern::Exact(path.into());
             let (pattern, spelling) = match attempt(&Head { path, ..*head }) {
                 Attempt::Found(found) => return Ok(Some(found)),
-                Attempt::TakenBy(other) if !other.is_respelled && other.pattern().matches(path) => {
+                // Other spellings often decide only about the shortest path, such as `/a` for `/a/.*`.
+                Attempt::TakenBy(other)
+                    if misses == 0
+                        && (area.spelling == Spelling::Any || is_other_spelling(other, path)) =>
+                {
+                    misses += 1;
+                    (&only_this, Spelling::Any)
+                }
+                Attempt::TakenBy(other) if !is_other_spelling(other, path) => {
                     (other.pattern(), Spelling::Exact)
                 }
                 Attempt::TakenBy(other) if avoided.len() < RESPELLINGS_MAX => {
@@ -425,4 +447,9 @@ impl<'c> Search<'c> {
         regexes.insert(key, set.clone());
         Ok(set)
     }
+}
+
+/// True if a route gets or disputes this path as another spelling of its own.
+fn is_other_spelling(matched: Matched<'_>, path: &str) -> bool {
+    matched.is_respelled || !matched.pattern().matches(path)
 }

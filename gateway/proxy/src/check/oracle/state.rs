@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue};
 use model::route::Listener;
 
 use super::world::{
-    CERTIFICATE, CREDENTIAL, IMPOSSIBLE, Needs, Request, Rule, WITHIN_LIMIT, World,
+    CERTIFICATE, CREDENTIAL, IMPOSSIBLE, Needs, PATHS, Request, Rule, WITHIN_LIMIT, World,
 };
 use crate::plan::{Action, Plan, paths::Unrouted};
 
@@ -19,6 +19,8 @@ pub(super) const SLASH_MATTERS: &str =
     "a route for just this spelling says that the last slash matters";
 pub(super) const PARENT_DIFFERS: &str =
     "a limit for /a/.* leaves /a alone, and closing all directories closes no file";
+pub(super) const OUTRANKED: &str =
+    "a route that loses its own spelling of a path has no claim to the others";
 pub(super) const LIMITS_STAY: &str =
     "another spelling gets the limits of the protected route, like its own";
 pub(super) const REDIRECTS_KEEP_SPELLING: &str =
@@ -122,6 +124,23 @@ impl State {
             && (only_limits || closes_directories)
     }
 
+    /// True if other routes get this path in all spellings that `rule` matches.
+    pub(super) fn loses_own_spelling(&self, rule: &Rule, request: Request<'_>) -> bool {
+        let page = request.path.trim_end_matches('/');
+        let mut own = PATHS
+            .iter()
+            .filter(|path| {
+                path.trim_end_matches('/').eq_ignore_ascii_case(page)
+                    && rule.path.exact_case.is_match(path)
+            })
+            .peekable();
+        own.peek().is_some()
+            && own.all(|path| {
+                self.send(Request { path, ..request })
+                    .is_ok_and(|winner| winner.rule.name != rule.name)
+            })
+    }
+
     /// Returns why a request may be served without the protection that `rule` states.
     fn accepted_difference(
         &self,
@@ -160,7 +179,7 @@ impl State {
         {
             return Some("an exception, such as an open /admin/health");
         }
-        None
+        (!self.fits(rule, request) && self.loses_own_spelling(rule, request)).then_some(OUTRANKED)
     }
 
     /// Returns the requests that get past a protection which a route states, or past the mTLS of
