@@ -135,18 +135,23 @@ pub(super) fn meet_conditions(matcher: &Match) -> Option<ConditionValues> {
         None => Listener::ProxyTls,
     };
 
-    // With a trusted proxy, each scheme is possible on each listener.
-    if let Some(scheme) = matcher.scheme {
-        headers
-            .try_insert(X_FORWARDED_PROTO, HeaderValue::from_static(scheme.as_str()))
-            .ok()?;
-    }
-
-    let arrival = Arrival {
+    let mut arrival = Arrival {
         listener,
         port: matcher.port.unwrap_or_default(),
-        is_trusted: true,
+        is_trusted: false,
     };
+
+    // With a trusted proxy, each scheme is possible on each listener.
+    if let Some(scheme) = matcher.scheme {
+        let mut names = matcher.headers.keys();
+        if names.any(|name| name.eq_ignore_ascii_case(X_FORWARDED_PROTO.as_str())) {
+            arrival.is_trusted = arrival.scheme(&headers) != scheme;
+        } else {
+            arrival.is_trusted = true;
+            let value = HeaderValue::from_static(scheme.as_str());
+            headers.try_insert(X_FORWARDED_PROTO, value).ok()?;
+        }
+    }
     Some(ConditionValues {
         headers,
         query: pairs.join("&"),

@@ -262,7 +262,8 @@ pub(super) fn find_path(
     excluded: &[Rc<PathSet>],
     steps: &mut usize,
 ) -> Result<Option<String>, TooComplex> {
-    find_text(included, excluded, LastSegment::Missing, steps)
+    let alphabet = CHARACTERS.as_bytes();
+    find_text(included, excluded, alphabet, LastSegment::Missing, steps)
 }
 
 /// Like [`find_path`], for the value of a header or parameter.
@@ -271,12 +272,21 @@ pub(super) fn find_value(
     excluded: &[Rc<PathSet>],
     steps: &mut usize,
 ) -> Result<Option<String>, TooComplex> {
-    find_text(included, excluded, LastSegment::Irrelevant, steps)
+    let mut find = |alphabet: &[u8]| {
+        find_text(included, excluded, alphabet, LastSegment::Irrelevant, steps)
+    };
+    if let Some(printable) = find(CHARACTERS.as_bytes())? {
+        return Ok(Some(printable));
+    }
+    // Control characters come last, because headers can't have them.
+    let all_bytes: Vec<u8> = (b' '..=u8::MAX).chain(0..b' ').collect();
+    find(&all_bytes)
 }
 
 fn find_text(
     included: &[Rc<PathSet>],
     excluded: &[Rc<PathSet>],
+    alphabet: &[u8],
     segment: LastSegment,
     steps: &mut usize,
 ) -> Result<Option<String>, TooComplex> {
@@ -291,7 +301,7 @@ fn find_text(
             is_wanted = is_wanted && set.contains(states[index])? == (index < included.len());
         }
         if is_wanted {
-            return Ok(String::from_utf8(path).ok());
+            return String::from_utf8(path).map(Some).map_err(|_| TooComplex);
         }
         if *steps > STEPS_MAX {
             return Err(TooComplex);
@@ -299,7 +309,7 @@ fn find_text(
 
         let mut literals = included.iter().zip(&states);
         let forced = literals.find_map(|(set, state)| set.forced_byte(*state));
-        let bytes = forced.map_or(CHARACTERS.as_bytes(), std::slice::from_ref);
+        let bytes = forced.map_or(alphabet, std::slice::from_ref);
         *steps += bytes.len() * states.len();
         let mut next = states.clone();
         let mut next_segment = None;

@@ -306,14 +306,17 @@ impl<'c> Search<'c> {
         Area { loose, exact, .. }: &Area<'_, '_>,
         conditions: &Conditions<'_>,
     ) -> Result<Option<ConditionValues>, TooComplex> {
-        let values = self.charge(exact.route, |steps| conditions.solve(self, steps))?;
-        Ok(values.and_then(|values| {
-            meet_conditions(&Match {
-                scheme: exact.spec.scheme.or(loose.spec.scheme),
-                port: exact.spec.port.or(loose.spec.port),
-                ..values
-            })
-        }))
+        let Some(values) = self.charge(exact.route, |steps| conditions.solve(self, steps))? else {
+            return Ok(None);
+        };
+        let request = meet_conditions(&Match {
+            scheme: exact.spec.scheme.or(loose.spec.scheme),
+            listener: exact.spec.listener.or(loose.spec.listener),
+            port: exact.spec.port.or(loose.spec.port),
+            ..values
+        });
+        // A value that no header can have says nothing about the longer values.
+        request.map(Some).ok_or(TooComplex)
     }
 
     /// Runs `work`, which counts its steps, unless the budget is used up.

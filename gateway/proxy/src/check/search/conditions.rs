@@ -21,6 +21,37 @@ struct FieldConditions<'m> {
     missed: Vec<&'m ValueMatch>,
 }
 
+impl FieldConditions<'_> {
+    /// Returns an exact value or its absence, or `None` if the conditions contradict each other.
+    fn solve(
+        &self,
+        search: &Search<'_>,
+        steps: &mut usize,
+    ) -> Result<Option<ValueMatch>, TooComplex> {
+        const ABSENT: &ValueMatch = &ValueMatch::Present(false);
+
+        let Self { met, missed } = self;
+        if met.iter().all(|condition| *condition == ABSENT) && !missed.contains(&ABSENT) {
+            return Ok(Some(ABSENT.clone()));
+        }
+        if met.contains(&ABSENT) || missed.contains(&&ValueMatch::Present(true)) {
+            return Ok(None);
+        }
+
+        let [included, excluded] = [met, missed].map(|conditions| {
+            let sets = conditions.iter().filter_map(|condition| match condition {
+                ValueMatch::Exact(text) => {
+                    Some(search.path_set(&PathPattern::Exact(text.into()), Spelling::Exact))
+                }
+                ValueMatch::Regex(text) => Some(search.regex_set(text, Spelling::Exact)),
+                ValueMatch::Present(_) => None,
+            });
+            sets.collect::<Result<Vec<_>, _>>()
+        });
+        Ok(find_value(&included?, &excluded?, steps)?.map(ValueMatch::Exact))
+    }
+}
+
 /// What the headers and parameters of a request must meet and miss.
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct Conditions<'m>(BTreeMap<Field<'m>, FieldConditions<'m>>);
@@ -54,31 +85,11 @@ impl<'m> Conditions<'m> {
         search: &Search<'_>,
         steps: &mut usize,
     ) -> Result<Option<Match>, TooComplex> {
-        const ABSENT: &ValueMatch = &ValueMatch::Present(false);
-
         let mut values = Match::default();
-        for (field, FieldConditions { met, missed }) in &self.0 {
-            if met.iter().all(|condition| *condition == ABSENT) && !missed.contains(&ABSENT) {
-                continue;
-            }
-            if met.contains(&ABSENT) || missed.contains(&&ValueMatch::Present(true)) {
-                return Ok(None);
-            }
-
-            let [included, excluded] = [met, missed].map(|conditions| {
-                let sets = conditions.iter().filter_map(|condition| match condition {
-                    ValueMatch::Exact(text) => {
-                        Some(search.path_set(&PathPattern::Exact(text.into()), Spelling::Exact))
-                    }
-                    ValueMatch::Regex(text) => Some(search.regex_set(text, Spelling::Exact)),
-                    ValueMatch::Present(_) => None,
-                });
-                sets.collect::<Result<Vec<_>, _>>()
-            });
-            let Some(value) = find_value(&included?, &excluded?, steps)? else {
+        for (field, conditions) in &self.0 {
+            let Some(value) = conditions.solve(search, steps)? else {
                 return Ok(None);
             };
-            let value = ValueMatch::Exact(value);
             match field {
                 Field::Header(name) => values.headers.insert(name.clone(), value),
                 Field::Parameter(name) => values.query.insert((*name).to_owned(), value),

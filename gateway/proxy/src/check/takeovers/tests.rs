@@ -48,6 +48,15 @@ fn no_match_hides_a_takeover() {
         json!({"path": {"regex": "/billing/(%2F.|%00.|invoices.*)"}}),
         json!({"path": {"prefix": "/billing/a"}, "headers": {"x": {"regex": r"\x00|.{3,}"}}}),
         json!({"methods": ["HEAD"]}),
+        json!({"path": {"prefix": "/billing/a"}, "query": {"city": {"regex": "M[üö]nchen"}}}),
+        json!({
+            "path": {"prefix": "/billing/a"}, "scheme": "http",
+            "headers": {"x-forwarded-proto": {"present": false}},
+        }),
+        json!({
+            "path": {"prefix": "/billing/a"}, "scheme": "https",
+            "headers": {"x-forwarded-proto": {"exact": "http"}},
+        }),
     ] {
         let found = errors(&[], &matcher);
         assert!(
