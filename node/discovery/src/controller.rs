@@ -125,7 +125,7 @@ impl Controllers {
                 // Proposing an empty set deletes all objects of the registry.
                 let no_objects = BTreeMap::new();
                 match proposer.propose(&config, &no_objects).await {
-                    Ok(_) => match proposer.refusal() {
+                    Ok(_) => match proposer.refusal(&config) {
                         Some(reason) => reporter.fail(reason),
                         None => return,
                     },

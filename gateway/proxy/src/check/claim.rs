@@ -186,6 +186,14 @@ impl<'p> Claim<'p> {
             && (has_precedence() || takes_head() || self.path().is_respelling_of(other.path()))
     }
 
+    /// Like [`Self::may_take_from`], but also for the other spellings that `other` serves.
+    pub(super) fn may_take_spelling_from(&self, other: &Claim<'_>) -> bool {
+        let may_name_spelling = self.path().prefix().is_none()
+            || self.path().has_capitals()
+            || other.path().names_final_slash();
+        self.may_take_from(other) || (may_name_spelling && self.may_overlap(other))
+    }
+
     /// True if this claim names a part of the requests of `wider`, as `/admin/health` does for
     /// `/admin`. Then its author knew which requests it takes.
     pub(super) fn is_exception_to(&self, wider: &Claim<'_>) -> bool {

@@ -137,7 +137,7 @@ impl<'p> Moves<'p> {
                 break;
             }
             for to in heirs.into_iter().filter(|to| to.may_overlap(from)) {
-                if may_take_spelling(from, to)
+                if from.may_take_spelling_from(to)
                     || to.path().has_capitals()
                     || self.counterpart(to, self.old).is_none()
                 {
@@ -152,10 +152,7 @@ impl<'p> Moves<'p> {
                 break;
             }
             for from in rivals {
-                if to.may_overlap(from)
-                    && self.counterpart(from, self.new).is_some()
-                    && may_take_spelling(to, from)
-                {
+                if to.may_take_spelling_from(from) && self.counterpart(from, self.new).is_some() {
                     compare(from, to);
                 }
             }
@@ -222,14 +219,6 @@ impl<'p> Moves<'p> {
             .iter()
             .find_map(|host| find(&to.on_hosts(host)?))
     }
-}
-
-/// True if `to` outranks `from`, or may name a spelling that `from` has served so far.
-fn may_take_spelling(to: &Claim<'_>, from: &Claim<'_>) -> bool {
-    to.may_take_from(from)
-        || to.path().prefix().is_none()
-        || to.path().has_capitals()
-        || from.path().names_final_slash()
 }
 
 /// Returns the shares that a team has in only one of two configs.

@@ -162,8 +162,7 @@ impl Trial {
                 losses.insert((&*old.rule.name, to), request);
             }
             if self.is_kept_from_teams(old.rule)
-                && !old.is_respelled
-                && ["web", "pay"].contains(&new.rule.owner())
+                && ["web", "pay"].contains(&new.rule.team())
                 && !self.had_own_spelling(request, new)
             {
                 takeover = Some(request);
@@ -224,7 +223,7 @@ impl Trial {
     fn had_own_spelling(&self, request: Request<'_>, new: Outcome<'_>) -> bool {
         let path = &request.path.to_lowercase();
         let old = self.before.send(Request { path, ..request });
-        new.is_respelled && old.is_ok_and(|old| old.rule.owner() == new.rule.owner())
+        new.is_respelled && old.is_ok_and(|old| old.rule.team() == new.rule.team())
     }
 
     fn is_kept_from_teams(&self, rule: &Rule) -> bool {
@@ -349,7 +348,7 @@ impl Trial {
         Some(!examples.is_empty())
     }
 
-    /// Checks the change of a team. `takeover` is a request that it takes from a protected route of
+    /// Checks a change of the teams' routes. `takeover` is a request that it takes from a protected route of
     /// the platform, and `all_warnings` are about the whole config.
     fn check_team(
         &self,
@@ -358,9 +357,14 @@ impl Trial {
         faults: &mut Faults,
     ) {
         let plan = &self.before.plan;
-        let Some(team) = plan.config.team_of_change(&self.ops) else {
-            return;
+        let is_of_team = |op: &Op| {
+            let rules = [&self.before, &self.after].map(|state| state.rule(op.name().as_str()));
+            let mut rules = rules.into_iter().flatten();
+            rules.any(|rule| ["web", "pay"].contains(&rule.team()))
         };
+        if !self.ops.iter().all(is_of_team) {
+            return;
+        }
         let change = Change {
             base: plan.revision(),
             ops: self.ops.clone(),
@@ -392,11 +396,14 @@ impl Trial {
             }
         }
 
+        let Some(team) = plan.config.team_of_change(&self.ops) else {
+            return;
+        };
         let (losses, warnings) = self.plan(&Scope::new(Some(team.clone())));
         let shown = format!("{errors:?} {losses:?} {warnings:?}");
         for rule in &self.after.world.rules {
             let number = rule.name.rsplit('.').next().unwrap();
-            if rule.owner() != team.as_str() && shown.contains(number) {
+            if rule.team() != team.as_str() && shown.contains(number) {
                 faults.insert("team sees a foreign name", shown.clone());
             }
 

@@ -19,11 +19,11 @@ use super::{
 };
 use crate::plan::{CompiledRoute, Plan};
 
-const ADVICE: &str = "Narrow `match`, or leave out `hosts`: a prefix leaves longer paths to the \
+const ADVICE: &str = "Narrow `match`: a prefix leaves longer paths on the same hosts to the \
     platform. Or ask the platform to narrow its route, or to use a requirement instead. A \
     requirement with an `authorize` policy can also close paths";
 
-/// Checks the routes of teams that `ops` change. `after` is `before` with `ops` applied.
+/// Checks the routes of teams and of their namespaces that `ops` change. `after` is `before` with `ops` applied.
 pub(super) fn check(
     catalog: &Catalog,
     before: &Config,
@@ -35,10 +35,17 @@ pub(super) fn check(
         .iter()
         .filter(|op| op.kind() == Kind::Route)
         .map(Op::name);
-    let changed: Vec<&Name> = routes
-        .filter(|name| after.owner(name.as_str()).team().is_some())
-        .collect();
-    let Some(mut config) = relevant_part(after, &changed) else {
+    let mut changed = Vec::new();
+    let mut teams = BTreeSet::new();
+    for name in routes {
+        let entry = after.routes.get(name).or_else(|| before.routes.get(name));
+        let origin = entry.and_then(|entry| entry.spec.kubernetes.as_deref());
+        if let Some(team) = after.team_of_route(name, origin) {
+            changed.push(name);
+            teams.insert(team);
+        }
+    }
+    let Some(mut config) = relevant_part(after, &teams) else {
         return;
     };
 
@@ -62,19 +69,22 @@ pub(super) fn check(
     for claim in &added {
         let mut rivals = index.overlapping(claim);
         search.spend(claim.route, rivals.len());
-        rivals.retain(|rival| claim.may_take_from(rival) && is_protected(&old, rival));
-        let request = rivals.into_iter().find_map(|rival| {
+        rivals.retain(|rival| claim.may_take_spelling_from(rival) && is_protected(&old, rival));
+        let takeover = rivals.into_iter().find_map(|rival| {
             let attempt = |head: &Head<'_>| attempt([&old, &new], rival, claim, head);
             let found = search.find(rival, Spelling::Any, claim, attempt);
-            found.or_else(|| search.find(claim, Spelling::Any, rival, attempt))
+            let request = found.or_else(|| search.find(claim, Spelling::Any, rival, attempt))?;
+            Some((request, rival))
         });
 
         let path = format!("routes.{}", claim.route.name);
-        if let Some(request) = request {
-            violations.add(
-                path,
-                format!("would take {request} from a protected route of the platform. {ADVICE}"),
-            );
+        if let Some((request, rival)) = takeover {
+            let mut message =
+                format!("would take {request} from a protected route of the platform. {ADVICE}");
+            if rival.host.is_empty() && !claim.host.is_empty() {
+                message += ". That route is for all hosts, so it helps to leave out `hosts`";
+            }
+            violations.add(path, message);
         } else if search.unfinished().is_some() {
             let problem = "is too complex to compare with the protected routes of the platform";
             return violations.add(path, format!("{problem}. {ADVICE}"));
@@ -82,13 +92,9 @@ pub(super) fn check(
     }
 }
 
-/// Returns the config with only the routes that can compete with the changed ones, or `None` if no
+/// Returns the config with only the routes that can compete with the teams' routes, or `None` if no
 /// protected route of the platform can.
-fn relevant_part(config: &Config, changed: &[&Name]) -> Option<Config> {
-    let teams: BTreeSet<&str> = changed
-        .iter()
-        .filter_map(|name| config.owner(name.as_str()).team())
-        .collect();
+fn relevant_part(config: &Config, teams: &BTreeSet<&Name>) -> Option<Config> {
     if teams.is_empty() {
         return None;
     }
@@ -100,13 +106,13 @@ fn relevant_part(config: &Config, changed: &[&Name]) -> Option<Config> {
     let mut has_protected_route = false;
     let mut part = config.clone();
     part.routes = config.routes.filtered(|name, route| {
-        let owner = config.owner(name.as_str());
-        if let Some(team) = owner.team() {
+        if let Some(team) = config.team_of_route(name, route.kubernetes.as_deref()) {
             return teams.contains(team);
         }
         let can_compete = route.hosts.is_empty() || route.hosts.iter().any(is_on_their_host);
         let may_protect = !route.policies.is_empty() || route.respond.is_some();
-        has_protected_route |= can_compete && may_protect && owner == Owner::Platform;
+        has_protected_route |=
+            can_compete && may_protect && config.owner(name.as_str()) == Owner::Platform;
         can_compete
     });
     has_protected_route.then_some(part)

@@ -317,9 +317,39 @@ impl<'a> Proposer<'a> {
             .collect()
     }
 
-    /// Describes the first step that the last proposal has left out.
-    pub(super) fn refusal(&self) -> Option<String> {
-        let (subject, reason) = self.refused.first_key_value()?;
+    /// Returns the routes whose change the last proposal has left out, each with the reason.
+    pub(super) fn refused_routes(&self, wanted: &WantedObjects) -> BTreeMap<Name, String> {
+        let mut routes = BTreeMap::new();
+        if self.refused.is_empty() {
+            return routes;
+        }
+        for ((kind, name), object) in wanted {
+            if *kind == Kind::Route
+                && let Some(reason) = self.refused.get(&object.source.to_string())
+            {
+                let message = format!("the cluster refuses this version: {reason}");
+                routes.insert(name.clone(), message);
+            }
+        }
+        routes
+    }
+
+    /// True if the last proposal has left out a step.
+    pub(super) fn has_refusals(&self) -> bool {
+        !self.refused.is_empty()
+    }
+
+    /// Describes the first step that the last proposal has left out. A team's route does not count:
+    /// its status has the reason, and the registry works.
+    pub(super) fn refusal(&self, config: &Config) -> Option<String> {
+        let belongs_to_team = |subject: &str| {
+            // The subject of a route has the form `HTTPRoute shop/orders`.
+            let namespace = subject.split([' ', '/']).nth(1).unwrap_or_default();
+            let mut teams = config.teams.values();
+            teams.any(|team| team.spec.has_namespace(self.registry.as_str(), namespace))
+        };
+        let mut refused = self.refused.iter();
+        let (subject, reason) = refused.find(|(subject, _)| !belongs_to_team(subject))?;
         Some(format!(
             "the cluster refuses the change of {subject}: {reason}"
         ))

@@ -6,7 +6,9 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use kubernetes::{Checker, Gaps, Translation, Translator};
-use model::{Config, Kind, Name, Op, Registry, Revision, Violation, owner::CONTROLLER_PREFIX};
+use model::{
+    Config, Kind, Name, Objects, Op, Registry, Revision, Violation, owner::CONTROLLER_PREFIX,
+};
 use tokio::{sync::watch, time::sleep};
 
 use super::{
@@ -29,13 +31,15 @@ const LATE_BACKOFF: Duration = Duration::from_millis(100);
 /// The config without generated objects. Each translation is validated against it.
 struct Baseline<'a> {
     cluster: &'a dyn Cluster,
-    /// Has no object of a controller, so that a result does not depend on earlier translations.
+    /// Has no object of a controller, so that a result does not depend on earlier translations. Nor
+    /// has it routes: only the leader's check knows whether a rule *newly* takes their requests.
     config: Config,
 }
 
 impl<'a> Baseline<'a> {
     fn new(cluster: &'a dyn Cluster, full_config: &Config) -> Self {
         let mut config = full_config.clone();
+        config.routes = Objects::default();
         for (kind, name) in objects_with_prefix(full_config, CONTROLLER_PREFIX.to_owned()) {
             config.remove(kind, &name);
         }
@@ -205,27 +209,31 @@ impl<'a> Reconciler<'a> {
     async fn propose(
         &mut self,
         version: u64,
-        translation: Arc<Translation>,
+        mut translation: Arc<Translation>,
         proposed: &watch::Sender<Statuses>,
     ) -> NextRound {
         let result = self
             .proposer
             .propose(&self.config, &translation.objects)
             .await;
-        let refusal = self.proposer.refusal();
         let next_round = match &result {
             Ok(revision) => NextRound {
                 revision: *revision,
-                backoff: refusal.is_some().then_some(REFUSED_BACKOFF),
+                backoff: self.proposer.has_refusals().then_some(REFUSED_BACKOFF),
             },
             Err(_) => NextRound {
                 revision: self.config.revision,
                 backoff: Some(UNAVAILABLE_BACKOFF),
             },
         };
-        match refusal {
+        match self.proposer.refusal(&self.config) {
             Some(reason) => self.reporter.fail(reason),
             None => self.reporter.recover(),
+        }
+
+        let refused_routes = self.proposer.refused_routes(&translation.objects);
+        if !refused_routes.is_empty() {
+            Arc::make_mut(&mut translation).add_lost_requests(&refused_routes);
         }
 
         // An outdated proposal gets no statuses, because the next round begins at once.

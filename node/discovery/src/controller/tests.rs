@@ -189,6 +189,20 @@ async fn a_refused_object_blocks_no_other_and_splits_no_later_change() {
         proposer.refused_sources(&wanted(&["bad"])),
         ["HTTPRoute shop/bad"]
     );
+    assert_eq!(
+        Vec::from_iter(proposer.refused_routes(&wanted(&["a", "bad"]))),
+        [(
+            name("k8s.prod.bad"),
+            "the cluster refuses this version: it is bad".to_owned()
+        )]
+    );
+    let with_team = cluster.current().with_ops(&[Op::Put {
+        kind: Kind::Team,
+        name: name("shop"),
+        doc: canonical(&json!({"namespaces": ["prod/shop"]})),
+    }]);
+    assert!(proposer.refusal(&cluster.current()).is_some());
+    assert_eq!(proposer.refusal(&with_team), None);
 
     proposer
         .propose(&cluster.current(), &wanted(&["bad"]))
@@ -202,7 +216,7 @@ async fn a_refused_object_blocks_no_other_and_splits_no_later_change() {
         .propose(&cluster.current(), &wanted(&[]))
         .await
         .unwrap();
-    assert_eq!(proposer.refusal(), None);
+    assert_eq!(proposer.refusal(&cluster.current()), None);
 }
 
 #[tokio::test]

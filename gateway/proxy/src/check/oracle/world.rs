@@ -21,6 +21,9 @@ pub(super) const CERTIFICATE: Needs = 64;
 /// No caller has this.
 pub(super) const IMPOSSIBLE: Needs = 128;
 
+/// Begins the names of the routes from the namespace of the team `pay`.
+const PAY_NAMESPACE: &str = "k8s.prod.pay.";
+
 /// The kind and text of a path pattern, its simplest path, and the number of words that it names.
 const PATTERN_TEXTS: [(&str, &str, &str, usize); 27] = [
     ("prefix", "/", "/", 0),
@@ -165,8 +168,18 @@ pub(super) struct Rule {
 
 impl Rule {
     fn generate(number: usize, has_teams: bool, dice: &mut Dice) -> Self {
-        let owners = ["", "", "", "k8s.prod.", "web.", "web.", "pay.", "pay."];
-        let owner = dice.pick(&owners[..if has_teams { 8 } else { 4 }]);
+        let owners = [
+            "",
+            "",
+            "",
+            "k8s.prod.",
+            "web.",
+            "web.",
+            "pay.",
+            "pay.",
+            PAY_NAMESPACE,
+        ];
+        let owner = dice.pick(&owners[..if has_teams { 9 } else { 4 }]);
         // Short prefixes are the most common patterns.
         let patterns = dice.pick(&[2, PATTERNS.len(), PATTERNS.len()]);
         let policies = [
@@ -202,8 +215,13 @@ impl Rule {
             spec["match"][0]["headers"] = json!({"x-h": {"present": true}});
         }
         if self.owner() == "k8s" {
+            let name = if self.team() == "pay" {
+                "pay/a"
+            } else {
+                "shop/a"
+            };
             spec["kubernetes"] = json!({
-                "kind": "HTTPRoute", "name": "shop/a", "created_s": 1, "rule": 0,
+                "kind": "HTTPRoute", "name": name, "created_s": 1, "rule": 0,
                 "listeners": [{"listener": "proxy-tls", "attached": true}],
             });
         }
@@ -213,6 +231,15 @@ impl Rule {
     /// Returns a team, `k8s`, or nothing for the platform.
     pub(super) fn owner(&self) -> &str {
         self.name.split_once('.').unwrap_or_default().0
+    }
+
+    /// Like [`Self::owner`], but a route from the namespace of a team counts as the team's.
+    pub(super) fn team(&self) -> &str {
+        if self.name.starts_with(PAY_NAMESPACE) {
+            "pay"
+        } else {
+            self.owner()
+        }
     }
 
     /// True if the route has no condition but its path.
@@ -364,11 +391,9 @@ impl World {
         if let Some(share) = self.pay_share {
             let uses = json!({"policies": Vec::from_iter(policies.keys()), "upstreams": ["u"]});
             for (team, share) in [("web", "a.t"), ("pay", share)] {
-                ops.push(put(
-                    Kind::Team,
-                    team,
-                    &json!({"owns": [share], "uses": uses}),
-                ));
+                let namespace = format!("prod/{team}");
+                let spec = json!({"owns": [share], "namespaces": [namespace], "uses": uses});
+                ops.push(put(Kind::Team, team, &spec));
             }
         }
         ops
@@ -426,7 +451,7 @@ impl World {
     /// True if a request meets all conditions of a route but the path, and has the route's owner.
     pub(super) fn admits(&self, rule: &Rule, request: Request<'_>) -> bool {
         let Request { host, path, .. } = request;
-        ["", self.owner(host, path)].contains(&rule.owner())
+        ["", self.owner(host, path)].contains(&rule.team())
             && is_host(rule.host.unwrap_or_default(), host)
             && rule.method.is_none_or(|method| method == request.method)
             && (request.has_header || !rule.needs_header)

@@ -96,3 +96,38 @@ fn a_route_that_exceeds_the_budget_of_the_search_is_refused() {
     let found = errors(&stored, &json!({"path": {"regex": "/x[ab]*b[ab]{20}$"}}));
     assert!(found.contains("too complex"), "{found}");
 }
+
+#[test]
+fn a_team_cant_take_a_protected_path_by_its_last_slash() {
+    let stored = [route(
+        "report",
+        &json!({"path": {"exact": "/report"}}),
+        &["keys"],
+    )];
+    let found = errors(&stored, &json!({"path": {"exact": "/report/"}}));
+    assert!(found.contains("would take GET a/report/"), "{found}");
+}
+
+#[test]
+fn the_namespace_of_a_team_cant_take_a_protected_route() {
+    let team = json!({"owns": ["a"], "namespaces": ["prod/web"]});
+    let closed = json!({"match": [{"path": {"prefix": "/billing"}}], "respond": {"status": 403}});
+    let config = Config::default().with_ops(&[
+        put(Kind::Team, "web", &team),
+        put(Kind::Route, "closed", &closed),
+    ]);
+    let rule = json!({
+        "match": [{"path": {"prefix": "/billing"}, "methods": ["GET"]}],
+        "respond": {"status": 200},
+        "kubernetes": {
+            "kind": "HTTPRoute", "name": "web/a", "created_s": 1, "rule": 0,
+            "listeners": [{"listener": "proxy", "attached": true}],
+        },
+    });
+    let change = Change {
+        base: config.revision,
+        ops: vec![put(Kind::Route, "k8s.prod.web.a", &rule)],
+    };
+    let errors = crate::check(&policies_standard::standard(), &config, &change);
+    assert!(errors[0].message.starts_with("would take GET a/billing"));
+}
