@@ -22,7 +22,7 @@ use super::{
     search::{Attempt, Search},
     wider_routes,
 };
-use crate::plan::{Action, Matched, Plan, route::PolicyKinds, teams::visible_name};
+use crate::plan::{Matched, Plan, route::PolicyKinds, teams::visible_name};
 
 /// The objects whose problems are reported.
 pub(super) type Selection<'n> = BTreeSet<(Kind, &'n Name)>;
@@ -154,11 +154,10 @@ impl Routed<'_> {
     /// Returns what a client avoids of this request's protections if it is served as `open`.
     pub(super) fn loss(self, open: Routed<'_>) -> Option<Unprotected> {
         let route = open.matched.route;
-        let is_served = match &route.action {
-            Action::Respond(fixed) => fixed.status.is_success(),
-            Action::Redirect(_) => false,
-            Action::Forward(_) | Action::Compose(_) => true,
-        };
+        let is_served = route.reaches_target()
+            || route
+                .fixed_status()
+                .is_some_and(|status| status.is_success());
         if !is_served {
             return None;
         }

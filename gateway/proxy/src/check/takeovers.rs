@@ -110,7 +110,9 @@ fn relevant_part(config: &Config, teams: &BTreeSet<&Name>) -> Option<Config> {
             return teams.contains(team);
         }
         let can_compete = route.hosts.is_empty() || route.hosts.iter().any(is_on_their_host);
-        let may_protect = !route.policies.is_empty() || route.respond.is_some();
+        let may_protect = !route.policies.is_empty()
+            || route.respond.is_some()
+            || route.upstreams.iter().any(|split| split.respond.is_some());
         has_protected_route |=
             can_compete && may_protect && config.owner(name.as_str()) == Owner::Platform;
         can_compete

@@ -372,7 +372,7 @@ fn asks_for_raw_path(route: &CompiledRoute) -> bool {
 }
 
 fn is_answered_by_gateway(route: &CompiledRoute) -> bool {
-    !matches!(route.action, Action::Forward(_))
+    !route.reaches_target() || matches!(route.action, Action::Compose(_))
 }
 
 /// True if the route for GET does something that the route for HEAD would leave out.

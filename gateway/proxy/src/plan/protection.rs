@@ -1,5 +1,6 @@
 //! Says what protects a routed request. The data plane and all checks use this definition.
 
+use http::StatusCode;
 use model::Name;
 use policy::Stage;
 
@@ -73,13 +74,29 @@ impl CompiledRoute {
     /// False if the route answers by itself.
     #[inline]
     pub(crate) fn reaches_target(&self) -> bool {
-        matches!(self.action, Action::Forward(_) | Action::Compose(_))
+        match &self.action {
+            Action::Forward(weighted) => weighted.upstreams().next().is_some(),
+            Action::Compose(_) => true,
+            Action::Respond(_) | Action::Redirect(_) => false,
+        }
     }
 
     /// Returns the status if the route answers all requests with 4xx or 5xx.
-    pub(crate) fn fixed_error(&self) -> Option<http::StatusCode> {
+    pub(crate) fn fixed_error(&self) -> Option<StatusCode> {
+        self.fixed_status().filter(|status| status.as_u16() >= 400)
+    }
+
+    /// Returns the lowest status if all requests get fixed responses, also by entries of `upstreams`.
+    pub(crate) fn fixed_status(&self) -> Option<StatusCode> {
         match &self.action {
-            Action::Respond(fixed) if fixed.status.as_u16() >= 400 => Some(fixed.status),
+            Action::Respond(fixed) => Some(fixed.status),
+            Action::Forward(_) if !self.reaches_target() => {
+                let splits = self.spec().upstreams.iter();
+                let responses = splits
+                    .filter(|split| split.weight > 0)
+                    .filter_map(|split| split.respond.as_ref());
+                StatusCode::from_u16(responses.map(|fixed| fixed.status).min()?).ok()
+            }
             _ => None,
         }
     }

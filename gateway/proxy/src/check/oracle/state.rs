@@ -12,7 +12,7 @@ use model::route::Listener;
 use super::world::{
     CERTIFICATE, CREDENTIAL, IMPOSSIBLE, Needs, PATHS, Request, Rule, WITHIN_LIMIT, World,
 };
-use crate::plan::{Action, Plan, paths::Unrouted};
+use crate::plan::{Plan, paths::Unrouted};
 
 pub(super) const SHARES_RESPECT_CASE: &str = "the shares of teams respect case";
 pub(super) const SLASH_MATTERS: &str =
@@ -80,7 +80,7 @@ impl State {
         Ok(Outcome {
             rule,
             needs,
-            reaches_target: matches!(matched.route.action, Action::Forward(_)),
+            reaches_target: rule.status == 200,
             is_respelled: !self.fits(rule, request),
         })
     }

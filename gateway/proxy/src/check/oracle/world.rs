@@ -209,6 +209,9 @@ impl Rule {
         match self.status {
             200 => spec["upstream"] = json!("u"),
             302 => spec["redirect"] = json!({"host": "elsewhere"}),
+            status if self.name.ends_with('1') => {
+                spec["upstreams"] = json!([{"respond": {"status": status}}]);
+            }
             status => spec["respond"] = json!({"status": status}),
         }
         if self.needs_header {
