@@ -15,7 +15,10 @@ config:
     zip: {type: compress}
     once: {type: rate-limit, by: {expression: request.path}, limit: {requests: 1, per: 1h}}
     rules: {type: authorize, deny: [{when: "request.path.matches('^/(v1|v2)/admin')"}]}
+    closed: {type: ip, allow: [192.0.2.0/24]}
     names: {type: authorize, deny: [{when: "request.params.name == 'root'"}]}
+  requirements:
+    press: {for: [/press], except: [/press/public], policies: [closed]}
   routes:
     site: {match: [{methods: [GET, HEAD]}], policies: [small], upstream: site}
     capitals: {match: [{path: {prefix: /api/Users}, methods: [GET]}], policies: [keys], upstream: api}
@@ -52,6 +55,7 @@ config:
     hidden: {match: [{path: {prefix: /h}}], policies: [hide], upstream: site}
     uploads: {match: [{path: {template: "/h/up/{rest...}"}}], policies: [small], upstream: site}
     v1-uploads: {match: [{path: {prefix: /v1/up}}], policies: [rules, small], upstream: api}
+    press: {match: [{path: {prefix: /press/Public}}], policies: [small, once], upstream: api}
 steps:
   - {send: GET /files/a/b, expect: {status: 401}}
   - {send: GET /blog/drafts/, expect: {status: 401}}
@@ -63,6 +67,7 @@ steps:
   - {send: GET /users/1/, expect: {status: 401}}
   - {send: GET /de/orders/7/, expect: {status: 401}}
   - {send: GET /admin, expect: {status: 401}}
+  - {send: GET /press/public/a, expect: {status: 403, seen: []}}
   # An honest client is served, and a target that the open route lacks gets the route's case.
   - send: GET /api/users/Bob%40x
     headers: {x-api-key: <key.alice>}

@@ -141,7 +141,9 @@ impl Plan {
         if served.is_respelled
             && let Some(proper) = self.path_for_other_target(routed.matched, served, &path)
         {
-            return Ok((served, proper.into()));
+            // The target gets this spelling, so its requirements hold too.
+            let exempt = served.exempt & served.with_exemptions(head.host, &proper)?.exempt;
+            return Ok((Matched { exempt, ..served }, proper.into()));
         }
         Ok((served, path))
     }
