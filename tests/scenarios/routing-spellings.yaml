@@ -11,7 +11,9 @@ config:
     keys: {type: api-key}
     nobody: {type: ip, allow: [192.0.2.0/24]}
     small: {type: body-limit, max: 1KiB}
-    hide: {type: transform, response: {headers: {set: {x-hidden: "1"}}}}
+    hide: {type: transform, response: {headers: {set: {x-hidden: "1"}, remove: [server]}}}
+    frames: {type: transform, response: {headers: {set: {x-frame-options: DENY}}}}
+    no-trace: {type: authorize, deny: [{methods: [TRACE]}]}
     zip: {type: compress}
     once: {type: rate-limit, by: {expression: request.path}, limit: {requests: 1, per: 1h}}
     rules: {type: authorize, deny: [{when: "request.path.matches('^/(v1|v2)/admin')"}]}
@@ -56,6 +58,8 @@ config:
     uploads: {match: [{path: {template: "/h/up/{rest...}"}}], policies: [small], upstream: site}
     v1-uploads: {match: [{path: {prefix: /v1/up}}], policies: [rules, small], upstream: api}
     press: {match: [{path: {prefix: /press/Public}}], policies: [small, once], upstream: api}
+    shop: {match: [{path: {prefix: /shop}}], policies: [frames, no-trace], upstream: site}
+    cart: {match: [{path: {exact: /shop/cart}}], policies: [keys, no-trace], upstream: site}
 steps:
   - {send: GET /files/a/b, expect: {status: 401}}
   - {send: GET /blog/drafts/, expect: {status: 401}}
@@ -78,6 +82,9 @@ steps:
   - send: GET /de/orders/7/
     headers: {x-api-key: <key.alice>}
     expect: {seen: [{origin: api, target: /o/7}]}
+  - send: GET /shop/cart/
+    headers: {x-api-key: <key.alice>}
+    expect: {seen: [{origin: site, target: /shop/cart/}]}
   # These spellings have no protection.
   - {send: GET /Docs/a, expect: {body: site}}
   - {send: GET /api/users/new, expect: {body: site}}

@@ -100,6 +100,9 @@ pub struct Declaration {
     /// True if the policy checks or changes the method, the path, the query or the body. `apply`
     /// warns if another policy lets clients send the same request in a form that bypasses this one.
     pub reads_content: bool,
+    /// True if the policy reads the path only if `variables` has it. Another spelling of a path is
+    /// then not refused for this policy's sake.
+    pub reads_path_only_in_expressions: bool,
     /// How the policy finds query parameters and members of the body.
     pub field_names: FieldNames,
     /// The size above which the policy refuses request bodies. Policies that decide by the body

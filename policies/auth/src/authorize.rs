@@ -427,6 +427,7 @@ impl Policy for Authorize {
             denies_by,
             variables,
             reads_content,
+            reads_path_only_in_expressions: true,
             field_names,
             ..Declaration::complete()
         }

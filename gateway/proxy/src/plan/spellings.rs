@@ -67,20 +67,22 @@ impl Plan {
     }
 
     /// True if a request would get past a protection of `matched` on the route `guard`. For a strict
-    /// target, the two spellings are different pages. Only the limits of `guard` may replace those
-    /// that `matched` lists.
+    /// target, the two spellings are different pages. Only the limits and response headers of
+    /// `guard` may replace those that `matched` lists.
     fn needs_own_route(&self, matched: Matched<'_>, guard: Matched<'_>) -> bool {
         let kinds = PolicyKinds::new(&self.catalog, &self.config);
-        let is_own_limit = |name: &Name| {
-            matches!(
+        let is_replaceable = |name: &Name| {
+            let is_limit = matches!(
                 kinds.enforcing_stage(name),
                 Some(Stage::Limit | Stage::Forward)
-            ) && matched.route.spec().policies.contains(name)
+            );
+            (is_limit || self.only_sets_response_headers(name))
+                && matched.route.spec().policies.contains(name)
         };
         let mut lost = self.avoided(matched, guard).filter_map(|lost| lost.policy);
         // On the guard's route, such a policy would see another path than the target.
         let decides_by_path = |name| self.decides_access(name) && self.may_read_path(name);
-        lost.any(|name| !is_own_limit(name))
+        lost.any(|name| !is_replaceable(name))
             || (guard.route.reaches_target() && matched.policies().any(decides_by_path))
     }
 
@@ -90,11 +92,27 @@ impl Plan {
             .is_some_and(|stage| stage.controls_access() || stage == Stage::Process)
     }
 
+    /// True if a policy neither refuses nor hides anything.
+    fn only_sets_response_headers(&self, name: &Name) -> bool {
+        let kind = PolicyKinds::new(&self.catalog, &self.config).get(name);
+        let Some((kind, policy)) = kind.zip(self.policies.get(name)) else {
+            return false;
+        };
+        let declaration = policy.declaration();
+        let mut removed = declaration.removed_response_headers.iter();
+        !kind.protects
+            && !declaration.response_headers.is_empty()
+            && !declaration.reads_content
+            && !declaration.changes_response_body
+            && !declaration.changes_status
+            && removed.all(|header| declaration.response_headers.contains(header))
+    }
+
     fn may_read_path(&self, policy: &Name) -> bool {
         self.policies.get(policy).is_some_and(|policy| {
             let declaration = policy.declaration();
             let mut variables = declaration.variables.iter();
-            declaration.reads_content
+            (declaration.reads_content && !declaration.reads_path_only_in_expressions)
                 || declaration.delegates_authentication
                 || policy.stage == Stage::Process
                 || variables.any(|name| matches!(name.as_str(), "request.path" | "request.params"))
