@@ -60,6 +60,8 @@ config:
     press: {match: [{path: {prefix: /press/Public}}], policies: [small, once], upstream: api}
     shop: {match: [{path: {prefix: /shop}}], policies: [frames, no-trace], upstream: site}
     cart: {match: [{path: {exact: /shop/cart}}], policies: [keys, no-trace], upstream: site}
+    teams: {hosts: [a.example], match: [{path: {template: "/Teams/{id}"}}], upstream: site}
+    root-team: {match: [{path: {exact: /teams/root}}], respond: {status: 403}}
 steps:
   - {send: GET /files/a/b, expect: {status: 401}}
   - {send: GET /blog/drafts/, expect: {status: 401}}
@@ -72,6 +74,7 @@ steps:
   - {send: GET /de/orders/7/, expect: {status: 401}}
   - {send: GET /admin, expect: {status: 401}}
   - {send: GET /press/public/a, expect: {status: 403, seen: []}}
+  - {send: GET /Teams/root/, host: a.example, expect: {status: 403}}
   # An honest client is served, and a target that the open route lacks gets the route's case.
   - send: GET /api/users/Bob%40x
     headers: {x-api-key: <key.alice>}

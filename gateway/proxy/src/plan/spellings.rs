@@ -174,24 +174,22 @@ impl Plan {
         }
 
         let mut others = self.other_cases(head, matched, reading);
-        let sent = head.path;
-        if let Some(path) = &path::to_lower_case(sent) {
-            let specific = self.more_specific_routes(&Head { path, ..*head }, matched, reading);
-            others.extend(
-                specific
-                    .into_iter()
-                    .filter(|other| !other.pattern().matches(sent)),
-            );
-        }
+        others.extend(self.more_specific_cases(head, matched, reading));
 
+        let sent = head.path;
         let has_slash = sent.ends_with('/');
         if (has_slash || self.router.protects_final_slash())
             && let Some(path) = &path::toggle_final_slash(head.path)
         {
             let head = Head { path, ..*head };
             let mut toggled = self.other_cases(&head, matched, reading);
-            toggled.extend(self.other_route(&head, matched, reading));
-            let specific = self.more_specific_routes(&head, matched, reading);
+            if let Some(other) = self.other_route(&head, matched, reading) {
+                toggled.push(other);
+                toggled.extend(self.more_specific_cases(&head, other, reading));
+            }
+            let mut specific = self.more_specific_routes(&head, matched, reading);
+            // In lower case, the path may belong to another team.
+            specific.extend(self.more_specific_cases(&head, matched, reading));
             toggled.extend(
                 specific
                     .into_iter()
@@ -217,6 +215,21 @@ impl Plan {
                     && head.path.starts_with(share.prefix)
                     && HostPattern::new(share.host).contains(head.host)
             })
+    }
+
+    /// Returns the [`Self::more_specific_routes`] of the path in lower case.
+    fn more_specific_cases(
+        &self,
+        head: &Head<'_>,
+        matched: Matched<'_>,
+        reading: &Reading,
+    ) -> Vec<Matched<'_>> {
+        let Some(path) = &path::to_lower_case(head.path) else {
+            return Vec::new();
+        };
+        let mut others = self.more_specific_routes(&Head { path, ..*head }, matched, reading);
+        others.retain(|other| !other.pattern().matches(head.path));
+        others
     }
 
     /// Returns the routes that name a spelling which the more general pattern of `matched` lacks.

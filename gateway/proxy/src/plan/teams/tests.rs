@@ -299,3 +299,17 @@ fn a_team_explains_only_its_own_requests_and_routes() {
         Some("the request belongs to team pay")
     );
 }
+
+#[test]
+fn a_team_protects_a_path_in_another_case_and_with_a_slash() {
+    let upstream = json!({"targets": [{"address": "a:1"}]});
+    let open = json!({"match": [{"path": {"regex": ".*/old/.*"}}], "upstream": "u"});
+    let closed = json!({"match": [{"path": {"exact": "/pay/old"}}], "respond": {"status": 403}});
+    let plan = plan_with(&[
+        put(Kind::Upstream, "u", &upstream),
+        put(Kind::Route, "open", &open),
+        put(Kind::Route, "pay.closed", &closed),
+    ]);
+    let route = plan.explain(&get("api.example/PAY/old/")).route;
+    assert_eq!(route.unwrap().as_str(), "pay.closed");
+}
