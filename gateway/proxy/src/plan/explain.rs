@@ -67,6 +67,20 @@ impl Plan {
         self.explain_for(request, Role::Operator, &Scope::ALL)
     }
 
+    /// Names the routes that claim a spelling of a path, if there are any.
+    fn describe_dispute(&self, head: &Head<'_>, scope: &Scope) -> Option<String> {
+        let matched = self.route(head)?;
+        let others = self.other_spellings(head, matched, &Reading::default());
+        let guard = others
+            .into_iter()
+            .find(|other| self.has_more_protections(*other, matched))?;
+        let [own, guard] = [matched, guard].map(|one| visible_name(&one.route.name, scope));
+        Some(format!(
+            ". Route {own} matches this spelling, and route {guard} protects another one. Give \
+             route {guard} the policies of route {own}, or a match for this spelling"
+        ))
+    }
+
     /// Like [`explain`](Self::explain), but hides config values that this role may not see, and
     /// the routes outside the scope.
     pub(crate) fn explain_for(
@@ -98,7 +112,11 @@ impl Plan {
                 path::normalise(sent_path).unwrap_or(Cow::Borrowed(sent_path)),
             ),
             Err(refused) => {
-                explanation.refused = Some(refused.to_string());
+                let mut text = refused.to_string();
+                if refused == Unrouted::Guarded {
+                    text.extend(self.describe_dispute(&parsed.head(), scope));
+                }
+                explanation.refused = Some(text);
                 explanation.reason = Some(Reason::Invalid.as_str().to_owned());
                 return explanation;
             }

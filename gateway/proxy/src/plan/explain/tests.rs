@@ -1,8 +1,10 @@
 //! Tests of the explanation of routing decisions.
 
 use model::{Config, Kind, Name, Revision, config::StoredObject};
+use serde_json::json;
 
 use super::*;
+use crate::plan::testing::put;
 
 fn plan(routes: &[(&str, &str)]) -> Plan {
     let mut config = Config::default();
@@ -263,5 +265,25 @@ fn a_target_has_the_same_limit_as_on_the_proxy() {
     assert_eq!(
         explanation.reason.as_deref(),
         Some(Reason::TargetTooLong.as_str())
+    );
+}
+
+#[test]
+fn a_disputed_spelling_is_explained_with_both_routes() {
+    let route = |policy: &str, prefix: &str| {
+        let matcher = json!({"path": {"prefix": prefix}});
+        json!({"match": [matcher], "policies": [policy], "upstream": "u"})
+    };
+    let config = plan(&[]).config().with_ops(&[
+        put(Kind::Policy, "keys", &json!({"type": "api-key"})),
+        put(Kind::Policy, "basic", &json!({"type": "basic"})),
+        put(Kind::Route, "site", &route("basic", "/")),
+        put(Kind::Route, "admin", &route("keys", "/admin")),
+    ]);
+    let plan = Plan::empty().install(&config).unwrap();
+    let refused = explain_url(&plan, "http://a/Admin").refused.unwrap();
+    assert!(
+        refused.contains("Route site matches this spelling, and route admin protects another"),
+        "{refused}"
     );
 }
