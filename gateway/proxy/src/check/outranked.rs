@@ -149,7 +149,8 @@ fn describe(
         ),
         _ => (
             "does not refuse it".to_owned(),
-            "make the refusing route more specific, or narrow the other route",
+            "make the refusing route more specific, or narrow the other route. To close paths on \
+             all routes, require a policy of type authorize",
         ),
     };
     let spelling = if claim.path().matches(head.path) {
