@@ -12,8 +12,8 @@ use clap::Args;
 use model::{
     Kind, Name,
     api::{
-        Apply, ApplyRequest, CommonParameters, ListObjects, LossCause, NoBody, Object, ObjectSpec,
-        PutObject, WriteResult,
+        Apply, ApplyRequest, CommonParameters, ListObjects, LossCause, LossKind, NoBody, Object,
+        ObjectSpec, PutObject, WriteResult,
     },
     owner::team_prefix,
 };
@@ -539,8 +539,15 @@ impl<S: Spec> Writer<'_, S> {
             .unprotected
             .iter()
             .filter(|loss| loss.cause == LossCause::Change)
-            .flat_map(|loss| &loss.policies)
-            .all(|policy| self.options.fields.disables(policy));
+            .all(|loss| match loss.kind {
+                LossKind::Policy => {
+                    let mut policies = loss.policies.iter();
+                    policies.all(|policy| self.options.fields.disables(policy))
+                }
+                // The options have replaced the response of this route.
+                LossKind::Refusal => loss.from == loss.to,
+                LossKind::Mtls | LossKind::Unknown => false,
+            });
         if is_intended {
             return Ok(true);
         }

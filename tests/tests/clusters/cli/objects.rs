@@ -129,8 +129,10 @@ fn options_that_drop_a_protection_need_a_confirmation() {
     gwctl.must("route add all --respond 200");
     gwctl.must("route add books --host books.example --policy keys --respond 200");
     gwctl.must("requirement add staff --policy keys --for www.example/admin");
+    gwctl.must("route add closed --path /internal --respond 403");
 
     let before = gwctl.json("export");
+    gwctl.fails("route set closed --path /other", 2, "loses a fixed refusal");
     for command in [
         "route set books --policy small",
         "route set books --policy small --to http://10.0.0.1:80",
