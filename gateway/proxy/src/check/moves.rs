@@ -1,11 +1,12 @@
 //! Finds the requests that had a protection before a change, and are served without it afterwards.
 //!
-//! Between two claims that the change keeps, no request moves. So a loss needs a kept claim with
-//! weaker protections, a claim that is *gone*, or a claim that is *added*.
+//! A loss needs a kept claim with weaker protections, a claim that is *gone*, or a claim that is
+//! *added*. Such a claim can also move the other spellings of its paths between two further routes,
+//! so each request is tried in all its spellings.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use gateway_core::message::{matcher::Head, pattern::PathPattern};
+use gateway_core::message::{matcher::Head, path, pattern::PathPattern};
 use model::{Config, HostPattern, Name, api::Unprotected, objects::Diff, requirement::Share};
 
 use super::{
@@ -17,6 +18,9 @@ use super::{
     search::{Attempt, Search},
 };
 use crate::plan::{CompiledRoute, Plan};
+
+/// The losses in the other spellings of the requests that a search has tried, by their two routes.
+type NearbyLosses = BTreeMap<[Name; 2], Unprotected>;
 
 /// The claims that a change touches.
 pub(super) struct Moves<'p> {
@@ -119,9 +123,10 @@ impl<'p> Moves<'p> {
         };
         let mut losses = Vec::new();
         let mut pairs = BTreeSet::new();
+        let mut nearby = NearbyLosses::new();
         let mut compare = |from: &Claim<'p>, to: &Claim<'p>| {
             if pairs.len() < PAIRS_MAX
-                && let Some(loss) = self.find_loss(from, to, &search)
+                && let Some(loss) = self.find_loss(from, to, &search, &mut nearby)
             {
                 pairs.insert([&from.route.name, &to.route.name]);
                 losses.push(loss);
@@ -158,6 +163,8 @@ impl<'p> Moves<'p> {
             }
         }
 
+        nearby.retain(|[from, to], _| !pairs.contains(&[from, to]));
+        losses.extend(nearby.into_values());
         losses.extend(search.unfinished().as_ref().map(losses::unfinished));
         losses
     }
@@ -168,33 +175,26 @@ impl<'p> Moves<'p> {
         from: &Claim<'p>,
         to: &Claim<'p>,
         search: &Search<'_>,
+        nearby: &mut NearbyLosses,
     ) -> Option<Unprotected> {
         let Self { old, new, .. } = *self;
-        let find = |to: &Claim<'p>| {
-            // A third route may serve the requests of `to` as other spellings of its own paths.
-            let mut respelled = None;
+        let mut find = |to: &Claim<'p>| {
             let mut attempt = |head: &Head<'_>| {
+                self.compare_spellings(head, [from, to], nearby);
                 old.plan.if_routed_to(from, head, |guarded| {
-                    let guarded = old.routed(head.host, guarded);
-                    let loss = |open| guarded.loss_with_example(new.routed(head.host, open), head);
-                    let attempt = new.plan.if_routed_to(to, head, |open| {
-                        loss(open).map_or(Attempt::Missed, Attempt::Found)
-                    });
-                    if let Attempt::TakenBy(third) = attempt
-                        && third.is_respelled
-                        && respelled.is_none()
-                    {
-                        respelled = loss(third);
-                    }
-                    attempt
+                    new.plan.if_routed_to(to, head, |open| {
+                        old.routed(head.host, guarded)
+                            .loss_with_example(new.routed(head.host, open), head)
+                            .map_or(Attempt::Missed, Attempt::Found)
+                    })
                 })
             };
             // A protected route also serves the other spellings of its paths.
-            let mut found = search.find(from, Spelling::Any, to, &mut attempt);
+            let found = search.find(from, Spelling::Any, to, &mut attempt);
             if found.is_none() && to.route.may_protect() {
-                found = search.find(to, Spelling::Any, from, attempt);
+                return search.find(to, Spelling::Any, from, attempt);
             }
-            found.or(respelled)
+            found
         };
 
         // Most pairs lose nothing, whichever of their partial requirements hold for a request.
@@ -218,6 +218,39 @@ impl<'p> Moves<'p> {
         self.opened_hosts
             .iter()
             .find_map(|host| find(&to.on_hosts(host)?))
+    }
+
+    /// Routes all spellings of a request by both configs, and adds their losses to `nearby`.
+    fn compare_spellings(
+        &self,
+        head: &Head<'_>,
+        claims: [&Claim<'_>; 2],
+        nearby: &mut NearbyLosses,
+    ) {
+        let mut paths = BTreeSet::from([head.path.to_owned()]);
+        paths.extend(path::to_lower_case(head.path));
+        paths.extend(
+            claims
+                .iter()
+                .filter_map(|claim| claim.path().proper_spelling(head.path)),
+        );
+        let toggled = paths
+            .iter()
+            .filter_map(|path| path::toggle_final_slash(path));
+        paths.extend(Vec::from_iter(toggled));
+
+        for path in &paths {
+            let head = &Head { path, ..*head };
+            let [Some(guarded), Some(open)] = [self.old, self.new]
+                .map(|view| Some(view.routed(head.host, view.plan.matched(head)?)))
+            else {
+                continue;
+            };
+            if let Some(loss) = guarded.loss_with_example(open, head) {
+                let pair = [loss.from.clone(), loss.to.clone()];
+                nearby.entry(pair).or_insert(loss);
+            }
+        }
     }
 }
 

@@ -262,8 +262,9 @@ impl<'c> Search<'c> {
                 if let Attempt::TakenBy(other) = result
                     && let Some(spec) = other.route.spec().matches.get(other.index)
                 {
-                    may_depend_on_method
-                        .update(|known| known || other.is_respelled || !spec.methods.is_empty());
+                    if is_other_spelling(other, head.path) || !spec.methods.is_empty() {
+                        may_depend_on_method.set(true);
+                    }
                     for variant in conditions.missing(spec) {
                         if !variants.contains(&variant) {
                             variants.push(variant);

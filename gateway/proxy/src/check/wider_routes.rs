@@ -6,6 +6,7 @@ use gateway_core::message::matcher::Head;
 use model::{
     HostPattern,
     api::{LossCause, Unprotected},
+    route::Scheme,
 };
 use policy::Stage;
 
@@ -77,7 +78,9 @@ fn authenticates(view: &View<'_>, matched: Matched<'_>) -> bool {
 /// Returns a host with mTLS on which the claim gets a request.
 fn find_mtls_host(view: &View<'_>, claim: &Claim<'_>, search: &Search<'_>) -> Option<String> {
     search.find(claim, Spelling::Exact, claim, |head| {
-        if !view.requires_certificate(head.host) {
+        // The host refuses plain HTTP, so no route relies on its mTLS there.
+        let is_plain = head.arrival.scheme(head.headers) == Scheme::Http;
+        if is_plain || !view.requires_certificate(head.host) {
             return Attempt::Missed;
         }
         view.plan

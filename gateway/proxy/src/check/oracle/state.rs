@@ -48,26 +48,9 @@ pub(super) type Gap<'s> = (&'s str, Option<&'s str>);
 
 impl State {
     pub(super) fn send(&self, request: Request<'_>) -> Result<Outcome<'_>, Unrouted> {
-        let mut headers = HeaderMap::new();
-        if request.has_header {
-            headers.insert("x-h", HeaderValue::from_static("1"));
-        }
-        let head = Head {
-            method: &request.method.parse().unwrap(),
-            host: request.host,
-            path: request.path,
-            query: None,
-            headers: &headers,
-            arrival: Arrival {
-                listener: if request.is_plain {
-                    Listener::Proxy
-                } else {
-                    Listener::ProxyTls
-                },
-                ..Arrival::PLAIN
-            },
-        };
-        let (matched, _) = self.plan.find(&head, head.path, &mut Reading::default())?;
+        let (matched, _) = with_head(request, |head| {
+            self.plan.find(head, request.path, &mut Reading::default())
+        })?;
 
         let rule = self.rule(matched.route.name.as_str()).unwrap();
         let mut needs = self.world.stated_needs(rule) & IMPOSSIBLE;
@@ -136,8 +119,13 @@ impl State {
             .peekable();
         own.peek().is_some()
             && own.all(|path| {
-                self.send(Request { path, ..request })
-                    .is_ok_and(|winner| winner.rule.name != rule.name)
+                let request = Request { path, ..request };
+                match self.send(request) {
+                    Ok(winner) => winner.rule.name != rule.name,
+                    // Two other routes dispute the path.
+                    Err(_) => with_head(request, |head| self.plan.route(head))
+                        .is_some_and(|winner| winner.route.name.as_str() != rule.name),
+                }
             })
     }
 
@@ -224,6 +212,29 @@ impl State {
         }
         gaps
     }
+}
+
+fn with_head<T>(request: Request<'_>, action: impl FnOnce(&Head<'_>) -> T) -> T {
+    let mut headers = HeaderMap::new();
+    if request.has_header {
+        headers.insert("x-h", HeaderValue::from_static("1"));
+    }
+    let head = Head {
+        method: &request.method.parse().unwrap(),
+        host: request.host,
+        path: request.path,
+        query: None,
+        headers: &headers,
+        arrival: Arrival {
+            listener: if request.is_plain {
+                Listener::Proxy
+            } else {
+                Listener::ProxyTls
+            },
+            ..Arrival::PLAIN
+        },
+    };
+    action(&head)
 }
 
 fn toggle_slash(path: &str) -> String {
