@@ -3,6 +3,8 @@
 //! A *writer* is a part of a route that changes messages: the route's own fields, one of its
 //! policies, or one of its upstreams. A [`Declaration`] describes each writer.
 
+mod writers;
+
 use std::{
     cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
@@ -10,20 +12,14 @@ use std::{
 
 use expression::Spelling;
 use gateway_core::{
-    message::{
-        headers::{is_reserved, is_same_in_any_spelling},
-        query_edit,
-    },
+    message::headers::{is_reserved, is_same_in_any_spelling},
     support::violations::Violations,
 };
 use http::{HeaderName, header};
-use model::{
-    Config, Kind, Name, Op, Owner, Route, Upstream,
-    route::{HeaderChanges, PathRewrite},
-    template,
-};
+use model::{Config, Kind, Name, Op, Owner, Route};
 use policy::{CONSUMER_HEADER, Declaration, Stage, caller::CallerFact, host::GroupedPolicy};
 
+use self::writers::{declare_route, declare_upstream};
 use crate::{check::affected::Affected, plan::route::PolicyKinds};
 
 /// A writer that changes the same part of a message as a required policy, and can win.
@@ -375,93 +371,6 @@ fn has_header(headers: &[HeaderName], header: &HeaderName) -> bool {
     headers
         .iter()
         .any(|other| is_same_in_any_spelling(other, header))
-}
-
-/// Declares the changes in the fields of a route, and of its splits, mirrors and steps.
-fn declare_route(route: &Route) -> Declaration {
-    let mut declaration = Declaration::default();
-    let splits = route
-        .upstreams
-        .iter()
-        .map(|split| (&*split.request, &*split.response));
-    for (request, response) in splits.chain([(&*route.request, &*route.response)]) {
-        declare_header_changes(&mut declaration, &request.headers);
-
-        let query = &request.query;
-        let parameters = query
-            .set
-            .keys()
-            .chain(query.add.keys())
-            .chain(&query.remove);
-        declaration.changed_parameters.extend(parameters.cloned());
-        if let Some(PathRewrite::Full(path)) = &request.path
-            && let Some(query) = template::split_query(path).query
-        {
-            let names = query.split('&').map(query_edit::name);
-            declaration
-                .changed_parameters
-                .extend(names.map(String::from));
-        }
-
-        let headers = &response.headers;
-        let written = headers.set.keys().chain(headers.add.keys());
-        declaration.response_headers.extend(parse_headers(written));
-        declaration
-            .removed_response_headers
-            .extend(parse_headers(&headers.remove));
-    }
-
-    for mirror in &route.mirror {
-        declare_header_changes(&mut declaration, &mirror.request.headers);
-    }
-    for step in route
-        .compose
-        .iter()
-        .flat_map(|compose| compose.steps.values())
-    {
-        declare_replaced(&mut declaration, &parse_headers(step.headers.keys()));
-        declaration
-            .changed_parameters
-            .extend(step.query.keys().cloned());
-        declaration.changes_request_body |= step.body.as_ref().is_some_and(|body| body != "body");
-        declaration.changes_response_body = true;
-    }
-    declaration
-}
-
-fn declare_upstream(upstream: &Upstream) -> Declaration {
-    let mut declaration = Declaration::default();
-    declare_replaced(&mut declaration, &parse_headers(upstream.headers.keys()));
-    if upstream.token.is_some() {
-        declare_replaced(&mut declaration, &[header::AUTHORIZATION]);
-    }
-    declaration
-}
-
-fn declare_header_changes(declaration: &mut Declaration, changes: &HeaderChanges) {
-    // Many targets read only one value of a header, so an added value can replace the first.
-    let written = changes.set.keys().chain(changes.add.keys());
-    declare_replaced(declaration, &parse_headers(written));
-    declaration
-        .removed_request_headers
-        .extend(parse_headers(&changes.remove));
-}
-
-fn declare_replaced(declaration: &mut Declaration, headers: &[HeaderName]) {
-    declaration
-        .written_request_headers
-        .extend_from_slice(headers);
-    declaration
-        .removed_request_headers
-        .extend_from_slice(headers);
-}
-
-/// Skips invalid names, which other checks report.
-fn parse_headers<'n>(names: impl IntoIterator<Item = &'n String>) -> Vec<HeaderName> {
-    names
-        .into_iter()
-        .filter_map(|name| name.parse().ok())
-        .collect()
 }
 
 #[cfg(test)]
