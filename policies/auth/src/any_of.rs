@@ -178,6 +178,14 @@ fn merge_declarations(policies: &[Arc<CompiledPolicy>], otherwise: Otherwise) ->
             .iter()
             .flat_map(|member| member.identity_headers.clone())
             .collect(),
+        written_request_headers: members
+            .iter()
+            .flat_map(|member| member.written_request_headers.clone())
+            .collect(),
+        removed_request_headers: members
+            .iter()
+            .flat_map(|member| member.removed_request_headers.clone())
+            .collect(),
         is_complete: members
             .iter()
             .all(|member| member.is_complete && member.dependence == Dependence::None),

@@ -231,6 +231,10 @@ impl Policy for LoginPolicy {
     fn declare(&self) -> Declaration {
         let login = &self.0;
         let mut declaration = login.identity.declare(&login.sources);
+        if login.rules.forwards_token {
+            declaration.written_request_headers = vec![header::AUTHORIZATION];
+            declaration.removed_request_headers = vec![header::AUTHORIZATION];
+        }
         if let Some(mut claims) = login.rules.claims.clone() {
             claims.extend(always_stored_claims().map(str::to_owned));
             let name = login.identity.name().clone();

@@ -236,6 +236,10 @@ impl Policy for Transform {
             declaration.reads_content = true;
             declaration.field_names = request.field_names;
         }
+        if let Some(action) = self.soap.as_deref().and_then(SoapRequest::action_header) {
+            declaration.written_request_headers.push(action.clone());
+            declaration.removed_request_headers.push(action);
+        }
         if let Some(response) = &self.response {
             declaration.response_headers = response.written_headers().cloned().collect();
             declaration.removed_response_headers = response.removed_headers().to_vec();

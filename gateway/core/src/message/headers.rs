@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use super::reading::is_method_override;
 use crate::message::header_map::AppendLine;
 use protected::{STRUCTURAL_HEADERS, is_identity_header, is_protected, must_not_send};
-pub use protected::{Trust, is_reserved};
+pub use protected::{Trust, describes_certificate, is_reserved};
 pub use spelling::{
     has_prefix_in_any_spelling, has_punctuation, is_same_in_any_spelling, other_spellings,
     remove_spellings,

@@ -12,12 +12,15 @@ use std::{
 
 use expression::Spelling;
 use gateway_core::{
-    message::headers::{is_reserved, is_same_in_any_spelling},
+    message::headers::{describes_certificate, is_reserved, is_same_in_any_spelling},
     support::violations::Violations,
 };
 use http::{HeaderName, header};
 use model::{Config, Kind, Name, Op, Owner, Route};
-use policy::{CONSUMER_HEADER, Declaration, Stage, caller::CallerFact, host::GroupedPolicy};
+use policy::{
+    CONSUMER_HEADER, Declaration, Stage, caller::CallerFact, credential_source::CredentialSource,
+    host::GroupedPolicy,
+};
 
 use self::writers::{declare_route, declare_upstream};
 use crate::{check::affected::Affected, plan::route::PolicyKinds};
@@ -264,10 +267,12 @@ fn undone_by_policy(
 /// to a location where the policy does not look.
 fn undone_by_later(required: &GroupedPolicy, writer: &Declaration) -> BTreeSet<String> {
     let policy = required.declaration();
+    let checks_certificate = policy.credentials.contains(&CredentialSource::Certificate);
     let is_protected = |header: &HeaderName| {
         let is_consumer = is_same_in_any_spelling(header, CONSUMER_HEADER);
         has_header(&policy.identity_headers, header)
             || (required.stage == Stage::Authenticate && is_consumer)
+            || (checks_certificate && describes_certificate(header.as_str()))
             || (policy.changes_any_request_header && !is_reserved(header.as_str()))
     };
 

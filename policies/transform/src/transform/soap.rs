@@ -39,6 +39,11 @@ impl SoapRequest {
         })
     }
 
+    /// Returns the name of the header with the action, if the version has one.
+    pub(super) fn action_header(&self) -> Option<HeaderName> {
+        self.action.is_some().then_some(SOAP_ACTION)
+    }
+
     /// Changes the head of a request whose body has become an envelope.
     pub(super) fn prepare(&self, exchange: &mut Exchange<'_>) {
         exchange.new_method = Some(Method::POST);

@@ -124,6 +124,11 @@ pub fn is_reserved(name: &str) -> bool {
         || has_any_prefix(name, &PROTECTED_PREFIXES[..GATEWAY_PREFIX_COUNT])
 }
 
+/// True for a header in which the gateway describes the client's certificate, in any spelling.
+pub fn describes_certificate(name: &str) -> bool {
+    has_any_prefix(name, &["x-client-cert", "client-cert"])
+}
+
 /// True if the name begins with any of these prefixes, in any spelling.
 fn has_any_prefix(name: &str, prefixes: &[&str]) -> bool {
     prefixes

@@ -294,3 +294,40 @@ fn a_required_processor_closes_no_rule_from_kubernetes() {
     let found = warnings(&stored, &generated);
     assert!(found.contains("x-any") && !found.contains("500"), "{found}");
 }
+
+#[test]
+fn a_route_cannot_replace_the_headers_that_a_type_of_policy_implies() {
+    let login = json!({
+        "type": "login",
+        "issuer": "https://idp.example",
+        "client": {"id": "shop", "secret": "idp"},
+        "forward": "access_token",
+    });
+    let any = json!({"type": "any-of", "policies": ["mtls", "sso"]});
+    let soap = json!({"type": "soap", "action": "urn:a", "request": {"xml": {"root": "A"}}});
+    for (required, header, is_refused) in [
+        ("mtls", "x-client-cert-subject", true),
+        ("mtls", "client-cert", true),
+        ("any", "x_client_cert_names", true),
+        ("sso", "authorization", true),
+        ("any", "authorization", true),
+        ("soap", "soapaction", true),
+        ("mtls", "authorization", false),
+        ("keys", "x-client-cert-subject", false),
+    ] {
+        let stored = [
+            put(Kind::Secret, "idp", &json!({"value": "hush"})),
+            put(Kind::Policy, "mtls", &json!({"type": "client-certificate"})),
+            put(Kind::Policy, "sso", &login),
+            put(Kind::Policy, "any", &any),
+            put(Kind::Policy, "soap", &soap),
+            require(required),
+        ];
+        let found = errors(&stored, &route("pay.r", json!({"request": set(header)})));
+        assert_eq!(
+            found.contains("can undo"),
+            is_refused,
+            "{required} {header}: {found}"
+        );
+    }
+}
