@@ -80,6 +80,8 @@ pub struct Declaration {
     pub changes_any_response_header: bool,
     /// The query parameters that the policy sets, adds or removes.
     pub changed_parameters: Vec<String>,
+    /// The parameters among `changed_parameters` that the policy sets or adds.
+    pub written_parameters: Vec<String>,
     /// True if the policy can set, move or remove members of request bodies.
     pub changes_request_body: bool,
     /// True if the policy can set, move or remove members of response bodies.

@@ -232,6 +232,7 @@ impl Policy for Transform {
             declaration.written_request_headers = request.written_headers().cloned().collect();
             declaration.removed_request_headers = request.removed_headers().to_vec();
             declaration.changed_parameters = request.query.parameters().cloned().collect();
+            declaration.written_parameters = request.query.written().cloned().collect();
             declaration.changes_request_body = request.changes_body();
             declaration.reads_content = true;
             declaration.field_names = request.field_names;

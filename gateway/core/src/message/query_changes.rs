@@ -90,7 +90,12 @@ impl CompiledQuery {
 
     /// Returns the names of the parameters that are set, added or removed.
     pub fn parameters(&self) -> impl Iterator<Item = &String> {
-        self.added.iter().map(|(name, _)| name).chain(&self.removed)
+        self.written().chain(&self.removed)
+    }
+
+    /// Returns the names of the parameters that are set or added.
+    pub fn written(&self) -> impl Iterator<Item = &String> {
+        self.added.iter().map(|(name, _)| name)
     }
 
     /// Returns the variables that the expressions read.

@@ -12,38 +12,61 @@ use std::{
 
 use expression::Spelling;
 use gateway_core::{
-    message::headers::{describes_certificate, is_reserved, is_same_in_any_spelling},
+    message::headers::{
+        describes_certificate, is_for_every_target, is_reserved, is_same_in_any_spelling,
+    },
     support::violations::Violations,
 };
 use http::{HeaderName, header};
-use model::{Config, Kind, Name, Op, Owner, Route};
+use model::{Config, Kind, Name, Op, Owner, Route, compose::Step};
 use policy::{
     CONSUMER_HEADER, Declaration, Stage, caller::CallerFact, credential_source::CredentialSource,
     host::GroupedPolicy,
 };
 
-use self::writers::{declare_route, declare_upstream};
+use self::writers::{declare_route, declare_upstream, forwarding_template};
 use crate::{check::affected::Affected, plan::route::PolicyKinds};
 
-/// A writer that changes the same part of a message as a required policy, and can win.
+/// A writer that can undo a required policy.
 #[derive(PartialEq)]
 struct Conflict {
     required: Name,
     /// For example `its upstream orders`.
     writer: String,
-    /// For example `the request header x-consumer`.
-    part: String,
+    cause: Cause,
     /// False for a warning, as for a change that the platform has chosen: it owns the requirement.
     is_error: bool,
 }
 
+/// How a writer undoes a required policy.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Cause {
+    /// Both change this part, for example `the request header x-consumer`, and the writer can win.
+    Change(String),
+    /// A step does not send this header, which the policy writes.
+    MissingHeader(String),
+    /// A step does not send this query parameter, which the policy writes.
+    MissingParameter(String),
+}
+
 impl Conflict {
     fn describe(&self, config: &Config, name: &Name, route: &Route) -> String {
-        let Self { writer, part, .. } = self;
+        let writer = &self.writer;
         let required = config.policies_of(name, route).describe(&self.required);
+        let reason = match &self.cause {
+            Cause::Change(part) => format!("both can change {part}. Remove this change"),
+            Cause::MissingHeader(header) => {
+                format!("the step omits the request header {header}. Add it to the step's `send`")
+            }
+            Cause::MissingParameter(parameter) => format!(
+                "the step omits the query parameter {parameter}. Set it to \"{}\" in the step's \
+                 `query`",
+                forwarding_template(parameter)
+            ),
+        };
         format!(
-            "{writer} can undo policy {required}, because both can change {part}. Remove this \
-             change, or exempt the route's requests in the requirement's `except`"
+            "{writer} can undo policy {required}, because {reason}, or exempt the route's requests \
+             in the requirement's `except`"
         )
     }
 }
@@ -174,26 +197,31 @@ fn find_conflicts(affected: &Affected<'_>, name: &Name, route: &Route) -> Vec<Co
         // The data plane keeps the headers that the processor does change.
         let is_tolerated =
             is_platform(name) || (route.kubernetes.is_some() && is_processor(&required));
-        let mut report = |writer: String, part: String, is_platform_choice: bool| {
+        let mut report = |writer: String, cause: Cause, is_platform_choice: bool| {
             conflicts.push(Conflict {
                 required: required_name.clone(),
                 writer,
-                part,
+                cause,
                 is_error: !is_platform_choice && !is_tolerated,
             });
         };
 
-        for part in undone_by_later(&required, &fields) {
-            report("the route".to_owned(), part, false);
+        for cause in undone_by_later(&required, &fields) {
+            report("the route".to_owned(), cause, false);
+        }
+        for (step_name, step) in route.compose.iter().flat_map(|compose| &compose.steps) {
+            for cause in omitted_by_step(&required, step) {
+                report(format!("its step {step_name}"), cause, false);
+            }
         }
         for upstream in route.all_upstreams() {
             let Some(entry) = config.upstreams.get(upstream) else {
                 continue;
             };
-            for part in undone_by_later(&required, &declare_upstream(&entry.spec)) {
+            for cause in undone_by_later(&required, &declare_upstream(&entry.spec)) {
                 report(
                     format!("its upstream {upstream}"),
-                    part,
+                    cause,
                     is_platform(upstream),
                 );
             }
@@ -221,8 +249,8 @@ fn find_conflicts(affected: &Affected<'_>, name: &Name, route: &Route) -> Vec<Co
             // The route's owner can't choose the values that these policies write.
             let is_platform_choice =
                 is_platform(own_name) && (is_processor(&own) || own.stage == Stage::Authenticate);
-            for part in undone_by_policy(&required, &own, is_earlier) {
-                report(format!("its policy {own_name}"), part, is_platform_choice);
+            for cause in undone_by_policy(&required, &own, is_earlier) {
+                report(format!("its policy {own_name}"), cause, is_platform_choice);
             }
         }
     }
@@ -235,14 +263,16 @@ fn undone_by_policy(
     required: &GroupedPolicy,
     own: &GroupedPolicy,
     is_earlier: bool,
-) -> BTreeSet<String> {
+) -> BTreeSet<Cause> {
     let policy = required.declaration();
     let writer = own.declaration();
-    let mut parts = BTreeSet::new();
+    let mut causes = BTreeSet::new();
     if !is_earlier {
-        parts.extend(undone_by_later(required, writer));
+        causes.extend(undone_by_later(required, writer));
         if names_consumer(required) && names_consumer(own) {
-            parts.insert(format!("the request header {CONSUMER_HEADER}"));
+            causes.insert(Cause::Change(format!(
+                "the request header {CONSUMER_HEADER}"
+            )));
         }
     }
 
@@ -250,22 +280,47 @@ fn undone_by_policy(
     if is_earlier || matches!(required.stage, Stage::EarlyLimit | Stage::Limit) {
         for header in &policy.response_headers {
             if writer.removed_response_headers.contains(header) {
-                parts.insert(format!("the response header {header}"));
+                causes.insert(Cause::Change(format!("the response header {header}")));
             }
         }
         for header in &policy.removed_response_headers {
             if writer.changes_any_response_header || writer.response_headers.contains(header) {
-                parts.insert(format!("the response header {header}"));
+                causes.insert(Cause::Change(format!("the response header {header}")));
             }
         }
     }
-    parts
+    causes
+}
+
+/// Returns the headers and parameters that `required` writes for the target, and that a step does
+/// not send. Only transformations count: all steps get the caller's identity, and no step needs to
+/// get a credential.
+fn omitted_by_step(required: &GroupedPolicy, step: &Step) -> BTreeSet<Cause> {
+    let mut causes = BTreeSet::new();
+    if required.stage != Stage::Transform {
+        return causes;
+    }
+
+    let policy = required.declaration();
+    for header in &policy.written_request_headers {
+        let is_sent = step.send.iter().any(|sent| header == sent.as_str());
+        if !is_sent && !is_for_every_target(header) {
+            causes.insert(Cause::MissingHeader(header.to_string()));
+        }
+    }
+    for parameter in &policy.written_parameters {
+        // Another value than the policy's is reported as a change.
+        if !step.query.contains_key(parameter) {
+            causes.insert(Cause::MissingParameter(parameter.clone()));
+        }
+    }
+    causes
 }
 
 /// Describes the changes of `required` that a writer between the policy and the target can undo.
 /// Such a writer has the last word on the request. It can also move a member of the response body
 /// to a location where the policy does not look.
-fn undone_by_later(required: &GroupedPolicy, writer: &Declaration) -> BTreeSet<String> {
+fn undone_by_later(required: &GroupedPolicy, writer: &Declaration) -> BTreeSet<Cause> {
     let policy = required.declaration();
     let checks_certificate = policy.credentials.contains(&CredentialSource::Certificate);
     let is_protected = |header: &HeaderName| {
@@ -323,7 +378,7 @@ fn undone_by_later(required: &GroupedPolicy, writer: &Declaration) -> BTreeSet<S
         }
     }
     parts.extend(changed_inputs(policy, writer));
-    parts
+    parts.into_iter().map(Cause::Change).collect()
 }
 
 /// Describes the parts of a response that `writer` changes before `policy` decides by them.

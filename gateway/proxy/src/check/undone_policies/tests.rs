@@ -331,3 +331,24 @@ fn a_route_cannot_replace_the_headers_that_a_type_of_policy_implies() {
         );
     }
 }
+
+#[test]
+fn a_step_must_send_what_a_required_transform_writes() {
+    let query = |t: &str| json!({"query": {"t": t, "t_id": "{request.query.t_id}"}});
+    for (required, mut step, expected) in [
+        ("zone", json!({}), "omits the request header x-zone"),
+        ("zone", json!({"send": ["X-Zone"]}), ""),
+        ("query", json!({}), "Set it to \"{request.query['t']}\""),
+        ("query", query("b"), "change the query parameter t."),
+        ("query", query("{request.query['t']}"), ""),
+        ("clean", json!({}), ""),
+        ("staff", json!({}), ""),
+        ("id", json!({}), ""),
+    ] {
+        step["upstream"] = json!("pay.u");
+        let composed = route("pay.r", json!({"compose": {"steps": {"a": step}}}));
+        let found = errors(&[require(required)], &composed);
+        assert!(found.contains(expected), "{required}: {found}");
+        assert_eq!(found.is_empty(), expected.is_empty(), "{required}: {found}");
+    }
+}

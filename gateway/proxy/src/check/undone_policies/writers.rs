@@ -3,7 +3,7 @@
 use gateway_core::message::query_edit;
 use http::{HeaderName, header};
 use model::{
-    Route, Upstream,
+    Route, TextOrSecret, Upstream,
     route::{HeaderChanges, PathRewrite},
     template,
 };
@@ -52,13 +52,33 @@ pub(super) fn declare_route(route: &Route) -> Declaration {
         .flat_map(|compose| compose.steps.values())
     {
         declare_replaced(&mut declaration, &parse_headers(step.headers.keys()));
-        declaration
-            .changed_parameters
-            .extend(step.query.keys().cloned());
+        for (name, value) in &step.query {
+            if !forwards_parameter(name, value) {
+                declaration.changed_parameters.push(name.clone());
+            }
+        }
         declaration.changes_request_body |= step.body.as_ref().is_some_and(|body| body != "body");
         declaration.changes_response_body = true;
     }
     declaration
+}
+
+/// Returns the value with which a step passes on a parameter as the policies have left it.
+pub(super) fn forwarding_template(parameter: &str) -> String {
+    format!("{{request.query['{parameter}']}}")
+}
+
+/// True if a step's parameter has the value that the policies have left in the request.
+fn forwards_parameter(name: &str, value: &TextOrSecret) -> bool {
+    let TextOrSecret::Text(text) = value else {
+        return false;
+    };
+    // After a dot, a name such as `a-b` would be another expression.
+    let is_identifier = name
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    *text == forwarding_template(name)
+        || (is_identifier && *text == format!("{{request.query.{name}}}"))
 }
 
 pub(super) fn declare_upstream(upstream: &Upstream) -> Declaration {
