@@ -24,7 +24,7 @@ use policy::{
     host::GroupedPolicy,
 };
 
-use self::writers::{declare_route, declare_upstream, forwarding_template};
+use self::writers::{declare_route, declare_upstream, forwarding_template, response_variables};
 use crate::{check::affected::Affected, plan::route::PolicyKinds};
 
 /// A writer that can undo a required policy.
@@ -43,6 +43,8 @@ struct Conflict {
 enum Cause {
     /// Both change this part, for example `the request header x-consumer`, and the writer can win.
     Change(String),
+    /// The writer reads this part before the policy removes it.
+    Read(String),
     /// A step does not send this header, which the policy writes.
     MissingHeader(String),
     /// A step does not send this query parameter, which the policy writes.
@@ -55,6 +57,9 @@ impl Conflict {
         let required = config.policies_of(name, route).describe(&self.required);
         let reason = match &self.cause {
             Cause::Change(part) => format!("both can change {part}. Remove this change"),
+            Cause::Read(part) => {
+                format!("it can copy {part} before that policy removes it. Remove this expression")
+            }
             Cause::MissingHeader(header) => {
                 format!("the step omits the request header {header}. Add it to the step's `send`")
             }
@@ -183,6 +188,8 @@ fn find_conflicts(affected: &Affected<'_>, name: &Name, route: &Route) -> Vec<Co
     let policies = config.policies_of(name, route);
     let chain = affected.kinds.sort(policies.names());
     let fields = declare_route(route);
+    // This compiles expressions, and few required policies need it.
+    let variables = LazyCell::new(|| response_variables(route, &affected.kinds));
 
     let mut conflicts = Vec::new();
     for (position, required_name) in chain.iter().enumerate() {
@@ -208,6 +215,11 @@ fn find_conflicts(affected: &Affected<'_>, name: &Name, route: &Route) -> Vec<Co
 
         for cause in undone_by_later(&required, &fields) {
             report("the route".to_owned(), cause, false);
+        }
+        if !required.declaration().removed_response_headers.is_empty() {
+            for cause in read_response_headers(required.declaration(), &variables) {
+                report("the route".to_owned(), cause, false);
+            }
         }
         for (step_name, step) in route.compose.iter().flat_map(|compose| &compose.steps) {
             for cause in omitted_by_step(&required, step) {
@@ -269,10 +281,24 @@ fn undone_by_policy(
     let mut causes = BTreeSet::new();
     if !is_earlier {
         causes.extend(undone_by_later(required, writer));
+        causes.extend(read_response_headers(policy, &writer.variables));
         if names_consumer(required) && names_consumer(own) {
             causes.insert(Cause::Change(format!(
                 "the request header {CONSUMER_HEADER}"
             )));
+        }
+    }
+
+    // Only a transformation can copy a header to another part of the request.
+    if is_earlier && own.stage == Stage::Transform {
+        let lookups = writer
+            .variables
+            .iter()
+            .filter(|name| name.as_str() == "request.headers");
+        for header in &policy.removed_request_headers {
+            if lookups.clone().any(|lookup| may_read(lookup, header)) {
+                causes.insert(Cause::Read(format!("the request header {header}")));
+            }
         }
     }
 
@@ -290,6 +316,25 @@ fn undone_by_policy(
         }
     }
     causes
+}
+
+/// Returns the response headers that `policy` removes or replaces, and that these variables read.
+fn read_response_headers(policy: &Declaration, variables: &[expression::Name]) -> BTreeSet<Cause> {
+    // These are `response.headers` and `steps.NAME.headers`.
+    let lookups = variables
+        .iter()
+        .filter(|name| name.is_lookup() && matches!(name.root(), "response" | "steps"));
+    policy
+        .removed_response_headers
+        .iter()
+        .filter(|header| lookups.clone().any(|lookup| may_read(lookup, header)))
+        .map(|header| Cause::Read(format!("the response header {header}")))
+        .collect()
+}
+
+/// True if a lookup of headers names this header, or computes the name.
+fn may_read(lookup: &expression::Name, header: &HeaderName) -> bool {
+    lookup.key().is_none_or(|key| header == key)
 }
 
 /// Returns the headers and parameters that `required` writes for the target, and that a step does
@@ -400,7 +445,7 @@ fn changed_inputs(policy: &Declaration, writer: &Declaration) -> Vec<String> {
         .iter()
         .chain(&writer.removed_response_headers)
     {
-        if read("response.headers").any(|name| name.key().is_none_or(|key| header == key)) {
+        if read("response.headers").any(|lookup| may_read(lookup, header)) {
             parts.push(format!("the response or its {header}"));
         }
     }

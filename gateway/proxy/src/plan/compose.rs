@@ -48,6 +48,8 @@ pub struct Composition {
     pub(crate) sources: Box<[Source]>,
     /// The variables of the client's request that expressions read, except its body.
     pub(crate) reads: Box<[expression::Name]>,
+    /// The response headers of steps that expressions read.
+    pub(crate) step_headers: Box<[expression::Name]>,
     /// What the response depends on, besides the URL and `vary`.
     pub(crate) dependence: Dependence,
     /// The request headers on which the response depends.
@@ -163,6 +165,7 @@ impl Composition {
             sources: names.sources.into(),
             dependence: Dependence::from_names(&uses.request).max(header_dependence),
             reads: uses.request.into(),
+            step_headers: uses.step_headers.into(),
             vary: vary.into(),
             counts,
         };

@@ -44,7 +44,7 @@ use crate::plan::{
 pub(crate) use canary::CompiledCanary;
 pub(crate) use conditions::UpstreamConditions;
 pub(crate) use kinds::PolicyKinds;
-pub(crate) use rare::{NewPath, NewTarget, SplitChanges};
+pub(crate) use rare::{NewPath, NewTarget, RESPONSE_SCOPE, SplitChanges};
 use rare::{RareParts, compile_headers};
 pub(crate) use weighted::{Candidates, Weighted};
 

@@ -352,3 +352,54 @@ fn a_step_must_send_what_a_required_transform_writes() {
         assert_eq!(found.is_empty(), expected.is_empty(), "{required}: {found}");
     }
 }
+
+#[test]
+fn a_route_cannot_copy_a_header_that_a_required_policy_removes() {
+    let copy = |from: &str| json!({"headers": {"set": {"x-copy": format!("{{{from}}}")}}});
+    let internal = "response.headers['x-internal']";
+    let computed = "response.headers[request.query.name]";
+    let sent = copy("request.headers['x-zone']");
+    let own = |policy: &str| json!({"policies": [policy]});
+    let split = json!([{"upstream": "pay.u", "response": copy(internal)}]);
+    let compose = json!({
+        "steps": {"a": {"upstream": "pay.u"}},
+        "respond": {"body": "steps.a.headers['x-internal']"},
+    });
+    let mut soap = json!({"type": "soap", "action": "urn:a", "request": remove("x-zone")});
+    soap["request"]["xml"] = json!({"root": "A"});
+    let policies = [
+        ("hide", transform("response", remove("x-internal"))),
+        ("soap", soap),
+        ("pay.header", transform("response", copy(internal))),
+        ("pay.body", transform("response", json!({"body": internal}))),
+        ("pay.sent", transform("request", sent.clone())),
+    ]
+    .map(|(name, spec)| put(Kind::Policy, name, &spec));
+
+    for (required, spec, is_refused) in [
+        ("hide", json!({"response": copy(internal)}), true),
+        ("hide", json!({"response": copy(computed)}), true),
+        ("hide", json!({"upstreams": split}), true),
+        ("hide", json!({"compose": compose}), true),
+        ("hide", own("pay.header"), true),
+        ("hide", own("pay.body"), true),
+        ("soap", own("pay.sent"), true),
+        (
+            "hide",
+            json!({"response": copy("response.headers.etag")}),
+            false,
+        ),
+        // These expressions run after the header is removed.
+        ("clean", own("pay.sent"), false),
+        ("clean", json!({"request": sent}), false),
+    ] {
+        let mut stored = policies.to_vec();
+        stored.push(require(required));
+        let found = errors(&stored, &route("pay.r", spec.clone()));
+        assert_eq!(
+            found.contains("can copy"),
+            is_refused,
+            "{required} {spec}: {found}"
+        );
+    }
+}

@@ -1,6 +1,9 @@
 //! Declares what the fields of routes and upstreams do to messages, as policies do for themselves.
 
-use gateway_core::message::query_edit;
+use gateway_core::{
+    message::{changes::CompiledHeaders, query_edit},
+    support::violations::Violations,
+};
 use http::{HeaderName, header};
 use model::{
     Route, TextOrSecret, Upstream,
@@ -8,6 +11,11 @@ use model::{
     template,
 };
 use policy::Declaration;
+
+use crate::plan::{
+    compose::Composition,
+    route::{PolicyKinds, RESPONSE_SCOPE},
+};
 
 /// Declares the changes in the fields of a route, and of its splits, mirrors and steps.
 pub(super) fn declare_route(route: &Route) -> Declaration {
@@ -61,6 +69,26 @@ pub(super) fn declare_route(route: &Route) -> Declaration {
         declaration.changes_response_body = true;
     }
     declaration
+}
+
+/// Returns the variables of the route's expressions that can read the responses of targets.
+pub(super) fn response_variables(route: &Route, kinds: &PolicyKinds<'_>) -> Vec<expression::Name> {
+    // Other checks report these errors.
+    let mut errors = Violations::default();
+    let mut variables = Vec::new();
+    let of_splits = route.upstreams.iter().map(|split| &*split.response);
+    for response in of_splits.chain([&*route.response]) {
+        let headers =
+            CompiledHeaders::compile(&response.headers, &RESPONSE_SCOPE, None, "", &mut errors);
+        variables.extend(headers.names().cloned());
+    }
+
+    if let Some(compose) = &route.compose
+        && let Some(composition) = Composition::compile(compose, route, "", kinds, &mut errors)
+    {
+        variables.extend_from_slice(&composition.step_headers);
+    }
+    variables
 }
 
 /// Returns the value with which a step passes on a parameter as the policies have left it.

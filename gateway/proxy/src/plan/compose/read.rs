@@ -46,6 +46,8 @@ pub(super) struct Uses {
     pub(super) client_body: ClientBodyUse,
     /// The variables of the client's request, except its body.
     pub(super) request: Vec<Name>,
+    /// The response headers of steps.
+    pub(super) step_headers: Vec<Name>,
 }
 
 impl<'r, 'k> Reader<'r, 'k> {
@@ -240,8 +242,12 @@ impl<'r, 'k> Reader<'r, 'k> {
                         self.violations.add(path.to_owned(), message);
                     }
                 }
-                Source::Step(step) | Source::StepStatus(step) | Source::StepHeaders(step) => {
+                Source::Step(step) | Source::StepStatus(step) => {
                     self.needs.insert(step);
+                }
+                Source::StepHeaders(step) => {
+                    self.needs.insert(step);
+                    self.uses.step_headers.push(name.clone());
                 }
                 Source::Request(Fact::Body) => self.uses.client_body.is_json = true,
                 Source::Request(_) => self.uses.request.push(name.clone()),

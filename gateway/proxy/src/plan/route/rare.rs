@@ -26,7 +26,8 @@ use super::{
 use crate::plan::{new_path::NewPathTemplate, required::PartialRequirements};
 
 /// The variables for the headers of a response.
-static RESPONSE_SCOPE: LazyLock<Scope> = LazyLock::new(|| facts::head_scope().clone().response());
+pub(crate) static RESPONSE_SCOPE: LazyLock<Scope> =
+    LazyLock::new(|| facts::head_scope().clone().response());
 
 /// The rarely used parts of a route, boxed to keep the route small.
 #[derive(Debug, Default)]
