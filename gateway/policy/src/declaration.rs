@@ -84,6 +84,12 @@ pub struct Declaration {
     pub written_parameters: Vec<String>,
     /// True if the policy can set, move or remove members of request bodies.
     pub changes_request_body: bool,
+    /// True if the policy parses request bodies as their `Content-Type` and `Content-Encoding` say.
+    /// If the policy is required, a route must not change these headers afterwards.
+    pub parses_request_body: bool,
+    /// True if the policy passes on no body that it has not parsed and changed. It may then give
+    /// the new body a type, even after a required policy with `parses_request_body`.
+    pub replaces_request_body: bool,
     /// True if the policy can set, move or remove members of response bodies.
     pub changes_response_body: bool,
     /// True if the headers or the status that the policy writes can depend on the response body.

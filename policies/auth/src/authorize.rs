@@ -428,6 +428,7 @@ impl Policy for Authorize {
             variables,
             reads_content,
             reads_path_only_in_expressions: true,
+            parses_request_body: rules().any(|rule| rule.body == BodyUse::Json),
             field_names,
             ..Declaration::complete()
         }

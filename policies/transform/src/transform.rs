@@ -234,6 +234,9 @@ impl Policy for Transform {
             declaration.changed_parameters = request.query.parameters().cloned().collect();
             declaration.written_parameters = request.query.written().cloned().collect();
             declaration.changes_request_body = request.changes_body();
+            declaration.parses_request_body = request.reads_body;
+            // In shadow mode, a body that can't be changed passes too.
+            declaration.replaces_request_body = request.changes_all_bodies() && !self.is_shadow;
             declaration.reads_content = true;
             declaration.field_names = request.field_names;
         }

@@ -181,6 +181,7 @@ impl Policy for Validate {
         Declaration {
             reads,
             reads_content: true,
+            parses_request_body: true,
             field_names: FieldNames::AnySpelling,
             ..Declaration::complete()
         }

@@ -57,6 +57,7 @@ impl Policy for Waf {
     fn declare(&self) -> Declaration {
         Declaration {
             reads_content: true,
+            parses_request_body: true,
             ..Declaration::complete()
         }
     }

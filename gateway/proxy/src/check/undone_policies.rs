@@ -45,6 +45,8 @@ enum Cause {
     Change(String),
     /// The writer reads this part before the policy removes it.
     Read(String),
+    /// The writer changes this request header, by which the policy has parsed the body.
+    BodyFormat(String),
     /// A step does not send this header, which the policy writes.
     MissingHeader(String),
     /// A step does not send this query parameter, which the policy writes.
@@ -60,6 +62,10 @@ impl Conflict {
             Cause::Read(part) => {
                 format!("it can copy {part} before that policy removes it. Remove this expression")
             }
+            Cause::BodyFormat(header) => format!(
+                "that policy parses the request body by its {header}, and the target would get \
+                 another one. Remove the change of this header"
+            ),
             Cause::MissingHeader(header) => {
                 format!("the step omits the request header {header}. Add it to the step's `send`")
             }
@@ -423,7 +429,25 @@ fn undone_by_later(required: &GroupedPolicy, writer: &Declaration) -> BTreeSet<C
         }
     }
     parts.extend(changed_inputs(policy, writer));
-    parts.into_iter().map(Cause::Change).collect()
+
+    let changes = parts.into_iter().map(Cause::Change);
+    changes.chain(changed_body_format(policy, writer)).collect()
+}
+
+/// Returns the headers by which `writer` can make the target parse a request body in another way
+/// than `policy` did. For example, a firewall skips an image, which then becomes a form.
+fn changed_body_format(policy: &Declaration, writer: &Declaration) -> Vec<Cause> {
+    if !policy.parses_request_body || writer.replaces_request_body {
+        return Vec::new();
+    }
+    [header::CONTENT_TYPE, header::CONTENT_ENCODING]
+        .iter()
+        .filter(|header| {
+            has_header(&writer.written_request_headers, header)
+                || has_header(&writer.removed_request_headers, header)
+        })
+        .map(|header| Cause::BodyFormat(header.to_string()))
+        .collect()
 }
 
 /// Describes the parts of a response that `writer` changes before `policy` decides by them.

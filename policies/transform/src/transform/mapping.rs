@@ -203,6 +203,11 @@ impl Mapping {
         !matches!(self.body, BodyChange::None) || self.formats.changes_format()
     }
 
+    /// True if the mapping refuses each body that it can't change.
+    pub(super) fn changes_all_bodies(&self) -> bool {
+        self.refuses(None) && !self.passes_larger && !self.passes_invalid
+    }
+
     /// True if the mapping refuses a body because it can't change it. `format` is `None` for types
     /// that can't be read.
     pub(super) fn refuses(&self, format: Option<Format>) -> bool {

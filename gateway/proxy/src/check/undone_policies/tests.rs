@@ -403,3 +403,48 @@ fn a_route_cannot_copy_a_header_that_a_required_policy_removes() {
         );
     }
 }
+
+#[test]
+fn a_route_cannot_change_the_format_of_a_body_that_a_required_policy_has_parsed() {
+    let own = |policy: &str| json!({"policies": [policy]});
+    let step = |body: &str| {
+        let headers = json!({"content-type": "a/b"});
+        let step = json!({"upstream": "pay.u", "method": "POST", "body": body, "headers": headers});
+        json!({"compose": {"steps": {"a": step}}})
+    };
+    let mut converting = set("content-type");
+    converting["body"] = json!("{'data': body}");
+    let mut lenient = converting.clone();
+    lenient["other"] = json!("pass");
+    let policies = [
+        ("shield", json!({"type": "waf", "shadow": false})),
+        (
+            "rules",
+            json!({"type": "authorize", "deny": [{"when": "has(body.role)"}]}),
+        ),
+        ("pay.label", transform("request", set("content-type"))),
+        ("pay.convert", transform("request", converting)),
+        ("pay.lenient", transform("request", lenient)),
+        ("pay.form", transform("request", json!({"to": "form"}))),
+    ]
+    .map(|(name, spec)| put(Kind::Policy, name, &spec));
+
+    for (required, spec, is_refused) in [
+        ("shield", json!({"request": remove("content-type")}), true),
+        ("rules", json!({"request": set("content-encoding")}), true),
+        ("role", json!({"request": set("Content-Type")}), true),
+        ("rules", own("pay.label"), true),
+        ("rules", own("pay.lenient"), true),
+        ("rules", step("body"), true),
+        ("rules", step("{'a': 1}"), false),
+        ("rules", own("pay.convert"), false),
+        ("rules", own("pay.form"), false),
+        ("zone", json!({"request": set("content-type")}), false),
+    ] {
+        let mut stored = policies.to_vec();
+        stored.push(require(required));
+        let found = errors(&stored, &route("pay.r", spec.clone()));
+        let is_found = found.contains("parses the request body");
+        assert_eq!(is_found, is_refused, "{required} {spec}: {found}");
+    }
+}

@@ -68,6 +68,13 @@ pub(super) fn declare_route(route: &Route) -> Declaration {
         declaration.changes_request_body |= step.body.as_ref().is_some_and(|body| body != "body");
         declaration.changes_response_body = true;
     }
+    if let Some(compose) = &route.compose {
+        let mut bodies = compose
+            .steps
+            .values()
+            .filter_map(|step| step.body.as_deref());
+        declaration.replaces_request_body = bodies.all(|body| body.trim() != "body");
+    }
     declaration
 }
 
