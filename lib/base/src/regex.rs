@@ -23,7 +23,10 @@ use regex_syntax::{
     },
 };
 
-pub use self::{overlap::steps_per_byte, time_limit::with_time_limit};
+pub use self::{
+    overlap::steps_per_byte,
+    time_limit::{with_time_left, with_time_limit},
+};
 
 /// The maximum nesting depth. Compiling takes up to 14 KiB of stack for each level.
 const LEVELS_MAX: u32 = 64;

@@ -24,6 +24,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use self::origin::{OriginSpec, Origins};
+use crate::regex_time;
 
 const ANY: HeaderValue = HeaderValue::from_static("*");
 const TRUE: HeaderValue = HeaderValue::from_static("true");
@@ -283,7 +284,10 @@ impl Policy for Cors {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let origin = exchange.headers.get(header::ORIGIN);
         let allowed_origin = origin
-            .filter(|origin| self.settings.origins.contains(origin))
+            .filter(|origin| {
+                let search = || self.settings.origins.contains(origin);
+                regex_time::limit(&mut exchange.hooks.notes, search) == Some(true)
+            })
             .cloned();
         let is_unlisted = origin.is_some() && allowed_origin.is_none();
         if allowed_origin.is_some() {

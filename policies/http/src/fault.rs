@@ -19,8 +19,8 @@ use model::{
     route::{Match, ValueMatch},
 };
 use policy::{
-    BuildContext, BuildResult, Declaration, Error, Exchange, Policy, PolicyType, Purpose, Refusal,
-    ResponseBody, Review, Stage, StartContext, Verdict, Violations,
+    BuildContext, BuildResult, Declaration, Error, Exchange, Policy, PolicyType, Purpose, Reason,
+    Refusal, ResponseBody, Review, Stage, StartContext, Verdict, Violations,
     message::{
         grpc::{GRPC_MESSAGE, GRPC_STATUS},
         matcher::{CompiledMatch, Head},
@@ -33,7 +33,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use self::panic::PanicSpec;
-use crate::reasons;
+use crate::{reasons, regex_time};
 
 const GRPC_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
 const MESSAGE: &str = "This error was injected on purpose for a test.";
@@ -274,7 +274,12 @@ impl Policy for FaultInjection {
             arrival: exchange.arrival,
         };
         let reading = Reading::default();
-        if !self.conditions.matches_other_conditions(&head, &reading) {
+        let search = || self.conditions.matches_other_conditions(&head, &reading);
+        let Some(is_match) = regex_time::limit(&mut exchange.hooks.notes, search) else {
+            let text = "The regular expressions of the policies take too long on this request.";
+            return Err(Refusal::new(Code::Invalid, Reason::Invalid, text));
+        };
+        if !is_match {
             exchange.exempt_decision();
             return Ok(Verdict::Pass);
         }
@@ -378,6 +383,19 @@ mod tests {
             };
             assert_eq!(waits(&fault, prepare), is_delayed);
         }
+    }
+
+    #[test]
+    fn a_request_is_refused_once_its_time_for_regexes_is_up() {
+        let doc = r#"{"type": "fault", "match": {"headers": {"a": {"regex": "b"}}},
+            "abort": {"status": 500}}"#;
+        let refusal = run(&KIT.policy(doc).unwrap(), |exchange| {
+            exchange
+                .hooks
+                .notes
+                .insert(regex_time::TimeLeft(Duration::ZERO));
+        });
+        assert_eq!(refusal.unwrap_err().code, Code::Invalid);
     }
 
     #[test]

@@ -9,6 +9,7 @@ mod fault;
 mod grpc_web;
 mod ip;
 mod reasons;
+mod regex_time;
 mod request_id;
 
 use policy::Catalog;

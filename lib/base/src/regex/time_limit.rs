@@ -28,9 +28,18 @@ impl Drop for Restore {
 /// reached the limit together. The later searches were then skipped, so the result would be wrong.
 #[inline]
 pub fn with_time_limit<T>(limit: Duration, work: impl FnOnce() -> T) -> Option<T> {
-    let _restore = Restore(TIME_LEFT.replace(Some(limit)));
+    let mut left = limit;
+    with_time_left(&mut left, work)
+}
+
+/// Like [`with_time_limit`], for a limit that several calls share. Subtracts the time of the
+/// searches from `left`.
+#[inline]
+pub fn with_time_left<T>(left: &mut Duration, work: impl FnOnce() -> T) -> Option<T> {
+    let _restore = Restore(TIME_LEFT.replace(Some(*left)));
     let result = work();
-    (TIME_LEFT.get() != Some(Duration::ZERO)).then_some(result)
+    *left = TIME_LEFT.get().unwrap_or_default();
+    (!left.is_zero()).then_some(result)
 }
 
 /// Runs a search that takes at most this many steps, or returns false if the time is up.

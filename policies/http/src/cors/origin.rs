@@ -6,6 +6,9 @@ use policy::{Violations, message::matcher};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+/// The maximum length of an origin that regexes search. A host name has at most 253 bytes.
+const ORIGIN_BYTES_MAX: usize = 320;
+
 /// An origin.
 #[derive(Deserialize, JsonSchema)]
 #[serde(
@@ -113,6 +116,11 @@ impl Origins {
         }
         if self.wildcards.iter().any(|pattern| pattern.matches(origin)) {
             return true;
+        }
+
+        // No browser sends such an origin. In ASCII, `\S` means the same as with Unicode classes.
+        if origin.len() > ORIGIN_BYTES_MAX || !origin.is_ascii() {
+            return false;
         }
         std::str::from_utf8(origin)
             .is_ok_and(|origin| self.regexes.iter().any(|regex| regex.is_match(origin)))
@@ -239,6 +247,20 @@ mod tests {
                 may,
                 "{origin}"
             );
+        }
+    }
+
+    #[test]
+    fn a_regex_matches_only_origins_that_a_browser_can_send() {
+        let origins = origins(r#"[{"regex": "https://\\S+"}]"#).unwrap();
+        for (host, may) in [
+            ("a".repeat(253), true),
+            ("a".repeat(ORIGIN_BYTES_MAX), false),
+            ("a\u{a0}".to_owned(), false),
+        ] {
+            let origin = format!("https://{host}:65535");
+            let origin = HeaderValue::from_bytes(origin.as_bytes()).unwrap();
+            assert_eq!(origins.contains(&origin), may, "{host}");
         }
     }
 
