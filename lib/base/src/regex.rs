@@ -4,10 +4,11 @@
 //! while `.` and negated classes match all characters. After `(?u)`, all of them know Unicode.
 
 mod ascii;
+mod groups;
 mod overlap;
 mod time_limit;
 
-use std::ops::Range;
+use std::{ops::Range, sync::Arc};
 
 use regex_automata::{
     PatternID,
@@ -71,7 +72,7 @@ pub enum Extent {
 /// A compiled regular expression.
 #[derive(Debug, Clone)]
 pub struct Regex {
-    source: Box<str>,
+    source: Arc<str>,
     compiled: meta::Regex,
     /// At least 1, for a search with a DFA.
     steps_per_byte: usize,
@@ -111,13 +112,7 @@ impl Regex {
     /// Returns the position of a group, which is empty if the group did not participate in the
     /// match. Returns `None` if the text does not match, or if there is no such group.
     pub fn capture(&self, text: &str, number: usize) -> Option<Range<usize>> {
-        let mut captures = self.compiled.create_captures();
-        self.compiled.captures(text, &mut captures);
-        // Without a match, there are no groups.
-        if number >= captures.group_len() {
-            return None;
-        }
-        Some(captures.get_group(number).map_or(0..0, |span| span.range()))
+        groups::find(self, text, number)
     }
 }
 
