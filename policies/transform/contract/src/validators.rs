@@ -71,7 +71,7 @@ struct SchemaSize {
     copied_bytes: usize,
     /// The estimated memory of the compiled schemas, in bytes.
     compiled_bytes: usize,
-    /// The steps for each byte that the slowest pattern can take.
+    /// The steps for each byte that the slowest keyword with patterns can take.
     pattern_steps: usize,
 }
 
@@ -318,12 +318,14 @@ impl SchemaSize {
                 self.copied_bytes = self.copied_bytes.max(value_bytes(value));
             }
             match value {
-                Value::String(pattern) if keyword == "pattern" => self.add_pattern(pattern),
+                Value::String(pattern) if keyword == "pattern" => {
+                    self.add_patterns([pattern.as_str()]);
+                }
                 Value::Object(schemas) if SCHEMA_MAP_KEYWORDS.contains(&&**keyword) => {
+                    if keyword == "patternProperties" {
+                        self.add_patterns(schemas.keys().map(String::as_str));
+                    }
                     for (name, schema) in schemas {
-                        if keyword == "patternProperties" {
-                            self.add_pattern(name);
-                        }
                         self.add(schema, direction, path_bytes + name.len());
                     }
                 }
@@ -337,11 +339,16 @@ impl SchemaSize {
         }
     }
 
-    fn add_pattern(&mut self, pattern: &str) {
-        // Syntax that only ECMAScript has, such as `\cA`, counts as slow.
-        let steps = base::regex::parse(pattern)
-            .map_or(usize::MAX, |tree| steps_per_byte(&tree, Extent::Part));
-        self.pattern_steps = self.pattern_steps.max(steps);
+    /// Adds patterns that all search a text which the meter counts only once.
+    fn add_patterns<'p>(&mut self, patterns: impl IntoIterator<Item = &'p str>) {
+        let mut sum = 0_usize;
+        for pattern in patterns {
+            // Syntax that only ECMAScript has, such as `\cA`, counts as slow.
+            let steps = base::regex::parse(pattern)
+                .map_or(usize::MAX, |tree| steps_per_byte(&tree, Extent::Part));
+            sum = sum.saturating_add(steps.max(1));
+        }
+        self.pattern_steps = self.pattern_steps.max(sum);
     }
 
     /// Runs `work` on a thread whose stack is large enough for these schemas.

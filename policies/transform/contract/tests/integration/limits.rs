@@ -77,6 +77,26 @@ fn a_slow_pattern_exceeds_the_budget_of_a_worker_but_still_works() {
 }
 
 #[test]
+fn the_patterns_for_a_name_count_together() {
+    let body = format!(r#"{{"{}": 1}}"#, "a".repeat(4_000));
+    for (count, is_fast) in [(1, true), (100, false)] {
+        let patterns: Map<String, Value> = (0..count)
+            .map(|number| (format!("a.{{20}}{number}"), json!({"type": "integer"})))
+            .collect();
+        let schema = json!({"patternProperties": patterns});
+        let worker = Counter {
+            steps_max: Some(20_000),
+            ..Counter::default()
+        };
+        assert_eq!(
+            check(&schema, &body, &worker).is_empty(),
+            is_fast,
+            "{count}"
+        );
+    }
+}
+
+#[test]
 fn unique_items_takes_few_steps_for_lists_that_look_alike() {
     let schema = json!({"uniqueItems": true});
     let tree =
