@@ -14,7 +14,7 @@ use http::{HeaderMap, HeaderName, StatusCode, header};
 use model::{Code, Config, Kind, Name, policy::Reference};
 use policy::{
     BuildContext, BuildResult, Content, Declaration, Exchange, FieldNames, Policy, PolicyType,
-    Refusal, Review, Stage, Verdict, Violations, credential_source,
+    Purpose, Refusal, Review, Stage, Verdict, Violations, credential_source,
     message::{
         decoding::{BodyEncoding, DecodeError},
         headers,
@@ -86,7 +86,8 @@ impl PolicyType for Validate {
             has_responses: spec.responses,
         };
         let compiled = schemas::load(&spec.schema, context, &mut violations, |files, schema| {
-            let contract = compile_files(files, &options).map_err(|problem| vec![problem])?;
+            let contract =
+                compile_files(files, &options, context.purpose).map_err(|problem| vec![problem])?;
             // Check again for unsupported operations: when the description was stored, only its
             // requests were checked, and not its responses.
             if contract.unsupported().is_empty() || schema.skip_unsupported {
@@ -129,22 +130,28 @@ impl PolicyType for Validate {
             if !files.keys().all(is_document) {
                 return Ok(Vec::new());
             }
-            let contract =
-                compile_files(files, &Options::default()).map_err(|problem| vec![problem])?;
+            let contract = compile_files(files, &Options::default(), Purpose::Check)
+                .map_err(|problem| vec![problem])?;
             Ok(contract.unsupported().to_vec())
         });
     }
 }
 
 /// Compiles an API description, which must consist of exactly one file.
-fn compile_files(files: &Files, options: &Options) -> Result<Contract, String> {
+fn compile_files(files: &Files, options: &Options, purpose: Purpose) -> Result<Contract, String> {
     let [document] = files.values().collect::<Vec<_>>()[..] else {
         return Err(format!(
             "has {} files: store one OpenAPI document or JSON Schema",
             files.len()
         ));
     };
-    Contract::compile(document.as_bytes(), options).map_err(|error| error.to_string())
+    // A stored description must still be served.
+    let compiled = if purpose == Purpose::Check {
+        Contract::compile_new(document.as_bytes(), options)
+    } else {
+        Contract::compile(document.as_bytes(), options)
+    };
+    compiled.map_err(|error| error.to_string())
 }
 
 impl Policy for Validate {

@@ -32,6 +32,7 @@ mod json_size;
 mod memory;
 mod operation;
 mod parameter;
+mod patterns;
 mod references;
 mod shape;
 mod source;
@@ -122,6 +123,21 @@ impl Contract {
     /// no error: see [`unsupported`](Self::unsupported).
     pub fn compile(document: &[u8], options: &Options) -> Result<Self, CompileError> {
         let document = Document::parse(document).map_err(CompileError::Document)?;
+        Self::from_document(document, options)
+    }
+
+    /// Like [`compile`](Self::compile), with the limits that a stored document may exceed.
+    ///
+    /// # Errors
+    ///
+    /// Also if the patterns of the document need too much memory together.
+    pub fn compile_new(document: &[u8], options: &Options) -> Result<Self, CompileError> {
+        let document = Document::parse(document).map_err(CompileError::Document)?;
+        patterns::check_memory(&document.root).map_err(CompileError::Schema)?;
+        Self::from_document(document, options)
+    }
+
+    fn from_document(document: Document, options: &Options) -> Result<Self, CompileError> {
         if !document.is_open_api() {
             let validators = Validators::for_schema(document.root).map_err(CompileError::Schema)?;
             let rules = operation::Rules::for_schema(validators);

@@ -97,6 +97,33 @@ fn the_patterns_for_a_name_count_together() {
 }
 
 #[test]
+fn the_patterns_of_a_new_document_share_a_memory_budget() {
+    for (pattern, count, is_accepted) in [
+        (r"^\w{1,64}\d{8}#$", 300, true),
+        (r"^.{1,255}#$", 20, true),
+        (r"^\p{L}{100}$", 20, true),
+        (r"^\p{L}{100}#$", 20, false),
+        (r"^\cA\p{L}{100}#$", 20, false),
+    ] {
+        let properties: Map<String, Value> = (0..count)
+            .map(|number: usize| {
+                let name = number.to_string();
+                let schema = json!({"pattern": pattern.replace('#', &name)});
+                (name, schema)
+            })
+            .collect();
+        let document = json!({"properties": properties}).to_string();
+        match Contract::compile_new(document.as_bytes(), &Options::default()) {
+            Ok(_) => assert!(is_accepted, "{pattern}"),
+            Err(error) => {
+                let is_too_large = error.to_string().contains("more than 32 MiB");
+                assert!(is_too_large && !is_accepted, "{pattern}: {error}");
+            }
+        }
+    }
+}
+
+#[test]
 fn unique_items_takes_few_steps_for_lists_that_look_alike() {
     let schema = json!({"uniqueItems": true});
     let tree =

@@ -1,0 +1,80 @@
+//! Limits the memory of the patterns in a new document. `\p{L}{100}` alone needs several MiB.
+
+use std::collections::BTreeSet;
+
+use base::regex::{Extent, RegexCost};
+use regex_automata::meta;
+use serde_json::Value;
+
+/// The maximum memory of all patterns of a document.
+const BYTES_MAX: usize = 32 << 20;
+/// A pattern that is too large to compile keeps no memory, but each attempt takes time.
+const TOO_LARGE_BYTES: usize = 1 << 20;
+/// Compiling a pattern recurses over up to 250 levels.
+const STACK_BYTES: usize = 16 << 20;
+
+/// Returns an error if the patterns need too much memory together. Compiles one at a time.
+pub(crate) fn check_memory(document: &Value) -> Result<(), String> {
+    let patterns = collect(document);
+    if patterns.is_empty() {
+        return Ok(());
+    }
+
+    panics::with_stack("patterns", STACK_BYTES, || {
+        let mut total = 0;
+        let mut largest = (0, "");
+        for pattern in patterns {
+            let bytes = measure(pattern);
+            total += bytes;
+            largest = largest.max((bytes, pattern));
+            if total > BYTES_MAX {
+                let limit_mib = BYTES_MAX >> 20;
+                let (_, example) = largest;
+                return Err(format!(
+                    "the patterns, such as {example:.100}, need more than {limit_mib} MiB \
+                     together: write + and maxLength instead of a large count, and [a-z] instead \
+                     of a Unicode class"
+                ));
+            }
+        }
+        Ok(())
+    })
+}
+
+/// Returns the different patterns, because the validator shares equal ones. Looks everywhere,
+/// because a `$ref` can make a schema of any part.
+fn collect(document: &Value) -> BTreeSet<&str> {
+    let mut patterns = BTreeSet::new();
+    let mut pending = vec![document];
+    while let Some(value) = pending.pop() {
+        match value {
+            Value::Array(elements) => pending.extend(elements),
+            Value::Object(members) => {
+                patterns.extend(members.get("pattern").and_then(Value::as_str));
+                if let Some(Value::Object(schemas)) = members.get("patternProperties") {
+                    patterns.extend(schemas.keys().map(String::as_str));
+                }
+                pending.extend(members.values());
+            }
+            _ => {}
+        }
+    }
+    patterns
+}
+
+/// Returns the memory of a pattern in bytes, or 0 if it is invalid, which the validator reports.
+fn measure(pattern: &str) -> usize {
+    // The validator builds its regexes itself, from this translation. `\w` and `\d` are ASCII.
+    let Ok(source) = jsonschema_regex::to_rust_regex(pattern) else {
+        return 0;
+    };
+    match meta::Regex::new(&source) {
+        Ok(regex) => {
+            // This includes the caches of one thread, but has smaller classes and a lower limit.
+            let searching = RegexCost::measure(&source, Extent::Part).map_or(0, |cost| cost.bytes);
+            regex.memory_usage().max(searching)
+        }
+        Err(error) if error.size_limit().is_some() => TOO_LARGE_BYTES,
+        Err(_) => 0,
+    }
+}
