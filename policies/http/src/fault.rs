@@ -12,7 +12,10 @@ use std::{
     time::Duration,
 };
 
-use base::random;
+use base::{
+    random,
+    regex::{ASCII_WARNING, depends_on_ascii},
+};
 use http::{HeaderValue, Response, StatusCode, header};
 use model::{
     Code,
@@ -181,6 +184,15 @@ impl PolicyType for FaultInjection {
 
     fn review(spec: &Spec, review: &mut Review) {
         review.refuse_unused_methods("match.methods", &spec.conditions.methods);
+
+        let Conditions { headers, query, .. } = &spec.conditions;
+        for (field, values) in [("headers", headers), ("query", query)] {
+            for (name, value) in values {
+                if matches!(value, ValueMatch::Regex(regex) if depends_on_ascii(regex)) {
+                    review.warn(format!("match.{field}.{name}"), ASCII_WARNING);
+                }
+            }
+        }
     }
 
     fn start(node: &mut StartContext<'_>) -> Result<(), Error> {

@@ -23,6 +23,17 @@ fn review(common: &str, fields: &str) -> policy::Review {
 }
 
 #[test]
+fn a_fault_whose_regex_now_matches_other_requests_causes_a_warning() {
+    for (regex, count) in [(r"\w+", 1), (r"(?u)\w+", 0), ("[[:word:]]+", 0)] {
+        for field in ["headers", "query"] {
+            let fields = format!("match: {{{field}: {{a: {{regex: '{regex}'}}}}}}");
+            let warnings = review("type: fault, abort: {status: 403}", &fields).warnings;
+            assert_eq!(warnings.len(), count, "{fields}");
+        }
+    }
+}
+
+#[test]
 fn a_field_without_effect_is_refused() {
     for (common, fields, path) in [
         (CORS, "methods: [patch]", "methods[0]"),
