@@ -15,6 +15,9 @@ config:
         - {when: "request.path.startsWith('/deny/admin/') || request.path.endsWith(':drop')"}
         - {methods: [DELETE]}
         - {when: "request.path.matches('^/deny/internal(/|$)')"}
+        - {when: "request.path.matches('^/deny/users/[0-9a-f]+/(delete|lockOut)$')"}
+        - {when: "request.path.lowerAscii().matches('^/deny/bills/[0-9]+$')"}
+        - {when: "request.path.contains('/deny/dirs') && !request.path.matches('/[0-9]+/$')"}
         - {methods: [GET], when: "request.path == '/deny/secret'"}
         - {when: "request.headers[?'x-role'].orValue('') == 'admin'"}
         - {when: "request.query.?user_id.orValue('') == '1'"}
@@ -88,6 +91,13 @@ steps:
   - {send: GET /deny/Internal/a, expect: {status: 403}}
   - {send: GET /deny/secret/, expect: {status: 403}}
   - {send: GET /deny/Other/, expect: {status: 200}}
+  - {send: GET /deny/users/7/delete/, expect: {status: 403}}
+  - {send: GET /deny/users/7/DELETE, expect: {status: 403}}
+  - {send: GET /deny/users/7/lockout/, expect: {status: 403}}
+  - {send: GET /deny/users/7/delete/;x, expect: {status: 403}}
+  - {send: GET /deny/Bills/7/, expect: {status: 403}}
+  - {send: GET /deny/users/7/Show/, expect: {status: 200}}
+  - {send: GET /deny/dirs/7/, expect: {status: 200}}
   # HEAD gets the route that guards GET.
   - {send: HEAD /report, expect: {status: 401}}
   - {send: HEAD /report, headers: {x-api-key: <key.acme>}, expect: {status: 200, seen: [{origin: blue, method: HEAD}]}}

@@ -75,6 +75,16 @@ pub(crate) struct RegexSearch {
     pub(crate) regex: Regex,
     /// The estimated cost of searching 16 bytes of the input.
     pub(crate) ticks_for_16_bytes: u64,
+    /// Present if the input is a path, which also has other spellings.
+    pub(crate) path_literals: Option<PathLiterals>,
+}
+
+/// The literal parts of a regular expression for a path.
+#[derive(Debug)]
+pub(crate) struct PathLiterals {
+    /// The literals that have letters, shortest first.
+    pub(crate) texts: Vec<String>,
+    pub(crate) has_capitals: bool,
 }
 
 /// A macro that evaluates code for each element of a list or member of an object.

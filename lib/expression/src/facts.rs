@@ -28,6 +28,12 @@ pub trait Facts {
         0
     }
 
+    /// True if a regex also matches a path without its last slash, and with its literal parts in
+    /// another case. A run asks only if the answer changes the result of `matches`.
+    fn is_path_loose(&self) -> bool {
+        false
+    }
+
     /// Returns true if the result is no longer needed, because the client has left or a deadline
     /// has passed. A long run checks this about once per millisecond, and then fails with
     /// [`Reason::Cancelled`](crate::Reason::Cancelled).

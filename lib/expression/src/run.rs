@@ -6,6 +6,7 @@
 
 mod chain;
 mod repeat;
+mod search;
 mod write;
 
 use std::{cmp::Ordering, sync::Arc};
@@ -14,7 +15,7 @@ use smallvec::SmallVec;
 
 use crate::{
     Facts, Failure, Name, Value,
-    code::{Code, ListElement, ObjectMember, RegexSearch},
+    code::{Code, ListElement, ObjectMember},
     cost::Cost,
     failure::Span,
     function::Function,
@@ -150,17 +151,6 @@ impl Run<'_, '_> {
             values.push(self.evaluate(argument)?);
         }
         (function.run)(&values, self.cost).map_err(|failure| failure.at(span))
-    }
-
-    fn matches(&mut self, search: &RegexSearch, span: Span) -> Result<Value, Failure> {
-        let value = self.evaluate(&search.input)?;
-        let Some(text) = value.read_text(self.cost)? else {
-            return Err(Failure::invalid("only texts can match a regular expression").at(span));
-        };
-
-        let ticks = (text.len() as u64).saturating_mul(search.ticks_for_16_bytes) / 16;
-        self.cost.spend(ticks)?;
-        Ok(search.regex.is_match(&text).into())
     }
 
     /// Evaluates code that may use one more variable.

@@ -212,6 +212,13 @@ impl Reading {
             .map_or(path.into(), into_text)
     }
 
+    /// True if the target of this reading ignores the case of the path, and a slash at its end.
+    /// A call doubles the number of readings, so ask only if the answer matters.
+    pub fn is_path_loose(&self) -> bool {
+        self.choose(Part::Path, "loose", values::absent_or_present)
+            .is_some()
+    }
+
     /// Returns the decoded value of a path variable. `encoded` is its part of the path.
     pub fn variable<'r>(&self, name: &str, encoded: &'r str) -> Option<Cow<'r, [u8]>> {
         self.choose(Part::Variable, name, || values::variable(encoded))

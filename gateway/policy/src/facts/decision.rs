@@ -278,6 +278,10 @@ impl Facts for ReadingFacts<'_, '_> {
         self.facts.search_size(name)
     }
 
+    fn is_path_loose(&self) -> bool {
+        !self.decision.uses_decoded_path && self.decision.reading.is_path_loose()
+    }
+
     fn is_cancelled(&self) -> bool {
         self.facts.is_cancelled()
     }

@@ -4,9 +4,12 @@ use std::{borrow::Cow, ops::RangeInclusive};
 
 use base::regex::{ASCII_WARNING, Extent, Regex, depends_on_ascii};
 
-use super::{Compiler, pattern::ticks_for_16_bytes};
+use super::{
+    Compiler,
+    pattern::{path_literals, ticks_for_16_bytes},
+};
 use crate::{
-    LOOPS_MAX,
+    Domain, LOOPS_MAX,
     code::{Code, Loop, LoopKind, RegexSearch},
     failure::Span,
     function,
@@ -225,6 +228,7 @@ impl<'c> Compiler<'c> {
         match Regex::new(&pattern, Extent::Part) {
             Ok(regex) => {
                 let search = RegexSearch {
+                    path_literals: self.is_path(&input).then(|| path_literals(&pattern)),
                     input,
                     regex,
                     ticks_for_16_bytes: ticks_for_16_bytes(&pattern),
@@ -232,6 +236,18 @@ impl<'c> Compiler<'c> {
                 Code::Matches(Box::new(search), span)
             }
             Err(error) => self.report_error(span, error.to_string()),
+        }
+    }
+
+    /// True for a path, also after a change of its case.
+    fn is_path(&self, code: &Code) -> bool {
+        match code {
+            Code::Fact(index, _) => self.names[*index].domain == Domain::Path,
+            Code::Call(function, arguments, _) => {
+                matches!(function.name, "lowerAscii" | "upperAscii")
+                    && arguments.first().is_some_and(|inner| self.is_path(inner))
+            }
+            _ => false,
         }
     }
 

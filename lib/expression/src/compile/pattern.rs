@@ -1,7 +1,10 @@
-//! Estimates how long a regular expression takes, in *ticks* of about 25 ns.
+//! Estimates how long a regular expression takes, in *ticks* of about 25 ns, and finds its
+//! literals.
 
 use base::regex::{Extent, steps_per_byte};
 use regex_syntax::hir::{Hir, HirKind};
+
+use crate::code::PathLiterals;
 
 /// Up to this number of choices, the automaton of a regular expression is small.
 const FEW_CHOICES: u64 = 8;
@@ -44,6 +47,33 @@ fn choices(hir: &Hir) -> u64 {
             }
             per_iteration.saturating_mul(times.into())
         }
+    }
+}
+
+/// Returns the literals of a regular expression for a path.
+pub(super) fn path_literals(pattern: &str) -> PathLiterals {
+    let mut texts = Vec::new();
+    if let Ok(hir) = base::regex::parse(pattern) {
+        collect_literals(&hir, &mut texts);
+    }
+    texts.retain(|text| text.bytes().any(|byte| byte.is_ascii_alphabetic()));
+    texts.sort_by_key(String::len);
+
+    let has_capitals = texts
+        .iter()
+        .any(|text| text.bytes().any(|byte| byte.is_ascii_uppercase()));
+    PathLiterals {
+        texts,
+        has_capitals,
+    }
+}
+
+fn collect_literals(hir: &Hir, texts: &mut Vec<String>) {
+    if let HirKind::Literal(literal) = hir.kind() {
+        texts.push(String::from_utf8_lossy(&literal.0).into_owned());
+    }
+    for part in hir.kind().subs() {
+        collect_literals(part, texts);
     }
 }
 

@@ -156,6 +156,13 @@ pub(super) fn path<'r>(path: &'r str, literals: &[&str]) -> Values<'r> {
     values
 }
 
+/// Returns the two values of a behaviour that only some targets have.
+pub(super) fn absent_or_present() -> Values<'static> {
+    let mut values = Values::new(None);
+    values.add_text(String::new());
+    values
+}
+
 /// Hides `%` and `;` where a path contains one of the `literals`. A configured `/group%2Fproject`
 /// means exactly this spelling, so it must not be decoded.
 fn mask_literals(path: &str, literals: &[&str]) -> String {
