@@ -8,6 +8,8 @@ mod names;
 mod pattern;
 mod secret;
 
+use std::collections::BTreeMap;
+
 pub use call::function_names;
 pub(crate) use hint::{looks_like_unquoted_string, quoting_hint};
 
@@ -50,6 +52,7 @@ pub(crate) fn compile(
         scope,
         names: Vec::new(),
         variables: Vec::new(),
+        constant_lists: BTreeMap::new(),
         loop_depth: 0,
         errors: Vec::new(),
         warnings: Vec::new(),
@@ -78,6 +81,8 @@ struct Compiler<'c> {
     names: Vec<Name>,
     /// The variables of the enclosing loops.
     variables: Vec<&'c str>,
+    /// The constants that enclosing loops iterate over, by the index of the element's variable.
+    constant_lists: BTreeMap<usize, Value>,
     /// The number of enclosing loops.
     loop_depth: usize,
     errors: Vec<SourceError>,

@@ -294,6 +294,10 @@ impl<'c> Compiler<'c> {
             return self.report_error(span, format!("at most {LOOPS_MAX} loops can be nested"));
         }
 
+        let element_variable = self.variables.len() + names.len() - 1;
+        if let Code::Constant(list) = &over {
+            self.constant_lists.insert(element_variable, list.clone());
+        }
         self.loop_depth += 1;
         let (condition, result) = match rest {
             [condition, result] => (
@@ -304,6 +308,7 @@ impl<'c> Compiler<'c> {
             [] => (None, self.report_error(span, "the loop needs a result")),
         };
         self.loop_depth -= 1;
+        self.constant_lists.remove(&element_variable);
 
         Code::Loop(Box::new(Loop {
             kind: loop_macro.kind,

@@ -1,6 +1,6 @@
 //! Warns about comparisons of a variable with a constant that it never matches.
 
-use regex_syntax::hir::{HirKind, Look};
+use regex_syntax::hir::{Hir, HirKind, Look};
 
 use super::{
     Compiler,
@@ -34,8 +34,11 @@ impl Compiler<'_> {
                 }
             }
             Code::Matches(search, span) => {
-                if let Some(reason) = self.regex_mismatch(&search.input, search.regex.as_str()) {
-                    self.report_warning(*span, format!("the regex never matches: {reason}"));
+                if let Ok(tree) = base::regex::parse(search.regex.as_str())
+                    && let Some(reason) = self.regex_mismatch(&search.input, Test::Contains, &tree)
+                {
+                    let message = format!("a part of the regex never matches: {reason}");
+                    self.report_warning(*span, message);
                 }
             }
             _ => {}
@@ -59,6 +62,16 @@ impl Compiler<'_> {
         {
             self.report_warning(span, format!("the constant never matches: {reason}"));
         }
+
+        if let Code::Variable(index) = other
+            && let Some(list) = self.constant_lists.get(index)
+        {
+            let elements = list.list().into_iter().flatten();
+            let reasons = elements
+                .map(|element| self.mismatch(value, test, &element))
+                .collect();
+            self.report_first_element(reasons, span);
+        }
     }
 
     fn check_in(&mut self, value: &Code, collection: &Code, span: Span) {
@@ -81,8 +94,11 @@ impl Compiler<'_> {
             }
             _ => {}
         }
+        self.report_first_element(reasons, span);
+    }
 
-        // One warning is enough for a long list.
+    /// Reports the first element that never matches. One warning is enough for a long list.
+    fn report_first_element(&mut self, reasons: Vec<Option<String>>, span: Span) {
         for (index, reason) in reasons.into_iter().enumerate() {
             if let Some(reason) = reason {
                 let message = format!("element {} never matches: {reason}", index + 1);
@@ -128,30 +144,36 @@ impl Compiler<'_> {
         }
     }
 
-    /// Like [`Self::mismatch`], for the literals that each match of a regex contains.
-    fn regex_mismatch(&self, value: &Code, regex: &str) -> Option<String> {
-        let tree = base::regex::parse(regex).ok()?;
-        let parts = match tree.kind() {
-            HirKind::Concat(parts) => parts.as_slice(),
-            _ => std::slice::from_ref(&tree),
-        };
-
-        let mut test = Test::Contains;
-        for part in parts {
-            // A regex is the way to say that a wildcard or a placeholder is literal.
-            if let HirKind::Literal(literal) = part.kind()
-                && let Ok(text) = std::str::from_utf8(&literal.0)
-                && !text.contains(['*', '{', ':'])
-                && let Some(reason) = self.mismatch(value, test, &text.into())
-            {
-                return Some(reason);
+    /// Like [`Self::mismatch`], for the literals of a regex, except optional ones. `test` applies
+    /// to a literal at the beginning of `tree`.
+    fn regex_mismatch(&self, value: &Code, mut test: Test, tree: &Hir) -> Option<String> {
+        match tree.kind() {
+            HirKind::Literal(literal) => {
+                let text = std::str::from_utf8(&literal.0).ok()?;
+                // A regex is the way to say that a wildcard or a placeholder is literal.
+                if text.contains(['*', '{', ':']) {
+                    return None;
+                }
+                self.mismatch(value, test, &text.into())
             }
-            test = match part.kind() {
-                HirKind::Look(Look::Start) => Test::StartsWith,
-                _ => Test::Contains,
-            };
+            HirKind::Concat(parts) => {
+                for part in parts {
+                    if let Some(reason) = self.regex_mismatch(value, test, part) {
+                        return Some(reason);
+                    }
+                    test = match part.kind() {
+                        HirKind::Look(Look::Start) => Test::StartsWith,
+                        _ => Test::Contains,
+                    };
+                }
+                None
+            }
+            HirKind::Repetition(repetition) if repetition.min == 0 => None,
+            kind => kind
+                .subs()
+                .iter()
+                .find_map(|part| self.regex_mismatch(value, test, part)),
         }
-        None
     }
 
     /// Like [`Self::mismatch`], for `inner.lowerAscii()` or `inner.upperAscii()`.
@@ -207,6 +229,22 @@ mod tests {
             ("request.path.matches('^admin')", "begins with"),
             ("request.path.matches('/a.*[?]debug')", "no query"),
             ("request.method.matches('delete')", "upper case"),
+            ("request.method.matches('^(put|delete)$')", "upper case"),
+            ("request.method.matches('^(PUT|delete)$')", "upper case"),
+            ("request.path.matches('^(admin|staff)')", "begins with"),
+            ("request.path.matches('^/admin|^staff')", "begins with"),
+            (
+                "['admin', 'x'].exists(p, request.path.startsWith(p))",
+                "begins with",
+            ),
+            (
+                "['PUT', 'delete'].exists(m, request.method == m)",
+                "element 2",
+            ),
+            ("['Admin'].all(i, g, g in caller.groups)", "lower case"),
+            ("request.path == '/%61dmin'", "decoded"),
+            ("request.path == '/%7Eadmin'", "decoded"),
+            ("request.path.contains('%2E')", "`raw_path`"),
             ("request.path.endsWith('*.php')", "wildcard"),
             ("request.path == '/users/{id}'", "parameter"),
             ("request.path == '/a b'", "encoded"),
@@ -256,6 +294,11 @@ mod tests {
             "request.authority == 'a.example:8080'",
             "request.path.matches('/[*]') || request.path.matches('^/?admin')",
             "request.method.matches('(?i)^delete$')",
+            "request.path.matches('(^|/)(admin|staff)([?].*)?$')",
+            "request.path.matches('^/(admin|staff)') || request.path.contains('%252E')",
+            "['a'].exists(p, p == 'a') && body.exists(p, request.path == p)",
+            "['a'].exists(p, body.exists(p, request.path == p))",
+            "['/a'].exists(i, p, request.port == i && request.path == p)",
             "request.scheme.endsWith('s')",
             "request.port == 80.0 && response.status < 1000",
             "request.address.startsWith('10.')",

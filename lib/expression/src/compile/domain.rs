@@ -152,11 +152,21 @@ fn path_mismatch(is_start: bool, text: &str) -> Option<&'static str> {
         _ if !text.bytes().all(|byte| byte.is_ascii_graphic()) => {
             "the path is percent-encoded, as %20 and %C3%BC"
         }
+        _ if text.split('%').skip(1).any(starts_with_unreserved_hex) => {
+            "without `raw_path`, letters, digits and `-._~` are decoded; write the character itself"
+        }
         _ if text.split('%').skip(1).any(starts_with_lower_case_hex) => {
-            "the escapes of a path are in upper case, as %C3%BC"
+            "without `raw_path`, the escapes of a path are in upper case, as %C3%BC"
         }
         _ => return None,
     })
+}
+
+/// True if the text begins with the code of an unreserved character (RFC 3986, section 2.3).
+fn starts_with_unreserved_hex(text: &str) -> bool {
+    text.get(..2)
+        .and_then(|digits| u8::from_str_radix(digits, 16).ok())
+        .is_some_and(|byte| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte))
 }
 
 fn starts_with_lower_case_hex(text: &str) -> bool {
