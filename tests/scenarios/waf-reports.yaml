@@ -16,6 +16,10 @@ steps:
     headers: {content-type: application/x-www-form}
     body: name=1'+or+1=1--
     expect: {status: 403, seen: []}
+  # Gson skips comments before JSON.
+  - send: POST /
+    body: "/**/{\"q\":\"1' or '1'='1'-- -\"}"
+    expect: {status: 403}
   # owasp-modsecurity/ModSecurity#2587: a form without a type.
   - {send: POST /, body: name=1'+or+1=1--, expect: {status: 403, seen: []}}
   # coreruleset/coreruleset#4362: JSON with types that firewalls allow but don't read.

@@ -234,7 +234,8 @@ impl Request {
             Syntax::Json if decoded.is_some() => json::read_wide(raw, text, &mut arguments).await,
             Syntax::Json => json::read_tolerantly(text, &mut arguments).await,
             Syntax::Xml => xml::read_tolerantly(text, self, body).await,
-            Syntax::None | Syntax::Multipart | Syntax::GraphQl => Ok(()),
+            Syntax::None => json::read_after_comments(text, &mut arguments).await,
+            Syntax::Multipart | Syntax::GraphQl => Ok(()),
         };
         body.arguments = arguments.into_fields();
         result

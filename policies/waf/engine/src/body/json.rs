@@ -3,7 +3,7 @@
 //! The reader keeps its own stack instead of recursing. Its functions are `async` only so that a
 //! large body yields to other requests.
 
-use super::{DEPTH_MAX, TOO_DEEP};
+use super::{DEPTH_MAX, TOO_DEEP, guess::skip_padding};
 use crate::{
     arguments::Arguments,
     escapes::read_hex,
@@ -70,6 +70,47 @@ pub(super) async fn read_tolerantly(text: &[u8], arguments: &mut Arguments) -> R
         }
     }
     Ok(())
+}
+
+/// Reads an object or array that follows comments or the prefix `)]}'`, which Gson and others skip.
+/// Reads nothing of other texts.
+pub(super) async fn read_after_comments(
+    text: &[u8],
+    arguments: &mut Arguments,
+) -> Result<(), Unclear> {
+    // Parsers disagree on whether a carriage return ends a comment.
+    for line_ends in [&b"\r\n"[..], b"\n"] {
+        let rest = skip_comments(text, line_ends).await;
+        if rest.starts_with(b"{") || (rest.starts_with(b"[") && !is_bracketed_text(rest)) {
+            return read_tolerantly(rest, arguments).await;
+        }
+    }
+    Ok(())
+}
+
+async fn skip_comments<'t>(text: &'t [u8], line_ends: &[u8]) -> &'t [u8] {
+    let mut yielding = YieldPoints::default();
+    let mut rest = skip_padding(text);
+    loop {
+        let end = match rest {
+            [b'/', b'*', comment @ ..] => {
+                memchr::memmem::find(comment, b"*/").map(|len| len + "/**/".len())
+            }
+            [b'#', ..] | [b'/', b'/', ..] | [b')', b']', b'}', b'\'', ..] => {
+                rest.iter().position(|byte| line_ends.contains(byte))
+            }
+            _ => return rest,
+        };
+        rest = skip_padding(end.and_then(|end| rest.get(end..)).unwrap_or_default());
+        yielding.reach(text.len() - rest.len()).await;
+    }
+}
+
+/// True if the text begins like a section of an INI file, or like a link in Markdown.
+fn is_bracketed_text(text: &[u8]) -> bool {
+    let values = unquoted_values(text, true);
+    let may_have_comment = values.iter().any(|byte| b"/#".contains(byte));
+    text.get(values.len()) == Some(&b']') && !may_have_comment
 }
 
 /// Returns the text before the first quote, in which Gson and others find unquoted values. An array

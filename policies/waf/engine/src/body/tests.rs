@@ -628,6 +628,25 @@ fn forms_that_look_like_json_or_xml_have_both_readings() {
 }
 
 #[test]
+fn comments_before_json_hide_nothing() {
+    for prefix in [
+        "/**/",
+        "/*/ [ */ ",
+        "// a\r",
+        "// a\rb\n",
+        "# a\n#\n",
+        ")]}'\n",
+        "\u{feff} /**/",
+    ] {
+        let found = arguments("", format!(r#"{prefix}{{"q":"a"}}"#));
+        assert!(found.starts_with("json.q=a|"), "{prefix:?}: {found}");
+    }
+    for text in ["# a\n[b](c) 'd'", "# a\n[b]\nc = 'd'", "/* {'a': 1}"] {
+        assert!(!arguments("", text).contains("json"), "{text:?}");
+    }
+}
+
+#[test]
 fn files_that_some_parsers_take_for_fields_are_inspected() {
     let fields = |parameters: &str| {
         let disposition = format!("Content-Disposition: form-data; name=a; {parameters}");
