@@ -36,6 +36,7 @@ use std::fmt;
 
 pub use self::boundaries::boundaries;
 pub use self::floating_ip::{AdvertisedFloatingIp, floating_ips_of_members, member_addresses};
+pub use self::overlap::DUPLICATE_MATCH;
 pub use self::ownership::{foreign_objects, ownership};
 pub(crate) use self::references::references_of;
 pub use self::references::{outside_references, upstreams_only_for_sinks};

@@ -13,6 +13,9 @@ use crate::{
     claims::{self, Claim, Claims, TcpClaim},
 };
 
+/// Begins the message for a route that has the same match as another route.
+pub const DUPLICATE_MATCH: &str = "matches the same requests as route";
+
 pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations) {
     check_routes(after, change, violations);
     check_tcp_routes(after, change, violations);
@@ -118,7 +121,7 @@ fn report_equal_claims(
         let host = claim.host;
         violations.add(
             "match",
-            format!("matches the same requests as route {other}: host {host}, path {path}"),
+            format!("{DUPLICATE_MATCH} {other}: host {host}, path {path}"),
         );
     }
 }

@@ -327,7 +327,7 @@ routes:
     }
 
     #[test]
-    fn an_object_with_a_parse_error_causes_no_warnings() {
+    fn an_object_with_a_parse_error_causes_no_warnings_or_conflicts() {
         // Without its invalid field, the route would win against `m`, or lose.
         for name in ["a", "z"] {
             for field in ["match: [{path: /x}]", "host: [a.example]"] {
@@ -337,7 +337,7 @@ routes:
   m: {{respond: {{status: 200}}, access_log: status == '500'}}
   {name}: {{respond: {{status: 200}}, {field}}}"
                 ));
-                assert!(!report.errors.is_empty());
+                assert_eq!(report.errors.len(), 1, "{report:?}");
                 assert_eq!(report.warnings.len(), 1, "{report:?}");
                 assert!(report.warnings[0].starts_with("routes.m.access_log"));
             }

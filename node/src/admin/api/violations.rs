@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use gateway_proxy::Catalog;
-use model::{Config, Violation, document::Document};
+use model::{Config, Violation, check::DUPLICATE_MATCH, document::Document};
 
 use crate::cluster::admission;
 
@@ -35,6 +35,10 @@ pub(crate) fn all(
     // An unknown field may be a misspelled required one, which causes a follow-up violation for the
     // whole object.
     violations.retain(|violation| !has_path_within(&error_paths, &violation.path));
+    // A route lacks its invalid fields, so it may only seem to have the match of another route.
+    if has_path_within(&error_paths, "routes") {
+        violations.retain(|violation| !violation.message.starts_with(DUPLICATE_MATCH));
+    }
 
     violations.extend(parse_errors);
     violations.sort();
