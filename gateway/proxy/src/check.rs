@@ -16,6 +16,7 @@ mod losses;
 pub(crate) mod lost_hosts;
 mod moves;
 mod needs;
+mod new_hosts;
 mod operations;
 #[cfg(test)]
 mod oracle;

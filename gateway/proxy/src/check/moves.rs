@@ -13,6 +13,7 @@ use super::{
     claim::Claim,
     effects::PAIRS_MAX,
     losses::{self, View},
+    new_hosts,
     overlaps::ClaimIndex,
     path_search::Spelling,
     search::{Attempt, Search},
@@ -165,6 +166,7 @@ impl<'p> Moves<'p> {
 
         nearby.retain(|[from, to], _| !pairs.contains(&[from, to]));
         losses.extend(nearby.into_values());
+        losses.extend(new_hosts::find([self.old, self.new], &self.added, &search));
         losses.extend(search.unfinished().as_ref().map(losses::unfinished));
         losses
     }

@@ -150,6 +150,11 @@ impl Trial {
             sent_before.extend(old.map(|old| (request, old)));
             let Ok(new) = new else { continue };
             sent_after.push((request, new));
+            if let Some(guarded) = self.on_former_host(request, new)
+                && self.lost_needs(guarded, new) != 0
+            {
+                losses.insert((&*guarded.rule.name, Some(&*new.rule.name)), request);
+            }
             let Some(old) = old else { continue };
             let is_unchanged = old.rule.name == new.rule.name && old.needs == new.needs;
             if is_unchanged || self.accepted_move(request, old, new).is_some() {
@@ -217,6 +222,25 @@ impl Trial {
         }
         self.check_team(takeover, &warnings, &mut faults);
         faults
+    }
+
+    /// Returns how a request was served on the former host of its route, if the change gives the
+    /// route this host.
+    fn on_former_host(&self, request: Request<'_>, new: Outcome<'_>) -> Option<Outcome<'_>> {
+        let former = self.before.rule(&new.rule.name)?;
+        let moved = Request {
+            host: former.example_host(),
+            ..request
+        };
+        let is_new_host = request.host == new.rule.example_host()
+            && !former.has_host(request.host)
+            && former.has_match_of(new.rule);
+        if !is_new_host || !new.reaches_target || new.is_respelled {
+            return None;
+        }
+        let old = self.before.send(moved).ok()?;
+        let is_same_page = former.status == 200 && self.before.fits(former, moved);
+        (is_same_page && !old.is_respelled && old.rule.status != 302).then_some(old)
     }
 
     /// Accepted: a team may protect the other spellings of a path that it already serves.
@@ -334,6 +358,10 @@ impl Trial {
                     let is_claimed = self.after.fits_any_spelling(rule, request)
                         && !new.rule.is_exception_to(rule);
                     is_claimed.then(|| self.after.world.stated_needs(rule))?
+                }
+                _ if let Some((_, host)) = loss["message"].as_str()?.split_once("gives it on ") => {
+                    let old = self.before.send(Request { host, ..request }).ok()?;
+                    (old.rule.name == from).then_some(old.needs)?
                 }
                 _ if loss["kind"] == "mtls" => self.after.world.mtls.map(|_| CERTIFICATE)?,
                 _ => self

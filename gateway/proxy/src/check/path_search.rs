@@ -272,9 +272,8 @@ pub(super) fn find_value(
     excluded: &[Rc<PathSet>],
     steps: &mut usize,
 ) -> Result<Option<String>, TooComplex> {
-    let mut find = |alphabet: &[u8]| {
-        find_text(included, excluded, alphabet, LastSegment::Irrelevant, steps)
-    };
+    let mut find =
+        |alphabet: &[u8]| find_text(included, excluded, alphabet, LastSegment::Irrelevant, steps);
     if let Some(printable) = find(CHARACTERS.as_bytes())? {
         return Ok(Some(printable));
     }

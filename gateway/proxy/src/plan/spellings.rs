@@ -304,7 +304,7 @@ impl Plan {
     }
 
     /// True if two routes have an upstream or the first target of one in common.
-    fn share_target(&self, first: &CompiledRoute, second: &CompiledRoute) -> bool {
+    pub(crate) fn share_target(&self, first: &CompiledRoute, second: &CompiledRoute) -> bool {
         let target = |name| self.config.upstreams.get(name)?.spec.targets.first();
         first.upstreams().any(|ours| {
             second

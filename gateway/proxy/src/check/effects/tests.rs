@@ -320,3 +320,39 @@ fn a_long_list_of_losses_is_cut() {
         PAIRS_MAX
     );
 }
+
+#[test]
+fn a_new_host_of_a_route_must_not_open_the_protected_paths_of_its_target() {
+    let document = |site_hosts: &[&str], admin_hosts: &[&str], admin_upstream: &str| {
+        let mut document = with_keys(json!({
+            "site": {"hosts": site_hosts, "upstream": "app"},
+            "admin": {
+                "hosts": admin_hosts, "match": [{"path": {"prefix": "/admin"}}],
+                "policies": ["keys"], "upstream": admin_upstream,
+            },
+        }));
+        document["upstreams"] = json!({
+            "app": {"targets": [{"address": "a:1"}]},
+            "other": {"targets": [{"address": "b:1"}]},
+        });
+        document
+    };
+    let lost = |site_hosts: &[&str], admin_hosts: &[&str], upstream: &str| {
+        let before = document(&["www"], &["www"], upstream);
+        unprotected(&before, &document(site_hosts, admin_hosts, upstream))
+    };
+    let both = ["www", "apex"];
+    assert_eq!(
+        lost(&both, &["www"], "app"),
+        ["admin site keys GET apex/admin"]
+    );
+    assert_eq!(lost(&[], &["www"], "app"), ["admin site keys GET /admin"]);
+    let mut narrowed = document(&both, &["www"], "app");
+    narrowed["routes"]["site"]["match"] = json!([{"methods": ["GET"]}]);
+    assert_eq!(
+        unprotected(&document(&["www"], &["www"], "app"), &narrowed),
+        ["admin site keys GET apex/admin"]
+    );
+    assert!(lost(&both, &both, "app").is_empty());
+    assert!(lost(&both, &["www"], "other").is_empty());
+}

@@ -245,6 +245,26 @@ impl Rule {
         }
     }
 
+    pub(super) fn has_host(&self, host: &str) -> bool {
+        is_host(self.host.unwrap_or_default(), host)
+    }
+
+    /// Returns a host of the route that no narrower pattern has.
+    pub(super) fn example_host(&self) -> &'static str {
+        match self.host {
+            None => "other",
+            Some("*.t") => "c.t",
+            Some(host) => host,
+        }
+    }
+
+    /// True if the routes have the same conditions, apart from their hosts.
+    pub(super) fn has_match_of(&self, other: &Self) -> bool {
+        std::ptr::eq(self.path, other.path)
+            && self.method == other.method
+            && self.needs_header == other.needs_header
+    }
+
     /// True if the route has no condition but its path.
     pub(super) fn is_unconditional(&self) -> bool {
         self.host.is_none() && self.method.is_none() && !self.needs_header
@@ -455,7 +475,7 @@ impl World {
     pub(super) fn admits(&self, rule: &Rule, request: Request<'_>) -> bool {
         let Request { host, path, .. } = request;
         ["", self.owner(host, path)].contains(&rule.team())
-            && is_host(rule.host.unwrap_or_default(), host)
+            && rule.has_host(host)
             && rule.method.is_none_or(|method| method == request.method)
             && (request.has_header || !rule.needs_header)
     }
