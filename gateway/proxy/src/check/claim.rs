@@ -77,16 +77,12 @@ impl<'p> Claim<'p> {
         })
     }
 
-    /// Returns the hosts that routes with overlapping paths name.
-    pub(super) fn hosts_of_rivals(&self) -> impl Iterator<Item = &'p str> {
-        let rivals = self.plan.routes.values().filter(|route| {
-            !route.spec().hosts.is_empty()
-                && route
-                    .matches
-                    .iter()
-                    .any(|other| other.path.may_overlap(self.path()))
-        });
-        rivals.flat_map(|route| route.hosts())
+    /// Returns the claims whose paths may overlap with this one's, on any host.
+    pub(super) fn rivals(&self) -> impl Iterator<Item = Self> {
+        let routes = self.plan.routes.values();
+        routes
+            .flat_map(|route| Self::list(self.plan, route))
+            .filter(|other| other.path().may_overlap(self.path()))
     }
 
     /// True if a request was routed to this match.

@@ -151,7 +151,8 @@ impl<'p> Moves<'p> {
                 }
             }
         }
-        let protected = ClaimIndex::near(self.old.plan, &self.added, is_protected);
+        let changed = [&self.gone[..], &self.added].concat();
+        let protected = ClaimIndex::near(old, &changed, is_protected);
         for to in &self.added {
             let rivals = protected.overlapping(to);
             if !search.spend(to.route, rivals.len()) {
@@ -162,6 +163,10 @@ impl<'p> Moves<'p> {
                     compare(from, to);
                 }
             }
+        }
+
+        for claim in &changed {
+            self.try_other_spellings(claim, &protected, &search, &mut nearby);
         }
 
         nearby.retain(|[from, to], _| !pairs.contains(&[from, to]));
@@ -220,6 +225,33 @@ impl<'p> Moves<'p> {
         self.opened_hosts
             .iter()
             .find_map(|host| find(&to.on_hosts(host)?))
+    }
+
+    /// Tries the requests of a gone or added claim that a protected claim has in another spelling.
+    /// The route that matches a path decides which other spellings count for it.
+    fn try_other_spellings(
+        &self,
+        claim: &Claim<'p>,
+        protected: &ClaimIndex<'p>,
+        search: &Search<'_>,
+        nearby: &mut NearbyLosses,
+    ) {
+        let guards = protected.overlapping(claim);
+        if !search.spend(claim.route, guards.len()) {
+            return;
+        }
+        for guard in guards {
+            let may_differ = [claim, guard]
+                .iter()
+                .any(|one| one.path().has_capitals() || one.path().names_final_slash());
+            if !may_differ || guard.has_all_paths() || !guard.may_overlap(claim) {
+                continue;
+            }
+            search.find::<()>(guard, Spelling::Any, claim, |head| {
+                self.compare_spellings(head, [guard, claim], nearby);
+                self.old.plan.if_routed_to(guard, head, |_| Attempt::Missed)
+            });
+        }
     }
 
     /// Routes all spellings of a request by both configs, and adds their losses to `nearby`.

@@ -14,7 +14,7 @@ use serde_json::Value;
 use self::{
     state::{
         LIMITS_STAY, OUTRANKED, Outcome, PARENT_DIFFERS, REDIRECTS_KEEP_SPELLING,
-        SHARES_RESPECT_CASE, SLASH_MATTERS, State,
+        SHARES_RESPECT_CASE, SLASH_MATTERS, State, spellings_of,
     },
     world::{CERTIFICATE, Dice, IMPOSSIBLE, Needs, PATHS, Request, Rule, WITHIN_LIMIT, World},
 };
@@ -168,7 +168,7 @@ impl Trial {
             }
             if self.is_kept_from_teams(old.rule)
                 && ["web", "pay"].contains(&new.rule.team())
-                && !self.had_own_spelling(request, new)
+                && !self.had_own_spelling(request, old, new)
             {
                 takeover = Some(request);
             }
@@ -243,11 +243,20 @@ impl Trial {
         (is_same_page && !old.is_respelled && old.rule.status != 302).then_some(old)
     }
 
-    /// Accepted: a team may protect the other spellings of a path that it already serves.
-    fn had_own_spelling(&self, request: Request<'_>, new: Outcome<'_>) -> bool {
+    /// Accepted: a team may protect the other spellings of a path that it already serves. It also
+    /// keeps a route for just this spelling, which is older than the change.
+    fn had_own_spelling(&self, request: Request<'_>, old: Outcome<'_>, new: Outcome<'_>) -> bool {
+        if old.is_respelled
+            && self
+                .ops
+                .iter()
+                .all(|op| op.name().as_str() != new.rule.name)
+        {
+            return true;
+        }
         let path = &request.path.to_lowercase();
-        let old = self.before.send(Request { path, ..request });
-        new.is_respelled && old.is_ok_and(|old| old.rule.team() == new.rule.team())
+        let lower = self.before.send(Request { path, ..request });
+        new.is_respelled && lower.is_ok_and(|lower| lower.rule.team() == new.rule.team())
     }
 
     fn is_kept_from_teams(&self, rule: &Rule) -> bool {
@@ -329,8 +338,10 @@ impl Trial {
             Ok(_) | Err(Unrouted::NoRoute) => return,
             Err(_) => {
                 let protected = world.rules.iter().filter(|rule| {
+                    let fits = |path| self.after.fits(rule, Request { path, ..request });
                     (world.stated_needs(rule) != 0 || rule.status != 200)
-                        && self.after.fits_any_spelling(rule, request)
+                        && (self.after.fits_any_spelling(rule, request)
+                            || spellings_of(request.path).any(fits))
                 });
                 if protected.count() + usize::from(required != 0) > 1 {
                     return;
@@ -411,9 +422,10 @@ impl Trial {
                     .rule(error.path.trim_start_matches("routes."))
                     .unwrap();
                 let was_protected = match self.before.send(request) {
-                    Ok(old) => self.is_kept_from_teams(old.rule),
-                    // Two protected routes have disputed the request.
-                    Err(_) => self.before.world.rules.iter().any(|rule| {
+                    Ok(old) if self.is_kept_from_teams(old.rule) => true,
+                    Ok(old) if !old.is_respelled => false,
+                    // Another protected route has claimed the spelling too.
+                    _ => self.before.world.rules.iter().any(|rule| {
                         self.is_kept_from_teams(rule) && self.before.fits(rule, request)
                     }),
                 };

@@ -68,11 +68,19 @@ pub(super) struct Search<'c> {
     unfinished: RefCell<Option<Name>>,
 }
 
+/// What all requests of a search must meet, besides the paths and hosts of its two claims.
+struct Constraints<'p> {
+    conditions: Conditions<'p>,
+    /// A pattern that the path must match in any spelling.
+    paths: Option<&'p PathPattern>,
+}
+
 /// The requests of two claims on one host, below one prefix, and outside all longer prefixes.
 struct Area<'a, 'p> {
     loose: &'a Claim<'p>,
     spelling: Spelling,
     exact: &'a Claim<'p>,
+    constraints: &'a Constraints<'p>,
     prefix: Prefix<'a>,
     /// The prefixes of all shares on the host.
     prefixes: &'a BTreeSet<Prefix<'a>>,
@@ -140,33 +148,65 @@ impl<'c> Search<'c> {
         exact: &Claim<'p>,
         mut attempt: impl FnMut(&Head<'_>) -> Attempt<'p, T>,
     ) -> Option<T> {
+        let constraints = &Constraints {
+            conditions: Conditions::meeting(&[loose.spec, exact.spec]),
+            paths: None,
+        };
         // Examples in the proper spelling are easier to understand.
         let mut may_differ = spelling == Spelling::Any;
-        let mut is_disputed = false;
-        let mut found = self.find_in_shares(loose, Spelling::Exact, exact, &mut |head| {
-            may_differ = true;
-            let result = attempt(head);
-            is_disputed |=
-                matches!(result, Attempt::TakenBy(other) if is_other_spelling(other, head.path));
-            result
-        });
-        // On some hosts, a third route may outrank the route that has claimed the spelling.
-        if is_disputed && matches!(found, Ok(None)) {
-            let hosts = BTreeSet::from_iter(exact.hosts_of_rivals().chain(loose.hosts_of_rivals()));
-            for narrower in hosts.into_iter().filter_map(|host| exact.on_hosts(host)) {
-                found = self.find_in_shares(loose, Spelling::Exact, &narrower, &mut attempt);
-                if !matches!(found, Ok(None)) {
-                    break;
+        let mut disputed = BTreeMap::new();
+        let mut found =
+            self.find_in_shares(loose, Spelling::Exact, exact, constraints, &mut |head| {
+                may_differ = true;
+                let result = attempt(head);
+                if let Attempt::TakenBy(other) = result
+                    && is_other_spelling(other, head.path)
+                {
+                    disputed.insert(other.pattern().text(), other.pattern());
                 }
+                result
+            });
+        for pattern in disputed.into_values() {
+            if matches!(found, Ok(None)) {
+                found = self.find_beside_rivals(loose, exact, pattern, &mut attempt);
             }
         }
         if matches!(found, Ok(None))
             && spelling != Spelling::Exact
             && (may_differ || loose.path().has_capitals() || exact.path().has_capitals())
         {
-            found = self.find_in_shares(loose, spelling, exact, &mut attempt);
+            found = self.find_in_shares(loose, spelling, exact, constraints, &mut attempt);
         }
         found.inspect_err(|_| self.give_up(exact.route)).ok()?
+    }
+
+    /// Repeats the search among the requests of each route that may outrank the `disputed` pattern,
+    /// because that pattern then loses its claim to the other spellings.
+    fn find_beside_rivals<'p, T>(
+        &self,
+        loose: &Claim<'p>,
+        exact: &Claim<'p>,
+        disputed: &PathPattern,
+        attempt: &mut dyn FnMut(&Head<'_>) -> Attempt<'p, T>,
+    ) -> Result<Option<T>, TooComplex> {
+        for rival in exact.rivals() {
+            let Some(narrower) = exact.on_hosts(rival.host) else {
+                continue;
+            };
+            if !rival.may_overlap(loose) || !rival.path().may_overlap(disputed) {
+                continue;
+            }
+            let constraints = Constraints {
+                conditions: Conditions::meeting(&[loose.spec, exact.spec, rival.spec]),
+                paths: Some(rival.path()),
+            };
+            let found =
+                self.find_in_shares(loose, Spelling::Exact, &narrower, &constraints, attempt)?;
+            if found.is_some() {
+                return Ok(found);
+            }
+        }
+        Ok(None)
     }
 
     fn find_in_shares<'p, T>(
@@ -174,6 +214,7 @@ impl<'c> Search<'c> {
         loose: &Claim<'p>,
         spelling: Spelling,
         exact: &Claim<'p>,
+        constraints: &Constraints<'p>,
         attempt: &mut dyn FnMut(&Head<'_>) -> Attempt<'p, T>,
     ) -> Result<Option<T>, TooComplex> {
         let common = exact.common_hosts(loose);
@@ -202,6 +243,7 @@ impl<'c> Search<'c> {
                     loose,
                     spelling,
                     exact,
+                    constraints,
                     prefix,
                     prefixes,
                 };
@@ -246,7 +288,7 @@ impl<'c> Search<'c> {
     ) -> Result<Option<T>, TooComplex> {
         let Area { loose, exact, .. } = *area;
         let mut paths = KnownPaths::from([(String::new(), first_path)]);
-        let mut variants = vec![Conditions::meeting([loose.spec, exact.spec])];
+        let mut variants = vec![area.constraints.conditions.clone()];
 
         for index in 0..CONDITIONS_MAX {
             let Some(conditions) = variants.get(index).cloned() else {
@@ -396,7 +438,9 @@ impl<'c> Search<'c> {
     ) -> Result<Option<String>, TooComplex> {
         let Area { loose, exact, .. } = area;
         // The examples of the claims are cheaper and more readable, and usually one is enough.
-        if avoided.is_empty() && area.prefixes.len() == 1 && area.spelling == Spelling::Exact {
+        let is_unconstrained =
+            avoided.is_empty() && area.prefixes.len() == 1 && area.constraints.paths.is_none();
+        if is_unconstrained && area.spelling == Spelling::Exact {
             for path in [exact, loose].iter().filter_map(|claim| claim.example()) {
                 if loose.path().matches(path) && exact.path().matches(path) {
                     return Ok(Some(path.to_owned()));
@@ -407,11 +451,14 @@ impl<'c> Search<'c> {
         let below = |(prefix, spelling): Prefix<'_>| {
             self.path_set(&PathPattern::Prefix(prefix.into()), spelling)
         };
-        let included = [
+        let mut included = vec![
             self.path_set(exact.path(), Spelling::Exact)?,
             self.path_set(loose.path(), area.spelling)?,
             below(area.prefix)?,
         ];
+        if let Some(pattern) = area.constraints.paths {
+            included.push(self.path_set(pattern, Spelling::Any)?);
+        }
         let mut excluded = avoided.to_vec();
         let (own, own_spelling) = area.prefix;
         for &(prefix, spelling) in area.prefixes {

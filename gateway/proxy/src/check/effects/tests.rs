@@ -356,3 +356,27 @@ fn a_new_host_of_a_route_must_not_open_the_protected_paths_of_its_target() {
     assert!(lost(&both, &both, "app").is_empty());
     assert!(lost(&both, &["www"], "other").is_empty());
 }
+
+#[test]
+fn a_loss_is_found_among_the_paths_that_a_third_route_frees_from_a_dispute() {
+    let route = |path: Value, policies: &[&str]| json!({"match": [{"path": path}], "policies": policies, "upstream": "app"});
+    let after = json!({
+        "upstreams": {"app": {"targets": [{"address": "a:1"}]}},
+        "policies": {
+            "keys": {"type": "api-key"}, "basic": {"type": "basic"},
+            "office": {"type": "ip", "allow": ["10.0.0.0/8"]},
+        },
+        "routes": {
+            "all": route(json!({"prefix": "/"}), &["keys"]),
+            "a": route(json!({"prefix": "/a"}), &["basic"]),
+            "styles": route(json!({"regex": "/a/.*[.]css"}), &[]),
+        },
+    });
+    let mut before = after.clone();
+    before["requirements"] = json!({"inside": {"for": ["/a"], "policies": ["office"]}});
+    let lost = unprotected(&before, &after);
+    assert!(
+        lost.iter().any(|loss| loss.starts_with("all all office")),
+        "{lost:?}"
+    );
+}

@@ -109,13 +109,8 @@ impl State {
 
     /// True if other routes get this path in all spellings that `rule` matches.
     pub(super) fn loses_own_spelling(&self, rule: &Rule, request: Request<'_>) -> bool {
-        let page = request.path.trim_end_matches('/');
-        let mut own = PATHS
-            .iter()
-            .filter(|path| {
-                path.trim_end_matches('/').eq_ignore_ascii_case(page)
-                    && rule.path.exact_case.is_match(path)
-            })
+        let mut own = spellings_of(request.path)
+            .filter(|path| rule.path.exact_case.is_match(path))
             .peekable();
         own.peek().is_some()
             && own.all(|path| {
@@ -235,6 +230,13 @@ fn with_head<T>(request: Request<'_>, action: impl FnOnce(&Head<'_>) -> T) -> T 
         },
     };
     action(&head)
+}
+
+/// Returns the paths of the alphabet that differ from this one only in case and the last slash.
+pub(super) fn spellings_of(path: &str) -> impl Iterator<Item = &'static str> {
+    let page = path.trim_end_matches('/');
+    let paths = PATHS.iter().map(String::as_str);
+    paths.filter(move |other| other.trim_end_matches('/').eq_ignore_ascii_case(page))
 }
 
 fn toggle_slash(path: &str) -> String {

@@ -57,9 +57,9 @@ impl FieldConditions<'_> {
 pub(super) struct Conditions<'m>(BTreeMap<Field<'m>, FieldConditions<'m>>);
 
 impl<'m> Conditions<'m> {
-    pub(super) fn meeting(matches: [&'m Match; 2]) -> Self {
+    pub(super) fn meeting(matches: &[&'m Match]) -> Self {
         let mut conditions = Self::default();
-        for (field, condition) in matches.into_iter().flat_map(fields) {
+        for (field, condition) in matches.iter().copied().flat_map(fields) {
             conditions.0.entry(field).or_default().met.push(condition);
         }
         conditions
