@@ -62,6 +62,9 @@ config:
     cart: {match: [{path: {exact: /shop/cart}}], policies: [keys, no-trace], upstream: site}
     teams: {hosts: [a.example], match: [{path: {template: "/Teams/{id}"}}], upstream: site}
     root-team: {match: [{path: {exact: /teams/root}}], respond: {status: 403}}
+    wiki: {hosts: [a.example], match: [{path: {prefix: /notes}}], upstream: site}
+    notes: {match: [{path: {prefix: /Notes}}], policies: [keys], upstream: site}
+    notes-help: {match: [{path: {exact: /Notes/help}}], upstream: site}
 steps:
   - {send: GET /files/a/b, expect: {status: 401}}
   - {send: GET /blog/drafts/, expect: {status: 401}}
@@ -91,6 +94,7 @@ steps:
   # These spellings have no protection.
   - {send: GET /Docs/a, expect: {body: site}}
   - {send: GET /api/users/new, expect: {body: site}}
+  - {send: GET /Notes/help, headers: {host: a.example}, expect: {body: site}}
   - {send: GET /products, expect: {body: site}}
   - {send: GET /js/app.js, expect: {body: site}}
   - {send: GET /static/app.js, expect: {body: site}}

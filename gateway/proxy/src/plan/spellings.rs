@@ -174,9 +174,11 @@ impl Plan {
         }
 
         let mut others = self.other_cases(head, matched, reading);
+        let sent = head.path;
+        // A route that matches this very spelling has lost it by its priority.
+        others.retain(|other| !other.pattern().matches(sent));
         others.extend(self.more_specific_cases(head, matched, reading));
 
-        let sent = head.path;
         let has_slash = sent.ends_with('/');
         if (has_slash || self.router.protects_final_slash())
             && let Some(path) = &path::toggle_final_slash(head.path)
