@@ -65,6 +65,9 @@ config:
     wiki: {hosts: [a.example], match: [{path: {prefix: /notes}}], upstream: site}
     notes: {match: [{path: {prefix: /Notes}}], policies: [keys], upstream: site}
     notes-help: {match: [{path: {exact: /Notes/help}}], upstream: site}
+    photos:
+      match: [{path: {prefix: /photos}}]
+      upstreams: [{upstream: api, when: "request.path.matches('[.](jpg|png)$')"}, {upstream: site}]
 steps:
   - {send: GET /files/a/b, expect: {status: 401}}
   - {send: GET /blog/drafts/, expect: {status: 401}}
@@ -95,6 +98,7 @@ steps:
   - {send: GET /Docs/a, expect: {body: site}}
   - {send: GET /api/users/new, expect: {body: site}}
   - {send: GET /Notes/help, headers: {host: a.example}, expect: {body: site}}
+  - {send: GET /photos/DSC_1.JPG, expect: {body: site}}
   - {send: GET /products, expect: {body: site}}
   - {send: GET /js/app.js, expect: {body: site}}
   - {send: GET /static/app.js, expect: {body: site}}

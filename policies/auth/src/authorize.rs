@@ -354,7 +354,7 @@ impl Rule {
         }
         // Without `when`, all fields have matched.
         let when = self.when.as_ref()?;
-        match exchange.condition(when, method) {
+        match exchange.access_condition(when, method) {
             Ok(Ok(true)) => None,
             Ok(Ok(false)) => Some(Mismatch::When),
             Ok(Err(failure)) => Some(Mismatch::Failed(failure)),

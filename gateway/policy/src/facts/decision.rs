@@ -31,6 +31,8 @@ pub struct Decision<'r> {
     method: &'r str,
     /// True if only the path's fully normalised spelling is used.
     uses_decoded_path: bool,
+    /// True if regexes also search the path in another case, and without its last slash.
+    decides_access: bool,
     reading: Reading,
 }
 
@@ -43,6 +45,7 @@ impl<'r> Decision<'r> {
             request,
             method,
             uses_decoded_path: false,
+            decides_access: false,
             reading: Reading::default(),
         }
     }
@@ -137,13 +140,29 @@ impl Exchange<'_> {
     /// # Errors
     /// See [`Decision::condition`].
     pub fn condition(&self, program: &Program, method: &str) -> UnambiguousResult<bool> {
-        let reading = Reading::new(self.body.is_some()).with_one_method();
-        let mut decision = Decision {
+        self.decide(Decision {
             method,
-            reading,
             ..Decision::new(program, self.view())
-        };
-        let outcome = decision.condition(&ExchangeFacts::new(self), self.cost_max(program));
+        })
+    }
+
+    /// Like [`Self::condition`], for a rule that admits or refuses requests. Its regexes also read
+    /// the other spellings of the path.
+    ///
+    /// # Errors
+    /// See [`Decision::condition`].
+    pub fn access_condition(&self, program: &Program, method: &str) -> UnambiguousResult<bool> {
+        self.decide(Decision {
+            method,
+            decides_access: true,
+            ..Decision::new(program, self.view())
+        })
+    }
+
+    fn decide(&self, mut decision: Decision<'_>) -> UnambiguousResult<bool> {
+        decision.reading = Reading::new(self.body.is_some()).with_one_method();
+        let cost_max = self.cost_max(decision.program);
+        let outcome = decision.condition(&ExchangeFacts::new(self), cost_max);
         self.withhold_trailers(&mut decision.reading);
         outcome
     }
@@ -279,7 +298,7 @@ impl Facts for ReadingFacts<'_, '_> {
     }
 
     fn is_path_loose(&self) -> bool {
-        !self.decision.uses_decoded_path && self.decision.reading.is_path_loose()
+        self.decision.decides_access && self.decision.reading.is_path_loose()
     }
 
     fn is_cancelled(&self) -> bool {
