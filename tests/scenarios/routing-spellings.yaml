@@ -97,7 +97,7 @@ steps:
   # These spellings have no protection.
   - {send: GET /Docs/a, expect: {body: site}}
   - {send: GET /api/users/new, expect: {body: site}}
-  - {send: GET /Notes/help, headers: {host: a.example}, expect: {body: site}}
+  - {send: GET /Notes/help, host: a.example, expect: {body: site}}
   - {send: GET /photos/DSC_1.JPG, expect: {body: site}}
   - {send: GET /products, expect: {body: site}}
   - {send: GET /js/app.js, expect: {body: site}}

@@ -175,8 +175,11 @@ impl Plan {
 
         let mut others = self.other_cases(head, matched, reading);
         let sent = head.path;
-        // A route that matches this very spelling has lost it by its priority.
-        others.retain(|other| !other.pattern().matches(sent));
+        // A route that could get this very spelling has lost it by its priority.
+        others.retain(|other| {
+            !other.pattern().matches(sent)
+                || !other.route.serves(self.router.team_of(head.host, sent))
+        });
         others.extend(self.more_specific_cases(head, matched, reading));
 
         let has_slash = sent.ends_with('/');
