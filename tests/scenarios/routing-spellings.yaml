@@ -18,9 +18,11 @@ config:
     once: {type: rate-limit, by: {expression: request.path}, limit: {requests: 1, per: 1h}}
     rules: {type: authorize, deny: [{when: "request.path.matches('^/(v1|v2)/admin')"}]}
     closed: {type: ip, allow: [192.0.2.0/24]}
+    hourly: {type: rate-limit, by: address, limit: {requests: 9, per: 1h}}
     names: {type: authorize, deny: [{when: "request.params.name == 'root'"}]}
   requirements:
     press: {for: [/press], except: [/press/public], policies: [closed]}
+    feeds: {for: [/feeds], except: [/feeds/own], policies: [hourly]}
   routes:
     site: {match: [{methods: [GET, HEAD]}], policies: [small], upstream: site}
     capitals: {match: [{path: {prefix: /api/Users}, methods: [GET]}], policies: [keys], upstream: api}
@@ -68,6 +70,8 @@ config:
     photos:
       match: [{path: {prefix: /photos}}]
       upstreams: [{upstream: api, when: "request.path.matches('[.](jpg|png)$')"}, {upstream: site}]
+    feeds: {match: [{path: {prefix: /feeds}}], policies: [hourly], upstream: site}
+    own-feed: {match: [{path: {prefix: /feeds/own}}], policies: [keys], upstream: site}
 steps:
   - {send: GET /files/a/b, expect: {status: 401}}
   - {send: GET /blog/drafts/, expect: {status: 401}}
@@ -119,3 +123,4 @@ steps:
   - {send: "GET /V1/old;x", expect: {status: 400}}
   - {send: GET /h/UP/a, expect: {status: 400}}
   - {send: GET /v1/UP, expect: {status: 400}}
+  - {send: GET /feeds/OWN, expect: {status: 400}}

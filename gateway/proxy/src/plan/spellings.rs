@@ -68,7 +68,7 @@ impl Plan {
 
     /// True if a request would get past a protection of `matched` on the route `guard`. For a strict
     /// target, the two spellings are different pages. Only the limits and response headers of
-    /// `guard` may replace those that `matched` lists.
+    /// `guard` may replace the limits and headers of `matched`, unless these are required.
     fn needs_own_route(&self, matched: Matched<'_>, guard: Matched<'_>) -> bool {
         let kinds = PolicyKinds::new(&self.catalog, &self.config);
         let is_replaceable = |name: &Name| {
@@ -76,8 +76,9 @@ impl Plan {
                 kinds.enforcing_stage(name),
                 Some(Stage::Limit | Stage::Forward)
             );
+            let mut requirements = self.config.requirements.values();
             (is_limit || self.only_sets_response_headers(name))
-                && matched.route.spec().policies.contains(name)
+                && !requirements.any(|required| required.spec.policies.contains(name))
         };
         let mut lost = self.avoided(matched, guard).filter_map(|lost| lost.policy);
         // On the guard's route, such a policy would see another path than the target.
