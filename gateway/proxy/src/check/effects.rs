@@ -59,14 +59,17 @@ impl Plan {
         others.retain(|name| selection.insert((Kind::Route, name)));
         let mut gaps = new.find_gaps(&selection);
 
-        // A gap that the old config had too is no loss by this change.
+        // A gap that the old config had too is no loss by this change, unless it grows.
         let old_gaps = if gaps.is_empty() {
             Vec::new()
         } else {
             old.find_gaps(&selection)
         };
         let known: BTreeSet<_> = old_gaps.iter().flat_map(identities).collect();
-        let is_new = |gap: &Unprotected| identities(gap).any(|identity| !known.contains(&identity));
+        let is_new = |gap: &Unprotected| {
+            identities(gap).any(|identity| !known.contains(&identity))
+                || (gap.cause == LossCause::Overlap && moves.uncovers(gap))
+        };
         let is_changed =
             |name: &Name| selection.contains(&(Kind::Route, name)) && !others.contains(name);
         gaps.retain(|gap| is_new(gap) || is_changed(&gap.from) || is_changed(&gap.to));

@@ -111,6 +111,22 @@ impl<'p> Moves<'p> {
         self.heirs.claims().map(|claim| &claim.route.name)
     }
 
+    /// True if a gone redirect or fixed success may have answered the requests of this overlap.
+    pub(super) fn uncovers(&self, overlap: &Unprotected) -> bool {
+        let plan = self.new.plan;
+        let overlaps = |name: &Name, gone: &Claim<'_>| {
+            let routes = plan.routes.get(name).into_iter();
+            let mut claims = routes.flat_map(|route| Claim::list(plan, route));
+            claims.any(|claim| claim.may_overlap(gone))
+        };
+        self.gone.iter().any(|gone| {
+            !gone.route.reaches_target()
+                && gone.route.fixed_error().is_none()
+                && overlaps(&overlap.from, gone)
+                && overlaps(&overlap.to, gone)
+        })
+    }
+
     /// Returns an invented example for each pair of claims between which requests lose a protection.
     pub(super) fn find_losses(&self) -> Vec<Unprotected> {
         let old = self.old.plan;

@@ -358,6 +358,21 @@ fn a_new_host_of_a_route_must_not_open_the_protected_paths_of_its_target() {
 }
 
 #[test]
+fn a_deleted_redirect_widens_an_overlap() {
+    let mut after =
+        with_keys(json!({"admin": route("/admin", &["keys"]), "site": route("/", &[])}));
+    after["routes"]["site"]["hosts"] = json!(["a"]);
+    let mut before = after.clone();
+    before["routes"]["moved"] = json!({
+        "hosts": ["a"], "match": [{"path": {"prefix": "/admin/users"}}], "redirect": {"host": "b"},
+    });
+    assert_eq!(
+        unprotected(&before, &after),
+        ["admin site keys GET a/admin"]
+    );
+}
+
+#[test]
 fn a_loss_is_found_among_the_paths_that_a_third_route_frees_from_a_dispute() {
     let route = |path: Value, policies: &[&str]| json!({"match": [{"path": path}], "policies": policies, "upstream": "app"});
     let after = json!({
