@@ -32,7 +32,7 @@ use crate::plan::{CompiledRoute, Matched};
 
 /// The number of pairs can be quadratic, so a search has a budget. One step is the comparison of two
 /// patterns, or a transition of an automaton. The maximum takes about two seconds.
-const STEPS_MIN: usize = 4_000_000;
+const STEPS_MIN: usize = 16_000_000;
 const STEPS_PER_ROUTE: usize = 20_000;
 const STEPS_MAX: usize = 100_000_000;
 /// The cost of routing a request.
@@ -193,7 +193,11 @@ impl<'c> Search<'c> {
             let Some(narrower) = exact.on_hosts(rival.host) else {
                 continue;
             };
-            if !rival.may_overlap(loose) || !rival.path().may_overlap(disputed) {
+            let narrows_search = narrower.host != exact.host
+                || !rival.has_all_paths()
+                || !rival.spec.headers.is_empty()
+                || !rival.spec.query.is_empty();
+            if !narrows_search || !rival.may_overlap(loose) || !rival.path().may_overlap(disputed) {
                 continue;
             }
             let constraints = Constraints {

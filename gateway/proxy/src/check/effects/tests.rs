@@ -395,3 +395,36 @@ fn a_loss_is_found_among_the_paths_that_a_third_route_frees_from_a_dispute() {
         "{lost:?}"
     );
 }
+
+#[test]
+fn a_few_disputed_routes_stay_within_the_budget_of_the_search() {
+    let document = |share: &str, except: &[&str], policy: &str| {
+        json!({
+            "upstreams": {"u": {"targets": [{"address": "a:1"}]}},
+            "policies": {
+                "keys": {"type": "api-key"}, "basic": {"type": "basic"},
+                "either": {"type": "any-of", "policies": ["keys", "basic"]},
+                "office": {"type": "ip", "allow": ["10.0.0.0/8"]},
+            },
+            "requirements": {"base": {"for": [share], "except": except, "policies": [policy]}},
+            "routes": {
+                "r0": {"policies": ["either"], "upstream": "u"},
+                "r1": {
+                    "match": [{"path": {"prefix": "/a"}, "methods": ["POST"]}],
+                    "policies": ["keys"], "upstream": "u",
+                },
+                "r2": {
+                    "match": [{"path": {"template": "/{p...}"}, "methods": ["GET"]}],
+                    "respond": {"status": 403},
+                },
+                "r3": {
+                    "match": [{"path": {"template": "/a/{p...}"}}],
+                    "policies": ["keys"], "upstream": "u",
+                },
+            },
+        })
+    };
+    let before = document("a.t/a", &[], "office");
+    let lost = effects(&before, &document("*.t/a/b", &["b.t"], "keys"), &[]).unprotected;
+    assert!(lost.iter().all(|loss| loss.kind != LossKind::Unknown));
+}
