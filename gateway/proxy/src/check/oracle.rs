@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use self::{
     state::{
-        LIMITS_STAY, OUTRANKED, Outcome, PARENT_DIFFERS, REDIRECTS_KEEP_SPELLING,
+        LIMITS_STAY, OUTRANKED, OUTSIDE_SHARES, Outcome, PARENT_DIFFERS, REDIRECTS_KEEP_SPELLING,
         SHARES_RESPECT_CASE, SLASH_MATTERS, State, spellings_of,
     },
     world::{CERTIFICATE, Dice, IMPOSSIBLE, Needs, PATHS, Request, Rule, WITHIN_LIMIT, World},
@@ -284,6 +284,9 @@ impl Trial {
         }
         if !old.is_respelled {
             return None;
+        }
+        if before.has_no_own_path(old.rule, request) {
+            return Some(OUTSIDE_SHARES);
         }
         if before.loses_own_spelling(old.rule, request) {
             return Some(OUTRANKED);

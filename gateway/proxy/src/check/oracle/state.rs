@@ -21,6 +21,8 @@ pub(super) const PARENT_DIFFERS: &str =
     "a limit for /a/.* leaves /a alone, and closing all directories closes no file";
 pub(super) const OUTRANKED: &str =
     "a route that loses its own spelling of a path has no claim to the others";
+pub(super) const OUTSIDE_SHARES: &str =
+    "`apply` refuses a team's route that lies outside the team's shares";
 pub(super) const LIMITS_STAY: &str =
     "another spelling gets the limits of the protected route, like its own";
 pub(super) const REDIRECTS_KEEP_SPELLING: &str =
@@ -107,6 +109,12 @@ impl State {
             && (only_limits || closes_directories)
     }
 
+    /// True if the shares of the teams give `rule` no path in its own spelling.
+    pub(super) fn has_no_own_path(&self, rule: &Rule, request: Request<'_>) -> bool {
+        let mut paths = PATHS.iter();
+        paths.all(|path| !self.fits(rule, Request { path, ..request }))
+    }
+
     /// True if other routes get this path in all spellings that `rule` matches.
     pub(super) fn loses_own_spelling(&self, rule: &Rule, request: Request<'_>) -> bool {
         let mut own = spellings_of(request.path)
@@ -156,6 +164,9 @@ impl State {
             && self.world.stated_needs(rule) & !winner.needs == WITHIN_LIMIT
         {
             return Some(LIMITS_STAY);
+        }
+        if self.has_no_own_path(rule, request) {
+            return Some(OUTSIDE_SHARES);
         }
         let mut others = self.world.rules.iter();
         if others.any(|other| self.fits_any_spelling(other, request) && other.is_exception_to(rule))
