@@ -14,7 +14,7 @@ use serde_json::Value;
 use self::{
     state::{
         LIMITS_STAY, OUTRANKED, OUTSIDE_SHARES, Outcome, PARENT_DIFFERS, REDIRECTS_KEEP_SPELLING,
-        SHARES_RESPECT_CASE, SLASH_MATTERS, State, spellings_of,
+        SHARES_RESPECT_CASE, SLASH_MATTERS, State, spellings_of, toggle_slash,
     },
     world::{CERTIFICATE, Dice, IMPOSSIBLE, Needs, PATHS, Request, Rule, WITHIN_LIMIT, World},
 };
@@ -155,6 +155,9 @@ impl Trial {
             {
                 losses.insert((&*guarded.rule.name, Some(&*new.rule.name)), request);
             }
+            if old.is_none_or(|old| !old.reaches_target) && self.names_other_slash(request, new) {
+                takeover = Some(request);
+            }
             let Some(old) = old else { continue };
             let is_unchanged = old.rule.name == new.rule.name && old.needs == new.needs;
             if is_unchanged || self.accepted_move(request, old, new).is_some() {
@@ -257,6 +260,23 @@ impl Trial {
         let path = &request.path.to_lowercase();
         let lower = self.before.send(Request { path, ..request });
         new.is_respelled && lower.is_ok_and(|lower| lower.rule.team() == new.rule.team())
+    }
+
+    /// True if a team's new route is for a protected page of the platform with another last slash.
+    fn names_other_slash(&self, request: Request<'_>, new: Outcome<'_>) -> bool {
+        let path = &toggle_slash(request.path);
+        let Ok(page) = self.before.send(Request { path, ..request }) else {
+            return false;
+        };
+        let is_new_route = self.before.rule(&new.rule.name).is_none();
+        is_new_route
+            && ["web", "pay"].contains(&new.rule.team())
+            && !new.is_respelled
+            && !new.rule.path.any_case.is_match(path)
+            && self.is_kept_from_teams(page.rule)
+            && !page.is_respelled
+            && !self.before.world.has_two_owners(request)
+            && (request.path.ends_with('/') || page.rule.path.text.ends_with('/'))
     }
 
     fn is_kept_from_teams(&self, rule: &Rule) -> bool {
@@ -432,7 +452,15 @@ impl Trial {
                         self.is_kept_from_teams(rule) && self.before.fits(rule, request)
                     }),
                 };
-                let is_true = was_protected && self.after.fits_any_spelling(taker, request);
+                let was_unserved = !self
+                    .before
+                    .send(request)
+                    .is_ok_and(|old| old.reaches_target);
+                let is_other_spelling = self.before.world.rules.iter().any(|rule| {
+                    self.is_kept_from_teams(rule) && self.before.fits_any_spelling(rule, request)
+                });
+                let is_true = (was_protected || (was_unserved && is_other_spelling))
+                    && self.after.fits_any_spelling(taker, request);
                 if !is_true {
                     faults.insert("untrue refusal", error.to_string());
                 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use gateway_core::{
-    message::{matcher::Head, reading::Reading},
+    message::{matcher::Head, path, reading::Reading},
     support::violations::Violations,
 };
 use model::{Config, Kind, Name, Op, Owner};
@@ -140,7 +140,19 @@ fn attempt<'p>(
 ) -> Attempt<'p, String> {
     // A refused request counts too. Otherwise such examples could hide the others.
     let winners = [old, new].map(|plan| plan.matched(head).or_else(|| plan.route(head)));
-    let [Some(before), Some(after)] = winners else {
+    let [before, Some(after)] = winners else {
+        return Attempt::Missed;
+    };
+    // The platform gets other spellings only from routes with a target. A team could otherwise
+    // delete its fallback, add a route for `/report/`, and then restore the fallback.
+    let was_served = || {
+        old.matched(head)
+            .is_some_and(|old| old.route.reaches_target())
+    };
+    if claim.is_winner(after) && differs_by_slash(old, rival, claim, head) && !was_served() {
+        return Attempt::Found(invented::describe(head));
+    }
+    let Some(before) = before else {
         return Attempt::Missed;
     };
     if !rival.is_winner(before) {
@@ -163,6 +175,22 @@ fn attempt<'p>(
     } else {
         Attempt::TakenBy(after)
     }
+}
+
+/// True if only the last slash keeps a request from `rival`, and `claim` tells both paths apart.
+fn differs_by_slash(old: &Plan, rival: &Claim<'_>, claim: &Claim<'_>, head: &Head<'_>) -> bool {
+    let Some(toggled) = path::toggle_final_slash(head.path) else {
+        return false;
+    };
+    // `/products` is often another page than `/products/.*`.
+    let is_other_page = !head.path.ends_with('/') && !rival.path().ends_with_slash();
+    if is_other_page || claim.path().matches_any_case(&toggled) {
+        return false;
+    }
+
+    let path = &rival.path().proper_spelling(&toggled).unwrap_or(toggled);
+    let winner = old.matched(&Head { path, ..*head });
+    winner.is_some_and(|winner| rival.is_winner(winner))
 }
 
 #[cfg(test)]

@@ -250,7 +250,7 @@ pub(super) fn spellings_of(path: &str) -> impl Iterator<Item = &'static str> {
     paths.filter(move |other| other.trim_end_matches('/').eq_ignore_ascii_case(page))
 }
 
-fn toggle_slash(path: &str) -> String {
+pub(super) fn toggle_slash(path: &str) -> String {
     match path.strip_suffix('/') {
         Some("") => path.to_owned(),
         Some(rest) => rest.to_owned(),

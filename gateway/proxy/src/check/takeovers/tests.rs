@@ -99,13 +99,28 @@ fn a_route_that_exceeds_the_budget_of_the_search_is_refused() {
 
 #[test]
 fn a_team_cant_take_a_protected_path_by_its_last_slash() {
-    let stored = [route(
-        "report",
-        &json!({"path": {"exact": "/report"}}),
-        &["keys"],
-    )];
-    let found = errors(&stored, &json!({"path": {"exact": "/report/"}}));
-    assert!(found.contains("would take GET a/report/"), "{found}");
+    let report = route("report", &json!({"path": {"exact": "/report"}}), &["keys"]);
+    let open = route("fallback", &json!({}), &[]);
+    let closed = put(
+        Kind::Route,
+        "fallback",
+        &json!({"respond": {"status": 404}}),
+    );
+    let elsewhere = route("fallback", &json!({"path": {"prefix": "/other"}}), &[]);
+    let disputing = route("fallback", &json!({}), &["staff"]);
+    let staff = put(
+        Kind::Policy,
+        "staff",
+        &json!({"type": "ip", "allow": ["10.0.0.0/8"]}),
+    );
+    for fallback in [open, closed, elsewhere, disputing] {
+        let stored = [report.clone(), staff.clone(), fallback];
+        for path in ["/report/", "/Report/"] {
+            let found = errors(&stored, &json!({"path": {"exact": path}}));
+            assert!(found.contains(&format!("take GET a{path} ")), "{found}");
+        }
+        assert_eq!(errors(&stored, &json!({})), "");
+    }
 }
 
 #[test]
