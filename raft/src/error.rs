@@ -39,11 +39,7 @@ pub enum Error {
     )]
     TimedOut(Duration),
     /// The change violates rules. Nothing was proposed.
-    #[error(
-        "{} violations, the first: {}",
-        .0.len(),
-        .0.first().map(ToString::to_string).unwrap_or_default()
-    )]
+    #[error("{}", describe_violations(.0))]
     Invalid(Vec<Violation>),
     /// An object or the config is not at the expected revision. Nothing was changed.
     #[error("{what}; the config is at revision {current}")]
@@ -114,6 +110,15 @@ impl Error {
             location: location.into(),
             reason: reason.into(),
         }
+    }
+}
+
+/// Returns the first violation, and the number of the others.
+fn describe_violations(violations: &[Violation]) -> String {
+    match violations {
+        [] => "the change is invalid".to_owned(),
+        [only] => only.to_string(),
+        [first, others @ ..] => format!("{first} (and {} more)", others.len()),
     }
 }
 
