@@ -80,8 +80,10 @@ pub struct Declaration {
     pub changes_any_response_header: bool,
     /// The query parameters that the policy sets, adds or removes.
     pub changed_parameters: Vec<String>,
-    /// The parameters among `changed_parameters` that the policy sets or adds.
+    /// The parameters among `changed_parameters` that the policy sets.
     pub written_parameters: Vec<String>,
+    /// The parameters among `changed_parameters` that the policy adds beside the client's values.
+    pub added_parameters: Vec<String>,
     /// True if the policy can set, move or remove members of request bodies.
     pub changes_request_body: bool,
     /// True if the policy parses request bodies as their `Content-Type` and `Content-Encoding` say.

@@ -370,6 +370,7 @@ pub(super) fn declare(by: &[Property], mut declaration: Declaration) -> Declarat
         // because an unauthenticated client can use up only its own limit.
         is_early_limit: is_per_network && !follows_authentication,
         refunds_earlier_limits: true,
+        parses_request_body: BodyUse::of(&declaration.variables) == BodyUse::Json,
         ..declaration
     }
 }

@@ -211,11 +211,13 @@ impl RateLimit {
             Vec::new()
         };
         let declaration = partition::declare(&self.by, self.cost.declare());
+        // Tokens are estimated from the body.
+        let counts_tokens = matches!(self.cost, Cost::Tokens);
         Declaration {
             response_headers,
             is_shared_limit: self.by.is_empty(),
-            // Tokens are estimated from the body.
-            is_early_limit: declaration.is_early_limit && !matches!(self.cost, Cost::Tokens),
+            is_early_limit: declaration.is_early_limit && !counts_tokens,
+            parses_request_body: declaration.parses_request_body || counts_tokens,
             ..declaration
         }
     }

@@ -233,6 +233,7 @@ impl Policy for Transform {
             declaration.removed_request_headers = request.removed_headers().to_vec();
             declaration.changed_parameters = request.query.parameters().cloned().collect();
             declaration.written_parameters = request.query.written().cloned().collect();
+            declaration.added_parameters = request.query.added().cloned().collect();
             declaration.changes_request_body = request.changes_body();
             declaration.parses_request_body = request.reads_body;
             // In shadow mode, a body that can't be changed passes too.

@@ -90,12 +90,19 @@ impl CompiledQuery {
 
     /// Returns the names of the parameters that are set, added or removed.
     pub fn parameters(&self) -> impl Iterator<Item = &String> {
-        self.written().chain(&self.removed)
+        self.added().chain(&self.removed)
     }
 
-    /// Returns the names of the parameters that are set or added.
+    /// Returns the names of the parameters that are set, and so lose the client's values.
     pub fn written(&self) -> impl Iterator<Item = &String> {
-        self.added.iter().map(|(name, _)| name)
+        let names = self.added.iter().map(|(name, _)| name);
+        names.filter(|name| self.removed.contains(name))
+    }
+
+    /// Returns the names of the parameters that are added beside the client's values.
+    pub fn added(&self) -> impl Iterator<Item = &String> {
+        let names = self.added.iter().map(|(name, _)| name);
+        names.filter(|name| !self.removed.contains(name))
     }
 
     /// Returns the variables that the expressions read.

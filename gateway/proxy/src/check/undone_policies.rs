@@ -51,6 +51,10 @@ enum Cause {
     MissingHeader(String),
     /// A step does not send this query parameter, which the policy writes.
     MissingParameter(String),
+    /// A step can't pass on both values of this query parameter, which the policy adds.
+    AddedParameter(String),
+    /// A step sends this header, which the policy removes. The step would get a hidden credential.
+    RestoredHeader(String),
 }
 
 impl Conflict {
@@ -73,6 +77,14 @@ impl Conflict {
                 "the step omits the query parameter {parameter}. Set it to \"{}\" in the step's \
                  `query`",
                 forwarding_template(parameter)
+            ),
+            Cause::AddedParameter(parameter) => format!(
+                "that policy adds the query parameter {parameter}, and the step would pass on the \
+                 client's value. Use `query.set` in that policy"
+            ),
+            Cause::RestoredHeader(header) => format!(
+                "that policy removes the request header {header}, and `send` restores a credential \
+                 in it. Remove the header from the step's `send`"
             ),
         };
         format!(
@@ -228,7 +240,7 @@ fn find_conflicts(affected: &Affected<'_>, name: &Name, route: &Route) -> Vec<Co
             }
         }
         for (step_name, step) in route.compose.iter().flat_map(|compose| &compose.steps) {
-            for cause in omitted_by_step(&required, step) {
+            for cause in undone_by_step(&required, step) {
                 report(format!("its step {step_name}"), cause, false);
             }
         }
@@ -343,21 +355,30 @@ fn may_read(lookup: &expression::Name, header: &HeaderName) -> bool {
     lookup.key().is_none_or(|key| header == key)
 }
 
-/// Returns the headers and parameters that `required` writes for the target, and that a step does
-/// not send. Only transformations count: all steps get the caller's identity, and no step needs to
-/// get a credential.
-fn omitted_by_step(required: &GroupedPolicy, step: &Step) -> BTreeSet<Cause> {
+/// Returns the changes of `required` to headers and parameters that do not reach a step's target.
+/// Only transformations count: all steps get the caller's identity, and no step needs to get a
+/// credential.
+fn undone_by_step(required: &GroupedPolicy, step: &Step) -> BTreeSet<Cause> {
     let mut causes = BTreeSet::new();
     if required.stage != Stage::Transform {
         return causes;
     }
 
     let policy = required.declaration();
+    let is_sent = |header: &HeaderName| step.send.iter().any(|sent| header == sent.as_str());
     for header in &policy.written_request_headers {
-        let is_sent = step.send.iter().any(|sent| header == sent.as_str());
-        if !is_sent && !is_for_every_target(header) {
+        if !is_sent(header) && !is_for_every_target(header) {
             causes.insert(Cause::MissingHeader(header.to_string()));
         }
+    }
+    for header in &policy.removed_request_headers {
+        if is_sent(header) && !policy.written_request_headers.contains(header) {
+            causes.insert(Cause::RestoredHeader(header.to_string()));
+        }
+    }
+
+    for parameter in &policy.added_parameters {
+        causes.insert(Cause::AddedParameter(parameter.clone()));
     }
     for parameter in &policy.written_parameters {
         // Another value than the policy's is reported as a change.

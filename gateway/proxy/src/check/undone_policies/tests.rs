@@ -81,6 +81,10 @@ fn base() -> Config {
             ),
         ),
         (
+            "adding",
+            transform("request", json!({"query": {"add": {"t": "a"}}})),
+        ),
+        (
             "role",
             transform("request", json!({"edit": {"remove": ["role"]}})),
         ),
@@ -341,7 +345,11 @@ fn a_step_must_send_what_a_required_transform_writes() {
         ("query", json!({}), "Set it to \"{request.query['t']}\""),
         ("query", query("b"), "change the query parameter t."),
         ("query", query("{request.query['t']}"), ""),
+        ("adding", json!({}), "Use `query.set`"),
+        ("adding", query("{request.query['t']}"), "Use `query.set`"),
         ("clean", json!({}), ""),
+        ("clean", json!({"send": ["X-Zone"]}), "`send` restores"),
+        ("keys", json!({"send": ["x-api-key"]}), ""),
         ("staff", json!({}), ""),
         ("id", json!({}), ""),
     ] {
@@ -422,6 +430,17 @@ fn a_route_cannot_change_the_format_of_a_body_that_a_required_policy_has_parsed(
             "rules",
             json!({"type": "authorize", "deny": [{"when": "has(body.role)"}]}),
         ),
+        (
+            "tenants",
+            json!({
+                "type": "rate-limit", "limit": {"requests": 1, "per": "1s"},
+                "by": [{"expression": "body.tenant"}],
+            }),
+        ),
+        (
+            "tokens",
+            json!({"type": "rate-limit", "limit": {"tokens": 1000, "per": "1s"}}),
+        ),
         ("pay.label", transform("request", set("content-type"))),
         ("pay.convert", transform("request", converting)),
         ("pay.lenient", transform("request", lenient)),
@@ -433,6 +452,8 @@ fn a_route_cannot_change_the_format_of_a_body_that_a_required_policy_has_parsed(
         ("shield", json!({"request": remove("content-type")}), true),
         ("rules", json!({"request": set("content-encoding")}), true),
         ("role", json!({"request": set("Content-Type")}), true),
+        ("tenants", json!({"request": set("content-type")}), true),
+        ("tokens", json!({"request": set("content-type")}), true),
         ("rules", own("pay.label"), true),
         ("rules", own("pay.lenient"), true),
         ("rules", step("body"), true),
