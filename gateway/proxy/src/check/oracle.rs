@@ -155,7 +155,7 @@ impl Trial {
             {
                 losses.insert((&*guarded.rule.name, Some(&*new.rule.name)), request);
             }
-            if old.is_none_or(|old| !old.reaches_target) && self.names_other_slash(request, new) {
+            if self.names_other_spelling(request, new) {
                 takeover = Some(request);
             }
             let Some(old) = old else { continue };
@@ -169,9 +169,11 @@ impl Trial {
                 let to = is_proper.then_some(&*new.rule.name);
                 losses.insert((&*old.rule.name, to), request);
             }
+            // Accepted: a team may refuse a path that was only another spelling. No target gets it.
             if self.is_kept_from_teams(old.rule)
+                && (new.reaches_target || !old.is_respelled)
                 && ["web", "pay"].contains(&new.rule.team())
-                && !self.had_own_spelling(request, old, new)
+                && !self.had_own_spelling(request, new)
             {
                 takeover = Some(request);
             }
@@ -246,37 +248,30 @@ impl Trial {
         (is_same_page && !old.is_respelled && old.rule.status != 302).then_some(old)
     }
 
-    /// Accepted: a team may protect the other spellings of a path that it already serves. It also
-    /// keeps a route for just this spelling, which is older than the change.
-    fn had_own_spelling(&self, request: Request<'_>, old: Outcome<'_>, new: Outcome<'_>) -> bool {
-        if old.is_respelled
-            && self
-                .ops
-                .iter()
-                .all(|op| op.name().as_str() != new.rule.name)
-        {
-            return true;
-        }
+    /// Accepted: a team may protect the other spellings of a path that it already serves.
+    fn had_own_spelling(&self, request: Request<'_>, new: Outcome<'_>) -> bool {
         let path = &request.path.to_lowercase();
         let lower = self.before.send(Request { path, ..request });
         new.is_respelled && lower.is_ok_and(|lower| lower.rule.team() == new.rule.team())
     }
 
-    /// True if a team's new route is for a protected page of the platform with another last slash.
-    fn names_other_slash(&self, request: Request<'_>, new: Outcome<'_>) -> bool {
-        let path = &toggle_slash(request.path);
-        let Ok(page) = self.before.send(Request { path, ..request }) else {
-            return false;
+    /// True if a team's new route is for just another spelling of a protected page of the platform.
+    fn names_other_spelling(&self, request: Request<'_>, new: Outcome<'_>) -> bool {
+        let is_page = |path: &str| {
+            let Ok(page) = self.before.send(Request { path, ..request }) else {
+                return false;
+            };
+            self.is_kept_from_teams(page.rule)
+                && !page.is_respelled
+                && !new.rule.path.exact_case.is_match(path)
+                && (path.len() <= request.path.len() || page.rule.path.text.ends_with('/'))
         };
-        let is_new_route = self.before.rule(&new.rule.name).is_none();
-        is_new_route
+        let had_no_route = matches!(self.before.send(request), Err(Unrouted::NoRoute));
+        had_no_route
             && ["web", "pay"].contains(&new.rule.team())
             && !new.is_respelled
-            && !new.rule.path.any_case.is_match(path)
-            && self.is_kept_from_teams(page.rule)
-            && !page.is_respelled
             && !self.before.world.has_two_owners(request)
-            && (request.path.ends_with('/') || page.rule.path.text.ends_with('/'))
+            && (is_page(&toggle_slash(request.path)) || is_page(&request.path.to_lowercase()))
     }
 
     fn is_kept_from_teams(&self, rule: &Rule) -> bool {
@@ -452,14 +447,12 @@ impl Trial {
                         self.is_kept_from_teams(rule) && self.before.fits(rule, request)
                     }),
                 };
-                let was_unserved = !self
-                    .before
-                    .send(request)
-                    .is_ok_and(|old| old.reaches_target);
                 let is_other_spelling = self.before.world.rules.iter().any(|rule| {
-                    self.is_kept_from_teams(rule) && self.before.fits_any_spelling(rule, request)
+                    self.is_kept_from_teams(rule)
+                        && self.before.fits_any_spelling(rule, request)
+                        && !self.before.fits(rule, request)
                 });
-                let is_true = (was_protected || (was_unserved && is_other_spelling))
+                let is_true = (was_protected || is_other_spelling)
                     && self.after.fits_any_spelling(taker, request);
                 if !is_true {
                     faults.insert("untrue refusal", error.to_string());

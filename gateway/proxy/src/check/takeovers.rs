@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use gateway_core::{
-    message::{matcher::Head, path, reading::Reading},
+    message::{matcher::Head, pattern::PathPattern, reading::Reading},
     support::violations::Violations,
 };
 use model::{Config, Kind, Name, Op, Owner};
@@ -59,14 +59,18 @@ pub(super) fn check(
     }
     let old = new.with_routes_of(&config);
 
-    let routes = changed.iter().filter_map(|name| new.routes.get(*name));
-    let claims = routes.flat_map(|route| Claim::list(&new, route));
-    let added: Vec<Claim<'_>> = claims
-        .filter(|claim| claim.counterpart(&old).is_none())
-        .collect();
-    let index = ClaimIndex::near(&old, &added, CompiledRoute::belongs_to_platform);
-    let search = Search::new(&[after], changed.len());
-    for claim in &added {
+    let mut takers = claims_missing_in(&old, &new, &changed);
+    // A team's route may have lost these requests only to another route of the team.
+    let removed = claims_missing_in(&new, &old, &changed);
+    let heirs = ClaimIndex::near(&new, &removed, |route| {
+        route.team().is_some() && route.reaches_target()
+    });
+    let is_unchanged = |heir: &&Claim<'_>| is_in(&old, heir);
+    takers.extend(heirs.claims().filter(is_unchanged).cloned());
+
+    let index = ClaimIndex::near(&old, &takers, CompiledRoute::belongs_to_platform);
+    let search = Search::new(&[after], takers.len());
+    for claim in &takers {
         let mut rivals = index.overlapping(claim);
         search.spend(claim.route, rivals.len());
         rivals.retain(|rival| claim.may_take_spelling_from(rival) && is_protected(&old, rival));
@@ -90,6 +94,20 @@ pub(super) fn check(
             return violations.add(path, format!("{problem}. {ADVICE}"));
         }
     }
+}
+
+/// Returns the claims that these routes have in `plan`, but not in `other`.
+fn claims_missing_in<'p>(other: &'p Plan, plan: &'p Plan, names: &[&Name]) -> Vec<Claim<'p>> {
+    let routes = names.iter().filter_map(|name| plan.routes.get(*name));
+    let claims = routes.flat_map(|route| Claim::list(plan, route));
+    claims.filter(|claim| !is_in(other, claim)).collect()
+}
+
+/// True if `plan` has this claim too. A fixed response that gets a target is a new claim.
+fn is_in<'p>(plan: &'p Plan, claim: &Claim<'p>) -> bool {
+    claim
+        .counterpart(plan)
+        .is_some_and(|same| same.route.reaches_target() || !claim.route.reaches_target())
 }
 
 /// Returns the config with only the routes that can compete with the teams' routes, or `None` if no
@@ -143,13 +161,10 @@ fn attempt<'p>(
     let [before, Some(after)] = winners else {
         return Attempt::Missed;
     };
-    // The platform gets other spellings only from routes with a target. A team could otherwise
-    // delete its fallback, add a route for `/report/`, and then restore the fallback.
-    let was_served = || {
-        old.matched(head)
-            .is_some_and(|old| old.route.reaches_target())
-    };
-    if claim.is_winner(after) && differs_by_slash(old, rival, claim, head) && !was_served() {
+    // The platform gets other spellings only from open routes with a target. The team could close
+    // such a route later, so a literal path counts even if it does not win now.
+    let is_named = is_literal(claim.path()) && claim.path().matches(head.path);
+    if (is_named || claim.is_winner(after)) && names_other_spelling(old, rival, claim, head) {
         return Attempt::Found(invented::describe(head));
     }
     let Some(before) = before else {
@@ -177,20 +192,34 @@ fn attempt<'p>(
     }
 }
 
-/// True if only the last slash keeps a request from `rival`, and `claim` tells both paths apart.
-fn differs_by_slash(old: &Plan, rival: &Claim<'_>, claim: &Claim<'_>, head: &Head<'_>) -> bool {
-    let Some(toggled) = path::toggle_final_slash(head.path) else {
+/// True if a request is another spelling of a page that `rival` serves, `claim` tells both
+/// spellings apart, and its team had no such route before.
+fn names_other_spelling(old: &Plan, rival: &Claim<'_>, claim: &Claim<'_>, head: &Head<'_>) -> bool {
+    let lower = head.path.to_ascii_lowercase();
+    let mut spellings = [head.path, &lower].into_iter();
+    let Some(page) = spellings.find_map(|path| rival.path().proper_spelling(path)) else {
         return false;
     };
     // `/products` is often another page than `/products/.*`.
-    let is_other_page = !head.path.ends_with('/') && !rival.path().ends_with_slash();
-    if is_other_page || claim.path().matches_any_case(&toggled) {
+    let is_parent = page.len() > head.path.len() && !rival.path().ends_with_slash();
+    if is_parent || claim.path().matches(&page) {
         return false;
     }
 
-    let path = &rival.path().proper_spelling(&toggled).unwrap_or(toggled);
-    let winner = old.matched(&Head { path, ..*head });
-    winner.is_some_and(|winner| rival.is_winner(winner))
+    let had_own_route = old.route(head).is_some_and(|own| {
+        let pattern = own.pattern();
+        own.route.team() == claim.route.team()
+            && (own.route.reaches_target() || !claim.route.reaches_target())
+            && !pattern.matches(&page)
+            && (is_literal(pattern) || pattern.text() == claim.path().text())
+    });
+    let path = &page;
+    let owner = old.matched(&Head { path, ..*head });
+    !had_own_route && owner.is_some_and(|owner| rival.is_winner(owner) && !owner.is_respelled)
+}
+
+fn is_literal(pattern: &PathPattern) -> bool {
+    matches!(pattern, PathPattern::Exact(_) | PathPattern::Prefix(_))
 }
 
 #[cfg(test)]

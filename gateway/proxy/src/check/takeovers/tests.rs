@@ -98,7 +98,7 @@ fn a_route_that_exceeds_the_budget_of_the_search_is_refused() {
 }
 
 #[test]
-fn a_team_cant_take_a_protected_path_by_its_last_slash() {
+fn a_team_cant_take_another_spelling_of_a_protected_path_beside_any_fallback() {
     let report = route("report", &json!({"path": {"exact": "/report"}}), &["keys"]);
     let open = route("fallback", &json!({}), &[]);
     let closed = put(
@@ -113,14 +113,43 @@ fn a_team_cant_take_a_protected_path_by_its_last_slash() {
         "staff",
         &json!({"type": "ip", "allow": ["10.0.0.0/8"]}),
     );
-    for fallback in [open, closed, elsewhere, disputing] {
+    let protected = route("fallback", &json!({}), &["keys"]);
+    for fallback in [open, closed, elsewhere, disputing, protected] {
         let stored = [report.clone(), staff.clone(), fallback];
-        for path in ["/report/", "/Report/"] {
+        for path in ["/report/", "/Report", "/Report/"] {
             let found = errors(&stored, &json!({"path": {"exact": path}}));
             assert!(found.contains(&format!("take GET a{path} ")), "{found}");
         }
+        let found = errors(&stored, &json!({"path": {"prefix": "/Report"}}));
+        assert!(found.contains("would take GET a/Report"), "{found}");
         assert_eq!(errors(&stored, &json!({})), "");
     }
+}
+
+#[test]
+fn a_team_cant_uncover_a_route_that_takes_a_protected_path() {
+    let stored = [
+        route("report", &json!({"path": {"exact": "/report"}}), &["keys"]),
+        route("web.hidden", &json!({"path": {"regex": "/report/$"}}), &[]),
+        route("web.r", &json!({"path": {"template": "/{page}/"}}), &[]),
+    ];
+    let found = errors(&stored, &json!({"path": {"exact": "/other"}}));
+    assert!(
+        found.contains("web.hidden: would take GET a/report/"),
+        "{found}"
+    );
+}
+
+#[test]
+fn a_fixed_response_for_another_spelling_cant_get_a_target() {
+    let matcher = json!({"path": {"regex": "/report/$"}});
+    let closed = json!({"match": [matcher], "respond": {"status": 404}});
+    let stored = [
+        route("report", &json!({"path": {"exact": "/report"}}), &["keys"]),
+        put(Kind::Route, "web.r", &closed),
+    ];
+    let found = errors(&stored, &matcher);
+    assert!(found.contains("would take GET a/report/"), "{found}");
 }
 
 #[test]
