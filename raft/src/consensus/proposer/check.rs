@@ -343,7 +343,9 @@ impl ProjectedState<'_> {
                     self.waiting = None;
                 }
             }
-            Command::Cluster(ClusterChange::Remove { node_id }) => {
+            Command::Cluster(
+                ClusterChange::Remove { node_id } | ClusterChange::Evict { node_id },
+            ) => {
                 self.check_removal(*node_id)?;
                 self.removed.push(*node_id);
             }

@@ -295,6 +295,24 @@ async fn changes_are_refused_behind_the_removal_of_the_node_that_forwards_them()
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_last_member_is_not_evicted_behind_the_eviction_of_the_other_one() {
+    let (group, leader, second) = form_pair().await;
+    let first = leader.identity().node_id;
+    let evict = |node_id| {
+        let request = cluster_request(ClusterChange::Evict { node_id });
+        leader
+            .proposer()
+            .request(request, Conditions::default(), LONG)
+    };
+    let (evicted, behind) = tokio::join!(biased; evict(second), evict(first));
+    evicted.unwrap();
+    for result in [behind, evict(first).await] {
+        assert_eq!(refusal_code(result), Some(model::Code::Conflict));
+    }
+    group.net.close();
+}
+
+#[tokio::test(start_paused = true)]
 async fn waiting_removals_of_a_member_do_not_delay_its_own_removal() {
     let (group, leader, honest) = form_pair().await;
     let stolen = group.join(&leader).await.expect("a third node joins");
