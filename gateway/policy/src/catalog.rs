@@ -27,7 +27,7 @@ use schemars::{Schema, SchemaGenerator};
 
 use self::spec::parse_spec;
 use crate::{
-    BuildContext, BuildResult, Explain, PolicyRoute, PolicyType, Review, Shadow, Stage,
+    BuildContext, BuildResult, Explain, Isolation, PolicyRoute, PolicyType, Review, Shadow, Stage,
     StartContext, StateMap,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
@@ -87,6 +87,7 @@ pub struct Registration {
     object_schema: OnceLock<Arc<ObjectSchema>>,
     references: fn(&model::Policy) -> Option<Vec<Reference>>,
     credentials: fn(&Name, &model::Policy) -> Option<CredentialUse>,
+    refuses_in: fn(&model::Policy) -> Option<Isolation>,
 }
 
 impl Registration {
@@ -128,6 +129,10 @@ impl Registration {
             credentials: |name, policy| {
                 let spec = parse_spec::<T>(name, policy).ok()?;
                 Some(T::credentials(name, &spec))
+            },
+            refuses_in: |policy| {
+                let spec = spec::parse::<T>(UNUSED_ERROR_PATH, policy).ok()?;
+                T::refuses_in(&spec)
             },
         }
     }
@@ -238,6 +243,16 @@ impl Catalog {
         self.iter()
             .flat_map(|policy_type| policy_type.paths)
             .any(|prefix| path.starts_with(prefix))
+    }
+
+    /// Returns the isolation in which a policy refuses all requests. A policy in shadow mode
+    /// refuses none.
+    pub fn refuses_in(&self, policy: &model::Policy) -> Option<Isolation> {
+        if policy.is_shadow() {
+            return None;
+        }
+        let policy_type = self.get(&policy.kind)?;
+        (policy_type.refuses_in)(policy)
     }
 
     /// Returns the type with this name.

@@ -122,8 +122,8 @@ pub use self::{
         build_context::{BuildContext, Purpose},
         compiled::CompiledPolicy,
         policy_type::{
-            BuildResult, Explain, OneOrList, PolicySpec, PolicyType, Shadow, Stage, not_null,
-            parse_part,
+            BuildResult, Explain, Isolation, OneOrList, PolicySpec, PolicyType, Shadow, Stage,
+            not_null, parse_part,
         },
         review::Review,
         route::PolicyRoute,

@@ -2,11 +2,13 @@
 
 use std::{sync::LazyLock, time::Duration};
 
+use gateway_proxy::Catalog;
 use model::{
-    Config, NodeId, Policy,
+    Config, NodeId,
     api::{FoundProblem, ProblemKind},
     cluster::Cluster,
 };
+use policy::Isolation;
 use raft::Status;
 
 use super::{CheckContext, list_names, routes::LISTED_S};
@@ -18,8 +20,6 @@ use crate::cluster::{
 const RECOVERY_RECIPE: &str = "docs/recipes/recovery.md#quorum-is-lost";
 /// The smallest number of voters that tolerates a failure.
 const VOTERS_MIN: usize = 3;
-/// The types of the policies whose counts travel in datagrams.
-const LIMIT_TYPES: [&str; 3] = ["rate-limit", "quota", "concurrency"];
 /// A loss of the quorum is reported once it has lasted this long.
 const NO_QUORUM_AFTER: Duration = Duration::from_secs(5);
 /// Datagrams count as blocked if none has arrived for longer than this. Tests can shorten the time
@@ -87,6 +87,7 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
             silence_of(id),
             has_quorum,
             &config,
+            &context.node.catalog,
         );
         problems.extend(problem);
     }
@@ -189,14 +190,14 @@ fn describe_lost_quorum(
     };
 
     let config = member.consensus.config().borrow().clone();
-    let clients = describe_clients_without_quorum(&config);
+    let clients = describe_clients_without_quorum(&config, &context.node.catalog);
     Some(FoundProblem::new(ProblemKind::NoQuorum, "cluster", what, clients, next).critical())
 }
 
 /// Returns the effect of a lost quorum on clients.
-fn describe_clients_without_quorum(config: &Config) -> String {
+fn describe_clients_without_quorum(config: &Config, catalog: &Catalog) -> String {
     let effect = "each node serves its last config, and limits are counted less exactly";
-    match name_denying_policies(config, |_| true) {
+    match name_denying_policies(config, catalog, |_| true) {
         Some(policies) => format!("get 503 from {policies} on isolated nodes. Otherwise {effect}"),
         None => format!("are served; {effect}"),
     }
@@ -204,9 +205,11 @@ fn describe_clients_without_quorum(config: &Config) -> String {
 
 /// Returns the effect of blocked datagrams on clients. Policies for authentication need only a
 /// quorum.
-fn describe_clients_without_datagrams(config: &Config) -> String {
+fn describe_clients_without_datagrams(config: &Config, catalog: &Catalog) -> String {
     let effect = "limits are counted less exactly, and may allow more requests than they should";
-    match name_denying_policies(config, |policy| LIMIT_TYPES.contains(&policy.kind.as_str())) {
+    match name_denying_policies(config, catalog, |isolation| {
+        isolation == Isolation::NoDatagrams
+    }) {
         Some(policies) => {
             format!(
                 "get 503 from {policies} on nodes that hear no majority of the voters. Otherwise \
@@ -219,15 +222,14 @@ fn describe_clients_without_datagrams(config: &Config) -> String {
 
 /// Names the affected policies that refuse all requests on an isolated node. Returns `None` if
 /// there are none.
-fn name_denying_policies(config: &Config, is_affected: impl Fn(&Policy) -> bool) -> Option<String> {
+fn name_denying_policies(
+    config: &Config,
+    catalog: &Catalog,
+    is_affected: impl Fn(Isolation) -> bool,
+) -> Option<String> {
     let mut names = Vec::new();
     for (name, entry) in config.policies.iter() {
-        let policy: &Policy = &entry.spec;
-        let denies = policy
-            .body
-            .get("on_partition")
-            .is_some_and(|value| *value == "deny");
-        if denies && !policy.is_shadow() && is_affected(policy) {
+        if catalog.refuses_in(&entry.spec).is_some_and(&is_affected) {
             names.push(name.to_string());
         }
     }
@@ -281,6 +283,7 @@ fn diagnose(
     silence: Duration,
     has_quorum: bool,
     config: &Config,
+    catalog: &Catalog,
 ) -> Option<FoundProblem> {
     let name = &cluster.name_of(id);
     let address = &cluster.nodes.get(&id)?.address;
@@ -293,7 +296,7 @@ fn diagnose(
             ProblemKind::LimitsCutOff,
             id,
             format!("no datagrams arrive from node {name}, mostly because UDP is blocked"),
-            describe_clients_without_datagrams(config),
+            describe_clients_without_datagrams(config, catalog),
             format!("allow UDP from {address} to the peer port of this node"),
         ));
     }
@@ -339,6 +342,7 @@ mod tests {
 
     #[test]
     fn clients_are_served_unless_a_policy_denies() {
+        let catalog = policies_standard::standard();
         let config = config_with(&[
             (
                 "local",
@@ -350,8 +354,8 @@ mod tests {
             ),
         ]);
         for clients in [
-            describe_clients_without_quorum(&config),
-            describe_clients_without_datagrams(&config),
+            describe_clients_without_quorum(&config, &catalog),
+            describe_clients_without_datagrams(&config, &catalog),
         ] {
             assert!(
                 clients.starts_with("are served") && clients.contains("less exactly"),
@@ -362,20 +366,47 @@ mod tests {
 
     #[test]
     fn denying_policies_are_named_and_only_limits_need_datagrams() {
+        let catalog = policies_standard::standard();
         let config = config_with(&[
             ("keys", json!({"type": "api-key", "on_partition": "deny"})),
             ("paid", json!({"type": "quota", "on_partition": "deny"})),
         ]);
-        let clients = describe_clients_without_quorum(&config);
+        let clients = describe_clients_without_quorum(&config, &catalog);
         assert!(
             clients.starts_with("get 503 from policies keys, paid ("),
             "{clients}"
         );
-        let clients = describe_clients_without_datagrams(&config);
+        let clients = describe_clients_without_datagrams(&config, &catalog);
         assert!(
             clients.starts_with("get 503 from policy paid ("),
             "{clients}"
         );
+    }
+
+    #[test]
+    fn each_standard_type_says_in_which_isolation_it_refuses() {
+        let catalog = policies_standard::standard();
+        for policy_type in catalog.schemas() {
+            let mut spec: Value = yaml::from_str(policy_type.example).unwrap();
+            spec["type"] = policy_type.name.into();
+            spec["on_partition"] = "deny".into();
+            let config = config_with(&[("p", spec)]);
+            let entry = config.policies.values().next().unwrap();
+
+            let expected = match policy_type.name {
+                "rate-limit" | "quota" | "concurrency" => Some(Isolation::NoDatagrams),
+                "api-key" | "basic" | "forward-auth" | "introspect" | "jwt" | "login" => {
+                    Some(Isolation::NoQuorum)
+                }
+                _ => None,
+            };
+            assert_eq!(
+                catalog.refuses_in(&entry.spec),
+                expected,
+                "{}",
+                policy_type.name
+            );
+        }
     }
 
     #[test]
@@ -418,6 +449,7 @@ mod tests {
                 silence,
                 true,
                 &Config::default(),
+                &Catalog::default(),
             )
         };
         let advice = find(11, None).unwrap().next;

@@ -14,8 +14,8 @@ use model::{
     policy::CredentialUse,
 };
 use policy::{
-    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Review,
-    Stage, Verdict, Violations,
+    BuildContext, BuildResult, Declaration, Exchange, Isolation, Policy, PolicyType, Reason,
+    Refusal, Review, Stage, Verdict, Violations,
     authenticator::{Authenticator, Fit},
     caller::{Caller, CallerFact},
     credential_source::CredentialSource,
@@ -94,6 +94,10 @@ impl PolicyType for ApiKey {
             allow: spec.allow,
             identity,
         }))
+    }
+
+    fn refuses_in(WithShared(_, shared): &Self::Spec) -> Option<Isolation> {
+        shared.refuses_in()
     }
 
     fn review(WithShared(_, shared): &Self::Spec, review: &mut Review) {

@@ -14,8 +14,8 @@ use model::{
     policy::{CredentialUse, Reference},
 };
 use policy::{
-    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Review,
-    Stage, Verdict, Violations,
+    BuildContext, BuildResult, Declaration, Exchange, Isolation, Policy, PolicyType, Reason,
+    Refusal, Review, Stage, Verdict, Violations,
     authenticator::{Authenticator, Fit},
     caller::{Caller, CallerFact},
     credential_source::CredentialSource,
@@ -89,6 +89,10 @@ impl PolicyType for Basic {
             users,
             allow: spec.allow,
         }))
+    }
+
+    fn refuses_in(WithShared(_, shared): &Self::Spec) -> Option<Isolation> {
+        shared.refuses_in()
     }
 
     fn review(WithShared(_, shared): &Self::Spec, review: &mut Review) {

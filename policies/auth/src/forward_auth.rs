@@ -13,8 +13,8 @@ use http_body_util::{BodyExt, Limited};
 use model::{Kind, Name, policy::Reference, route::RouteTimeout};
 use panics::Operation;
 use policy::{
-    BuildContext, BuildResult, Declaration, Exchange, Explain, Policy, PolicyType, Reason, Refusal,
-    ResponseBody, Review, Stage, Verdict, Violations,
+    BuildContext, BuildResult, Declaration, Exchange, Explain, Isolation, Policy, PolicyType,
+    Reason, Refusal, ResponseBody, Review, Stage, Verdict, Violations,
     credential_source::CredentialSource,
     facts,
     message::{header_map::AppendLine, headers},
@@ -86,6 +86,10 @@ impl PolicyType for ForwardAuthPolicy {
             service,
             decisions,
         }))))
+    }
+
+    fn refuses_in(WithShared(_, shared): &Self::Spec) -> Option<Isolation> {
+        shared.refuses_in()
     }
 
     fn review(WithShared(spec, shared): &Self::Spec, review: &mut Review) {

@@ -20,8 +20,8 @@ use model::{
     policy::{CredentialUse, Reference},
 };
 use policy::{
-    BuildContext, BuildResult, Declaration, Error, Exchange, Policy, PolicyType, ProviderOutage,
-    Reason, Refusal, Review, Stage, StartContext, Verdict, Violations,
+    BuildContext, BuildResult, Declaration, Error, Exchange, Isolation, Policy, PolicyType,
+    ProviderOutage, Reason, Refusal, Review, Stage, StartContext, Verdict, Violations,
     authenticator::{Authenticator, Fit},
     credential_source::CredentialSource,
 };
@@ -83,6 +83,10 @@ impl PolicyType for IntrospectPolicy {
         let introspect = spec.compile(identity, context, &mut violations);
         let introspect = violations.require(introspect)?;
         Ok(Arc::new(IntrospectPolicy(Arc::new(introspect))))
+    }
+
+    fn refuses_in(WithShared(_, shared): &Self::Spec) -> Option<Isolation> {
+        shared.refuses_in()
     }
 
     fn review(WithShared(_, shared): &Self::Spec, review: &mut Review) {

@@ -23,8 +23,8 @@ use model::{
     policy::{CredentialUse, Reference},
 };
 use policy::{
-    BuildContext, BuildResult, Declaration, Error, Exchange, Policy, PolicyRoute, PolicyType,
-    ProviderOutage, Reason, Refusal, Review, Stage, StartContext, Verdict, Violations,
+    BuildContext, BuildResult, Declaration, Error, Exchange, Isolation, Policy, PolicyRoute,
+    PolicyType, ProviderOutage, Reason, Refusal, Review, Stage, StartContext, Verdict, Violations,
     authenticator::{Authenticator, Fit},
     caller::CallerFact,
     credential_source::CredentialSource,
@@ -126,6 +126,10 @@ impl PolicyType for JwtPolicy {
             waits_for_keys,
         };
         Ok(Arc::new(Self(Arc::new(jwt))))
+    }
+
+    fn refuses_in(WithShared(_, shared): &Self::Spec) -> Option<Isolation> {
+        shared.refuses_in()
     }
 
     fn review(WithShared(spec, shared): &Self::Spec, review: &mut Review) {

@@ -38,9 +38,9 @@ use model::{
     rotating_key::KeyAlgorithm,
 };
 use policy::{
-    BuildContext, BuildResult, Declaration, Error, Exchange, Policy, PolicyRoute, PolicyType,
-    ProviderOutage, Reason, Refusal, ResponseBody, Review, Stage, StartContext, StateMap, Verdict,
-    Violations,
+    BuildContext, BuildResult, Declaration, Error, Exchange, Isolation, Policy, PolicyRoute,
+    PolicyType, ProviderOutage, Reason, Refusal, ResponseBody, Review, Stage, StartContext,
+    StateMap, Verdict, Violations,
     authenticator::{Authenticator, Fit},
     caller::AccessToken,
     cluster::{Cluster, ControlPlane},
@@ -151,6 +151,10 @@ impl PolicyType for LoginPolicy {
         let login = spec.compile(identity, context, &mut violations);
         let login = violations.require(login)?;
         Ok(Arc::new(Self(Arc::new(login))))
+    }
+
+    fn refuses_in(WithShared(_, shared): &Self::Spec) -> Option<Isolation> {
+        shared.refuses_in()
     }
 
     fn review(WithShared(spec, shared): &Self::Spec, review: &mut Review) {

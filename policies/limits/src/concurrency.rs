@@ -9,8 +9,8 @@ use http::{HeaderValue, header};
 use limits::{Bounds, Key, KeyName, LimitName, PolicyId, Request, Rule, Span};
 use model::{Code, Name};
 use policy::{
-    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, ProblemType, Reason,
-    Refusal, Stage, Verdict, Violations,
+    BuildContext, BuildResult, Declaration, Exchange, Isolation, Policy, PolicyType, ProblemType,
+    Reason, Refusal, Stage, Verdict, Violations,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -144,6 +144,10 @@ impl PolicyType for Concurrency {
                 violations.require(None)
             }
         }
+    }
+
+    fn refuses_in(spec: &Spec) -> Option<Isolation> {
+        spec.on_partition?.refuses_in()
     }
 }
 

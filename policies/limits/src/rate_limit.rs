@@ -27,8 +27,8 @@ use http::HeaderValue;
 use limits::{Decision, Key, KeyName, LimitName, Request, Rule};
 use model::{Code, Name, usage::period_key};
 use policy::{
-    BodyUse, BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Refusal, Review,
-    Stage,
+    BodyUse, BuildContext, BuildResult, Declaration, Exchange, Isolation, Policy, PolicyType,
+    Refusal, Review, Stage,
 };
 
 use self::{
@@ -172,6 +172,10 @@ impl PolicyType for RateLimit {
     fn review(spec: &Self::Spec, review: &mut Review) {
         spec.review(review);
     }
+
+    fn refuses_in(spec: &Self::Spec) -> Option<Isolation> {
+        spec.refuses_in()
+    }
 }
 
 /// The policy type `quota`: a [`RateLimit`] over calendar periods.
@@ -191,6 +195,10 @@ impl PolicyType for QuotaType {
 
     fn review(spec: &Self::Spec, review: &mut Review) {
         spec.review(review);
+    }
+
+    fn refuses_in(spec: &Self::Spec) -> Option<Isolation> {
+        spec.refuses_in()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use limits::Scope;
 use model::Code;
-use policy::{Exchange, Refusal, Violations};
+use policy::{Exchange, Isolation, Refusal, Violations};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -30,6 +30,16 @@ pub(super) enum OnPartition {
     Local,
     /// They refuse all requests with 503.
     Deny,
+}
+
+impl OnPartition {
+    /// Returns the isolation in which a limit refuses all requests.
+    pub(super) fn refuses_in(self) -> Option<Isolation> {
+        match self {
+            Self::Local => None,
+            Self::Deny => Some(Isolation::NoDatagrams),
+        }
+    }
 }
 
 impl Counting {

@@ -110,6 +110,12 @@ pub trait PolicyType: 'static {
         CredentialUse::default()
     }
 
+    /// Returns the isolation in which a policy refuses all requests, as with `on_partition: deny`.
+    /// `gwctl doctor` then names the policy.
+    fn refuses_in(_spec: &Self::Spec) -> Option<Isolation> {
+        None
+    }
+
     /// Returns the routes that a policy adds. Only called for types with [`PATHS`](Self::PATHS).
     fn routes(_name: &Name, _spec: &Self::Spec, _config: &Config) -> Vec<PolicyRoute> {
         Vec::new()
@@ -159,6 +165,15 @@ impl<T: DeserializeOwned + JsonSchema> PolicySpec for T {
     fn schema(generator: &mut SchemaGenerator) -> Schema {
         T::json_schema(generator)
     }
+}
+
+/// A way in which a node is isolated from its cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Isolation {
+    /// No quorum confirms the node's config, so the node may miss revocations.
+    NoQuorum,
+    /// The datagrams of most voters don't arrive, so the node lacks their counts.
+    NoDatagrams,
 }
 
 /// Whether a type has the field `shadow`. With `shadow: true`, the chain counts the requests that

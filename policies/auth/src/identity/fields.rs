@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use expression::{Program, Scope, Template};
 use http::HeaderName;
 use model::{Name, Violation, document};
-use policy::{PolicySpec, Review, Violations, message::changes};
+use policy::{Isolation, PolicySpec, Review, Violations, message::changes};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
@@ -112,6 +112,14 @@ impl SharedFields {
                 "partition_after",
                 "has no effect: set `on_partition: deny`, or remove it",
             );
+        }
+    }
+
+    /// Returns the isolation in which the policy refuses all requests.
+    pub(crate) fn refuses_in(&self) -> Option<Isolation> {
+        match self.on_partition {
+            OnPartition::Serve => None,
+            OnPartition::Deny => Some(Isolation::NoQuorum),
         }
     }
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use jiff::tz::TimeZone;
 use limits::{LimitName, PolicyId, Rule, Scope};
 use model::Name;
-use policy::{BodyUse, BuildContext, Review, Violations};
+use policy::{BodyUse, BuildContext, Isolation, Review, Violations};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -229,6 +229,11 @@ impl<A> Spec<A> {
     /// Refuses a default cost that `max` would lower.
     pub(super) fn review(&self, review: &mut Review) {
         self.cost.review(review);
+    }
+
+    /// Returns the isolation in which the policy refuses all requests.
+    pub(super) fn refuses_in(&self) -> Option<Isolation> {
+        self.on_partition?.refuses_in()
     }
 
     /// Compiles the policy, or returns all violations in its config.
