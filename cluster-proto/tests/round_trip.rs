@@ -171,7 +171,8 @@ fn cluster_change() -> impl Strategy<Value = ClusterChange> {
             };
             ClusterChange::Release { node_ids, secrets }
         }),
-        any::<[String; 5]>().prop_map(|[ca_certificate, ca_key, pepper, gossip, tickets]| {
+        any::<([String; 5], bool)>().prop_map(|(texts, keeps_counts)| {
+            let [ca_certificate, ca_key, pepper, gossip, tickets] = texts;
             let secrets = MemberSecrets {
                 gossip: Secret(gossip),
                 tickets: Secret(tickets),
@@ -183,6 +184,7 @@ fn cluster_change() -> impl Strategy<Value = ClusterChange> {
                 ca_key,
                 pepper,
                 secrets,
+                keeps_counts,
             }
         }),
     ]

@@ -75,6 +75,11 @@ pub struct Cluster {
     /// Earlier peppers (see [`Founding::pepper`]) by their numbers. API keys that were issued with
     /// them are still valid.
     pub old_peppers: BTreeMap<u32, Secret<String>>,
+    /// The pepper that the cluster had before the first rotation that kept the counts of limits.
+    /// The keys of these counts are hashed with a secret that is derived from it, or from the
+    /// newest pepper while this is `None`. It must never verify a credential.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rate_pepper: Option<Secret<String>>,
     /// The progress of ACME orders.
     pub orders: Orders,
     /// The highest feature level of any log entry so far. It never decreases, because logs and

@@ -42,6 +42,9 @@ pub struct Secrets {
     pub pepper_number: u32,
     /// Earlier peppers that API keys may still use, the newest first.
     pub old_peppers: Vec<[u8; 32]>,
+    /// The keys of quotas and rate limits are hashed with a secret that is derived from this
+    /// pepper. It may be a stolen one, so it must never verify a credential.
+    pub rate_pepper: [u8; 32],
     /// TLS session tickets are encrypted under keys derived from this secret.
     pub tickets: [u8; 32],
 }
@@ -54,6 +57,7 @@ impl Secrets {
             pepper: secret,
             pepper_number: 0,
             old_peppers: Vec::new(),
+            rate_pepper: secret,
             tickets: secret,
         }
     }

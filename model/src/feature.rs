@@ -9,7 +9,14 @@ use std::sync::LazyLock;
 use serde::{Deserialize, Serialize};
 
 /// The highest feature level of this build.
-pub const FEATURE_LEVEL: u32 = 2;
+pub const FEATURE_LEVEL: u32 = 3;
+
+/// The level from which the counts of limits survive a rotation of the cluster's secrets.
+pub const KEPT_COUNTS_LEVEL: u32 = 3;
+
+/// The beginning of the reason with which a change is refused because a member is not known to
+/// support its level. Nodes recognize the refusal by this text, so it must not change.
+pub const LEVEL_REFUSAL: &str = "this change needs version";
 
 /// The level that every supported version has, and the lowest level of new log entries.
 ///
@@ -18,7 +25,7 @@ pub const FEATURE_LEVEL: u32 = 2;
 pub const BASE_LEVEL: u32 = 2;
 
 /// The first version of each level, beginning with [`BASE_LEVEL`].
-const FIRST_VERSIONS: [&str; (FEATURE_LEVEL + 1 - BASE_LEVEL) as usize] = ["0.3.0"];
+const FIRST_VERSIONS: [&str; (FEATURE_LEVEL + 1 - BASE_LEVEL) as usize] = ["0.3.0", "0.4.0"];
 /// The version of the later levels that tests simulate.
 const SIMULATED_VERSION: &str = "99.0.0";
 

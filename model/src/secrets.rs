@@ -67,6 +67,7 @@ pub fn list(
         leaving: _,
         evicted: _,
         old_peppers,
+        rate_pepper,
         orders: _,
         feature_level: _,
         freeze: _,
@@ -85,6 +86,7 @@ pub fn list(
         "pepper of API keys",
         founding.iter().count() + old_peppers.len(),
     );
+    inventory.add_unnamed("pepper of limits", rate_pepper.iter().count());
     inventory.add_unnamed("gossip keys", gossip_keys.len());
     inventory.add_unnamed(
         "secret of TLS session tickets",
@@ -281,6 +283,7 @@ mod tests {
         };
         let mut cluster = Cluster {
             founding: Some(founding),
+            rate_pepper: Some(Secret("hush".into())),
             ..Cluster::default()
         };
         cluster.gossip_keys = vec![GossipKey {
@@ -306,6 +309,7 @@ mod tests {
             [
                 "CA key: 1",
                 "pepper of API keys: 1",
+                "pepper of limits: 1",
                 "gossip keys: 1",
                 "private keys of certificates: 2 (shop, newer)",
                 "keys of ACME accounts: 1 (shop)",

@@ -87,8 +87,8 @@ pub struct Plan {
     /// The keys for hashing API keys, newest first. A stored hash may have been created with any of
     /// them.
     pub(crate) peppers: Vec<hmac::Key>,
-    /// The secret for hashing rate limit keys. It is derived from the pepper, so it is the same on
-    /// all nodes.
+    /// The secret for hashing rate limit keys. It is derived from the rate pepper, so it is the
+    /// same on all nodes, and after a rotation.
     pub(crate) rate_secret: HashSecret,
     pub(crate) router: Router,
     /// When this node began to install the revision, in whole milliseconds.

@@ -239,6 +239,12 @@ pub struct RotateSecretsResult {
     /// True if a node was removed during the rotation. It may know the new secrets.
     #[serde(default)]
     pub was_node_removed: bool,
+    /// True if quotas and rate limits have kept their counts. Otherwise they start again at 0.
+    #[serde(default)]
+    pub keeps_counts: bool,
+    /// Why the counts could not be kept. Names the members that were too old or unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub counts_lost_reason: Option<String>,
     /// The secrets that an operator must replace.
     pub remaining: Vec<StoredSecrets>,
 }

@@ -88,7 +88,13 @@ impl Cluster {
                 ca_key,
                 pepper,
                 secrets,
-            } => self.rotate_all_secrets(ca_certificate, ca_key, pepper, secrets)?,
+                keeps_counts,
+            } => {
+                if *keeps_counts {
+                    self.pin_rate_pepper();
+                }
+                self.rotate_all_secrets(ca_certificate, ca_key, pepper, secrets)?;
+            }
 
             ClusterChange::PutJoinToken { id, token } => {
                 self.put_join_token(id, token, proposed_at_ms)?
@@ -274,6 +280,15 @@ impl Cluster {
         self.leaving.retain(|id, _| !node_ids.contains(id));
         if self.leaving.len() < leaving_before {
             self.rotate_member_secrets(secrets);
+        }
+    }
+
+    /// Keeps the current pepper for the keys of limits, unless an earlier one is kept already.
+    fn pin_rate_pepper(&mut self) {
+        if self.rate_pepper.is_none()
+            && let Some(founding) = &self.founding
+        {
+            self.rate_pepper = Some(founding.pepper.clone());
         }
     }
 

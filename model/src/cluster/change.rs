@@ -83,6 +83,11 @@ pub enum ClusterChange {
         pepper: Secret<String>,
         /// The new secrets of members.
         secrets: MemberSecrets,
+        /// True if quotas and rate limits keep their counts, which needs
+        /// [`KEPT_COUNTS_LEVEL`](crate::feature::KEPT_COUNTS_LEVEL). `false` is not written, so
+        /// that the entry and its fingerprint are the same as in version 0.3.0.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        keeps_counts: bool,
     },
     /// Create or replace a join token.
     PutJoinToken {

@@ -132,6 +132,7 @@ fn changes() -> impl Strategy<Value = Vec<(ClusterChange, u64)>> {
             ca_key: Secret("new".into()),
             pepper: Secret("new".into()),
             secrets: secrets(),
+            keeps_counts: true,
         }),
     ];
     vec((change, 0..40_u64), 0..40)
@@ -440,7 +441,7 @@ fn nodes_and_tokens_are_limited() {
 }
 
 /// Replaces all secrets with this text.
-fn replace_secrets(text: &str) -> ClusterChange {
+fn replace_secrets(text: &str, keeps_counts: bool) -> ClusterChange {
     let secret = || Secret(text.to_owned());
     let secrets = MemberSecrets {
         gossip: secret(),
@@ -451,6 +452,7 @@ fn replace_secrets(text: &str) -> ClusterChange {
         ca_key: secret(),
         pepper: secret(),
         secrets,
+        keeps_counts,
     }
 }
 
@@ -458,7 +460,7 @@ fn replace_secrets(text: &str) -> ClusterChange {
 fn a_replacement_changes_every_secret() {
     let mut cluster = formed();
     cluster.apply(&put_token("s", 1, 100), 2, Timestamp::EPOCH);
-    cluster.apply(&replace_secrets("new"), 3, Timestamp::EPOCH);
+    cluster.apply(&replace_secrets("new", true), 3, Timestamp::EPOCH);
     let founding = cluster.founding.as_ref().unwrap();
     let mut secrets = vec![
         &founding.ca_key,
@@ -477,10 +479,35 @@ fn a_replacement_changes_every_secret() {
 }
 
 #[test]
+fn the_first_rotation_that_keeps_counts_pins_the_pepper_before_it() {
+    let mut cluster = formed();
+    cluster.apply(&replace_secrets("one", false), 2, Timestamp::EPOCH);
+    assert_eq!(cluster.rate_pepper, None);
+
+    for (index, pepper) in (3..).zip(["two", "three", "four"]) {
+        cluster.apply(&replace_secrets(pepper, true), index, Timestamp::EPOCH);
+        cluster.forget_old_peppers(&BTreeSet::new());
+        assert_eq!(cluster.rate_pepper, Some(Secret("one".to_owned())));
+    }
+    assert!(cluster.old_peppers.values().all(|pepper| pepper.0 != "one"));
+}
+
+#[test]
+fn a_rotation_without_kept_counts_is_written_as_in_the_first_release() {
+    let written = concat!(
+        r#"{"replace_secrets":{"ca_certificate":"a","ca_key":"a","pepper":"a","#,
+        r#""secrets":{"gossip":"a","tickets":"a"}}}"#
+    );
+    let change: ClusterChange = serde_json::from_str(written).unwrap();
+    assert_eq!(change, replace_secrets("a", false));
+    assert_eq!(serde_json::to_string(&change).unwrap(), written);
+}
+
+#[test]
 fn an_old_pepper_stays_if_a_key_uses_it_or_if_it_is_the_last_one() {
     let mut cluster = formed();
     for (index, pepper) in (2..).zip(["one", "two", "three", "four"]) {
-        cluster.apply(&replace_secrets(pepper), index, Timestamp::EPOCH);
+        cluster.apply(&replace_secrets(pepper, true), index, Timestamp::EPOCH);
     }
     cluster.forget_old_peppers(&BTreeSet::from([1]));
     let kept: Vec<&str> = cluster

@@ -7,7 +7,7 @@ use model::{
     Change, Config, Name, Op, PolicyCatalog, Violation,
     check::{NeedsAdmin, VIOLATIONS_MAX},
     cluster::ClusterChange,
-    feature::{FEATURE_LEVEL, FeatureLevel, supported_level},
+    feature::{FEATURE_LEVEL, FeatureLevel, KEPT_COUNTS_LEVEL, supported_level},
     schema::Marks,
 };
 use raft::{Admission, Command};
@@ -127,13 +127,20 @@ fn cluster_change_level(change: &ClusterChange) -> FeatureLevel {
         ClusterChange::Freeze { .. } if supported_level() > FEATURE_LEVEL => {
             FeatureLevel::from_number(supported_level().into())
         }
-        ClusterChange::Form { .. }
-        | ClusterChange::Admit { .. }
+        // A new cluster has no older members, and so never waits for a member that is off.
+        ClusterChange::Form { .. } => FeatureLevel::from_number(supported_level().into()),
+        ClusterChange::ReplaceSecrets {
+            keeps_counts: true, ..
+        } => FeatureLevel::from_number(KEPT_COUNTS_LEVEL.into()),
+        ClusterChange::Admit { .. }
         | ClusterChange::Update { .. }
         | ClusterChange::Remove { .. }
         | ClusterChange::Evict { .. }
         | ClusterChange::Release { .. }
-        | ClusterChange::ReplaceSecrets { .. }
+        | ClusterChange::ReplaceSecrets {
+            keeps_counts: false,
+            ..
+        }
         | ClusterChange::PutJoinToken { .. }
         | ClusterChange::DeleteJoinToken { .. }
         | ClusterChange::PutAdminToken { .. }

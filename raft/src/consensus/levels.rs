@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use model::{
     Code, NodeId,
     cluster::Cluster,
-    feature::{BASE_LEVEL, FeatureLevel},
+    feature::{BASE_LEVEL, FeatureLevel, LEVEL_REFUSAL},
 };
 use parking_lot::Mutex;
 
@@ -111,7 +111,7 @@ impl Levels {
         }
 
         let reason = format!(
-            "this change needs version {} on every node: {}",
+            "{LEVEL_REFUSAL} {} on every node: {}",
             needed.version,
             remedies.join("; ")
         );

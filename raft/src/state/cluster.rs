@@ -32,6 +32,7 @@ mod tag {
     pub(super) const NODE: u8 = b'n';
     pub(super) const ORDER: u8 = b'o';
     pub(super) const OLD_PEPPERS: u8 = b'p';
+    pub(super) const RATE_PEPPER: u8 = b'q';
     pub(super) const DEFAULT_GUARD: u8 = b'r';
     pub(super) const TICKET_SECRET: u8 = b's';
     pub(super) const ADMIN_TOKEN: u8 = b't';
@@ -129,6 +130,9 @@ pub(super) fn cluster_parts(cluster: &Cluster) -> BTreeMap<Vec<u8>, Vec<u8>> {
     if !cluster.old_peppers.is_empty() {
         parts.insert(vec![tag::OLD_PEPPERS], json(&cluster.old_peppers));
     }
+    if let Some(pepper) = &cluster.rate_pepper {
+        parts.insert(vec![tag::RATE_PEPPER], json(pepper));
+    }
     parts
 }
 
@@ -155,6 +159,7 @@ pub(super) fn insert_cluster_part(
         Some((&tag::LEAVING, [])) => cluster.leaving = read_json(value)?,
         Some((&tag::EVICTED, [])) => cluster.evicted = read_json(value)?,
         Some((&tag::OLD_PEPPERS, [])) => cluster.old_peppers = read_json(value)?,
+        Some((&tag::RATE_PEPPER, [])) => cluster.rate_pepper = Some(read_json(value)?),
         Some((&tag::ORDER, name)) => {
             let name = Name::new(&read_id(name)?)
                 .map_err(|_| invalid("a certificate's name is not valid"))?;
@@ -216,6 +221,11 @@ pub(super) fn secrets(cluster: &Cluster) -> Option<Arc<Secrets>> {
             .rev()
             .filter_map(secret_bytes)
             .collect(),
+        rate_pepper: cluster
+            .rate_pepper
+            .as_ref()
+            .and_then(secret_bytes)
+            .unwrap_or(pepper),
         tickets: cluster
             .ticket_secret
             .as_ref()
@@ -227,4 +237,41 @@ pub(super) fn secrets(cluster: &Cluster) -> Option<Arc<Secrets>> {
 /// The 32 bytes that these 64 hexadecimal digits encode.
 fn secret_bytes(hex: &Secret<String>) -> Option<[u8; 32]> {
     base::hex::decode(hex.0.get(..64)?)?.try_into().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use model::cluster::Founding;
+
+    use super::*;
+
+    #[test]
+    fn the_rate_pepper_has_a_record_once_it_is_pinned_and_is_no_pepper_of_keys() {
+        let founding = Founding {
+            cluster_id: String::new(),
+            epoch: 1,
+            ca_certificate: String::new(),
+            ca_key: Secret(String::new()),
+            pepper: Secret("02".repeat(32)),
+            pepper_number: 0,
+            restored_revision: 0,
+        };
+        let mut cluster = Cluster {
+            founding: Some(founding),
+            ..Cluster::default()
+        };
+        assert_eq!(cluster_parts(&cluster).len(), 1);
+        assert_eq!(secrets(&cluster).unwrap().rate_pepper, [2; 32]);
+
+        cluster.rate_pepper = Some(Secret("01".repeat(32)));
+        let mut loaded = Cluster::default();
+        for (part, value) in cluster_parts(&cluster) {
+            insert_cluster_part(&mut loaded, &part, &value).unwrap();
+        }
+        let expected = Secrets {
+            rate_pepper: [1; 32],
+            ..Secrets::single([2; 32])
+        };
+        assert_eq!(*secrets(&loaded).unwrap(), expected);
+    }
 }

@@ -180,17 +180,16 @@ impl Plan {
             .map(|pepper| hmac::Key::new(hmac::HMAC_SHA256, pepper))
             .collect();
 
-        let derive = |purpose: &[u8]| match self.peppers.first() {
-            Some(pepper) => derive_secret(pepper, purpose),
-            None => HashSecret::default(),
-        };
-        self.rate_secret = derive(b"phalanx rate limits 1");
-        self.compile_context.secret = derive(b"phalanx choice of targets 1");
+        let secrets = config.cluster_secrets.as_deref();
+        self.rate_secret = secrets
+            .map(|secrets| derive_secret(&secrets.rate_pepper, b"phalanx rate limits 1"))
+            .unwrap_or_default();
+        // This secret rotates, because a thief could choose targets and canaries with it.
+        self.compile_context.secret = secrets
+            .map(|secrets| derive_secret(&secrets.pepper, b"phalanx choice of targets 1"))
+            .unwrap_or_default();
 
-        let ticket_secret = config
-            .cluster_secrets
-            .as_ref()
-            .map(|secrets| &secrets.tickets);
+        let ticket_secret = secrets.map(|secrets| &secrets.tickets);
         self.certificates.tickets = self.certificates.tickets.with_secret(ticket_secret);
     }
 
@@ -454,8 +453,8 @@ fn warn_of_removed_feature(kind: Kind, name: &Name, doc: &[u8]) {
 }
 
 /// Derives a secret for one purpose. It is the same on all nodes of a cluster.
-fn derive_secret(pepper: &hmac::Key, purpose: &[u8]) -> HashSecret {
-    let tag = hmac::sign(pepper, purpose);
+fn derive_secret(pepper: &[u8; 32], purpose: &[u8]) -> HashSecret {
+    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, pepper), purpose);
     let big_endian = |bytes: &[u8]| {
         bytes
             .iter()

@@ -15,7 +15,7 @@ use super::{
     write::{self, WriteOptions},
 };
 use crate::{
-    admin::server::{Answer, Call, Refusal, reply},
+    admin::server::{Answer, Call, Context, Refusal, reply},
     cluster::member::Member,
     identity,
     node::Node,
@@ -57,9 +57,8 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
 
     let old_ca = read_ca(member)?;
     let authority = identity::Authority::generate(&member.identity.cluster_id)?;
-    let change = generate_secrets(&authority);
     let cluster_before = member.consensus.cluster().borrow().clone();
-    cluster::propose(member, &call, change).await?;
+    let counts_lost_reason = replace_secrets(member, &call, &authority).await?;
     wait_for_new_ca(member, &old_ca).await?;
 
     // Another request may replace the CA again.
@@ -109,6 +108,8 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
         waiting,
         members,
         was_node_removed,
+        keeps_counts: cluster_after.rate_pepper.is_some(),
+        counts_lost_reason,
         remaining,
     })
 }
@@ -137,8 +138,40 @@ fn list_remaining_secrets(
     remaining
 }
 
+/// Installs this CA and new random secrets. Returns the reason if the counts of limits are lost.
+///
+/// The leader decides whether all members can keep the counts. If not, the secrets are replaced
+/// anyway, because they may be stolen.
+async fn replace_secrets(
+    member: &Member,
+    call: &Context,
+    authority: &identity::Authority,
+) -> Result<Option<String>, Refusal> {
+    let keeps_counts = true;
+    let change = generate_secrets(authority, keeps_counts);
+    let Err(refusal) = cluster::propose(member, call, change).await else {
+        return Ok(None);
+    };
+    let Some(reason) = refusal.feature_level_reason() else {
+        return Err(refusal);
+    };
+
+    let keeps_counts = false;
+    let change = generate_secrets(authority, keeps_counts);
+    cluster::propose(member, call, change).await?;
+    tracing::warn!(
+        reason,
+        "quotas and rate limits start again after the rotation of secrets"
+    );
+    Ok(Some(reason.replacen(
+        "this change",
+        "keeping the counts",
+        1,
+    )))
+}
+
 /// Returns the change that installs this CA, together with new random secrets.
-fn generate_secrets(authority: &identity::Authority) -> ClusterChange {
+fn generate_secrets(authority: &identity::Authority, keeps_counts: bool) -> ClusterChange {
     ClusterChange::ReplaceSecrets {
         ca_certificate: authority.certificate_pem.clone(),
         ca_key: authority.key(),
@@ -147,6 +180,7 @@ fn generate_secrets(authority: &identity::Authority) -> ClusterChange {
             gossip: tokens::secret(),
             tickets: tokens::secret(),
         },
+        keeps_counts,
     }
 }
 

@@ -217,3 +217,34 @@ fn the_backup_of_each_release_can_be_restored() {
         Recorded::restore(dir).check();
     }
 }
+
+#[test]
+fn the_quota_usage_of_each_release_survives_rotations_of_the_secrets() {
+    for dir in unpack_all("cluster") {
+        let mut recorded = Recorded::restore(dir);
+        recorded.start();
+        recorded.check_records();
+
+        let node = &recorded.node;
+        let key = recorded.expected["key"].as_str().unwrap();
+        let requests = recorded.expected["requests"].as_u64().unwrap();
+        for round in 1..=2 {
+            node.admin
+                .must("POST", "/v1/cluster/rotate-secrets", &Value::Null);
+            // The node installs the new secrets with this route at the latest.
+            assert_eq!(
+                node.admin.put_route(&format!("new-{round}"), "30s").status,
+                200
+            );
+            let answer = http::get(node.proxy, "/orders", &[("x-api-key", key)]).unwrap();
+            assert_eq!(answer.status, 200);
+
+            until_true("the request is added to the recorded usage", || {
+                let usage = recorded
+                    .gwctl
+                    .json(&recorded.on_socket("usage --consumer acme"));
+                usage["items"][0]["used"] == requests + round
+            });
+        }
+    }
+}

@@ -8,7 +8,7 @@ use phalanx_tests::{Cluster, Load, Node, Origin, until_true};
 use serde_json::{Value, json};
 
 /// The feature level of the real build.
-const FEATURE_LEVEL: u32 = 2;
+const FEATURE_LEVEL: u32 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Build {

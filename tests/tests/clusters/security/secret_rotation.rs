@@ -27,7 +27,10 @@ fn all_secrets_are_replaced_under_traffic_and_api_keys_stay_valid() {
     cluster.route_to(&origin, 0);
     let document = json!({
         "version": 1,
-        "policies": {"keys": {"type": "api-key", "in": {"header": "x-api-key"}}},
+        "policies": {
+            "keys": {"type": "api-key", "in": {"header": "x-api-key"}},
+            "once": {"type": "quota", "by": "consumer", "limit": {"requests": 1, "per": "month"}},
+        },
         "consumers": {"acme": {}},
         "upstreams": {"origin": {"targets": [{"address": origin.address.to_string()}]}},
         "routes": {
@@ -35,6 +38,11 @@ fn all_secrets_are_replaced_under_traffic_and_api_keys_stay_valid() {
             "private": {
                 "match": [{"path": {"prefix": "/private"}}],
                 "policies": ["keys"],
+                "respond": {"status": 200},
+            },
+            "paid": {
+                "match": [{"path": {"prefix": "/paid"}}],
+                "policies": ["keys", "once"],
                 "respond": {"status": 200},
             },
         },
@@ -53,6 +61,13 @@ fn all_secrets_are_replaced_under_traffic_and_api_keys_stay_valid() {
         issued["key"].as_str().expect("a key").to_owned()
     };
     let old_key = issue(1);
+    let first_proxy = cluster.nodes[0].proxy;
+    let get_paid = |key: &str| {
+        http::get(first_proxy, "/paid", &[("x-api-key", key)])
+            .unwrap()
+            .status
+    };
+    assert_eq!(get_paid(&old_key), 200);
     let old_ca = ca(&cluster, 0);
     let old_token = cluster.token();
     let load = Load::start(&cluster.proxies(&[0, 1, 2]), 2, 600, "/load");
@@ -70,7 +85,10 @@ fn all_secrets_are_replaced_under_traffic_and_api_keys_stay_valid() {
     for index in 0..3 {
         assert_eq!(ca(&cluster, index), replaced["ca_certificate"]);
     }
+    // Issuing a key waits for all nodes, so they have also installed the new secrets.
     let new_key = issue(2);
+    assert_eq!(replaced["keeps_counts"], true);
+    assert_eq!(get_paid(&old_key), 429, "the quota stays used");
     for node in &cluster.nodes {
         for key in [&old_key, &new_key] {
             let answer = http::get(node.proxy, "/private", &[("x-api-key", key)]).unwrap();
@@ -111,6 +129,7 @@ fn a_node_that_was_off_returns_after_the_secrets_were_replaced_twice() {
             &Value::Null,
         );
         assert_eq!(replaced["waiting"], json!([off]));
+        assert_eq!(replaced["keeps_counts"], true);
     }
 
     cluster.nodes[2].start();

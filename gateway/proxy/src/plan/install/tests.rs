@@ -1,6 +1,9 @@
 //! Tests of successive Plans: which parts are reused, and which configs are rejected.
 
-use model::{Kind, Revision, config::StoredObject};
+use model::{
+    Kind, Revision,
+    config::{Secrets, StoredObject},
+};
 
 use super::*;
 
@@ -169,4 +172,33 @@ fn a_policy_with_a_new_type_moves_to_its_new_position() {
     );
     put(&mut config, Kind::Policy, "b", r#"{"type":"api-key"}"#);
     assert_eq!(order(&plan.install(&config).unwrap()), ["a", "b"]);
+}
+
+#[test]
+fn only_the_rate_secret_comes_from_the_rate_pepper() {
+    let install = |plan: &Plan, secrets: Secrets| {
+        let mut config = plan.config.clone();
+        config.cluster_secrets = Some(Arc::new(secrets));
+        plan.install(&config).unwrap()
+    };
+    let first = install(&Plan::empty(), Secrets::single([1; 32]));
+    let pinned = Secrets {
+        rate_pepper: [1; 32],
+        ..Secrets::single([2; 32])
+    };
+    let kept = install(&first, pinned);
+    let restarted = install(&first, Secrets::single([2; 32]));
+
+    assert_eq!(kept.rate_secret, first.rate_secret);
+    assert_ne!(restarted.rate_secret, first.rate_secret);
+    assert_eq!(
+        kept.compile_context.secret,
+        restarted.compile_context.secret
+    );
+
+    let digests = |plan: &Plan| -> Vec<Vec<u8>> {
+        let digest = |pepper: &hmac::Key| hmac::sign(pepper, b"key").as_ref().to_vec();
+        plan.peppers.iter().map(digest).collect()
+    };
+    assert_eq!(digests(&kept), digests(&restarted));
 }
