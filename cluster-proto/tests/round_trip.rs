@@ -153,6 +153,7 @@ fn cluster_change() -> impl Strategy<Value = ClusterChange> {
         any::<[String; 2]>().prop_map(|[reason, by]| ClusterChange::Freeze { reason, by }),
         Just(ClusterChange::Unfreeze),
         Just(ClusterChange::Record),
+        any::<u32>().prop_map(|level| ClusterChange::RaiseFeatureLevel { level }),
         any::<u64>().prop_map(|revision| ClusterChange::Confirm {
             revision: Revision(revision)
         }),

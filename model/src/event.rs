@@ -214,6 +214,7 @@ impl ClusterChange {
             | Self::Confirm { .. }
             | Self::ServeOnAllNodes { .. }
             | Self::SetDefaultGuard { .. }
+            | Self::RaiseFeatureLevel { .. }
             | Self::Record
             | Self::AuditDelivered { .. }
             | Self::Purge { .. } => Vec::new(),

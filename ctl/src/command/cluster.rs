@@ -12,8 +12,8 @@ use base::contexts::LocalSocket;
 use clap::{Args, Subcommand};
 use model::api::{
     CaCertificate, CreateJoinToken, DeleteJoinToken, FreezeConfig, FreezeRequest, JoinTokenRequest,
-    ListJoinTokens, Reconnect, ReconnectRequest, ReconnectResult, TransferLeadership,
-    TransferRequest, UnfreezeConfig,
+    ListJoinTokens, RaiseFeatureLevel, Reconnect, ReconnectRequest, ReconnectResult,
+    TransferLeadership, TransferRequest, UnfreezeConfig,
 };
 
 use self::backup::Backup;
@@ -74,6 +74,9 @@ pub(crate) enum Command {
     },
     /// Allow changes to the configuration again.
     Unfreeze,
+    /// Raise the feature level after all nodes are upgraded. The nodes can't go back to the older
+    /// version afterwards.
+    RaiseLevel,
     /// Set the default guard: the cluster watches each change, and reverts it if traffic becomes
     /// worse.
     #[command(before_help = "\
@@ -169,6 +172,7 @@ impl Command {
             Self::Remove { node } => removal::remove(global, &node).await,
             Self::Freeze { reason } => freeze(&global.client()?, reason).await,
             Self::Unfreeze => unfreeze(&global.client()?).await,
+            Self::RaiseLevel => raise_level(&global.client()?).await,
             Self::Guard(guard) => guard.run(global).await,
             Self::RotateSecrets => rotate_secrets::run(global).await,
             Self::Transfer { to } => transfer_leadership(&global.client()?, to).await,
@@ -202,6 +206,11 @@ async fn freeze(client: &Client, reason: String) -> Result<(), Failure> {
 async fn unfreeze(client: &Client) -> Result<(), Failure> {
     client.call(&UnfreezeConfig {}).await?;
     output::write("The config can be changed.\n")
+}
+
+async fn raise_level(client: &Client) -> Result<(), Failure> {
+    client.call(&RaiseFeatureLevel {}).await?;
+    output::write("The cluster has the highest feature level of its version.\n")
 }
 
 async fn transfer_leadership(client: &Client, to: Option<String>) -> Result<(), Failure> {

@@ -98,6 +98,9 @@ fn describe(
         let line = format!("No response from {nodes}: gwctl cluster status");
         text += &paragraph("", &line, width);
     }
+    for note in &report.notes {
+        text += &paragraph("", &format!("Note: {note}"), width);
+    }
     text + &summary(report)
 }
 
@@ -178,6 +181,7 @@ mod tests {
             checks: 13,
             nodes: vec![NodeId(1), NodeId(2)],
             silent: Vec::new(),
+            notes: Vec::new(),
         };
         let name = |id| format!("gw-{id}");
         let want = "\

@@ -38,6 +38,8 @@ crate::operations! {
     FreezeConfig: PUT "/v1/cluster/freeze", Admin, FreezeRequest => 204, common = CLUSTER_WRITE;
     /// Allow changes to the config again.
     UnfreezeConfig: DELETE "/v1/cluster/freeze", Admin => 204, common = CLUSTER_WRITE;
+    /// Raise the feature level of the cluster. Older versions can't run afterwards.
+    RaiseFeatureLevel: POST "/v1/cluster/raise-level", Admin => 204, common = CLUSTER_WRITE;
 
     /// Download the whole state of the cluster, including its secrets, for `gwnode restore`.
     GetBackup {

@@ -207,6 +207,9 @@ pub struct ProblemReport {
     /// The nodes that have not answered.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub silent: Vec<NodeId>,
+    /// Advice that is no problem, such as how to finish an upgrade.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 #[cfg(test)]

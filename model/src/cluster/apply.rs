@@ -146,6 +146,7 @@ impl Cluster {
             | ClusterChange::DeleteUsage { .. }
             | ClusterChange::Confirm { .. }
             | ClusterChange::ServeOnAllNodes { .. }
+            | ClusterChange::RaiseFeatureLevel { .. }
             | ClusterChange::Record
             | ClusterChange::AuditDelivered { .. } => {}
         }

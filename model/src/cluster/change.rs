@@ -195,6 +195,11 @@ pub enum ClusterChange {
         /// The new progress.
         progress: Box<CanaryProgress>,
     },
+    /// Change nothing. The entry has this feature level, and so raises the level of the cluster.
+    RaiseFeatureLevel {
+        /// The level.
+        level: u32,
+    },
     /// Only an entry in the audit log, for an action that changes nothing, such as a backup.
     Record,
     /// Save how far sinks have got in the audit log. This is not itself recorded there.

@@ -132,6 +132,7 @@ fn cluster_change_level(change: &ClusterChange) -> FeatureLevel {
         ClusterChange::ReplaceSecrets {
             keeps_counts: true, ..
         } => FeatureLevel::from_number(KEPT_COUNTS_LEVEL.into()),
+        ClusterChange::RaiseFeatureLevel { level } => FeatureLevel::from_number((*level).into()),
         ClusterChange::Admit { .. }
         | ClusterChange::Update { .. }
         | ClusterChange::Remove { .. }

@@ -10,6 +10,7 @@ use base::clock::Timestamp;
 use model::{
     NodeId,
     api::{FoundProblem, ProblemKind, ProblemReport},
+    feature::supported_level,
 };
 
 use super::{CheckReport, Examine, settings::compare};
@@ -42,7 +43,29 @@ pub(crate) async fn report(node: &Node, member: &Member) -> ProblemReport {
         checks: ProblemKind::ALL.len(),
         nodes: answers.into_keys().collect(),
         silent,
+        notes: Vec::from_iter(advise_higher_level(member)),
     }
+}
+
+/// Says how to raise the feature level, if all members support a higher one. This is no problem,
+/// because an operator may keep the level in order to go back.
+fn advise_higher_level(member: &Member) -> Option<String> {
+    let cluster = member.consensus.cluster().borrow().clone();
+    let used = cluster.feature_level.level;
+    let supported = supported_level();
+    let is_supported_by_all = cluster
+        .nodes
+        .keys()
+        .all(|id| member.consensus.feature_level(*id) >= Some(supported));
+    if used >= supported || !is_supported_by_all {
+        return None;
+    }
+
+    Some(format!(
+        "The cluster has feature level {used}, and all nodes support level {supported}. Until it \
+         is raised, new features need all nodes running. If you won't go back to the older \
+         version: gwctl cluster raise-level"
+    ))
 }
 
 /// Orders problems by urgency: open before ended, critical before warnings, and then by the harm to

@@ -36,7 +36,7 @@ REFUSED_ROUTES = {
                    "respond": {"status": 200}},
 }
 # The arguments of a gwctl command that raises the feature level, if this build has a new level.
-NEW_FEATURE = ()
+NEW_FEATURE = ("cluster", "raise-level")
 
 NEW = GWNODE.parent
 RECIPE = ROOT / "docs/recipes/upgrade.md"
@@ -315,7 +315,8 @@ class Trial:
 
     def use_new_feature(self):
         """Raises the feature level. Then the old build must refuse to start, and must not damage the data."""
-        self.first.gwctl(*NEW_FEATURE, "--wait", "all")
+        self.first.gwctl(*NEW_FEATURE)
+        self.first.gwctl("cluster", "wait")
         node = self.nodes[-1]
         node.replace(self.old)
         # systemd does not restart a node after these exit codes.

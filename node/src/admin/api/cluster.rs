@@ -6,10 +6,11 @@ use model::{
     NodeId,
     api::{
         FreezeConfig, InitCluster, JoinCluster, JoinRequest, JoinResult, LeaveCluster, NewCluster,
-        Reconnect, ReconnectResult, RemoveMember, TransferLeadership, TransferResult,
-        UnfreezeConfig,
+        RaiseFeatureLevel, Reconnect, ReconnectResult, RemoveMember, TransferLeadership,
+        TransferResult, UnfreezeConfig,
     },
     cluster::{ClusterChange, ClusterOutcome},
+    feature::supported_level,
 };
 
 use super::{
@@ -23,7 +24,15 @@ use crate::{
 };
 
 endpoints!(
-    init, join, leave, remove, freeze, unfreeze, reconnect, transfer
+    init,
+    join,
+    leave,
+    remove,
+    freeze,
+    unfreeze,
+    raise_level,
+    reconnect,
+    transfer
 );
 
 /// How long to wait until this node has applied a change that the leader has committed.
@@ -168,6 +177,13 @@ async fn freeze(node: Arc<Node>, call: Call<FreezeConfig>) -> Answer<()> {
 async fn unfreeze(node: Arc<Node>, call: Call<UnfreezeConfig>) -> Answer<()> {
     let member = &*node.member()?;
     propose(member, &call, ClusterChange::Unfreeze).await?;
+    Ok(reply::empty())
+}
+
+async fn raise_level(node: Arc<Node>, call: Call<RaiseFeatureLevel>) -> Answer<()> {
+    let member = &*node.member()?;
+    let level = supported_level();
+    propose(member, &call, ClusterChange::RaiseFeatureLevel { level }).await?;
     Ok(reply::empty())
 }
 

@@ -4,7 +4,9 @@
 //! The older build is the real `gwnode`. With `PHALANX_FEATURE_LEVEL`, a debug build simulates the
 //! next release, in which freezing the config is the new feature.
 
-use phalanx_tests::{Cluster, Load, Node, Origin, until_true};
+use std::collections::BTreeMap;
+
+use phalanx_tests::{Cluster, Load, Node, Origin, gwnode, until_true};
 use serde_json::{Value, json};
 
 /// The feature level of the real build.
@@ -135,6 +137,54 @@ fn a_new_feature_waits_for_the_last_node_and_until_then_all_can_go_back() {
 
     an_older_node_can_t_join(&mut cluster);
     an_older_build_refuses_the_data_folder(&mut cluster);
+}
+
+#[test]
+fn counts_are_kept_from_level_3_on_which_the_upgrade_alone_does_not_raise() {
+    let name = "PHALANX_FEATURE_LEVEL";
+    let environment = BTreeMap::from([(name.to_owned(), "2".to_owned())]);
+    let mut cluster = Cluster::form_of(gwnode(), environment, 3);
+    let upgrade = |cluster: &mut Cluster, index: usize| {
+        let node = &mut cluster.nodes[index];
+        assert!(node.stop().success(), "the node shuts down gracefully");
+        node.environment.remove(name);
+        node.start();
+        until_true("the node is ready", || cluster.admin(index).is_ready());
+    };
+    let rotate = |cluster: &Cluster| {
+        cluster
+            .admin(0)
+            .must("POST", "/v1/cluster/rotate-secrets", &Value::Null)
+    };
+    let has_note = |cluster: &Cluster| {
+        let report = cluster.admin(0).must("GET", "/v1/problems", &Value::Null);
+        report["notes"]
+            .to_string()
+            .contains("gwctl cluster raise-level")
+    };
+
+    upgrade(&mut cluster, 0);
+    upgrade(&mut cluster, 1);
+    let rotated = rotate(&cluster);
+    assert_eq!(rotated["keeps_counts"], false);
+    let reason = rotated["counts_lost_reason"].as_str().unwrap();
+    assert!(names_node(reason, cluster.admin(2).id()), "{reason}");
+    assert!(!has_note(&cluster));
+
+    upgrade(&mut cluster, 2);
+    until_true("the doctor says how to raise the level", || {
+        has_note(&cluster)
+    });
+    assert_eq!(cluster.admin(0).status()["feature_level"], 2);
+    until_true("the leader knows that all nodes are upgraded", || {
+        let answer = cluster
+            .admin(0)
+            .ask("POST", "/v1/cluster/raise-level", &Value::Null);
+        answer.is_ok_and(|answer| answer.status == 204)
+    });
+    assert_eq!(cluster.admin(0).status()["feature_level"], 3);
+    assert!(!has_note(&cluster));
+    assert_eq!(rotate(&cluster)["keeps_counts"], true);
 }
 
 fn an_older_node_can_t_join(cluster: &mut Cluster) {
