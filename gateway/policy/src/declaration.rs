@@ -2,7 +2,7 @@
 
 pub(crate) mod source;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use gateway_core::message::changes::Dependence;
 use http::HeaderName;
@@ -126,6 +126,22 @@ pub struct Declaration {
     pub is_shared_limit: bool,
     /// True for a limit whose refusal refunds the charges of earlier limits.
     pub refunds_earlier_limits: bool,
+    /// The identity of the counts that the cluster stores for a quota. `apply` warns if a change
+    /// makes them start again at 0.
+    pub stored_counts: Option<StoredCounts>,
+}
+
+/// Everything that selects the stored counters of a policy, besides the name of the policy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredCounts {
+    /// The request properties that select a counter. These texts are only compared, never shown.
+    pub by: Vec<String>,
+    /// True if each route has its own counters, by its name.
+    pub is_per_route: bool,
+    /// The group, if this variant of the policy shares no counters with the other variants.
+    pub group: Option<Name>,
+    /// What each limit counts, as warnings show it: `requests per month (UTC)`.
+    pub limits: BTreeSet<String>,
 }
 
 /// How a policy finds query parameters and members of a body by their names.

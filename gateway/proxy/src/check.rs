@@ -25,6 +25,7 @@ mod overlaps;
 mod passed_canary;
 mod path_search;
 mod replacements;
+mod restarted_quotas;
 mod search;
 mod shared_keys;
 mod shared_limits;

@@ -173,6 +173,14 @@ impl<'e> Value<'e> {
 }
 
 impl Property {
+    /// Returns a text that is equal for two properties if they always select the same counters.
+    pub(super) fn identity(&self) -> String {
+        match self {
+            Self::Expression(computed) => computed.text.to_string(),
+            other => format!("{other:?}"),
+        }
+    }
+
     /// Returns the value for this request. If it has none, the client's address is used. So clients
     /// that omit a header or an API key are still counted separately.
     ///

@@ -28,7 +28,7 @@ use limits::{Decision, Key, KeyName, LimitName, Request, Rule};
 use model::{Code, Name, usage::period_key};
 use policy::{
     BodyUse, BuildContext, BuildResult, Declaration, Exchange, Isolation, Policy, PolicyType,
-    Refusal, Review, Stage,
+    Refusal, Review, Stage, StoredCounts,
 };
 
 use self::{
@@ -226,8 +226,31 @@ impl RateLimit {
             is_shared_limit: self.by.is_empty(),
             is_early_limit: declaration.is_early_limit && !counts_tokens,
             parses_request_body: declaration.parses_request_body || counts_tokens,
+            stored_counts: self.stored_counts(),
             ..declaration
         }
+    }
+
+    /// Returns the inputs of [`Partition::new`] and [`Limit::request`] that come from the config.
+    /// Returns `None` for a rate limit.
+    fn stored_counts(&self) -> Option<StoredCounts> {
+        let describe = |limit: &Limit| {
+            let Span::Calendar(calendar) = &limit.span else {
+                return None;
+            };
+            let unit = if limit.counts_tokens {
+                "tokens"
+            } else {
+                "requests"
+            };
+            Some(format!("{unit} per {}", calendar.describe()))
+        };
+        Some(StoredCounts {
+            limits: self.limits.iter().map(describe).collect::<Option<_>>()?,
+            by: self.by.iter().map(Property::identity).collect(),
+            is_per_route: self.by.contains(&Property::Route),
+            group: self.group.clone(),
+        })
     }
 
     /// Returns the partition of a request, and the cost to charge now.

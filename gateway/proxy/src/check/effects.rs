@@ -12,7 +12,7 @@ use model::{
 use super::{
     losses::{self, View},
     moves::Moves,
-    warnings,
+    restarted_quotas, warnings,
 };
 use crate::plan::{Plan, teams::visible_name};
 
@@ -79,8 +79,9 @@ impl Plan {
         for loss in moves.find_losses().into_iter().chain(new_gaps) {
             report.add_loss(loss, None);
         }
+        let restarts = restarted_quotas::warnings(&old.affected, &new.affected, ops, scope);
         Effects {
-            warnings: self.all_warnings(&new, ops, gaps, scope),
+            warnings: self.all_warnings(&new, ops, gaps, restarts, scope),
             ..report.into_effects()
         }
     }

@@ -34,15 +34,17 @@ impl Plan {
         let plan = self.with_routes_of(after);
         let view = View::new(&plan, ops);
         let gaps = view.find_gaps(&select(&view, ops));
-        self.all_warnings(&view, ops, gaps, &Scope::ALL)
+        self.all_warnings(&view, ops, gaps, Vec::new(), &Scope::ALL)
     }
 
     /// Returns the warnings about `gaps`, and all others, without names from outside the scope.
+    /// `restarts` are the warnings about quotas that start again, which need the old config.
     pub(super) fn all_warnings(
         &self,
         view: &View<'_>,
         ops: &[Op],
         gaps: Vec<Unprotected>,
+        restarts: Vec<String>,
         scope: &Scope,
     ) -> Vec<String> {
         let after = &view.plan.config;
@@ -57,6 +59,7 @@ impl Plan {
             .filter_map(|gap| losses::visible(gap, scope));
         let mut warnings: Vec<String> = visible.map(|gap| gap.warning()).collect();
         warnings.extend(lost.into_iter().map(|(_, warning)| warning));
+        warnings.extend(capped(restarts));
 
         warnings.extend(self.policy_warnings(view, ops, &changed));
         if changed.iter().any(|(kind, _)| *kind == Kind::Certificate) {

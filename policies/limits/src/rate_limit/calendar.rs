@@ -89,6 +89,16 @@ impl Calendar {
         KIND_CALENDAR | length_bits | zone_bits
     }
 
+    /// Describes the periods, as `month (UTC)`. Equal texts mean equal counters.
+    pub(super) fn describe(&self) -> String {
+        let length = match self.length {
+            Length::Day => "day",
+            Length::Week => "week",
+            Length::Month => "month",
+        };
+        format!("{length} ({})", self.zone.iana_name().unwrap_or_default())
+    }
+
     /// Returns a sort key that is larger for longer periods.
     pub(super) fn order(&self) -> u32 {
         match self.length {
