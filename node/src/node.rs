@@ -1,5 +1,6 @@
 //! The state of a running node, as the admin API and the doctor see it.
 
+pub(crate) mod crashes;
 pub(crate) mod logins;
 mod policy_cluster;
 pub(crate) mod questions;
@@ -29,7 +30,9 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use self::{logins::Logins, refusals::Refusals, served::Served, sources::StoredSources};
+use self::{
+    crashes::CrashTimes, logins::Logins, refusals::Refusals, served::Served, sources::StoredSources,
+};
 use crate::{
     auth_failures::AuthFailures,
     background::Tasks,
@@ -109,6 +112,8 @@ pub(crate) struct Node {
     pub(crate) logins: Logins,
     pub(crate) renewals: Renewals,
     pub(crate) traffic: Arc<Traffic>,
+    /// When earlier processes of this node have crashed.
+    pub(crate) crashes: CrashTimes,
     pub(crate) backups: BackupStatus,
     pub(crate) registry_failures: discovery::Failures,
     /// The state of the files that `gwnode serve` follows.

@@ -259,6 +259,20 @@ pub struct AdmittedReport {
     /// The names of the former members in this report.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former: Vec<FormerNode>,
+    /// The crashes of members in this period. Each may have lost the requests of one minute.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub crashes: Vec<Crash>,
+}
+
+/// A node has crashed, was killed or has lost power, at least once between two times.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Crash {
+    /// The node that has crashed.
+    pub node_id: NodeId,
+    /// The last sign of life before the crash.
+    pub from_s: u64,
+    /// The next start of the node.
+    pub to_s: u64,
 }
 
 /// The requests of a consumer. Each request is admitted, refused or failed.

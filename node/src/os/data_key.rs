@@ -29,11 +29,12 @@ use crate::tokens;
 pub(crate) const FILE: &str = "wrapped-key";
 /// The entries of a data directory that the first start with a key rewrites, with their temporary
 /// and unreadable files. The store is rebuilt. No other entry can have a secret.
-const REWRITTEN: [&str; 11] = [
+const REWRITTEN: [&str; 12] = [
     "identity.json",
     "forming.json",
     "joining.json",
     "move.json",
+    "crashes",
     "dns-answers",
     "recent-answers",
     "notifications",

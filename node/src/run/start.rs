@@ -34,7 +34,7 @@ use crate::{
     floating_ips,
     identity::NodeIdentity,
     node::{
-        self, Node, Phase,
+        self, Node, Phase, crashes,
         logins::{self, Logins},
         refusals::Refusals,
         served::Served,
@@ -181,6 +181,7 @@ async fn assemble(
             catalog: process.catalog,
             registry: process.registry,
             descriptors: process.descriptors,
+            crashes: crashes::load(&stored.data),
             data: stored.data,
             served: Mutex::new(stored.served),
             config: stored.storage.config(),
@@ -320,6 +321,7 @@ impl Runner {
     fn spawn_local_tasks(&self, policy_tasks: Vec<BoxFuture<'static, ()>>) {
         let node = &self.node;
         let tasks = &node.tasks;
+        tasks.spawn(restarted(node, crashes::keep_stored));
         tasks.spawn(restarted(node, sources::keep_stored));
         tasks.spawn(restarted(node, logins::watch_providers));
         tasks.spawn(restarted(node, registries::follow));

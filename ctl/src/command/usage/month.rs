@@ -6,7 +6,7 @@ use base::clock;
 use jiff::{Timestamp, ToSpan, civil::Date, tz::TimeZone};
 use model::{
     Name,
-    api::{AdmittedReport, ConsumerRequests, GetAdmittedRequests, TrafficPeriod},
+    api::{AdmittedReport, ConsumerRequests, Crash, GetAdmittedRequests, TrafficPeriod},
 };
 
 use crate::{
@@ -76,9 +76,8 @@ impl Month {
 
         if let Some(from_s) = report.from_s
             && from_s > self.from_s
-            && let Ok(Ok(start)) = i64::try_from(from_s).map(Timestamp::from_second)
         {
-            let start = start.strftime("%Y-%m-%d %H:%M UTC");
+            let start = format_utc(from_s);
             output::note(&format!("Note: the statistics begin at {start}."));
         }
         if clock::Timestamp::now().as_secs() < self.to_s {
@@ -141,6 +140,25 @@ fn start_of_day_s(day: Date) -> Option<u64> {
     u64::try_from(midnight.timestamp().as_second()).ok()
 }
 
+/// Formats Unix seconds as `2026-11-30 23:59 UTC`.
+fn format_utc(at_s: u64) -> String {
+    match i64::try_from(at_s).map(Timestamp::from_second) {
+        Ok(Ok(time)) => time.strftime("%Y-%m-%d %H:%M UTC").to_string(),
+        _ => at_s.to_string(),
+    }
+}
+
+/// Returns the start of a sentence that says which node has crashed, and when.
+pub(super) fn describe_crash(crash: &Crash, names: &NodeNames) -> String {
+    let node = names.name(crash.node_id);
+    let [from, to] = [crash.from_s, crash.to_s].map(format_utc);
+    if from == to {
+        format!("node {node} crashed or was killed at {to}")
+    } else {
+        format!("node {node} crashed or was killed between {from} and {to}")
+    }
+}
+
 /// Returns the names of the labels that any consumer has.
 fn label_names(report: &AdmittedReport) -> BTreeSet<&str> {
     report
@@ -180,6 +198,12 @@ fn describe_gaps(report: &AdmittedReport, names: &NodeNames) -> Vec<String> {
             "node {node} has left the cluster, and some of its requests may be missing"
         ));
     }
+    for crash in &report.crashes {
+        let crash = describe_crash(crash, names);
+        gaps.push(format!(
+            "{crash}, so the requests of its last minute may be missing"
+        ));
+    }
     if report.unassigned > 0 {
         let requests = count(report.unassigned);
         gaps.push(format!(
@@ -203,6 +227,23 @@ mod tests {
         for wrong in ["2026-13", "2026-12-01", "1969-12", "9999-12", "november"] {
             assert!(Month::parse(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn a_crash_is_a_gap_with_its_node_and_time() {
+        let report: AdmittedReport = serde_json::from_value(json!({
+            "from_s": 1,
+            "to_s": 900,
+            "items": [],
+            "crashes": [
+                {"node_id": 2, "from_s": 60, "to_s": 70},
+                {"node_id": 3, "from_s": 60, "to_s": 600},
+            ],
+        }))
+        .unwrap();
+        let gaps = describe_gaps(&report, &NodeNames::default());
+        assert!(gaps[0].starts_with("node 2 crashed or was killed at 1970-01-01 00:01 UTC, so"));
+        assert!(gaps[1].contains("between 1970-01-01 00:01 UTC and 1970-01-01 00:10 UTC"));
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! The requests of a consumer and of each side of a split, by their outcome.
 
-use phalanx_tests::{Origin, gwctl::formed, http, until_true};
+use std::process::Command;
+
+use phalanx_tests::{Cluster, Origin, gwctl::formed, http, until, until_true};
 use serde_json::{Value, json};
 
 #[test]
@@ -116,4 +118,42 @@ fn only_admitted_requests_are_billed_and_each_failure_has_its_part() {
             "{filter}"
         );
     }
+}
+
+#[test]
+fn a_bill_warns_of_a_killed_node_but_not_of_a_stopped_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut cluster, gwctl) = formed(dir.path());
+    cluster.join();
+    let id = cluster.admin(1).id();
+    let crashes = |cluster: &Cluster| {
+        until("both nodes answer", || {
+            let path = "/v1/traffic/admitted?since=1h";
+            let report = cluster.admin(0).must("GET", path, &Value::Null);
+            let crashes = report["crashes"].as_array().cloned().unwrap_or_default();
+            report["silent"].is_null().then_some(crashes)
+        })
+    };
+
+    cluster.nodes[1].stop();
+    cluster.nodes[1].start();
+    assert!(crashes(&cluster).is_empty());
+
+    cluster.nodes[1].kill();
+    cluster.nodes[1].start();
+    until_true("the crash is reported", || crashes(&cluster).len() == 1);
+
+    // The node still knows of the crash after an orderly restart.
+    cluster.nodes[1].stop();
+    cluster.nodes[1].start();
+    let crash = until("the crash is reported again", || crashes(&cluster).pop());
+    assert_eq!(crash["node_id"], id);
+
+    let time = format!("@{}", crash["to_s"]);
+    let date = Command::new("date")
+        .args(["-u", "-d", &time, "+%Y-%m"])
+        .output();
+    let month = String::from_utf8(date.unwrap().stdout).unwrap();
+    let command = format!("usage --month {}", month.trim());
+    gwctl.fails(&command, 8, "crashed or was killed");
 }

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     admin::server::{Answer, Call, Refusal, reply},
     cluster::questions::Answers,
-    node::Node,
+    node::{Node, crashes},
     traffic::{Span, ask_for},
 };
 
@@ -34,7 +34,11 @@ pub(super) async fn admitted_requests(
     let member = &*node.member()?;
     let scope = &call.caller.scope;
     let span = Span::new(times_s.clone(), query.parts()).within(scope);
-    let Answers { answers, silent } = ask_for(&node.traffic, member, span).await;
+    // Both may wait for a node that does not respond.
+    let (Answers { answers, silent }, crashes) = tokio::join!(
+        ask_for(&node.traffic, member, span),
+        crashes::find(member, times_s.clone())
+    );
     let sum = sum_by_node(&answers);
     let rows = query
         .answer(&sum, |_| None)
@@ -92,6 +96,7 @@ pub(super) async fn admitted_requests(
         silent,
         left,
         former: former_nodes(member, &answers),
+        crashes,
     };
     reply::json(&report)
 }
