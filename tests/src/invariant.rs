@@ -18,6 +18,7 @@ mod revocation;
 #[cfg(test)]
 mod samples;
 mod unknown;
+mod usage;
 
 use std::fmt;
 
@@ -26,6 +27,7 @@ pub use self::{
     idempotent::RepeatedRequest,
     restored::{Restored, State},
     revocation::{KeyCheck, RevokedKey},
+    usage::{AcceptedLoss, LimitedRequest, LossReason, Usage, UsageReport, UsageRow},
 };
 use crate::{
     floating::FloatingIpState,
@@ -95,6 +97,8 @@ pub struct Observed {
     pub restored: Option<Restored>,
     /// States of floating IPs that had time to settle, each with its time in microseconds.
     pub floating_ips: Vec<(u64, FloatingIpState)>,
+    /// The requests to routes with quotas, and their counts.
+    pub usage: Usage,
 }
 
 impl Observed {
@@ -177,6 +181,7 @@ const CHECKS: &[(u8, Check)] = &[
     (10, corruption::check),
     (11, restored::check),
     (12, floating::check),
+    (13, usage::check),
 ];
 
 /// A violation of a promise.

@@ -3,6 +3,7 @@
 
 mod end;
 mod floating;
+mod losses;
 
 use std::{
     cell::RefCell,
@@ -16,19 +17,20 @@ use phalanx_tests::{
     floating::FloatingIpState,
     history::{Pace, Recording},
     http,
-    invariant::{DamagedStart, ImpairedPeriod, Impairment, RepeatedRequest},
+    invariant::{DamagedStart, ImpairedPeriod, Impairment, LossReason, RepeatedRequest},
     links::Links,
     rng::Rng,
     until, until_true,
 };
 use serde_json::{Value, json};
 
-pub use self::end::RunResult;
+pub use self::{end::RunResult, losses::RecordedNodes};
 use crate::{
     disk::Loss,
     disks::Disks,
     metrics::{Metric, Metrics},
-    nodes::{Nodes, Platform},
+    nodes::Platform,
+    quotas::{QuotaClients, QuotaRoutes},
     target::Targets,
     traffic::Traffic,
 };
@@ -42,6 +44,8 @@ const PACE: Pace = Pace {
 };
 /// Acknowledged writes before and after a fault.
 const WRITES: usize = 40;
+/// Longer than the 5 s within which a node saves a count.
+const SAVE_TIME: Duration = Duration::from_secs(7);
 
 /// The path prefix of an upstream with two targets that can be broken. They must respond within 300
 /// ms.
@@ -52,7 +56,7 @@ pub struct Experiment {
     /// How the nodes are run.
     pub platform: Platform,
     /// The nodes.
-    pub nodes: Box<dyn Nodes>,
+    pub nodes: RecordedNodes,
     disks: Option<Disks>,
     /// Random choices from the seed of the run.
     pub rng: Rng,
@@ -64,6 +68,8 @@ pub struct Experiment {
     pub repeated_requests: Vec<RepeatedRequest>,
     /// Clients of the proxies.
     pub traffic: Traffic,
+    /// Clients of the routes with quotas.
+    pub quotas: QuotaClients,
     /// The targets of the route [`BREAKABLE`].
     pub targets: Targets,
     /// Clients of the admin API.
@@ -96,6 +102,7 @@ impl Experiment {
         let targets = Targets::start(2, nodes.host());
         route_to_breakable(nodes.admin(0), &targets);
         Keys::create_route(nodes.admin(0));
+        let quota_routes = QuotaRoutes::create(nodes.admin(0), nodes.host());
 
         let recording = Recording::start(&nodes.members(), PREFIX, seed, &PACE);
         let began = Instant::now() - recording.elapsed();
@@ -105,13 +112,14 @@ impl Experiment {
         let first_term = nodes.term();
         let mut experiment = Self {
             platform,
-            nodes,
+            nodes: RecordedNodes::new(nodes, began),
             disks,
             rng: Rng::new(seed, u64::MAX),
             metrics: Metrics::default(),
             damaged_starts: Vec::new(),
             repeated_requests: Vec::new(),
             traffic,
+            quotas: QuotaClients::new(quota_routes, began),
             targets,
             recording,
             keys,
@@ -140,6 +148,7 @@ impl Experiment {
 
     fn observe(&mut self, member: Member) {
         self.traffic.add(&member);
+        self.quotas.add(member.clone());
         self.watch.add(member);
     }
 
@@ -164,7 +173,11 @@ impl Experiment {
     /// must require disks.
     pub fn lose_power(&mut self, loss: Loss) {
         let disks = self.disks.as_ref().expect("the fault requires disks");
+        let from_us = self.recording.now_us();
         disks.lose_power(&mut *self.nodes, loss);
+        for index in self.nodes.indexes() {
+            self.nodes.accept_loss(index, LossReason::Killed, from_us);
+        }
     }
 
     /// Waits until more writes are acknowledged. Some nodes work then, so it also observes the
@@ -183,6 +196,11 @@ impl Experiment {
         {
             std::thread::park_timeout(left);
         }
+    }
+
+    /// Waits until the requests so far are too old to be lost by a kill.
+    pub fn wait_for_saved_counts(&self) {
+        self.wait(SAVE_TIME);
     }
 
     /// Announces that the fault causes this many elections.

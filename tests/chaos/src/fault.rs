@@ -2,6 +2,7 @@
 //! ones.
 
 mod clock;
+mod counts;
 mod damage;
 mod disk;
 mod distance;
@@ -127,6 +128,7 @@ pub fn all() -> impl Iterator<Item = &'static Fault> {
         gossip::FAULTS,
         upstream::FAULTS,
         snapshot::FAULTS,
+        counts::FAULTS,
     ];
     kinds.into_iter().flatten()
 }

@@ -9,6 +9,7 @@ pub mod matrix;
 pub mod metrics;
 pub mod nodes;
 pub mod power;
+pub mod quotas;
 pub mod random_faults;
 pub mod soak;
 pub mod target;

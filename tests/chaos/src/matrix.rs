@@ -122,6 +122,7 @@ fn save_run(ended: &RunResult, problems: &[String], folder: &Path) -> io::Result
         folder.join("impairments"),
         format!("{:#?}", ended.observed.impaired_periods),
     )?;
+    fs::write(folder.join("usage"), format!("{:#?}", ended.observed.usage))?;
 
     let samples: Vec<String> = ended
         .observed

@@ -24,7 +24,7 @@ pub enum Metric {
     SteppedDown,
     /// Seconds until every node served a request.
     Proxying,
-    /// Seconds until a change of the members was complete or undone.
+    /// Seconds until a change of the members was complete or undone, or a repair of counts ended.
     Settled,
     /// Seconds until a broken target received no more requests.
     Ejected,

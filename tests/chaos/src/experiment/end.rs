@@ -1,13 +1,16 @@
 //! Ends a run, and checks the observations.
 
 use super::{Experiment, PREFIX};
-use crate::metrics::{Metric, Metrics, quantile};
+use crate::{
+    metrics::{Metric, Metrics, quantile},
+    quotas::read_usage,
+};
 use phalanx_tests::{
     Member,
     cluster::back_up_and_restore,
     history::{Operation, Outcome},
     invariant::{Observed, Violation},
-    watch,
+    try_until_true, watch,
 };
 
 /// The results of a run.
@@ -27,6 +30,8 @@ impl Experiment {
     pub fn end(mut self) -> RunResult {
         // A node can be down permanently, so its impairment must outlast the traffic.
         let served = self.traffic.stop();
+        let mut usage = self.quotas.stop();
+        usage.losses = std::mem::take(&mut self.nodes.losses);
         let now_us = self.recording.now_us();
         for period in &mut self.impaired_periods {
             period.to_us = period.to_us.min(now_us);
@@ -59,9 +64,7 @@ impl Experiment {
         let restored = members
             .first()
             .map(|member| back_up_and_restore(&member.admin));
-        let log = |index| (self.nodes.member(index).name, self.nodes.log(index));
-        let logs = self.nodes.indexes().into_iter().map(log).collect();
-        let observed = Observed {
+        let mut observed = Observed {
             history,
             reports,
             final_reads,
@@ -72,7 +75,17 @@ impl Experiment {
             revoked: keys.revoked,
             restored,
             floating_ips: self.floating_ip_states.into_inner(),
+            usage,
         };
+
+        // After a timeout, the last reports violate promise 13.
+        try_until_true(|| {
+            observed.usage.reports = read_usage(&members);
+            observed.usage_mismatches().is_empty()
+        });
+
+        let log = |index| (self.nodes.member(index).name, self.nodes.log(index));
+        let logs = self.nodes.indexes().into_iter().map(log).collect();
         let mut writes: Vec<u64> = write_latencies(&observed.history.operations).collect();
         writes.sort_unstable();
 

@@ -21,6 +21,7 @@ pub(super) const FAULTS: &[Fault] = &[
             (Elections, 0.0),
         ],
         inject: |experiment| {
+            experiment.wait_for_saved_counts();
             let follower = experiment.nodes.follower();
             kill(experiment, follower);
             experiment.wait_for_writes();

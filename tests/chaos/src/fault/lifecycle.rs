@@ -2,7 +2,10 @@
 
 use std::{fs, time::Instant};
 
-use phalanx_tests::{invariant::Impairment, until, until_true};
+use phalanx_tests::{
+    invariant::{Impairment, LossReason},
+    until, until_true,
+};
 use serde_json::{Value, json};
 
 use super::{Fault, Requirement, scaling::grow};
@@ -96,6 +99,7 @@ fn evict(experiment: &mut Experiment) {
     });
     let [voter_id, surplus_id] = [voter, surplus].map(|index| experiment.nodes.admin(index).id());
 
+    let isolated_us = experiment.recording.now_us();
     // The voter is silent for longer, so it would be evicted first if its vote did not count.
     for index in [voter, surplus] {
         experiment.nodes.isolate(index);
@@ -124,6 +128,9 @@ fn evict(experiment: &mut Experiment) {
     let healed = Instant::now();
     experiment.nodes.heal();
     wait_for_rejoin(experiment, surplus, surplus_id);
+    experiment
+        .nodes
+        .accept_loss(surplus, LossReason::Removed, isolated_us);
     experiment.measure(Settled, healed);
     experiment.measure_convergence(healed);
 }
@@ -143,6 +150,7 @@ fn recover(experiment: &mut Experiment) {
     for index in &lost {
         experiment.begin_impairment(*index, Impairment::Down);
     }
+    let lost_us = experiment.recording.now_us();
     experiment.nodes.kill(&lost);
 
     let mut remaining = experiment.nodes.others(leader);
@@ -157,8 +165,16 @@ fn recover(experiment: &mut Experiment) {
     let since = Instant::now();
     experiment.expect_elections(1);
     restore(experiment, leader);
+    for index in lost.into_iter().chain([leader]) {
+        experiment
+            .nodes
+            .accept_loss(index, LossReason::Restored, lost_us);
+    }
     for index in remaining {
         move_node(experiment, index, leader);
+        experiment
+            .nodes
+            .accept_loss(index, LossReason::Restored, lost_us);
     }
     experiment.measure(Settled, since);
 }

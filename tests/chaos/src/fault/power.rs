@@ -13,6 +13,7 @@ pub(super) const FAULTS: &[Fault] = &[Fault {
     requires: &[Requirement::Disks],
     limits: &[(Failed, 0.0), (Lost, 0.0), (Proxying, 10.0)],
     inject: |experiment| {
+        experiment.wait_for_saved_counts();
         experiment.expect_elections(1);
         let indexes = experiment.nodes.indexes();
         for index in &indexes {

@@ -21,6 +21,7 @@ fn assert_promises_hold(platform: Platform, name: &str) {
     );
     assert!(!ended.observed.reports.samples.is_empty() && !ended.observed.reports.views.is_empty());
     assert!(!ended.observed.revoked.is_empty() && ended.observed.restored.is_some());
+    assert!(!ended.observed.usage.served.is_empty() && !ended.observed.usage.reports.is_empty());
     assert_eq!(
         ended.observed.floating_ips.is_empty(),
         platform == Platform::Processes
@@ -43,6 +44,18 @@ fn isolating_the_leader_keeps_all_promises() {
 #[ignore = "keeps a cluster busy for long: run `cargo xtask test`"]
 fn wiping_a_node_keeps_all_promises() {
     assert_promises_hold(Platform::Processes, "wiped disk, same address");
+}
+
+#[test]
+#[ignore = "keeps a cluster busy for long: run `cargo xtask test`"]
+fn stopping_all_nodes_at_once_keeps_all_promises() {
+    assert_promises_hold(Platform::Processes, "counts: SIGTERM of all nodes at once");
+}
+
+#[test]
+#[ignore = "keeps a cluster busy for long: run `cargo xtask test`"]
+fn rotating_the_secrets_keeps_all_promises() {
+    assert_promises_hold(Platform::Processes, "counts: rotate-secrets");
 }
 
 mod containers {

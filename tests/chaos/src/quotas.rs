@@ -1,0 +1,307 @@
+//! Clients of routes with quotas, and a target that counts their requests (promise 13).
+
+mod target;
+
+use std::{
+    collections::BTreeMap,
+    io::BufReader,
+    net::{IpAddr, TcpStream},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    thread::{self, JoinHandle},
+    time::{Duration, Instant},
+};
+
+use phalanx_tests::{
+    Admin, Member, http,
+    invariant::{LimitedRequest, Usage, UsageReport, UsageRow},
+};
+use serde_json::{Map, Value, json};
+
+use self::target::CountingTarget;
+
+// Each policy has a route whose name and path are the name of the policy.
+/// A quota for each consumer.
+const CONSUMER_QUOTA: &str = "consumer-quota";
+/// A quota for each value of `x-tenant`.
+pub const TENANT_QUOTA: &str = "tenant-quota";
+/// A rate limit of 10 per hour for each value of `x-tenant`.
+pub const TENANT_RATE_LIMIT: &str = "tenant-rate";
+
+/// A consumer that sends a request to each node in each round.
+const STEADY: &str = "steady";
+/// A consumer that sends a few requests, and then pauses for 20 s.
+const PAUSING: &str = "pausing";
+/// The number of consumers that begin one after another. Each is active for 2 s.
+const NEWCOMERS: usize = 20;
+/// Pause between two rounds of a client.
+const PAUSE: Duration = Duration::from_millis(100);
+/// The number of connections that send many keys.
+const CONNECTIONS: usize = 4;
+
+/// The routes with limits, their target, and the API keys of their consumers.
+pub struct QuotaRoutes {
+    target: CountingTarget,
+    api_keys: BTreeMap<String, String>,
+}
+
+impl QuotaRoutes {
+    /// Starts the target at this IP address, and waits until all nodes have the routes and keys.
+    pub fn create(admin: &Admin, host: IpAddr) -> Self {
+        let apply = |document: Value| {
+            let body = json!({"document": document.to_string()});
+            admin.must("POST", "/v1/apply?wait=all", &body);
+        };
+
+        let mut names = vec![STEADY.to_owned(), PAUSING.to_owned()];
+        names.extend((0..NEWCOMERS).map(newcomer));
+        let consumers: Map<String, Value> =
+            names.iter().map(|name| (name.clone(), json!({}))).collect();
+        apply(json!({"version": 1, "consumers": consumers}));
+
+        let mut api_keys = BTreeMap::new();
+        for name in names {
+            let issued = admin.must("POST", "/v1/keys", &json!({"consumer": name}));
+            api_keys.insert(name, issued["key"].as_str().expect("a key").to_owned());
+        }
+
+        // The routes come last, so a node that has them also has the keys.
+        let target = CountingTarget::start(host);
+        let monthly = json!({"requests": 1_000_000_000, "per": "month"});
+        let hourly = json!({"requests": 10, "per": "1h"});
+        let by_tenant = json!({"header": "x-tenant"});
+        let path = |policy: &str| json!([{"path": {"exact": format!("/{policy}")}}]);
+        apply(json!({
+            "version": 1,
+            "upstreams": {"counting": {"targets": [{"address": target.address.to_string()}]}},
+            "policies": {
+                "quota-keys": {"type": "api-key"},
+                CONSUMER_QUOTA: {"type": "quota", "by": "consumer", "limit": monthly},
+                TENANT_QUOTA: {"type": "quota", "by": by_tenant, "limit": monthly},
+                TENANT_RATE_LIMIT: {"type": "rate-limit", "by": by_tenant, "limit": hourly},
+            },
+            "routes": {
+                CONSUMER_QUOTA: {
+                    "match": path(CONSUMER_QUOTA),
+                    "policies": ["quota-keys", CONSUMER_QUOTA],
+                    "upstream": "counting",
+                },
+                TENANT_QUOTA: {
+                    "match": path(TENANT_QUOTA),
+                    "policies": [TENANT_QUOTA],
+                    "upstream": "counting",
+                },
+                TENANT_RATE_LIMIT: {
+                    "match": path(TENANT_RATE_LIMIT),
+                    "policies": [TENANT_RATE_LIMIT],
+                    "respond": {"status": 200},
+                },
+            },
+        }));
+        Self { target, api_keys }
+    }
+}
+
+fn newcomer(number: usize) -> String {
+    format!("newcomer-{number}")
+}
+
+struct Shared {
+    routes: QuotaRoutes,
+    began: Instant,
+    next_id: AtomicU64,
+    /// The failed requests with their statuses, by id.
+    failed: Mutex<BTreeMap<u64, (LimitedRequest, Option<u16>)>>,
+    stop: AtomicBool,
+}
+
+/// The running clients of the [`QuotaRoutes`].
+pub struct QuotaClients {
+    shared: Arc<Shared>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl QuotaClients {
+    /// Starts without clients. Times are relative to `began`.
+    pub fn new(routes: QuotaRoutes, began: Instant) -> Self {
+        let shared = Shared {
+            routes,
+            began,
+            next_id: AtomicU64::new(0),
+            failed: Mutex::default(),
+            stop: AtomicBool::new(false),
+        };
+        Self {
+            shared: Arc::new(shared),
+            threads: Vec::new(),
+        }
+    }
+
+    /// Starts a client of this node, which sends about 12 requests per second.
+    pub fn add(&mut self, member: Member) {
+        let shared = self.shared.clone();
+        self.threads
+            .push(thread::spawn(move || Client::new(&shared, &member).run()));
+    }
+
+    /// Sends one request for each of `count` new tenants to this node, and asserts that all
+    /// succeed. `policy` is [`TENANT_QUOTA`] or [`TENANT_RATE_LIMIT`].
+    pub fn send_new_keys(&self, member: &Member, policy: &'static str, count: usize) {
+        let shared = &*self.shared;
+        thread::scope(|scope| {
+            for first in 0..CONNECTIONS {
+                scope.spawn(move || {
+                    let mut client = Client::new(shared, member);
+                    for _ in (first..count).step_by(CONNECTIONS) {
+                        assert_eq!(client.send_as_new_tenant(policy), Some(200));
+                    }
+                });
+            }
+        });
+    }
+
+    /// Stops the clients, and returns the served and the failed requests.
+    pub fn stop(self) -> Usage {
+        self.shared.stop.store(true, Ordering::Relaxed);
+        for thread in self.threads {
+            thread.join().expect("a client does not panic");
+        }
+
+        let failed = std::mem::take(&mut *lock(&self.shared.failed));
+        let mut served = self.shared.routes.target.served(self.shared.began);
+        served.retain(|id, _| !failed.contains_key(id));
+        Usage {
+            served: served.into_values().collect(),
+            failed: failed.into_values().collect(),
+            ..Usage::default()
+        }
+    }
+}
+
+/// A client of one node, with a persistent connection.
+struct Client<'a> {
+    shared: &'a Shared,
+    member: &'a Member,
+    connection: Option<BufReader<TcpStream>>,
+}
+
+impl<'a> Client<'a> {
+    fn new(shared: &'a Shared, member: &'a Member) -> Self {
+        Self {
+            shared,
+            member,
+            connection: None,
+        }
+    }
+
+    fn run(mut self) {
+        let mut round = 0_usize;
+        while !self.shared.stop.load(Ordering::Relaxed) {
+            self.send_as_consumer(STEADY);
+            if round % 200 < 3 {
+                self.send_as_consumer(PAUSING);
+            }
+            if round.is_multiple_of(10) {
+                self.send_as_consumer(&newcomer((round / 20) % NEWCOMERS));
+                self.send_as_new_tenant(TENANT_QUOTA);
+            }
+            round += 1;
+            thread::park_timeout(PAUSE);
+        }
+    }
+
+    fn send_as_consumer(&mut self, name: &str) {
+        let shared = self.shared;
+        let header = ("x-api-key", shared.routes.api_keys[name].as_str());
+        self.send(CONSUMER_QUOTA, format!("consumer {name}"), header);
+    }
+
+    fn send_as_new_tenant(&mut self, policy: &'static str) -> Option<u16> {
+        let tenant = format!("t{}", self.shared.next_id.fetch_add(1, Ordering::Relaxed));
+        self.send(
+            policy,
+            format!("x-tenant {tenant}"),
+            ("x-tenant", tenant.as_str()),
+        )
+    }
+
+    /// Sends a request, records it if it fails, and returns its status.
+    fn send(&mut self, policy: &'static str, by: String, header: (&str, &str)) -> Option<u16> {
+        // Without a connection, nothing is sent, so nothing may be counted.
+        let mut stream = match self.connection.take() {
+            Some(stream) => stream,
+            None => http::connect(self.member.proxy).ok()?,
+        };
+
+        let id = self.shared.next_id.fetch_add(1, Ordering::Relaxed);
+        let id_text = id.to_string();
+        let headers = [
+            header,
+            ("x-test-id", id_text.as_str()),
+            ("x-test-node", self.member.name.as_str()),
+        ];
+        let answer = http::exchange(&mut stream, "GET", &format!("/{policy}"), &headers, b"").ok();
+        if let Some(answer) = &answer
+            && answer.header("connection") != Some("close")
+        {
+            self.connection = Some(stream);
+        }
+
+        let status = answer.map(|answer| answer.status);
+        if status != Some(200) {
+            let request = LimitedRequest {
+                policy,
+                by,
+                node: self.member.name.clone(),
+                at_us: to_us(self.shared.began.elapsed()),
+            };
+            lock(&self.shared.failed).insert(id, (request, status));
+        }
+        status
+    }
+}
+
+/// Reads the usage of both quotas from each of these nodes, as `gwctl usage` does.
+pub fn read_usage(members: &[Member]) -> Vec<UsageReport> {
+    let mut reports = Vec::new();
+    for member in members {
+        for policy in [CONSUMER_QUOTA, TENANT_QUOTA] {
+            let target = format!("/v1/usage?policy={policy}&limit=1000");
+            let body = match member.admin.ask("GET", &target, &Value::Null) {
+                Ok(answer) => answer.json(),
+                Err(error) => Value::String(error.to_string()),
+            };
+            let keys = body["keys"].as_u64();
+            let keys = keys.and_then(|keys| usize::try_from(keys).ok());
+            let items = body["items"].as_array().into_iter().flatten();
+            reports.push(UsageReport {
+                node: member.name.clone(),
+                policy,
+                keys: keys.ok_or_else(|| body.to_string()),
+                rows: items.map(to_row).collect(),
+            });
+        }
+    }
+    reports
+}
+
+fn to_row(item: &Value) -> UsageRow {
+    let number = |field: &str| item[field].as_u64().unwrap_or_default();
+    // A month may end during the run.
+    let previous = number("previous");
+    UsageRow {
+        by: item["by"].as_str().unwrap_or_default().to_owned(),
+        used: previous + number("used"),
+        replicated: previous + number("replicated"),
+    }
+}
+
+fn to_us(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

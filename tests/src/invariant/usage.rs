@@ -1,0 +1,324 @@
+//! Promise 13: a quota counts each served request exactly once.
+//!
+//! The only accepted differences are failed requests, and the losses that [`LossReason`] names.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+};
+
+use super::{Impairment, Observed};
+
+/// A node passes each count on within this time, in microseconds (quota.md).
+const SAVE_INTERVAL_US: u64 = 5_000_000;
+/// The maximum number of problems that are listed for one report, and of listed refusals.
+const LISTED_MAX: usize = 5;
+
+/// A request to a route with a limit that no client reaches.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LimitedRequest {
+    /// The policy that counts the request.
+    pub policy: &'static str,
+    /// The key, as `gwctl usage` shows it, such as `consumer acme`.
+    pub by: String,
+    /// The node that the client used.
+    pub node: String,
+    /// When the request reached the target or failed, in microseconds since the beginning.
+    pub at_us: u64,
+}
+
+/// Why the counts of a node may be missing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LossReason {
+    /// The node was killed, lost power or exited with an error, so it could not save its last
+    /// counts. Without a quorum or a working disk, it could not save earlier counts either.
+    Killed,
+    /// The node was removed while it ran, or evicted while it was isolated. The cluster accepts no
+    /// counts from a node that is not a member.
+    Removed,
+    /// The cluster was restored, and has only the counts in the backup.
+    Restored,
+}
+
+/// An event that may lose counts of a node. Times are in microseconds since the beginning.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AcceptedLoss {
+    /// The name of the node.
+    pub node: String,
+    /// The kind of event.
+    pub reason: LossReason,
+    /// Start of the event. Counts that were not saved by then may be missing too.
+    pub from_us: u64,
+    /// End of the event.
+    pub to_us: u64,
+}
+
+/// A row of `gwctl usage`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UsageRow {
+    /// The key, such as `consumer acme`.
+    pub by: String,
+    /// The requests that the node knows of.
+    pub used: u64,
+    /// The requests in the Raft log.
+    pub replicated: u64,
+}
+
+/// The usage of one quota, as one node reports it at the end.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UsageReport {
+    /// The name of the node.
+    pub node: String,
+    /// The name of the quota.
+    pub policy: &'static str,
+    /// The number of keys, or the reason why the node did not report.
+    pub keys: Result<usize, String>,
+    /// The most used keys. The API returns at most 1,000.
+    pub rows: Vec<UsageRow>,
+}
+
+/// The requests to routes with limits, and the usage that the nodes report.
+#[derive(Debug, Clone, Default)]
+pub struct Usage {
+    /// Requests that the target served, without the failed ones.
+    pub served: Vec<LimitedRequest>,
+    /// Requests that a client sent without getting a 200, each with its status if it has one.
+    pub failed: Vec<(LimitedRequest, Option<u16>)>,
+    /// Events that may lose counts.
+    pub losses: Vec<AcceptedLoss>,
+    /// A report of each quota from each remaining member.
+    pub reports: Vec<UsageReport>,
+}
+
+/// The counts that a key may have.
+#[derive(Debug, Clone, Copy, Default)]
+struct Bounds {
+    min: u64,
+    max: u64,
+}
+
+/// The bounds of the keys of one policy.
+type BoundsByKey<'a> = BTreeMap<&'a str, Bounds>;
+
+/// Finds refused requests, and counts that differ from the served requests.
+pub(super) fn check(observed: &Observed) -> Vec<String> {
+    let failed = observed.usage.failed.iter();
+    let refused = failed.filter(|(_, status)| *status == Some(429));
+    let mut problems: Vec<String> = refused
+        .take(LISTED_MAX)
+        .map(|(request, _)| format!("a request within its limit got 429: {request:?}"))
+        .collect();
+    problems.extend(observed.usage_mismatches());
+    problems
+}
+
+impl Observed {
+    /// Returns the differences between the reported usage and the served requests.
+    pub fn usage_mismatches(&self) -> Vec<String> {
+        let mut policies = bounds_by_policy(self);
+        let mut problems = Vec::new();
+        for report in &self.usage.reports {
+            let expected = policies.entry(report.policy).or_default();
+            for problem in compare(report, expected).into_iter().take(LISTED_MAX) {
+                problems.push(format!("{}, {}: {problem}", report.node, report.policy));
+            }
+        }
+        problems
+    }
+}
+
+fn bounds_by_policy(observed: &Observed) -> BTreeMap<&str, BoundsByKey<'_>> {
+    let losses = observed.usage.losses.iter();
+    let unsaved: Vec<_> = losses
+        .map(|loss| (&loss.node, unsaved_period(observed, loss)))
+        .collect();
+
+    let mut policies = BTreeMap::<&str, BoundsByKey<'_>>::new();
+    for request in &observed.usage.served {
+        let may_be_lost = unsaved
+            .iter()
+            .any(|(node, period)| **node == request.node && period.contains(&request.at_us));
+        let keys = policies.entry(request.policy).or_default();
+        let bounds = keys.entry(request.by.as_str()).or_default();
+        bounds.min += u64::from(!may_be_lost);
+        bounds.max += 1;
+    }
+
+    // A client can't know whether a failed request was admitted, or whether it was refunded.
+    for (request, _) in &observed.usage.failed {
+        let keys = policies.entry(request.policy).or_default();
+        keys.entry(request.by.as_str()).or_default().max += 1;
+    }
+    policies
+}
+
+/// Returns the period whose requests may be missing after this event.
+fn unsaved_period(observed: &Observed, loss: &AcceptedLoss) -> RangeInclusive<u64> {
+    let until_us = match loss.reason {
+        LossReason::Killed => could_save_until_us(observed, loss),
+        LossReason::Removed => loss.from_us,
+        // A backup has only committed counts, and the commit of the last round may be missing.
+        LossReason::Restored => loss.from_us.saturating_sub(SAVE_INTERVAL_US),
+    };
+    until_us.saturating_sub(SAVE_INTERVAL_US)..=loss.to_us
+}
+
+/// Returns when a killed node last had a quorum and a working disk.
+fn could_save_until_us(observed: &Observed, kill: &AcceptedLoss) -> u64 {
+    let samples = observed.reports.samples.iter();
+    let had_quorum_us = samples
+        .filter(|sample| sample.node == kill.node && sample.quorum && sample.at_us <= kill.from_us)
+        .map(|sample| sample.at_us)
+        .max();
+
+    let mut until_us = had_quorum_us.unwrap_or_default();
+    for period in &observed.impaired_periods {
+        // After an impairment, the node needs one more interval to save its counts.
+        let is_recent = period.to_us.saturating_add(SAVE_INTERVAL_US) >= kill.from_us;
+        if period.node == kill.node && period.impairment != Impairment::Down && is_recent {
+            until_us = until_us.min(period.from_us);
+        }
+    }
+    until_us
+}
+
+fn compare(report: &UsageReport, expected: &BoundsByKey<'_>) -> Vec<String> {
+    let keys = match &report.keys {
+        Ok(keys) => *keys,
+        Err(why) => return vec![format!("reading the usage failed: {why}")],
+    };
+
+    let mut problems = Vec::new();
+    let keys_min = expected.values().filter(|bounds| bounds.min > 0).count();
+    let keys_max = expected.len();
+    if !(keys_min..=keys_max).contains(&keys) {
+        problems.push(format!("{keys} keys, expected {keys_min} to {keys_max}"));
+    }
+
+    let mut listed = BTreeSet::new();
+    for row in &report.rows {
+        let by = row.by.as_str();
+        if !listed.insert(by) {
+            problems.push(format!("`{by}` has several rows"));
+        }
+        let Bounds { min, max } = expected.get(by).copied().unwrap_or_default();
+        if !(min..=max).contains(&row.used) || !(min..=max).contains(&row.replicated) {
+            problems.push(format!(
+                "`{by}` has {} used and {} replicated, expected {min} to {max}",
+                row.used, row.replicated
+            ));
+        }
+    }
+
+    let is_complete = report.rows.len() >= keys;
+    for (by, bounds) in expected {
+        if is_complete && bounds.min > 0 && !listed.contains(by) {
+            problems.push(format!("`{by}` has no row, expected {}", bounds.min));
+        }
+    }
+    problems
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::{ImpairedPeriod, samples::observed},
+        *,
+    };
+
+    const SECOND_US: u64 = 1_000_000;
+
+    fn request(second: u64) -> LimitedRequest {
+        LimitedRequest {
+            policy: "plan",
+            by: "consumer acme".to_owned(),
+            node: "node1".to_owned(),
+            at_us: second * SECOND_US,
+        }
+    }
+
+    /// Returns observations in which node 1 served requests after 1, 12 and 18 s, and had a quorum
+    /// after 20 s. The report has a row for each of these counts.
+    fn with_rows(counts: &[u64]) -> Observed {
+        let row = |count: &u64| UsageRow {
+            by: "consumer acme".to_owned(),
+            used: *count,
+            replicated: *count,
+        };
+        let mut observed = observed();
+        observed.reports.samples[2].at_us = 20 * SECOND_US;
+        observed.usage.served = vec![request(1), request(12), request(18)];
+        observed.usage.reports = vec![UsageReport {
+            node: "node2".to_owned(),
+            policy: "plan",
+            keys: Ok(counts.len()),
+            rows: counts.iter().map(row).collect(),
+        }];
+        observed
+    }
+
+    /// Like [`with_rows`], with one row and an event after 20 s.
+    fn with_loss(count: u64, node: &str, reason: LossReason) -> Observed {
+        let mut observed = with_rows(&[count]);
+        observed.usage.losses = vec![AcceptedLoss {
+            node: node.to_owned(),
+            reason,
+            from_us: 20 * SECOND_US,
+            to_us: 21 * SECOND_US,
+        }];
+        observed
+    }
+
+    fn holds(observed: &Observed) -> bool {
+        check(observed).is_empty()
+    }
+
+    #[test]
+    fn wrong_counts_and_missing_or_repeated_rows_are_found() {
+        assert!(holds(&with_rows(&[3])));
+        assert_eq!(with_rows(&[2]).violations()[0].invariant, 13);
+        assert!(!holds(&with_rows(&[4])));
+        assert!(!holds(&with_rows(&[])));
+        assert!(!holds(&with_rows(&[3, 3])));
+
+        let mut unsaved = with_rows(&[3]);
+        unsaved.usage.reports[0].rows[0].replicated = 2;
+        assert!(!holds(&unsaved));
+
+        let mut silent = with_rows(&[3]);
+        silent.usage.reports[0].keys = Err("status 503".to_owned());
+        assert!(!holds(&silent));
+    }
+
+    #[test]
+    fn a_failed_request_may_count_but_a_refusal_is_found() {
+        let with_failure = |count: u64, status: Option<u16>| {
+            let mut observed = with_rows(&[count]);
+            observed.usage.failed = vec![(request(19), status)];
+            observed
+        };
+        assert!(holds(&with_failure(3, None)));
+        assert!(holds(&with_failure(4, Some(502))));
+        assert!(!holds(&with_failure(5, None)));
+        assert!(!holds(&with_failure(3, Some(429))));
+    }
+
+    #[test]
+    fn a_loss_excuses_only_the_unsaved_requests_of_its_node() {
+        assert!(holds(&with_loss(2, "node1", LossReason::Killed)));
+        assert!(!holds(&with_loss(1, "node1", LossReason::Killed)));
+        assert!(!holds(&with_loss(4, "node1", LossReason::Killed)));
+        assert!(!holds(&with_loss(2, "node2", LossReason::Killed)));
+        assert!(!holds(&with_loss(1, "node1", LossReason::Removed)));
+        assert!(holds(&with_loss(1, "node1", LossReason::Restored)));
+
+        let mut isolated = with_loss(1, "node1", LossReason::Killed);
+        isolated.impaired_periods = vec![ImpairedPeriod {
+            node: "node1".to_owned(),
+            impairment: Impairment::Isolated,
+            from_us: 14 * SECOND_US,
+            to_us: 20 * SECOND_US,
+        }];
+        assert!(holds(&isolated));
+    }
+}
