@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::NodeId;
 
-/// The maximum number of keys. The usage of further keys is lost if all nodes restart. Resets may
-/// add as many again.
+/// The maximum number of keys. Only the nodes' tables have the usage of further keys. Resets may add
+/// as many again.
 pub const KEYS_MAX: usize = 100_000;
 /// The minimum time for which the usage of a completed period is kept, in seconds.
 const RETENTION_S_MIN: u64 = 7 * 86_400;
@@ -44,7 +44,7 @@ pub struct NodeProcess {
 
 /// The usage of a key by one process. The derived order compares `refunds` first, and `used` only
 /// grows between refunds. So the greater of two counts is the later one (docs/adr/0123).
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Count {
     /// How often the process has refunded a cost of the key.
     pub refunds: u32,
@@ -133,7 +133,7 @@ impl QuotaUsage {
     }
 
     /// Returns the usage after a report about the same key, or `None` if nothing changes.
-    fn merged(&self, report: &Self) -> Option<Self> {
+    pub fn merged(&self, report: &Self) -> Option<Self> {
         let counts = match report.resets.cmp(&self.resets) {
             Ordering::Less => return None,
             Ordering::Equal => self.counts.clone(),
@@ -259,9 +259,9 @@ impl Usage {
         self.by_key.len() < keys_max
     }
 
-    /// Returns true if the maximum number of keys is reached.
-    pub fn is_full(&self) -> bool {
-        self.by_key.len() >= KEYS_MAX
+    /// Returns the number of keys.
+    pub fn key_count(&self) -> usize {
+        self.by_key.len()
     }
 
     /// Replaces the usage of a key.

@@ -289,11 +289,14 @@ impl Runner {
     async fn save_progress(&self, member: &Member) {
         let limits = member.limits.clone();
         let data = self.node.data.clone();
-        write_to_disk("save the counts of rate limits", move || {
-            limits.save_windows(&data)
-        })
-        .await;
-        quotas::report_last(&member.consensus, &member.limits).await;
+        limits.limiter.flush();
+        write_to_disk("save the counts of limits", move || limits.save(&data)).await;
+        // The node may never start again, so the others get its counts too.
+        let clocks = self.node.clocks.borrow().clone();
+        tokio::join!(
+            quotas::report_last(member, &clocks),
+            member.limits.until_pushed()
+        );
 
         let delivered = self.audit_delivered.borrow().clone();
         if let Err(error) = audit_log::commit(&member.consensus, delivered).await {

@@ -2,6 +2,7 @@
 
 pub(crate) mod acme;
 pub(crate) mod audit_log;
+pub(crate) mod catch_up;
 pub(crate) mod certificates;
 pub(crate) mod clocks;
 pub(crate) mod drains;
@@ -11,4 +12,3 @@ pub(crate) mod listing;
 pub(crate) mod purges;
 pub(crate) mod quotas;
 pub(crate) mod rotation;
-pub(crate) mod windows;

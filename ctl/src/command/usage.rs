@@ -5,7 +5,7 @@ mod month;
 use clap::{Args, Subcommand};
 use model::{
     Name,
-    api::{GetQuotas, QuotaReport, QuotaReportItem, ResetQuotas},
+    api::{GetQuotas, QuotaGaps, QuotaReport, QuotaReportItem, ResetQuotas},
 };
 
 use self::month::Month;
@@ -90,13 +90,45 @@ impl Usage {
         if global.output == Format::Csv {
             let omitted = report.keys.saturating_sub(report.items.len());
             output::note_lines(&omitted_rows(omitted));
-            return output::write(&format_csv(&report));
+            output::write(&format_csv(&report))?;
+        } else {
+            output::print(global.output, &report, |report| {
+                format_usage(report, &names)
+            })?;
         }
 
-        output::print(global.output, &report, |report| {
-            format_usage(report, &names)
-        })
+        for gap in describe_gaps(&report.gaps, &names) {
+            output::note(&format!("Warning: {gap}"));
+        }
+        Ok(())
     }
+}
+
+/// Returns a sentence for each reason why counts may be missing.
+fn describe_gaps(gaps: &QuotaGaps, names: &NodeNames) -> Vec<String> {
+    let mut sentences = Vec::new();
+    for node in gaps.silent.iter().map(|id| names.name(*id)) {
+        sentences.push(format!(
+            "node {node} did not respond, so its newest requests may be missing"
+        ));
+    }
+    for crash in &gaps.crashes {
+        let crash = month::describe_crash(crash, names);
+        sentences.push(format!(
+            "{crash}, so its last 5s of requests may be missing"
+        ));
+    }
+    if gaps.has_unlisted_keys {
+        let text = "keys are missing, because too many are not replicated. Try again in 5s, select \
+                    a policy, or run `gwctl doctor`";
+        sentences.push(text.to_owned());
+    }
+    if gaps.has_unnamed_keys {
+        let text = "keys are missing until their next request, because only a killed or silent \
+                    node knew their names";
+        sentences.push(text.to_owned());
+    }
+    sentences
 }
 
 fn format_csv(report: &QuotaReport) -> String {
@@ -192,6 +224,7 @@ mod tests {
                 counts_tokens: true,
                 ..item.clone()
             }],
+            gaps: QuotaGaps::default(),
         };
         assert!(format_usage(&tokens, &NodeNames::default()).contains("1000 tokens"));
         assert!(format_csv(&tokens).trim_end().ends_with(",tokens"));
@@ -200,6 +233,7 @@ mod tests {
             &QuotaReport {
                 keys: 5,
                 items: vec![item],
+                gaps: QuotaGaps::default(),
             },
             &NodeNames::default(),
         );

@@ -15,7 +15,10 @@ use base::clock::micros;
 use base::random::{mix_bits, scaled};
 
 use self::pushes::PushState;
-pub(crate) use self::{holds::HoldSize, pushes::Priority};
+pub(crate) use self::{
+    holds::HoldSize,
+    pushes::{PAUSE, Priority, Watch},
+};
 use crate::{
     Key, Node, Process, Request, Rule, Scope, Span, Timestamp,
     log::{Entry, EntryId, Kind, Log},
@@ -379,7 +382,7 @@ impl Counter {
     }
 
     /// Stores a new version of a local entry, and marks it for the next push.
-    pub(crate) fn merge_local(&mut self, entry: Entry) {
+    fn merge_local(&mut self, entry: Entry) {
         let used_before = self.log.used();
         self.log.merge(entry);
         // The growth is negative after a refund.

@@ -17,7 +17,7 @@ use std::{
     fmt,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -27,7 +27,7 @@ use parking_lot::{Mutex, RwLock};
 use crate::{
     Decision, Evictions, Key, KeyName, Node, Process, Receipt, Request, Rule, Scope, Timestamp,
     UsageStore,
-    counter::{Context, Counter, HoldSize, Priority},
+    counter::{Context, Counter, HoldSize, PAUSE, Priority, Watch},
     log::Kind,
     table::{self, Table},
     wire::Record,
@@ -82,6 +82,8 @@ pub(crate) struct Queues {
     pub(crate) urgent: VecDeque<Key>,
     /// Keys to push with [`Priority::Bulk`].
     pub(crate) bulk: VecDeque<Key>,
+    /// Keys with a rest, each with the time of the next look at it.
+    pub(crate) watched: VecDeque<(Key, Timestamp)>,
     /// Requests for which the peers must be asked.
     pub(crate) waiting: Vec<WaitingRequest>,
 }
@@ -108,6 +110,8 @@ pub struct Limiter {
     pub(crate) has_peers: AtomicBool,
     /// True if this node reaches no majority of the voters.
     pub(crate) is_isolated: AtomicBool,
+    /// The number of pushes that the pusher has sent.
+    pub(crate) pushes: AtomicU64,
     /// The sum of all jumps of the wall clock, in microseconds. See [`Self::step_clock`].
     clock_steps_us: AtomicI64,
     wake_pusher: Box<dyn Fn() + Send + Sync>,
@@ -133,6 +137,7 @@ impl Limiter {
             nodes: AtomicU32::new(1),
             has_peers: AtomicBool::new(false),
             is_isolated: AtomicBool::new(false),
+            pushes: AtomicU64::new(0),
             clock_steps_us: AtomicI64::new(0),
             wake_pusher: Box::new(wake_pusher),
         })
@@ -301,7 +306,13 @@ impl Limiter {
         sent_at: Timestamp,
         context: Context,
     ) -> MergeEffect {
-        let entries = record.entries(from, sent_at, context);
+        let mut entries = record.entries(from, sent_at, context);
+        if record.rule.period().is_some() {
+            // The store may have the count of an old process only as part of a sum.
+            let stored = self.stored(record.key).unwrap_or_default();
+            entries.retain(|entry| entry.is_hold() || !stored.is_summed(entry.process()));
+        }
+
         // A limit per node ignores the counts of peers, but not the counts of this node's earlier
         // processes.
         let applies_to_this_node =
@@ -329,11 +340,7 @@ impl Limiter {
             counter.refresh(record.key, record.rule, context);
             let used_before = counter.log.used();
             for entry in entries {
-                if entry.is_local() {
-                    counter.merge_local(entry);
-                } else {
-                    counter.log.merge(entry);
-                }
+                counter.log.merge(entry);
             }
             // The merged entries may have expired already, and must then not count as growth.
             counter.refresh(record.key, record.rule, context);
@@ -396,6 +403,8 @@ impl Limiter {
         if counter.is_push_due(context) {
             let priority = counter.push.next_priority();
             must_wake = self.queue_push(key, counter, priority);
+        } else if counter.push.watch == Watch::Off && counter.has_rest() {
+            must_wake = self.watch(key, counter, context);
         }
         self.table.make_room(shard, context);
         drop(guard);
@@ -404,6 +413,43 @@ impl Limiter {
             (self.wake_pusher)();
         }
         result
+    }
+
+    /// Schedules a look at a key with a rest. Returns true if the caller must wake the pusher.
+    pub(crate) fn watch(&self, key: Key, counter: &mut Counter, context: Context) -> bool {
+        if !self.has_peers.load(Relaxed) {
+            return false;
+        }
+
+        let mut queues = self.queues.lock();
+        let was_idle = queues.watched.is_empty();
+        // Evicted keys stay in the queue, so it could outgrow the table.
+        if queues.watched.len() < self.table.capacity() {
+            queues.watched.push_back((key, context.now + PAUSE));
+            counter.push.watch = Watch::Quiet;
+        }
+        was_idle
+    }
+
+    /// Queues all rests for a push, without waiting for a pause. Call this before the process ends,
+    /// and wait while [`Self::has_pushes`].
+    pub fn flush(&self) {
+        let watched = std::mem::take(&mut self.queues.lock().watched);
+        for (key, _) in watched {
+            let mut shard = self.table.lock(key);
+            if let Some(counter) = shard.counters.get_mut(&key) {
+                counter.push.watch = Watch::Off;
+                if counter.has_rest() {
+                    self.queue_push(key, counter, Priority::Bulk);
+                }
+            }
+        }
+        (self.wake_pusher)();
+    }
+
+    /// True if keys wait for their push.
+    pub fn has_pushes(&self) -> bool {
+        self.queues.lock().has_pushes()
     }
 
     /// Queues a key for a push. Returns true if the queues were empty, so that the caller must wake

@@ -85,6 +85,10 @@ impl Entry {
         self.id.kind() == Kind::Hold
     }
 
+    pub(crate) fn is_local_hold(&self) -> bool {
+        self.is_local() && self.is_hold()
+    }
+
     /// True if this is a later version than `other`. Only a refund lowers the cost.
     pub(crate) fn is_newer_than(&self, other: &Self) -> bool {
         (self.refunds, self.cost) > (other.refunds, other.cost)

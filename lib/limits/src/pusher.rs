@@ -3,7 +3,7 @@
 //!
 //! [`Pusher::poll`] produces the datagrams, and [`Pusher::receive`] handles them on a peer. The
 //! caller owns the socket. `repair` resends lost pushes, and `exchange` asks the peers about a
-//! request that waits.
+//! request that waits. If this node has missed too much, the caller fetches a snapshot: see [`Lag`].
 
 mod exchange;
 mod repair;
@@ -21,7 +21,7 @@ use self::{
 };
 use crate::{
     Key, Limiter, Malformed, Node, Process, Timestamp,
-    counter::{Context, Priority},
+    counter::{Context, PAUSE, Priority, Watch},
     wire::{ENTRIES_MAX, Message, Push, RECORDS_BYTES_MAX, Record},
 };
 
@@ -34,6 +34,8 @@ const ROUND_BURST: u32 = 32;
 const BYTES_PER_INTERVAL: u64 = 2 * RECORDS_BYTES_MAX;
 /// A round ends once it has this many bytes.
 const ROUND_BYTES: u64 = 8 * RECORDS_BYTES_MAX;
+/// A look at a watched key may be this late, so that the rests of many keys share a datagram.
+const WATCH_SLACK: Duration = Duration::from_millis(250);
 
 /// The other nodes, as the failure detector sees them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,6 +88,23 @@ impl Datagram {
     }
 }
 
+/// This node lacks counts that only a [snapshot](Limiter::snapshot) of a peer can supply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lag {
+    /// The process is new, or was unreachable.
+    Returned(Process),
+    /// Too many pushes of the process were lost. All had numbers below this one.
+    Gap(Process, u64),
+}
+
+impl Lag {
+    /// Returns the peer that has the counts.
+    pub fn process(self) -> Process {
+        let (Self::Returned(process) | Self::Gap(process, _)) = self;
+        process
+    }
+}
+
 /// Statistics about the rate limits and quotas that nodes have reported to each other.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Totals {
@@ -103,6 +122,7 @@ pub struct Pusher {
     peers: Peers,
     history: History,
     gaps: BTreeMap<Node, Gaps>,
+    lags: Vec<Lag>,
     exchanges: Exchanges,
     /// The datagrams that the next poll returns.
     outbox: Vec<Datagram>,
@@ -121,6 +141,7 @@ impl Pusher {
             peers: Peers::default(),
             history: History::default(),
             gaps: BTreeMap::new(),
+            lags: Vec::new(),
             outbox: Vec::new(),
             next_round_at: Timestamp::EPOCH,
             totals: Totals::default(),
@@ -130,6 +151,11 @@ impl Pusher {
     /// Returns the statistics since the start.
     pub fn totals(&self) -> Totals {
         self.totals
+    }
+
+    /// Returns the lags since the last call. Call this after each poll.
+    pub fn take_lags(&mut self) -> Vec<Lag> {
+        std::mem::take(&mut self.lags)
     }
 
     /// Sets the peers. The holds of a process that is no longer reachable end. Poll afterwards.
@@ -151,6 +177,12 @@ impl Pusher {
             .map(|process| process.node)
             .collect();
         self.revoke_allowances_and_holds(&lost_nodes);
+
+        for process in &self.peers.reachable {
+            if !before.reachable.contains(process) {
+                self.lags.push(Lag::Returned(*process));
+            }
+        }
 
         let context = self.limiter.context(now);
         self.history.announce_position(context.now);
@@ -195,6 +227,7 @@ impl Pusher {
     pub fn poll(&mut self, now: Timestamp, mut send: impl FnMut(Datagram)) -> Option<Duration> {
         let context = self.limiter.context(now);
         let exchange_due = self.advance_exchanges(context);
+        let watch_due = self.queue_rests(context);
         let push_due = self.push(context);
         let repair_due = self.repair(context.now);
 
@@ -202,7 +235,7 @@ impl Pusher {
             send(datagram);
         }
 
-        let next_due = [exchange_due, push_due, repair_due]
+        let next_due = [exchange_due, watch_due, push_due, repair_due]
             .into_iter()
             .flatten()
             .min()?;
@@ -228,6 +261,34 @@ impl Pusher {
         if !record.rule.is_in_flight() {
             self.totals.admitted += merged.growth;
             self.totals.excess += merged.excess;
+        }
+    }
+
+    /// Queues the rests of the keys whose clients have paused. Returns when the next look is due.
+    fn queue_rests(&self, context: Context) -> Option<Timestamp> {
+        // Only a clock that was set back can put a look much further away.
+        let is_due = |at: Timestamp| at <= context.now || at > context.now + 2 * PAUSE;
+        loop {
+            let mut queues = self.limiter.queues.lock();
+            let Some((key, _)) = queues.watched.pop_front_if(|(_, at)| is_due(*at)) else {
+                return queues.watched.front().map(|(_, at)| *at + WATCH_SLACK);
+            };
+            drop(queues);
+
+            let mut shard = self.limiter.table.lock(key);
+            let Some(counter) = shard.counters.get_mut(&key) else {
+                continue;
+            };
+            let was_active = counter.push.watch == Watch::Active;
+            counter.push.watch = Watch::Off;
+            if !counter.has_rest() {
+                continue;
+            }
+            if was_active {
+                self.limiter.watch(key, counter, context);
+            } else {
+                self.limiter.queue_push(key, counter, Priority::Bulk);
+            }
         }
     }
 
@@ -318,19 +379,7 @@ impl Pusher {
         };
         let datagram = Datagram::new(None, &Message::Push(push));
         self.history.record(datagram.body.clone(), context.now);
+        self.limiter.pushes.store(number + 1, Relaxed);
         self.outbox.push(datagram);
-    }
-
-    /// Queues all keys that the peers have heard of, with all of this node's entries.
-    fn push_all_again(&self) {
-        for shard in self.limiter.table.shards() {
-            let mut shard = shard.lock();
-            for (key, counter) in &mut shard.counters {
-                if counter.push.was_pushed {
-                    counter.push.include_all();
-                    self.limiter.queue_push(*key, counter, Priority::Bulk);
-                }
-            }
-        }
     }
 }

@@ -100,8 +100,7 @@ impl Rule {
     pub const LIMIT_MAX: u32 = 1 << 30;
     /// The maximum window.
     pub const WINDOW_MAX: Duration = Duration::from_hours(24);
-    /// The shortest window whose counts are kept through a restart. A shorter window is over by the
-    /// time a node is back.
+    /// The shortest window that can be reset. A shorter one is over before a reset takes effect.
     const LONG_WINDOW_MIN: Duration = Duration::from_secs(10);
 
     /// Creates a rule. Returns `None` if the limit or the window is 0 or too large.
@@ -177,7 +176,7 @@ impl Rule {
         matches!(self.span, Span::InFlight(_))
     }
 
-    /// True for a rate limit whose counts are kept through a restart, and can be reset.
+    /// True for a rate limit whose counts can be reset.
     pub fn has_long_window(self) -> bool {
         self.window()
             .is_some_and(|window| window >= Self::LONG_WINDOW_MIN)

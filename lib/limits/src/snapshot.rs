@@ -1,86 +1,180 @@
-//! Snapshots: the charges of one node under all long windows, for a process that starts
+//! Snapshots: the counts that a node knows, for its next process or for a peer that has missed them
 //! (docs/adr/0015).
 //!
-//! A snapshot is the [`HEADER`], its time, and any number of records. Entries keep their ids, so a
-//! request counts once, however many snapshots contain it.
+//! A snapshot has one *part* for each process that has counted. A part is the [`HEADER`], its time,
+//! and any number of records. Entries keep their ids, so a request counts once, however many
+//! snapshots contain it.
+
+use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 
 use crate::{
-    Limiter, Malformed, Node, Process, Timestamp,
-    counter::{Context, Counter},
+    Key, KeyName, Limiter, Malformed, Node, Process, Scope, Timestamp,
+    counter::{Context, Counter, Priority, Watch},
     log::Entry,
     wire::{self, ENTRIES_MAX, Record},
 };
 
-/// The start of a snapshot, which identifies its format.
+/// The start of a part, which identifies its format.
 const HEADER: [u8; 16] = [0; 16];
 
-impl Limiter {
-    /// Returns a snapshot of a node's charges, of at most `bytes_max`. If not all keys fit, those
-    /// that have used half of their limit come first. This reads the whole table.
-    pub fn snapshot(&self, node: Node, bytes_max: usize, now: Timestamp) -> Vec<u8> {
-        let context = self.context(now);
-        let mut bytes = HEADER.to_vec();
-        wire::append(&now, &mut bytes);
+/// Who gets a snapshot.
+#[derive(Debug, Clone, Copy)]
+pub enum Reader<'a> {
+    /// The next process of this node. Holds end with this process.
+    Successor,
+    /// Another node, which does not need the counts of these nodes.
+    Peer(&'a [Node]),
+}
 
-        // Two passes, so that the keys with little usage are left out if the snapshot is full.
-        for is_first_pass in [true, false] {
-            for shard in self.table.shards() {
-                let mut shard = shard.lock();
-                for (key, counter) in &mut shard.counters {
-                    counter.expire(context.now);
-                    let is_half_used = counter.remaining() <= counter.rule().limit() / 2;
-                    if is_half_used != is_first_pass {
-                        continue;
-                    }
-                    for entries in persistent_entries(counter, node).chunks(ENTRIES_MAX) {
-                        let length_before = bytes.len();
-                        wire::append(&Record::new(*key, counter, entries, context), &mut bytes);
-                        if bytes.len() > bytes_max {
-                            bytes.truncate(length_before);
-                            return bytes;
-                        }
-                    }
+/// The counts of all kinds of limits, without the usage of quotas that is stored.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Snapshot {
+    /// The input for [`Limiter::restore`]. The counts of this process are under [`Process::LOCAL`].
+    pub parts: BTreeMap<Process, Vec<u8>>,
+    /// The names of the keys of quotas, without which they can't be stored.
+    pub names: Vec<(Key, KeyName)>,
+    /// The snapshot has the counts of all pushes with lower numbers.
+    pub pushes: u64,
+    /// The cursor of the next page, unless this page is the last.
+    pub next: Option<usize>,
+    /// The approximate size.
+    bytes: usize,
+}
+
+impl Limiter {
+    /// Returns a page of a snapshot, which ends soon after `bytes_max`. The `cursor` of the first
+    /// page is 0.
+    pub fn snapshot(
+        &self,
+        reader: Reader<'_>,
+        cursor: usize,
+        bytes_max: usize,
+        now: Timestamp,
+    ) -> Snapshot {
+        let context = self.context(now);
+        let mut snapshot = Snapshot {
+            pushes: self.pushes.load(Relaxed),
+            ..Snapshot::default()
+        };
+
+        for (index, shard) in self.table.shards().iter().enumerate().skip(cursor) {
+            if snapshot.bytes >= bytes_max {
+                snapshot.next = Some(index);
+                break;
+            }
+            let mut shard = shard.lock();
+            for (key, counter) in &mut shard.counters {
+                counter.expire(context.now);
+                let entries = self.entries_for(reader, *key, counter);
+                snapshot.add(*key, counter, entries, context);
+
+                // Only the refund of a pushed entry triggers another push. The key is watched, so
+                // the pusher is polled soon.
+                let is_recent = counter.push.watch != Watch::Off && counter.push.has_changes();
+                if is_recent && matches!(reader, Reader::Peer(_)) {
+                    self.queue_push(*key, counter, Priority::Bulk);
                 }
             }
         }
-        bytes
+        snapshot
     }
 
-    /// Merges a snapshot of a node. Use [`Node::LOCAL`] for the former processes of this node.
+    /// Returns the entries of a key that the reader needs, with their owners.
+    fn entries_for(
+        &self,
+        reader: Reader<'_>,
+        key: Key,
+        counter: &Counter,
+    ) -> Vec<(Process, Entry)> {
+        let rule = counter.rule();
+        let stored = rule.period().map(|_| self.stored(key).unwrap_or_default());
+        let is_needed = |entry: &Entry| match reader {
+            Reader::Successor => !entry.is_hold(),
+            // Only its own node knows whether a hold still exists.
+            Reader::Peer(skipped) => {
+                rule.scope() == Scope::Cluster
+                    && !skipped.contains(&entry.node)
+                    && (entry.is_local() || !entry.is_hold())
+            }
+        };
+
+        let mut entries = Vec::new();
+        for entry in counter.log.entries().iter().filter(|it| is_needed(it)) {
+            match &stored {
+                Some(stored) if !entry.is_hold() => {
+                    if stored.lacks(entry) {
+                        entries.push((entry.process(), *entry));
+                    }
+                }
+                // These entries belong to a node, and not to a single process.
+                _ => {
+                    let owner = Process {
+                        node: entry.node,
+                        started_at: Timestamp::EPOCH,
+                    };
+                    entries.push((owner, *entry));
+                }
+            }
+        }
+        entries
+    }
+
+    /// Merges a part of a snapshot. `owner` is its process, and `me` is the process of this
+    /// limiter, both with their real ids.
     ///
     /// # Errors
-    /// [`Malformed`] if the snapshot is damaged. The records before the damage are merged.
-    pub fn restore(&self, node: Node, snapshot: &[u8], now: Timestamp) -> Result<(), Malformed> {
+    /// [`Malformed`] if the part is damaged. The records before the damage are merged.
+    pub fn restore(
+        &self,
+        owner: Process,
+        me: Process,
+        part: &[u8],
+        now: Timestamp,
+    ) -> Result<(), Malformed> {
         let context = self.context(now);
-        let mut rest = snapshot.strip_prefix(&HEADER).ok_or(Malformed)?;
+        let mut rest = part.strip_prefix(&HEADER).ok_or(Malformed)?;
         let taken_at = wire::take(&mut rest)?;
         while !rest.is_empty() {
-            let record = wire::take(&mut rest)?;
-            self.restore_record(node, &record, taken_at, context);
+            let record: Record = wire::take(&mut rest)?;
+            // A quota has a count for each process. Other entries pass to the next process.
+            let is_local = owner == me || (owner.node == me.node && record.rule.period().is_none());
+            let from = if is_local { Process::LOCAL } else { owner };
+            self.merge(from, &record, taken_at, context);
         }
         Ok(())
     }
-
-    fn restore_record(&self, node: Node, record: &Record, taken_at: Timestamp, context: Context) {
-        if record.rule.has_long_window() {
-            // The entries of a window belong to a node, and not to a single process.
-            let from = Process {
-                node,
-                started_at: Timestamp::EPOCH,
-            };
-            self.merge(from, record, taken_at, context);
-        }
-    }
 }
 
-/// Returns the entries of a node that matter after a restart.
-fn persistent_entries(counter: &Counter, node: Node) -> Vec<Entry> {
-    if !counter.rule().has_long_window() {
-        return Vec::new();
+impl Snapshot {
+    fn add(
+        &mut self,
+        key: Key,
+        counter: &Counter,
+        mut entries: Vec<(Process, Entry)>,
+        context: Context,
+    ) {
+        if let Some(name) = &counter.name
+            && counter.rule().period().is_some()
+            && !entries.is_empty()
+        {
+            self.bytes += name.limit.policy.len() + name.by.len();
+            self.names.push((key, name.clone()));
+        }
+
+        entries.sort_by_key(|(owner, _)| *owner);
+        for owned in entries.chunk_by(|left, right| left.0 == right.0) {
+            let part = self.parts.entry(owned[0].0).or_insert_with(|| {
+                let mut part = HEADER.to_vec();
+                wire::append(&context.clock, &mut part);
+                part
+            });
+
+            let length_before = part.len();
+            let entries: Vec<Entry> = owned.iter().map(|(_, entry)| *entry).collect();
+            for entries in entries.chunks(ENTRIES_MAX) {
+                wire::append(&Record::new(key, counter, entries, context), part);
+            }
+            self.bytes += part.len() - length_before;
+        }
     }
-    let entries = counter.log.entries().iter();
-    entries
-        .filter(|entry| entry.node == node && !entry.is_hold())
-        .copied()
-        .collect()
 }

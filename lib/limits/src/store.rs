@@ -9,9 +9,6 @@ use crate::{Key, KeyName, Process, Rule, Timestamp, counter::Counter, log::Entry
 pub trait UsageStore: Send + Sync {
     /// Returns the stored usage of a key.
     fn get(&self, key: Key) -> Option<StoredUsage>;
-
-    /// True if the store accepts no further keys.
-    fn is_full(&self) -> bool;
 }
 
 /// The stored resets and counts of a key.
@@ -43,10 +40,12 @@ pub struct UnstoredUsage {
     pub key: Key,
     /// The limit and its period.
     pub rule: Rule,
-    /// `None` only if the store has the key already.
+    /// `None` if only other processes have had requests for the key.
     pub name: Option<KeyName>,
     /// The number of resets, and the new counts.
     pub usage: StoredUsage,
+    /// The sum of this process's holds, which are never stored.
+    pub held: u64,
 }
 
 impl ProcessCount {
@@ -62,7 +61,7 @@ impl ProcessCount {
 impl StoredUsage {
     /// True if this process was merged into the sum of its node's old processes: the node has such
     /// a sum, and the process is older than all its processes that are listed individually.
-    fn is_summed(&self, process: Process) -> bool {
+    pub(crate) fn is_summed(&self, process: Process) -> bool {
         let node_counts = self
             .counts
             .iter()

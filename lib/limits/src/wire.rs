@@ -51,10 +51,10 @@ pub(crate) struct Push {
     pub(crate) records: Vec<Record>,
 }
 
-/// The pushes that a receiver needs to know all counts of the sender.
+/// The pushes that the sender can resend.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Position {
-    /// The pushes from this number on repeat all earlier ones.
+    /// The number of the oldest push.
     pub(crate) first: u64,
     /// The number of the next push.
     pub(crate) next: u64,

@@ -138,6 +138,23 @@ pub struct QuotaReport {
     pub keys: usize,
     /// The keys that have used the largest part of their quota, in descending order.
     pub items: Vec<QuotaReportItem>,
+    /// Why counts may be missing.
+    #[serde(default)]
+    pub gaps: QuotaGaps,
+}
+
+/// The reasons why a report of quotas may lack counts.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct QuotaGaps {
+    /// The members that did not respond, so that their newest counts are unknown.
+    pub silent: Vec<NodeId>,
+    /// The crashes in the reported periods. Each can lose the last 5 s of its node.
+    pub crashes: Vec<super::Crash>,
+    /// True if a node has too many keys that are not replicated yet to list them all.
+    pub has_unlisted_keys: bool,
+    /// True if keys are missing whose names only a killed or silent node knew.
+    pub has_unnamed_keys: bool,
 }
 
 /// The usage of a quota by one key.
@@ -159,9 +176,9 @@ pub struct QuotaReportItem {
     /// True if the numbers are tokens of an LLM, and not requests.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub counts_tokens: bool,
-    /// The number of requests in the period, as far as the responding node knows.
+    /// The number of requests in the period, including open requests and reservations.
     pub used: u64,
-    /// The part of `used` that is replicated, so that it survives a restart of all nodes.
+    /// The part of `used` that is replicated, so that it survives a crash of all nodes.
     pub replicated: u64,
     /// When the period ends, in seconds since the Unix epoch.
     pub ends_at_s: u64,
@@ -172,7 +189,7 @@ pub struct QuotaReportItem {
     /// cluster no longer knows them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<u64>,
-    /// The replicated usage by node.
+    /// The final usage by node.
     pub nodes: Vec<NodeCount>,
 }
 

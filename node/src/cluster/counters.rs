@@ -8,11 +8,11 @@
 //! `gossip/reader.rs` owns the socket, and calls [`Counters::send_due`] and [`Counters::receive`].
 
 mod metrics;
-mod quotas;
+pub(crate) mod quotas;
 pub(crate) mod resets;
 mod roles;
+pub(crate) mod snapshots;
 mod view;
-pub(crate) mod windows;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,10 +25,10 @@ use gateway_proxy::RateLimits;
 use limits::{Datagram, Node, Peers, Process, Pusher, Timestamp};
 use model::{NodeId, usage::NodeProcess};
 
-use self::{metrics::Metrics, view::Members};
+use self::metrics::Metrics;
 pub(crate) use self::{
     roles::Roles,
-    view::{NamedKeyUsage, View},
+    view::{NamedKeyUsage, PendingLag, View},
 };
 use super::questions::Responders;
 
@@ -209,6 +209,10 @@ impl Counters {
             send(&datagram.body, receivers);
         });
         self.poll_at = delay.map(|delay| now + delay);
+
+        for lag in self.pusher.take_lags() {
+            self.view.record_lag(lag, now);
+        }
     }
 
     /// Tells the pusher which members are reachable, and whether this node is isolated.
@@ -218,7 +222,7 @@ impl Counters {
         let roles = self.roles();
         let member_ids: BTreeSet<NodeId> = members.keys().copied().collect();
 
-        let mut others = Members::default();
+        let mut reachable = Vec::new();
         self.receivers.clear();
         for node in member_ids.iter().copied().filter(|node| *node != me) {
             let is_reachable = self.is_reachable(node, now);
@@ -226,10 +230,7 @@ impl Counters {
                 // During the grace period, a member may not have been heard yet. Its boot time is 0
                 // then.
                 let at_ms = self.peers.get(&node).map_or(0, |peer| peer.boot_ms);
-                let process = to_process(NodeProcess { node, at_ms });
-                others.reachable.push(process);
-            } else {
-                others.silent.push(node);
+                reachable.push(to_process(NodeProcess { node, at_ms }));
             }
             if is_reachable || !roles.is_stopped(node) {
                 self.receivers.push(node);
@@ -238,12 +239,12 @@ impl Counters {
 
         let peers = Peers {
             me: Node::from_id(me.0),
-            reachable: others.reachable.clone(),
+            reachable: reachable.clone(),
             has_members: member_ids.iter().any(|node| *node != me),
             is_isolated: roles.is_isolated(me, &member_ids, |node| self.is_reachable(node, now)),
         };
         self.pusher.set_peers(peers, Timestamp::now());
-        *self.view.members.lock() = others;
+        *self.view.reachable.lock() = reachable;
         self.metrics
             .update(&self.view.limiter, self.pusher.totals());
         self.update_due_at = self.next_expiry(now).unwrap_or(now + PEER_TIMEOUT);
@@ -267,7 +268,7 @@ impl Counters {
 }
 
 /// Converts the id of a process to the limiter's type.
-fn to_process(process: NodeProcess) -> Process {
+pub(crate) fn to_process(process: NodeProcess) -> Process {
     let started_at = Timestamp::EPOCH + Duration::from_millis(process.at_ms);
     Process {
         node: Node::from_id(process.node.0),
@@ -277,7 +278,9 @@ fn to_process(process: NodeProcess) -> Process {
 
 /// Adds the responders for the questions about counters.
 pub(crate) fn add_responders(responders: &mut Responders, view: &Arc<View>) {
-    responders.add(view, windows::respond);
+    responders.add(view, snapshots::respond);
+    responders.add(view, snapshots::respond_to_old_version);
+    responders.add(view, quotas::respond);
     responders.add(view, resets::respond);
 }
 

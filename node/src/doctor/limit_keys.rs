@@ -10,6 +10,7 @@ use model::{
 };
 
 use super::CheckContext;
+use crate::tasks::quotas::room;
 
 /// An eviction is reported for this long.
 const REPORTED_FOR: Duration = Duration::from_mins(10);
@@ -21,15 +22,16 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
     let evicting = describe_evictions(evictions, &config, keys_max, Timestamp::now());
     let mut problems = Vec::from_iter(evicting);
 
-    if context.member.consensus.usage().borrow().is_full() {
+    let usage = context.member.consensus.usage().borrow().clone();
+    if room::is_full(&usage, &config) {
         problems.push(FoundProblem::new(
             ProblemKind::LimitKeysFull,
             "quotas",
             format!(
-                "the cluster stores the usage of {KEYS_MAX} keys of quotas, and has no room for \
-                 more"
+                "the cluster stores the usage of {KEYS_MAX} keys of quotas, so it stores no \
+                 further keys of the policy that has the most"
             ),
-            "a further key starts its quota again when the nodes restart",
+            "of that policy can start their quota again if nodes are killed",
             "gwctl usage. Count quotas by something that clients can't invent, such as the \
              consumer",
         ));

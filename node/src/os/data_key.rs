@@ -29,7 +29,7 @@ use crate::tokens;
 pub(crate) const FILE: &str = "wrapped-key";
 /// The entries of a data directory that the first start with a key rewrites, with their temporary
 /// and unreadable files. The store is rebuilt. No other entry can have a secret.
-const REWRITTEN: [&str; 12] = [
+const REWRITTEN: [&str; 13] = [
     "identity.json",
     "forming.json",
     "joining.json",
@@ -38,6 +38,7 @@ const REWRITTEN: [&str; 12] = [
     "dns-answers",
     "recent-answers",
     "notifications",
+    "counts",
     "rate-limits",
     "log",
     "snapshots",

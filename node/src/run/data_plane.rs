@@ -124,7 +124,7 @@ fn share_rate_limits(
     // These counts are on the disk, so they are known before clients are served.
     let view = counters.view();
     view.set_usage(storage.usage().borrow().clone());
-    view.load_windows(data);
+    view.load(data);
 
     proxy.rate_limits = rates;
     Ok(counters)

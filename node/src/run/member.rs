@@ -36,8 +36,8 @@ use crate::{
     node::{Node, sources},
     notify, registries, rollout,
     tasks::{
-        acme, audit_log, certificates, clocks, drains, expiry, freshness, listing::Listing, quotas,
-        rotation, windows,
+        acme, audit_log, catch_up, certificates, clocks, drains, expiry, freshness,
+        listing::Listing, quotas, rotation,
     },
     traffic,
 };
@@ -156,7 +156,7 @@ impl Runner {
             node.clocks.subscribe(),
         ));
         tasks.spawn(quotas::follow(consensus.usage(), member.limits.clone()));
-        tasks.spawn(windows::catch_up(
+        tasks.spawn(catch_up::run(
             member.clone(),
             node.data.clone(),
             node.clocks.subscribe(),

@@ -5,30 +5,33 @@
 //! counts of these few seconds are lost. If at least one node survives, it knows the last counts of
 //! the others from gossip and reports them.
 
+pub(crate) mod room;
+
 use std::{sync::Arc, time::Duration};
 
 use base::clock::Timestamp;
-use limits::Period;
-use model::{Usage, cluster::ClusterChange};
+use model::{
+    Config, Usage,
+    cluster::ClusterChange,
+    usage::{KEYS_MAX, QuotaUsage},
+};
 use raft::Consensus;
 use tokio::sync::watch;
 
+use self::room::Room;
 use crate::{
     background::every,
-    cluster::{clocks::Clocks, counters::View, member::Member},
+    cluster::{clocks::Clocks, counters::View, member::Member, questions::BoxError},
 };
 
-/// The time between two reports.
-const INTERVAL: Duration = Duration::from_secs(5);
-/// How long a report may take to be committed.
+/// The time between two reports. With its commit, a count is stored within 5 s.
+const INTERVAL: Duration = Duration::from_millis(4_800);
+/// How long a log entry may take to be committed.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Time limit for all final reports at shutdown.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same time limit for a stopping node.
+const LAST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of keys in a report.
 const ITEMS_MAX: usize = 1_000;
-/// The maximum number of reports in a row. The remaining keys are reported after the next
-/// [`INTERVAL`].
-const REPORTS_MAX: usize = 10;
 /// The maximum number of keys that one log entry deletes.
 const DELETIONS_MAX: usize = 10_000;
 
@@ -44,12 +47,18 @@ pub(crate) async fn report_periodically(member: Arc<Member>, clocks: watch::Rece
 
 async fn run_round(member: &Member, clocks: &watch::Receiver<Clocks>) {
     let clocks = clocks.borrow().clone();
-    let committed = member.consensus.usage().borrow().clone();
-    if member.leading_term().is_some() {
-        let keys = deletions(&committed, &clocks, Timestamp::now().as_secs());
-        delete(&member.consensus, keys).await;
+    if member.leading_term().is_some() && clocks.is_settled {
+        let committed = member.consensus.usage().borrow().clone();
+        let keys = expired(&committed, Timestamp::now());
+        if let Err(error) = delete(&member.consensus, &keys, TIMEOUT).await {
+            tracing::debug!(%error, "the usage of old periods is deleted later");
+        }
     }
-    report(&member.consensus, &member.limits).await;
+
+    if let Err(error) = report(member, &clocks, TIMEOUT).await {
+        // The next round reports these counts again. Until then the nodes know them from gossip.
+        tracing::debug!(%error, "quota usage is not saved yet; the node tries again");
+    }
 }
 
 /// Passes each change of the committed usage to the limiter at once.
@@ -61,98 +70,94 @@ pub(crate) async fn follow(mut usage: watch::Receiver<Usage>, view: Arc<View>) {
     }
 }
 
-/// Returns the keys that have expired. If there is no room for new keys, returns keys of any period
-/// that has ended, in the order of their expiry.
-fn deletions(usage: &Usage, clocks: &Clocks, now_s: u64) -> Vec<u64> {
-    let needs_room = usage.is_full() && clocks.is_reliable();
-    let mut obsolete = Vec::new();
-    for used in usage.iter() {
-        let has_expired = used.expires_at().as_secs() < now_s;
-        let has_ended = used.ends_at_s.saturating_add(Period::END_GRACE.as_secs()) < now_s;
-        if (has_expired && clocks.is_settled) || (has_ended && needs_room) {
-            obsolete.push((used.expires_at(), used.key));
-        }
-    }
-
-    obsolete.sort_unstable();
-    obsolete
-        .into_iter()
-        .take(DELETIONS_MAX)
-        .map(|(_, key)| key)
-        .collect()
+fn expired(usage: &Usage, now: Timestamp) -> Vec<u64> {
+    let expired = usage.iter().filter(|used| used.expires_at() < now);
+    expired.map(|used| used.key).collect()
 }
 
-async fn delete(consensus: &Consensus, keys: Vec<u64>) {
-    if keys.is_empty() {
-        return;
+async fn delete(consensus: &Consensus, keys: &[u64], timeout: Duration) -> Result<(), raft::Error> {
+    for keys in keys.chunks(DELETIONS_MAX) {
+        let keys = keys.to_vec();
+        let change = ClusterChange::DeleteUsage { keys };
+        consensus
+            .cluster_change(change, "expiry", None, timeout)
+            .await?;
     }
+    Ok(())
+}
 
-    let change = ClusterChange::DeleteUsage { keys };
-    let deleting = consensus.cluster_change(change, "expiry", None, TIMEOUT);
-    if let Err(error) = deleting.await {
-        tracing::debug!(%error, "the usage of old periods is deleted later");
+/// Reports the last counts before the node stops.
+pub(crate) async fn report_last(member: &Member, clocks: &Clocks) {
+    if let Err(error) = report(member, clocks, LAST_TIMEOUT).await {
+        tracing::warn!(
+            %error,
+            "the last usage of quotas is only in this node's data directory: start the node \
+             again before you remove it"
+        );
     }
 }
 
-/// Reports the last counts before the node stops. Gives up after [`SHUTDOWN_TIMEOUT`].
-pub(crate) async fn report_last(consensus: &Consensus, view: &View) {
-    let reported = tokio::time::timeout(SHUTDOWN_TIMEOUT, report(consensus, view)).await;
-    if reported.is_err() {
-        tracing::warn!("the last quota usage is not saved: no majority of the voters answers");
+/// Reports all counts that are not in the Raft log yet. `timeout` is for each log entry.
+async fn report(member: &Member, clocks: &Clocks, timeout: Duration) -> Result<(), BoxError> {
+    let consensus = &member.consensus;
+    // In this order, so that the config has the policies of all keys, unless they were deleted.
+    let committed = consensus.usage().borrow().clone();
+    let config = consensus.config().borrow().clone();
+    let now = clocks.is_reliable().then(Timestamp::now);
+
+    let view = member.limits.clone();
+    let preparing = view.scan(move |view| prepare(view, &committed, &config, now));
+    let (deletions, reports) = preparing.await?;
+
+    delete(consensus, &deletions, timeout).await?;
+    for items in reports.chunks(ITEMS_MAX) {
+        consensus.report_usage(items.to_vec(), timeout).await?;
     }
+    Ok(())
 }
 
-/// Reports the counts that are not in the Raft log yet.
-async fn report(consensus: &Consensus, view: &View) {
-    let unreported = view.unreported(REPORTS_MAX * ITEMS_MAX);
-    for items in unreported.chunks(ITEMS_MAX).take(REPORTS_MAX) {
-        if let Err(error) = consensus.report_usage(items.to_vec(), TIMEOUT).await {
-            // The next round reports these counts again. Until then the nodes know them from
-            // gossip.
-            tracing::debug!(%error, "quota usage is not saved yet; the node tries again");
-            return;
-        }
-    }
+/// Returns the stored keys that must make room, and the usage to report.
+fn prepare(
+    view: &View,
+    committed: &Usage,
+    config: &Config,
+    now: Option<Timestamp>,
+) -> (Vec<u64>, Vec<QuotaUsage>) {
+    let mut unstored = view.unstored();
+    unstored.retain(|key| !key.usage.counts.is_empty());
+    let may_be_full = committed.key_count() + unstored.len() > KEYS_MAX;
+    let mut room = may_be_full.then(|| Room::new(committed, config, now));
+
+    unstored.retain(|key| match (committed.get(key.key.get()), &key.name) {
+        (Some(_), _) => true,
+        // A key can only enter the store with its name.
+        (None, None) => false,
+        (None, Some(name)) => room
+            .as_mut()
+            .is_none_or(|room| room.take(&name.limit.policy)),
+    });
+    let reports = unstored.into_iter().map(|key| view.to_report(key));
+    // The name is missing if the key has just left the store.
+    let reports = reports.filter(|report| !report.policy.is_empty()).collect();
+    (room.map(Room::into_deletions).unwrap_or_default(), reports)
 }
 
 #[cfg(test)]
 mod tests {
-    use model::usage::{KEYS_MAX, QuotaUsage};
-
     use super::*;
 
-    const DAY_S: u64 = 86_400;
-
     #[test]
-    fn usage_is_deleted_by_a_settled_time_or_to_make_room() {
-        let of_day = |key: u64, day: u32| QuotaUsage {
-            key,
-            period: day * 24,
-            ends_at_s: u64::from(day + 1) * DAY_S,
-            ..QuotaUsage::default()
-        };
+    fn the_usage_of_a_day_is_deleted_after_a_week() {
         let mut usage = Usage::default();
-        for used in [of_day(1, 19), of_day(2, 1), of_day(3, 20)] {
-            usage.insert(used);
+        for day in [12_u32, 13, 20] {
+            usage.insert(QuotaUsage {
+                key: day.into(),
+                period: day * 24,
+                ends_at_s: u64::from(day + 1) * 86_400,
+                ..QuotaUsage::default()
+            });
         }
-
-        let unknown = Clocks::default();
-        let now_s = 20 * DAY_S + 3_600;
-        let confirmed = Clocks {
-            is_confirmed: true,
-            ..Clocks::default()
-        };
-        let settled = Clocks {
-            is_settled: true,
-            ..Clocks::default()
-        };
-        assert!(deletions(&usage, &confirmed, now_s).is_empty());
-        assert_eq!(deletions(&usage, &settled, now_s), [2]);
-
-        for key in 4..=KEYS_MAX as u64 {
-            usage.insert(of_day(key, 20));
-        }
-        assert!(deletions(&usage, &unknown, now_s).is_empty());
-        assert_eq!(deletions(&usage, &confirmed, now_s), [2, 1]);
+        let now = Timestamp::from_secs(20 * 86_400 + 3_600);
+        assert_eq!(expired(&usage, now), [12]);
     }
 }

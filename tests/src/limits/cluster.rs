@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use limits::{Datagram, Key, Limiter, Node, Peers, Process, Pusher, Settings, Timestamp};
+use limits::{Datagram, Key, Limiter, Node, Peers, Process, Pusher, Settings, Snapshot, Timestamp};
 
 pub use self::faults::{DETECTED_WITHIN, Fault};
 use self::requests::Requests;
@@ -80,7 +80,7 @@ struct Machine {
     /// Machines reach each other if they are on the same side.
     side: usize,
     /// The snapshot that the last graceful stop has saved.
-    file: Option<Vec<u8>>,
+    file: Option<(Process, Snapshot)>,
     /// Its copy of the Raft store.
     store: Store,
     gateway: Option<Gateway>,
@@ -123,6 +123,10 @@ enum Event {
     Fault(Fault),
     Detect(usize),
     CatchUp(usize),
+    Fetch {
+        node: usize,
+        peer: usize,
+    },
     Report(usize),
 }
 
@@ -230,6 +234,7 @@ impl Cluster {
                 Event::Fault(fault) => self.inject(fault),
                 Event::Detect(node) => self.detect(node),
                 Event::CatchUp(node) => self.catch_up(node),
+                Event::Fetch { node, peer } => self.fetch(node, peer),
                 Event::Report(node) => self.report_periodically(node),
             }
         }
@@ -288,10 +293,8 @@ impl Cluster {
             started_at: START + self.now,
         };
         machine.store.install(&limiter, process);
-        if let Some(file) = &machine.file {
-            limiter
-                .restore(Node::LOCAL, file, clock)
-                .expect("the file is intact");
+        if let Some((former, snapshot)) = &machine.file {
+            persistence::restore(&limiter, process, *former, snapshot, clock);
         }
 
         let heard = BTreeMap::new();
@@ -348,6 +351,9 @@ impl Cluster {
             .pusher
             .poll(clock, |datagram| datagrams.push(datagram));
 
+        for lag in gateway.pusher.take_lags() {
+            self.schedule_fetch(node, lag);
+        }
         if let Some(wait) = wait {
             self.schedule_poll(node, self.now + wait.max(Duration::from_micros(1)));
         }

@@ -32,6 +32,10 @@ impl Store {
         self.version += 1;
     }
 
+    pub(super) fn has(&self, key: Key) -> bool {
+        self.counts.contains_key(&key)
+    }
+
     /// Passes this version to the limiter of a process.
     pub(super) fn install(&self, limiter: &Limiter, process: Process) {
         limiter.set_store(
@@ -60,9 +64,5 @@ impl UsageStore for View {
             }
         }
         Some(StoredUsage { resets: 0, counts })
-    }
-
-    fn is_full(&self) -> bool {
-        false
     }
 }

@@ -79,7 +79,7 @@ impl Counter {
     }
 
     pub(super) fn has_local_holds(&self) -> bool {
-        self.log.sum(|entry| entry.is_local() && entry.is_hold()) > 0
+        self.log.sum(Entry::is_local_hold) > 0
     }
 
     /// True if a cost fits once the peers have released their holds.

@@ -1,9 +1,12 @@
 //! When the peers must hear of this node's entries of a key.
 //!
 //! A node pushes rarely while much of a limit is left, and each request when little is left. It
-//! pushes a refund at once, because the peers would otherwise refuse too much.
+//! pushes a refund at once, because the peers would otherwise refuse too much. The *rest* that is
+//! too small for a push is pushed once, when the client pauses.
 //!
 //! A refund can still be late or lost, because no response waits for the peers to confirm it.
+
+use std::time::Duration;
 
 use super::{Context, Counter};
 use crate::{Scope, Timestamp, log::Entry};
@@ -15,11 +18,22 @@ const PUSH_DIVISOR: u64 = 8;
 const RELAXED_PUSH_DIVISOR: u64 = 4;
 /// In a larger cluster, a node may leave one request unpushed if its key is far below the limit.
 const FEW_NODES_MAX: u32 = 12;
+/// The time between two looks at a key with a rest. So a pause is noticed within twice this time.
+pub(crate) const PAUSE: Duration = Duration::from_secs(2);
+
+/// Whether the pusher waits for a pause of the key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Watch {
+    Off,
+    /// The key has not changed since the last look.
+    Quiet,
+    Active,
+}
 
 /// The queue in which a key waits for its push.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Priority {
-    /// New keys and repairs. There can be very many of them at once.
+    /// New keys and rests. There can be very many of them at once.
     Bulk,
     /// Keys that get further requests.
     Urgent,
@@ -39,7 +53,8 @@ pub(crate) struct PushState {
     /// The queue in which the key waits, if any.
     pub(crate) queued: Option<Priority>,
     /// False until the first push.
-    pub(crate) was_pushed: bool,
+    was_pushed: bool,
+    pub(crate) watch: Watch,
 }
 
 impl PushState {
@@ -52,6 +67,7 @@ impl PushState {
             have_holds_ended: false,
             queued: None,
             was_pushed: false,
+            watch: Watch::Off,
         }
     }
 
@@ -70,6 +86,9 @@ impl PushState {
         let sum = i64::from(self.growth) + growth;
         self.growth = i32::try_from(sum).unwrap_or(if sum < 0 { i32::MIN } else { i32::MAX });
         self.changed_since = self.changed_since.min(at);
+        if self.watch == Watch::Quiet {
+            self.watch = Watch::Active;
+        }
     }
 
     /// Notes that an entry has expired. The peers no longer need to hear of it.
@@ -80,7 +99,7 @@ impl PushState {
     }
 
     /// Makes the next push contain all of this node's entries.
-    pub(crate) fn include_all(&mut self) {
+    pub(super) fn include_all(&mut self) {
         self.changed_since = Timestamp::EPOCH;
     }
 
@@ -129,6 +148,13 @@ impl Counter {
         unpushed >= unpushed_min && unpushed * divisor * nodes >= remaining
     }
 
+    /// True if the peers lack costs that may still count after a pause.
+    pub(crate) fn has_rest(&self) -> bool {
+        self.push.unpushed_cost() > 0
+            && self.rule.scope() == Scope::Cluster
+            && self.rule.window().is_none_or(|window| window > PAUSE)
+    }
+
     /// Returns this node's entries that the peers lack, and marks them as pushed.
     pub(crate) fn take_unpushed(&mut self) -> Vec<Entry> {
         let entries = self
@@ -143,6 +169,7 @@ impl Counter {
 
         self.push = PushState {
             was_pushed: true,
+            watch: self.push.watch,
             peers_know_holds: self.has_local_holds(),
             ..PushState::new()
         };

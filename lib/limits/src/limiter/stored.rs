@@ -1,13 +1,15 @@
 //! Reads the [store](crate::store), and finds the counts that it lacks.
 
-use base::random::{mix_bits, scaled};
+use std::time::Duration;
 
 use super::Limiter;
 use crate::{
     Key, Process, ProcessCount, Rule, StoredUsage, Timestamp, UnstoredUsage, UsageStore,
-    counter::Counter,
-    table::{self, Shard},
+    counter::Counter, log::Entry, table,
 };
+
+/// How long after the end of its period a key can still enter the store, as after an outage.
+const LATE_KEYS_MAX: Duration = Duration::from_hours(24);
 
 impl Limiter {
     /// Replaces the store by a newer version, in which the keys in `changed` differ. A higher
@@ -33,75 +35,49 @@ impl Limiter {
         }
     }
 
-    /// Returns the counts of quotas that the store lacks, for about `keys_max` keys. Returns only
+    /// Returns the keys of quotas that have holds, or counts that the store lacks. It includes only
     /// the counts of this process, and of those for which `is_silent` is true. The other processes
     /// report their own. The work grows only with the keys that were used since they were stored.
     pub fn unstored_usage(
         &self,
-        keys_max: usize,
         is_silent: impl Fn(Process) -> bool,
         now: Timestamp,
     ) -> Vec<UnstoredUsage> {
-        // Each call starts at another shard, so that every key gets its turn.
-        let shards = self.table.shards();
-        let first = scaled(mix_bits(now.as_micros()), shards.len() as u64);
-        let (before, after) = shards.split_at(usize::try_from(first).unwrap_or_default());
-
         let mut reports = Vec::new();
-        for shard in after.iter().chain(before) {
-            if reports.len() >= keys_max {
-                break;
-            }
-            let mut shard = shard.lock();
-            self.collect_unstored(&mut shard, &is_silent, now, &mut reports);
+        for shard in self.table.shards() {
+            let mut guard = shard.lock();
+            let shard = &mut *guard;
+            shard.unstored.retain(|key| {
+                let counter = shard.counters.get(key);
+                let Some(mut report) =
+                    counter.and_then(|counter| self.find_unstored(*key, counter, now))
+                else {
+                    return false;
+                };
+
+                let counts = &mut report.usage.counts;
+                counts.retain(|count| count.process == Process::LOCAL || is_silent(count.process));
+                if !counts.is_empty() || report.held > 0 {
+                    reports.push(report);
+                }
+                true
+            });
         }
         reports
     }
 
-    /// Adds the unstored counts of one shard to `reports`, and unmarks the keys that have none.
-    fn collect_unstored(
-        &self,
-        shard: &mut Shard,
-        is_silent: &impl Fn(Process) -> bool,
-        now: Timestamp,
-        reports: &mut Vec<UnstoredUsage>,
-    ) {
-        shard.unstored.retain(|key| {
-            let Some(counter) = shard.counters.get(key) else {
-                return false;
-            };
-            let Some(mut report) = self.find_unstored(*key, counter, now) else {
-                return false;
-            };
-
-            let counts = &mut report.usage.counts;
-            counts.retain(|count| count.process == Process::LOCAL || is_silent(count.process));
-            // A key can only enter the store with its name.
-            if !counts.is_empty() && (report.name.is_some() || self.stored(*key).is_some()) {
-                reports.push(report);
-            }
-            true
-        });
-    }
-
-    /// Returns the counts of all processes that the store lacks, or `None` if it needs none.
+    /// Returns the counts of all processes that the store lacks, or `None` if the key has neither
+    /// such counts nor holds.
     fn find_unstored(&self, key: Key, counter: &Counter, now: Timestamp) -> Option<UnstoredUsage> {
         let period = counter.rule().period()?;
         let stored = self.stored(key);
-        let is_full = self
-            .store
-            .read()
-            .as_ref()
-            .is_some_and(|store| store.is_full());
-        if stored.is_none() && (is_full || period.is_over(now)) {
+        if stored.is_none() && period.ends_at() + LATE_KEYS_MAX < now {
             return None;
         }
 
         let stored = stored.unwrap_or_default();
-        let counts: Vec<_> = counter
-            .log
-            .entries()
-            .iter()
+        let entries = counter.log.entries().iter();
+        let counts: Vec<_> = entries
             .filter(|entry| !entry.is_hold() && stored.lacks(entry))
             .map(|entry| ProcessCount {
                 process: entry.process(),
@@ -109,7 +85,8 @@ impl Limiter {
                 refunds: entry.refunds,
             })
             .collect();
-        if counts.is_empty() {
+        let held = counter.log.sum(Entry::is_local_hold);
+        if counts.is_empty() && held == 0 {
             return None;
         }
 
@@ -122,6 +99,7 @@ impl Limiter {
             rule: counter.rule(),
             name: counter.name.clone(),
             usage,
+            held,
         })
     }
 
@@ -134,7 +112,7 @@ impl Limiter {
         counter
     }
 
-    fn stored(&self, key: Key) -> Option<StoredUsage> {
+    pub(crate) fn stored(&self, key: Key) -> Option<StoredUsage> {
         self.store.read().as_ref()?.get(key)
     }
 }

@@ -1,9 +1,9 @@
 //! Repairs lost pushes (docs/adr/0013).
 //!
 //! A node numbers its pushes, and keeps the latest ones. A receiver that sees a gap in the numbers
-//! asks for the missing pushes. If the sender no longer has them, it pushes all its keys again.
-//! That also informs a new node, which has missed everything. Without a loss, nothing is sent
-//! twice.
+//! asks for the missing pushes. If they are many, or the sender no longer has them, the receiver
+//! reports a [`Lag`] instead. Datagrams have no flow control, so a large repair by datagrams would
+//! cause the next loss.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -12,7 +12,7 @@ use std::{
 
 use base::clock::micros;
 
-use super::{Datagram, Pusher};
+use super::{Datagram, Lag, Pusher};
 use crate::{
     Node, Process, Timestamp,
     wire::{Message, Position, Push},
@@ -20,6 +20,8 @@ use crate::{
 
 /// The number of pushes that a node keeps. At the highest send rate, they cover two seconds.
 const HISTORY_MAX: u64 = 4_096;
+/// The maximum number of missing pushes for which a receiver asks. They have up to 600 kB.
+const MISSING_MAX: u64 = 512;
 /// A receiver can't see that the last push was lost. So a node announces its position this long
 /// after its last push.
 const ANNOUNCEMENT_DELAYS: [Duration; 3] = [
@@ -60,6 +62,7 @@ impl History {
     pub(super) fn record(&mut self, body: Vec<u8>, now: Timestamp) {
         if self.pushes.len() as u64 == HISTORY_MAX {
             self.pushes.pop_front();
+            self.position.first += 1;
         }
         self.pushes.push_back(SentPush { body, sent_at: now });
         self.position.next += 1;
@@ -77,8 +80,7 @@ impl History {
 
     /// Returns a copy of a push to send now, or `None` if it is no longer kept.
     fn copy_for_resend(&self, number: u64, now: Timestamp) -> Option<Message> {
-        let oldest = self.position.next - self.pushes.len() as u64;
-        let index = usize::try_from(number.checked_sub(oldest)?).ok()?;
+        let index = usize::try_from(number.checked_sub(self.position.first)?).ok()?;
         let sent = self.pushes.get(index)?;
         let Ok(Message::Push(push)) = Message::decode(&sent.body) else {
             return None;
@@ -97,6 +99,8 @@ pub(super) struct Gaps {
     /// The number after the highest number that the peer is known to have sent.
     next: u64,
     missing: BTreeSet<u64>,
+    /// True if missing pushes were given up, and the lag is not reported yet.
+    has_lag: bool,
     /// When to ask for the missing pushes, if there are any.
     ask_at: Timestamp,
 }
@@ -107,6 +111,7 @@ impl Gaps {
             process,
             next: 0,
             missing: BTreeSet::new(),
+            has_lag: false,
             ask_at: Timestamp::EPOCH,
         }
     }
@@ -117,11 +122,16 @@ impl Gaps {
         self.missing.remove(&number);
     }
 
-    /// Notes the position that the peer has announced. Pushes before its `first` are obsolete.
+    /// Notes the position that the peer has announced.
     pub(super) fn record_position(&mut self, position: Position, now: Timestamp) {
-        self.missing = self.missing.split_off(&position.first);
-        self.next = self.next.max(position.first);
         self.advance_to(position.next, now);
+        if self
+            .missing
+            .first()
+            .is_some_and(|oldest| *oldest < position.first)
+        {
+            self.give_up();
+        }
     }
 
     /// Notes that the peer has sent all pushes before this number.
@@ -133,16 +143,17 @@ impl Gaps {
             self.ask_at = now + REORDER_DELAY;
         }
 
-        let oldest = self.missing.first().copied().unwrap_or(self.next);
-        let newest_discarded = next.saturating_sub(HISTORY_MAX + 1);
-        if oldest < newest_discarded {
-            // One discarded push stands for all older ones: a request for it makes the peer push
-            // all its keys again.
-            self.missing = self.missing.split_off(&newest_discarded);
-            self.missing.insert(newest_discarded);
+        if next - self.next > MISSING_MAX.saturating_sub(self.missing.len() as u64) {
+            self.give_up();
+        } else {
+            self.missing.extend(self.next..next);
         }
-        self.missing.extend(self.next.max(newest_discarded)..next);
         self.next = next;
+    }
+
+    fn give_up(&mut self) {
+        self.missing.clear();
+        self.has_lag = true;
     }
 }
 
@@ -168,9 +179,17 @@ impl Pusher {
 
         let mut due_at = self.history.announce_at.last().copied();
         for (node, gaps) in &mut self.gaps {
-            if gaps.missing.is_empty() || !self.peers.reachable.contains(&gaps.process) {
+            let has_work = gaps.has_lag || !gaps.missing.is_empty();
+            if !has_work || !self.peers.reachable.contains(&gaps.process) {
                 continue;
             }
+            if std::mem::take(&mut gaps.has_lag) {
+                // The snapshot also covers the pushes that were missed since then.
+                gaps.missing.clear();
+                self.lags.push(Lag::Gap(gaps.process, gaps.next));
+                continue;
+            }
+
             if gaps.ask_at <= now {
                 let numbers = gaps
                     .missing
@@ -189,28 +208,12 @@ impl Pusher {
 
     /// Answers a peer that has missed the pushes with these numbers.
     pub(super) fn resend(&mut self, to: Node, numbers: &[u64], now: Timestamp) {
-        let Position { first, next } = self.history.position;
-        let mut needs_position = false;
         for &number in numbers.iter().take(RESEND_BATCH_MAX) {
-            if number >= next {
-                continue;
-            }
-            if number < first {
-                // All keys were pushed again since then, so the peer can stop asking.
-                needs_position = true;
-            } else if let Some(push) = self.history.copy_for_resend(number, now) {
-                self.outbox.push(Datagram::new(Some(to), &push));
-            } else {
-                // The push has left the history. Pushing all keys makes all older pushes obsolete.
-                self.push_all_again();
-                self.history.position.first = next;
-                needs_position = true;
-                break;
-            }
-        }
-
-        if needs_position {
-            self.send_position(Some(to));
+            let Some(push) = self.history.copy_for_resend(number, now) else {
+                // The position shows the peer that the push is gone.
+                return self.send_position(Some(to));
+            };
+            self.outbox.push(Datagram::new(Some(to), &push));
         }
     }
 

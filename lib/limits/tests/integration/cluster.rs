@@ -7,8 +7,9 @@ use std::{
 };
 
 use limits::{
-    Decision, EXCHANGE_TIMEOUT, Key, Limiter, Node, Peers, Period, PolicyId, Process, ProcessCount,
-    Pusher, Receipt, Request, Rule, Scope, Settings, Span, StoredUsage, Timestamp, UsageStore,
+    Decision, EXCHANGE_TIMEOUT, Key, Lag, Limiter, Node, Peers, Period, PolicyId, Process,
+    ProcessCount, Pusher, Reader, Receipt, Request, Rule, Scope, Settings, Snapshot, Span,
+    StoredUsage, Timestamp, UsageStore,
 };
 
 pub(crate) const MICROSECOND: Duration = Duration::from_micros(1);
@@ -82,7 +83,6 @@ impl RequestExt for Request {
 #[derive(Clone, Default)]
 pub(crate) struct Store {
     pub(crate) keys: BTreeMap<Key, StoredUsage>,
-    pub(crate) is_full: bool,
 }
 
 impl Store {
@@ -94,7 +94,6 @@ impl Store {
         };
         Self {
             keys: BTreeMap::from([(KEY, usage)]),
-            is_full: false,
         }
     }
 }
@@ -102,10 +101,6 @@ impl Store {
 impl UsageStore for Store {
     fn get(&self, key: Key) -> Option<StoredUsage> {
         self.keys.get(&key).cloned()
-    }
-
-    fn is_full(&self) -> bool {
-        self.is_full
     }
 }
 
@@ -149,6 +144,8 @@ impl Member {
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Member>,
     keys: usize,
+    /// The lags for which nodes have fetched snapshots.
+    pub(crate) lags: Vec<Lag>,
 }
 
 impl Cluster {
@@ -161,8 +158,12 @@ impl Cluster {
         let nodes = ids
             .map(|id| Member::new(Node::from_id(id), keys, START))
             .collect();
-        let mut cluster = Self { nodes, keys };
+        let lags = Vec::new();
+        let mut cluster = Self { nodes, keys, lags };
         cluster.detect_failures();
+        for member in &mut cluster.nodes {
+            member.pusher.take_lags();
+        }
         cluster
     }
 
@@ -198,6 +199,41 @@ impl Cluster {
         let old = &self.nodes[node];
         self.nodes[node] = Member::new(old.process.node, self.keys, old.clock);
         self.detect_failures();
+    }
+
+    /// Returns a node's whole snapshot, and its process.
+    pub(crate) fn snapshot(&self, node: usize, reader: Reader<'_>) -> (Process, Snapshot) {
+        let member = &self.nodes[node];
+        let snapshot = member.limiter.snapshot(reader, 0, usize::MAX, member.clock);
+        (member.process, snapshot)
+    }
+
+    pub(crate) fn restore(&self, node: usize, (from, snapshot): &(Process, Snapshot)) {
+        let member = &self.nodes[node];
+        for (&owner, part) in &snapshot.parts {
+            let owner = if owner == Process::LOCAL {
+                *from
+            } else {
+                owner
+            };
+            member
+                .limiter
+                .restore(owner, member.process, part, member.clock)
+                .unwrap();
+        }
+    }
+
+    /// Gives each node the snapshots for its lags.
+    fn catch_up(&mut self) {
+        for node in 0..self.nodes.len() {
+            for lag in self.nodes[node].pusher.take_lags() {
+                let mut members = self.nodes.iter();
+                if let Some(peer) = members.position(|peer| peer.process == lag.process()) {
+                    self.restore(node, &self.snapshot(peer, Reader::Peer(&[])));
+                    self.lags.push(lag);
+                }
+            }
+        }
     }
 
     pub(crate) fn set_store(&self, node: usize, store: &Store) {
@@ -308,13 +344,15 @@ impl Cluster {
         self.run(Duration::ZERO)
     }
 
-    /// Polls the nodes whenever they ask for it, and delivers all datagrams. Returns them.
+    /// Polls the nodes whenever they ask for it, and delivers all datagrams and snapshots.
+    /// Returns the datagrams.
     pub(crate) fn run(&mut self, time: Duration) -> Vec<Packet> {
         let mut delivered = Vec::new();
         let mut left = time;
         loop {
             let mut packets = Vec::new();
             let wait = self.poll_into(&mut packets);
+            self.catch_up();
             for packet in &packets {
                 self.deliver(packet);
             }

@@ -138,7 +138,7 @@ fn pushes_are_rare_far_below_a_limit() {
 fn a_large_cluster_pushes_no_single_request_far_below_a_limit_and_keeps_to_the_limit() {
     let mut cluster = Cluster::new(25);
     cluster.admit(0, rate(100, HOUR));
-    assert!(cluster.is_idle());
+    assert!(cluster.run(SECOND).is_empty());
 
     let mut admitted = 1;
     for number in 0..300 {

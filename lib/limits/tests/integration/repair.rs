@@ -1,5 +1,7 @@
 //! The repair of lost pushes.
 
+use limits::Lag;
+
 use crate::cluster::*;
 
 /// More pushes than a node keeps.
@@ -70,6 +72,71 @@ fn any_number_of_lost_pushes_is_repaired() {
         assert_eq!(known_keys(&cluster, 1, keys), keys);
         assert!(cluster.is_idle());
     }
+}
+
+#[test]
+fn a_large_gap_costs_one_snapshot_and_no_datagram_with_counts() {
+    let mut cluster = Cluster::new(3);
+    for packet in push_keys(&mut cluster, MANY_PUSHES) {
+        if packet.to == 1 {
+            cluster.deliver(&packet);
+        }
+    }
+    assert_eq!(count_records(&cluster.run(MINUTE)), 0);
+    assert_eq!(
+        cluster.lags,
+        [Lag::Gap(cluster.nodes[0].process, MANY_PUSHES)]
+    );
+    assert_eq!(known_keys(&cluster, 2, MANY_PUSHES), MANY_PUSHES);
+}
+
+#[test]
+fn a_lost_push_that_has_left_the_history_comes_with_a_snapshot() {
+    let mut cluster = Cluster::new(2);
+    for packet in &push_keys(&mut cluster, MANY_PUSHES)[1..] {
+        cluster.deliver(packet);
+    }
+    cluster.run(SECOND);
+    assert_eq!(cluster.used(1, KEY), 1);
+    assert_eq!(cluster.lags.len(), 1);
+}
+
+#[test]
+fn the_permits_of_a_peer_count_again_when_it_returns() {
+    let mut cluster = Cluster::new(2);
+    for _ in 0..4 {
+        cluster.reserve(0, concurrency(4)).unwrap();
+    }
+    cluster.run(MINUTE);
+    cluster.isolate(0);
+    cluster.nodes[0].is_silent = false;
+    cluster.detect_failures();
+    cluster.run(SECOND);
+    assert_eq!(cluster.reserve(1, concurrency(4)), None);
+}
+
+#[test]
+fn a_small_rest_is_pushed_once_when_the_client_pauses() {
+    for request in [rate(10_000, MINUTE), quota(10_000)] {
+        let mut cluster = Cluster::new(3);
+        for _ in 0..35 {
+            cluster.admit(0, request);
+            assert_eq!(count_records(&cluster.run(SECOND)), 0);
+        }
+        assert_eq!(count_records(&cluster.run(4 * SECOND)), 2);
+        assert_eq!(cluster.used(1, KEY), 35);
+        assert_eq!(count_records(&cluster.run(MINUTE)), 0);
+        assert!(cluster.is_idle());
+    }
+}
+
+#[test]
+fn a_stopping_node_pushes_its_rests_at_once() {
+    let mut cluster = Cluster::new(2);
+    cluster.admit(0, rate(10_000, HOUR));
+    cluster.nodes[0].limiter.flush();
+    cluster.sync();
+    assert_eq!(cluster.used(1, KEY), 1);
 }
 
 #[test]

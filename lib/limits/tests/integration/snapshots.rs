@@ -1,22 +1,28 @@
-//! Snapshots, which keep the counts of long windows through a restart.
+//! Snapshots, with which a node catches up.
 
-use limits::{Malformed, Node, Scope};
+use limits::{Malformed, Node, Process, ProcessCount, Reader, Scope, Timestamp};
 use proptest::prelude::*;
 
 use crate::cluster::*;
 
-/// Returns the snapshot of a node's own charges.
-fn snapshot(cluster: &Cluster, node: usize) -> Vec<u8> {
-    let member = &cluster.nodes[node];
-    member
-        .limiter
-        .snapshot(Node::LOCAL, usize::MAX, member.clock)
+/// Stops a node in order, and starts it again.
+fn restart_with_file(cluster: &mut Cluster, node: usize) {
+    let file = cluster.snapshot(node, Reader::Successor);
+    cluster.restart(node);
+    cluster.restore(node, &file);
 }
 
-/// Gives node 0 a snapshot with the charges of `owner`.
-fn restore(cluster: &Cluster, owner: Node, bytes: &[u8]) -> Result<(), Malformed> {
+/// Returns the part of node 0's snapshot with its own counts.
+fn own_part(cluster: &Cluster) -> Vec<u8> {
+    let (_, mut snapshot) = cluster.snapshot(0, Reader::Successor);
+    snapshot.parts.remove(&Process::LOCAL).unwrap()
+}
+
+fn restore_own_part(cluster: &Cluster, part: &[u8]) -> Result<(), Malformed> {
     let member = &cluster.nodes[0];
-    member.limiter.restore(owner, bytes, member.clock)
+    member
+        .limiter
+        .restore(member.process, member.process, part, member.clock)
 }
 
 #[test]
@@ -24,12 +30,12 @@ fn a_request_counts_once_and_keeps_its_time_after_a_restart() {
     let mut cluster = Cluster::new(1);
     cluster.admit(0, rate(10, MINUTE).with_cost(7));
     cluster.advance(10 * SECOND);
-    let bytes = snapshot(&cluster, 0);
+    let file = cluster.snapshot(0, Reader::Successor);
 
     cluster.restart(0);
     for _ in 0..2 {
         cluster.advance(10 * SECOND);
-        restore(&cluster, Node::LOCAL, &bytes).unwrap();
+        cluster.restore(0, &file);
     }
     cluster.advance(30 * SECOND - MILLISECOND - MICROSECOND);
     assert_eq!(cluster.used(0, KEY), 7);
@@ -38,22 +44,43 @@ fn a_request_counts_once_and_keeps_its_time_after_a_restart() {
 }
 
 #[test]
-fn charges_from_the_own_snapshot_and_from_a_peer_count_once_on_all_nodes() {
-    let mut cluster = Cluster::new(2);
-    cluster.admit(0, rate(10, MINUTE).with_cost(3));
-    cluster.run(SECOND);
-    let from_peer = cluster.nodes[1]
-        .limiter
-        .snapshot(Node::from_id(1), usize::MAX, START + SECOND);
-    cluster.admit(0, rate(10, MINUTE).with_cost(2));
-    let own = snapshot(&cluster, 0);
+fn counts_from_the_file_and_from_peers_count_once_on_all_nodes() {
+    for request in [rate(10, MINUTE), quota(10)] {
+        let mut cluster = Cluster::new(2);
+        for used in [3, 6, 9] {
+            cluster.admit(0, request.with_cost(2));
+            cluster.run(SECOND);
+            // The peer gets no push of this request, but only the next process's snapshot.
+            cluster.admit(0, request);
+            restart_with_file(&mut cluster, 0);
+            cluster.run(SECOND);
+            cluster.restore(0, &cluster.snapshot(1, Reader::Peer(&[])));
+            assert_eq!([cluster.used(0, KEY), cluster.used(1, KEY)], [used, used]);
+        }
+    }
+}
 
-    cluster.restart(0);
-    restore(&cluster, Node::LOCAL, &from_peer).unwrap();
+#[test]
+fn a_running_process_does_not_count_its_own_pushes_again() {
+    let mut cluster = Cluster::new(2);
+    cluster.admit(0, quota(10).with_cost(3));
+    cluster.sync();
+    cluster.restore(0, &cluster.snapshot(1, Reader::Peer(&[])));
     assert_eq!(cluster.used(0, KEY), 3);
-    restore(&cluster, Node::LOCAL, &own).unwrap();
-    cluster.run(SECOND);
-    assert_eq!([cluster.used(0, KEY), cluster.used(1, KEY)], [5, 5]);
+}
+
+#[test]
+fn a_snapshot_has_the_counts_of_other_nodes_unless_they_are_skipped() {
+    for request in [rate(10, HOUR), quota(10)] {
+        for (skipped, used) in [(&[][..], 7), (&[Node::from_id(3)], 0)] {
+            let mut cluster = Cluster::new(3);
+            cluster.admit(2, request.with_cost(7));
+            cluster.sync();
+            cluster.restart(0);
+            cluster.restore(0, &cluster.snapshot(1, Reader::Peer(skipped)));
+            assert_eq!(cluster.used(0, KEY), used);
+        }
+    }
 }
 
 #[test]
@@ -62,86 +89,113 @@ fn a_limit_for_each_node_is_restored_only_on_its_own_node() {
     let request = request(10, window(MINUTE, Scope::Node));
     cluster.admit(0, request.with_cost(3));
     cluster.admit(1, request.with_cost(5));
-    let own = snapshot(&cluster, 0);
-
-    cluster.restart(0);
-    restore(&cluster, Node::LOCAL, &own).unwrap();
-    restore(&cluster, Node::from_id(2), &snapshot(&cluster, 1)).unwrap();
+    restart_with_file(&mut cluster, 0);
+    cluster.run(SECOND);
     assert_eq!(cluster.exhaust(0, request), 7);
 }
 
 #[test]
-fn a_snapshot_has_no_short_windows_quotas_or_holds() {
+fn the_file_has_no_holds_and_no_stored_usage() {
     let mut cluster = Cluster::new(1);
-    let empty = snapshot(&cluster, 0);
-    cluster.admit(0, rate(10, SECOND));
-    cluster.admit(0, quota(10).with_key(2));
+    cluster.admit(0, quota(10));
+    let count = ProcessCount {
+        process: Process::LOCAL,
+        used: 1,
+        refunds: 0,
+    };
+    cluster.set_store(0, &Store::new(0, &[count]));
     cluster.reserve(0, rate(10, HOUR).with_key(3)).unwrap();
-    assert_eq!(snapshot(&cluster, 0), empty);
+    let (_, file) = cluster.snapshot(0, Reader::Successor);
+    assert!(file.parts.is_empty());
+}
+
+#[test]
+fn an_old_file_adds_nothing_to_the_sum_of_old_processes() {
+    let mut cluster = Cluster::new(1);
+    cluster.admit(0, quota(10).with_cost(4));
+    let file = cluster.snapshot(0, Reader::Successor);
+    cluster.restart(0);
+
+    let process = Process {
+        started_at: Timestamp::EPOCH,
+        ..file.0
+    };
+    let sum = ProcessCount {
+        process,
+        used: 4,
+        refunds: 0,
+    };
+    cluster.set_store(0, &Store::new(0, &[sum]));
+    cluster.restore(0, &file);
+    assert_eq!(cluster.exhaust(0, quota(10)), 6);
 }
 
 #[test]
 fn counts_from_before_a_reset_are_not_restored() {
     let mut cluster = Cluster::new(1);
     cluster.exhaust(0, rate(10, MINUTE));
-    let bytes = snapshot(&cluster, 0);
+    let file = cluster.snapshot(0, Reader::Successor);
     cluster.restart(0);
     cluster.set_store(0, &Store::new(1, &[]));
-    restore(&cluster, Node::LOCAL, &bytes).unwrap();
+    cluster.restore(0, &file);
     assert_eq!(cluster.exhaust(0, rate(10, MINUTE)), 10);
 }
 
 #[test]
-fn a_key_with_more_entries_than_a_record_holds_is_restored_and_pushed() {
+fn a_key_with_more_entries_than_a_record_holds_is_restored_and_not_pushed() {
     let mut cluster = Cluster::new(2);
     // 60 requests under this limit share no entry.
     for _ in 0..60 {
         cluster.admit(0, rate(60, HOUR));
         cluster.advance(10 * SECOND);
     }
-    let bytes = snapshot(&cluster, 0);
 
-    cluster.restart(0);
-    restore(&cluster, Node::LOCAL, &bytes).unwrap();
-    let records: usize = cluster.sync().iter().map(|packet| packet.records).sum();
-    assert_eq!(records, 2);
+    restart_with_file(&mut cluster, 0);
+    let records: usize = cluster
+        .run(MINUTE)
+        .iter()
+        .map(|packet| packet.records)
+        .sum();
+    assert_eq!(records, 0);
     assert_eq!([cluster.used(0, KEY), cluster.used(1, KEY)], [60, 60]);
 }
 
 #[test]
-fn a_truncated_snapshot_keeps_the_much_used_keys() {
-    let mut cluster = Cluster::new(1);
+fn the_pages_of_a_snapshot_have_all_keys() {
+    let cluster = Cluster::new(2);
     for number in 1..=1_000 {
-        let cost = if number <= 10 { 5 } else { 1 };
-        cluster.admit(0, rate(10, HOUR).with_key(number).with_cost(cost));
+        cluster.admit(0, rate(10, HOUR).with_key(number));
     }
-    let bytes = cluster.nodes[0].limiter.snapshot(Node::LOCAL, 1_000, START);
-    assert!((900..=1_000).contains(&bytes.len()));
 
-    cluster.restart(0);
-    restore(&cluster, Node::LOCAL, &bytes).unwrap();
-    for number in 1..=10 {
-        assert_eq!(cluster.used(0, key(number)), 5);
+    let Member {
+        limiter, process, ..
+    } = &cluster.nodes[0];
+    let mut next = Some(0);
+    let mut pages = 0;
+    while let Some(cursor) = next {
+        let page = limiter.snapshot(Reader::Peer(&[]), cursor, 1, START);
+        next = page.next;
+        pages += 1;
+        cluster.restore(1, &(*process, page));
     }
+    assert!(pages > 1);
+    assert!((1..=1_000).all(|number| cluster.used(1, key(number)) == 1));
 }
 
 #[test]
 fn the_records_before_the_damage_are_restored() {
     let mut cluster = Cluster::new(1);
-    cluster.admit(0, rate(10, HOUR).with_cost(9));
+    cluster.admit(0, rate(10, HOUR));
     cluster.admit(0, rate(10, HOUR).with_key(2));
-    let bytes = snapshot(&cluster, 0);
+    let part = own_part(&cluster);
 
     cluster.restart(0);
+    assert_eq!(restore_own_part(&cluster, b"no snapshot"), Err(Malformed));
     assert_eq!(
-        restore(&cluster, Node::LOCAL, b"no snapshot"),
+        restore_own_part(&cluster, &part[..part.len() - 1]),
         Err(Malformed)
     );
-    assert_eq!(
-        restore(&cluster, Node::LOCAL, &bytes[..bytes.len() - 1]),
-        Err(Malformed)
-    );
-    assert_eq!([cluster.used(0, KEY), cluster.used(0, key(2))], [9, 0]);
+    assert_eq!(cluster.used(0, KEY) + cluster.used(0, key(2)), 1);
 }
 
 proptest! {
@@ -151,12 +205,12 @@ proptest! {
     ) {
         let mut cluster = Cluster::new(2);
         cluster.admit(0, rate(10, HOUR));
-        let mut bytes = snapshot(&cluster, 0);
+        let mut part = own_part(&cluster);
         for (index, byte) in mutations {
-            *index.get_mut(&mut bytes) = byte;
+            *index.get_mut(&mut part) = byte;
         }
 
-        let _ = restore(&cluster, Node::LOCAL, &bytes);
+        let _ = restore_own_part(&cluster, &part);
         cluster.acquire(0, rate(10, HOUR));
         cluster.sync();
     }

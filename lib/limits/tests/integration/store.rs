@@ -33,9 +33,7 @@ fn admit_and_name(cluster: &Cluster, request: Request) {
 /// Returns the unstored usage of node 0, while no peer is silent.
 fn unstored(cluster: &Cluster) -> Vec<UnstoredUsage> {
     let member = &cluster.nodes[0];
-    member
-        .limiter
-        .unstored_usage(usize::MAX, |_| false, member.clock)
+    member.limiter.unstored_usage(|_| false, member.clock)
 }
 
 #[test]
@@ -143,10 +141,7 @@ fn the_usage_of_old_processes_counts_once_after_it_is_summed() {
     };
     cluster.set_store(0, &Store::new(0, &[count(sum, 8), count(latest, 4)]));
     assert_eq!(cluster.used(0, KEY), 12);
-    assert_eq!(
-        cluster.nodes[0].limiter.unstored_usage(10, |_| true, START),
-        []
-    );
+    assert_eq!(cluster.nodes[0].limiter.unstored_usage(|_| true, START), []);
 }
 
 #[test]
@@ -178,55 +173,26 @@ fn the_usage_of_a_peer_is_reported_only_while_the_peer_is_silent() {
     assert_eq!(unstored(&cluster), []);
 
     let is_silent = |process: Process| process.node == Node::from_id(2);
-    let found = cluster.nodes[0]
-        .limiter
-        .unstored_usage(10, is_silent, START);
+    let found = cluster.nodes[0].limiter.unstored_usage(is_silent, START);
     assert_eq!(found[0].usage.counts, [count(cluster.nodes[1].process, 3)]);
 }
 
 #[test]
-fn a_full_store_gets_only_its_own_keys_and_other_keys_are_still_limited() {
-    let cluster = Cluster::new(1);
-    cluster.set_store(
-        0,
-        &Store {
-            is_full: true,
-            ..Store::new(0, &[])
-        },
-    );
-    admit_and_name(&cluster, quota(10));
-    admit_and_name(&cluster, quota(10).with_key(2));
-
-    let keys = Vec::from_iter(unstored(&cluster).iter().map(|usage| usage.key));
-    assert_eq!(keys, [KEY]);
-    assert_eq!(cluster.exhaust(0, quota(10).with_key(2)), 9);
-}
-
-#[test]
-fn more_keys_than_one_report_takes_are_stored_in_turn() {
-    let cluster = Cluster::new(1);
-    for number in 1..=1_000 {
-        admit_and_name(&cluster, quota(10).with_key(number));
-    }
-
-    let mut store = Store::default();
-    while store.keys.len() < 1_000 {
-        let found = cluster.nodes[0]
-            .limiter
-            .unstored_usage(100, |_| false, START);
-        assert!((1..300).contains(&found.len()));
-        store
-            .keys
-            .extend(found.into_iter().map(|one| (one.key, one.usage)));
-        cluster.set_store(0, &store);
-    }
+fn a_reservation_is_reported_apart_from_the_counts() {
+    let mut cluster = Cluster::new(1);
+    let receipt = cluster.reserve(0, quota(10).with_cost(8)).unwrap();
+    let found = unstored(&cluster);
+    assert_eq!((found[0].held, found[0].usage.counts.len()), (8, 0));
+    cluster.refund(0, receipt);
     assert_eq!(unstored(&cluster), []);
 }
 
 #[test]
-fn a_period_that_is_over_is_not_stored() {
+fn a_new_key_is_stored_until_a_day_after_its_period() {
     let mut cluster = Cluster::new(1);
     admit_and_name(&cluster, quota(10));
-    cluster.advance(25 * HOUR);
+    cluster.advance(47 * HOUR);
+    assert_eq!(unstored(&cluster).len(), 1);
+    cluster.advance(2 * HOUR);
     assert_eq!(unstored(&cluster), []);
 }

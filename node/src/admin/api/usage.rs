@@ -4,22 +4,32 @@ use std::{
     cmp::Ordering,
     collections::{BTreeMap, HashMap},
     sync::Arc,
+    time::Duration,
 };
 
-use ::limits::{Key, Limiter, Timestamp};
+use ::limits::Timestamp;
 use model::{
     Config, NodeId, Scope, Usage,
-    api::{GetQuotas, KeySelection, NodeCount, QuotaReport, QuotaReportItem},
+    api::{GetQuotas, KeySelection, NodeCount, QuotaGaps, QuotaReport, QuotaReportItem},
     usage::{QuotaUsage, period_key},
 };
 
 use super::{content, limits};
 use crate::{
     admin::server::{Answer, Call, reply},
-    node::Node,
+    cluster::{
+        counters::quotas::{GetLiveUsage, LiveKey},
+        member::Member,
+    },
+    node::{Node, crashes},
 };
 
 endpoints!(report);
+
+/// Time limit for this node to apply the usage that other nodes have just committed.
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The length of the longest period, in seconds.
+const PERIOD_S_MAX: u64 = 31 * 86_400;
 
 async fn report(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
     let GetQuotas {
@@ -34,14 +44,22 @@ async fn report(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
         ..KeySelection::default()
     };
     let member = &*node.member()?;
-    let committed = member.consensus.usage().borrow().clone();
     let now_s = Timestamp::now().as_secs();
+    let (known, mut crashes) = tokio::join!(
+        Box::pin(KnownUsage::collect(member, &selection)),
+        Box::pin(crashes::find(
+            member,
+            now_s.saturating_sub(PERIOD_S_MAX)..u64::MAX
+        )),
+    );
     let config = member.consensus.config().borrow().clone();
 
     let mut items = Vec::new();
-    for period in latest_periods(&committed, &call.caller.scope, &selection, now_s) {
-        let live = live_total(&member.limits.limiter, period.usage, now_s);
-        items.push(to_quota_item(&period, live, now_s, &config));
+    let mut begins_s = None;
+    for period in latest_periods(&known.usage, &call.caller.scope, &selection, now_s) {
+        let period_begins_s = period.usage.begins_at().as_secs();
+        begins_s = Some(period_begins_s.min(begins_s.unwrap_or(u64::MAX)));
+        items.push(to_quota_item(&period, &known, now_s, &config));
     }
     items.sort_by(most_used_first);
 
@@ -55,7 +73,80 @@ async fn report(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
             content::hide_in_counter(&mut item.by);
         }
     }
-    reply::json(&QuotaReport { keys, items })
+    // Without any key, a crash may have lost all of them.
+    crashes.retain(|crash| begins_s.is_none_or(|begins_s| crash.to_s >= begins_s));
+    let gaps = QuotaGaps {
+        crashes,
+        ..known.gaps
+    };
+    reply::json(&QuotaReport { keys, items, gaps })
+}
+
+/// The usage in the Raft log, and at all members that answer.
+struct KnownUsage {
+    committed: Usage,
+    /// `committed`, and the counts that are not committed yet.
+    usage: Usage,
+    /// The reservations and open requests, by key.
+    held: HashMap<u64, u64>,
+    gaps: QuotaGaps,
+}
+
+impl KnownUsage {
+    async fn collect(member: &Member, selection: &KeySelection) -> Self {
+        let answers = member.ask(&GetLiveUsage(selection.clone())).await;
+        // An answer lacks what its node has committed. Without a quorum, members are silent anyway.
+        if member.consensus.status().quorum {
+            let _ = member.consensus.read_barrier(BARRIER_TIMEOUT).await;
+        }
+        let committed = member.consensus.usage().borrow().clone();
+
+        // A node reports its last counts before it announces its stop.
+        let cluster = member.consensus.cluster().borrow().clone();
+        let mut silent = answers.silent;
+        silent.retain(|node| !cluster.is_stopped(*node));
+        let mut known = Self {
+            usage: committed.clone(),
+            committed,
+            held: HashMap::new(),
+            gaps: QuotaGaps {
+                silent,
+                has_unlisted_keys: answers.answers.values().any(|live| !live.is_complete),
+                ..QuotaGaps::default()
+            },
+        };
+
+        let mut keys = Vec::from_iter(answers.answers.into_values().flat_map(|live| live.keys));
+        // Another node may know the name that a key lacks.
+        keys.sort_by_key(|key| key.usage.policy.is_empty());
+        for key in keys {
+            known.add(key);
+        }
+        known
+    }
+
+    fn add(&mut self, live: LiveKey) {
+        let key = live.usage.key;
+        let known = match self.usage.get(key) {
+            Some(known) => QuotaUsage::clone(known),
+            None if live.usage.policy.is_empty() => {
+                self.gaps.has_unnamed_keys = true;
+                return;
+            }
+            None => live.usage.clone(),
+        };
+        if live.usage.resets < known.resets {
+            return;
+        }
+
+        let report = QuotaUsage {
+            resets: live.usage.resets,
+            counts: live.counts.into_iter().collect(),
+            ..known.clone()
+        };
+        self.usage.insert(known.merged(&report).unwrap_or(known));
+        *self.held.entry(key).or_default() += live.held;
+    }
 }
 
 /// Orders current periods before ended ones, and then by the used fraction of the quota.
@@ -65,14 +156,6 @@ fn most_used_first(left: &QuotaReportItem, right: &QuotaReportItem) -> Ordering 
         .cmp(&right.over)
         .then(fraction(right).total_cmp(&fraction(left)))
         .then_with(|| left.key.cmp(&right.key))
-}
-
-/// Returns the total in this node's limiter, which is seconds ahead of the committed usage.
-/// Returns `None` if the period has ended, or if the two disagree about a reset.
-fn live_total(limiter: &Limiter, committed: &QuotaUsage, now_s: u64) -> Option<u64> {
-    let live = limiter.usage(Key::new(committed.key)?, Timestamp::now())?;
-    let is_current = live.resets == committed.resets && committed.ends_at_s > now_s;
-    is_current.then_some(live.used)
 }
 
 /// The latest period of a counter.
@@ -117,7 +200,7 @@ fn latest_periods<'u>(
 
 fn to_quota_item(
     period: &LatestPeriod<'_>,
-    live_total: Option<u64>,
+    known: &KnownUsage,
     now_s: u64,
     config: &Config,
 ) -> QuotaReportItem {
@@ -127,7 +210,8 @@ fn to_quota_item(
         *nodes.entry(process.node).or_default() += count.used;
     }
 
-    let replicated = used.total();
+    let held = known.held.get(&used.key).copied().unwrap_or_default();
+    let committed = known.committed.get(used.key);
     QuotaReportItem {
         key: format!("{:016x}", used.key),
         policy: used.policy.clone(),
@@ -135,8 +219,8 @@ fn to_quota_item(
         by: used.by.clone(),
         requests: used.limit,
         counts_tokens: config.counts_tokens(&used.policy),
-        used: live_total.unwrap_or(replicated),
-        replicated,
+        used: used.total().saturating_add(held),
+        replicated: committed.map_or(0, |committed| committed.total()),
         ends_at_s: used.ends_at_s,
         over: used.ends_at_s <= now_s,
         previous: period.previous_total,

@@ -1,19 +1,56 @@
 //! Connects the limiter with the Raft log, which has the usage of quotas and all resets.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use limits::{
     Key, KeyName, Process, ProcessCount, Rule, StoredUsage, Timestamp, UnstoredUsage, UsageStore,
 };
 use model::{
     NodeId, Usage,
+    api::KeySelection,
     usage::{Count, NodeProcess, QuotaUsage},
 };
+use serde::{Deserialize, Serialize};
 
 use super::{View, to_process};
+use crate::cluster::questions::Question;
 
 /// Key names in the Raft log are truncated to this many characters.
 const TEXT_CHARS_MAX: usize = 100;
+/// The maximum number of keys in an answer to [`GetLiveUsage`].
+const LIVE_KEYS_MAX: usize = 20_000;
+
+/// Asks for the usage of the selected quotas that is not in the Raft log.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct GetLiveUsage(pub(crate) KeySelection);
+
+/// The answer to [`GetLiveUsage`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct LiveUsage {
+    pub(crate) keys: Vec<LiveKey>,
+    pub(crate) is_complete: bool,
+}
+
+/// The usage of one key that is not in the Raft log.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct LiveKey {
+    /// Its policy is empty if the node does not know the name of the key.
+    pub(crate) usage: QuotaUsage,
+    /// The counts of `usage`, which its JSON lacks.
+    pub(crate) counts: Vec<(NodeProcess, Count)>,
+    /// The reservations and open requests at the node.
+    pub(crate) held: u64,
+}
+
+impl Question for GetLiveUsage {
+    const NAME: &'static str = "live_usage";
+    type Answer = LiveUsage;
+}
+
+/// Answers [`GetLiveUsage`].
+pub(super) async fn respond(view: Arc<View>, question: GetLiveUsage) -> Result<LiveUsage, String> {
+    view.scan(move |view| view.live_usage(&question.0)).await
+}
 
 /// One version of the committed usage, as the limiter reads it.
 struct CommittedUsage {
@@ -37,10 +74,6 @@ impl UsageStore for CommittedUsage {
             resets: stored.resets,
             counts: counts.collect(),
         })
-    }
-
-    fn is_full(&self) -> bool {
-        self.usage.is_full()
     }
 }
 
@@ -68,31 +101,50 @@ impl View {
         let _ = self.usage.subscribe().wait_for(is_reset).await;
     }
 
-    /// Returns the usage of about `keys_max` quotas that is not in the Raft log yet: this node's
-    /// own counts, and the last counts of processes that can't report them now.
-    pub(crate) fn unreported(&self, keys_max: usize) -> Vec<QuotaUsage> {
-        let reachable = self.members.lock().reachable.clone();
+    /// Returns the usage of quotas that is not in the Raft log yet: this node's own counts, and the
+    /// last counts of processes that can't report them now.
+    pub(crate) fn unstored(&self) -> Vec<UnstoredUsage> {
+        let reachable = self.reachable.lock().clone();
         let is_silent = |process| !reachable.contains(&process);
-        let unstored = self
-            .limiter
-            .unstored_usage(keys_max, is_silent, Timestamp::now());
-        unstored
-            .into_iter()
-            .filter_map(|usage| self.to_report(usage))
-            .collect()
+        self.limiter.unstored_usage(is_silent, Timestamp::now())
     }
 
-    fn to_report(&self, unstored: UnstoredUsage) -> Option<QuotaUsage> {
+    fn live_usage(&self, selection: &KeySelection) -> LiveUsage {
+        let mut live = self.unstored().into_iter().filter_map(|unstored| {
+            let held = unstored.held;
+            let mut usage = self.to_report(unstored);
+            let is_selected =
+                usage.policy.is_empty() || selection.matches(&usage.policy, &usage.by);
+            let counts = std::mem::take(&mut usage.counts).into_iter().collect();
+            is_selected.then_some(LiveKey {
+                usage,
+                counts,
+                held,
+            })
+        });
+        LiveUsage {
+            keys: live.by_ref().take(LIVE_KEYS_MAX).collect(),
+            is_complete: live.next().is_none(),
+        }
+    }
+
+    /// Converts usage for the Raft log. The policy is empty if the key has no known name.
+    pub(crate) fn to_report(&self, unstored: UnstoredUsage) -> QuotaUsage {
         let UnstoredUsage {
             key,
             rule,
             name,
             usage,
+            ..
         } = unstored;
-        let described = match name {
-            Some(name) => describe(key, rule, &name),
-            // Only another node has had requests for the key.
-            None => QuotaUsage::clone(self.usage.borrow().get(key.get())?),
+        let described = match (name, self.usage.borrow().get(key.get())) {
+            (Some(name), _) => describe(key, rule, &name),
+            // Only another process has had requests for the key.
+            (None, Some(stored)) => QuotaUsage::clone(stored),
+            (None, None) => QuotaUsage {
+                key: key.get(),
+                ..QuotaUsage::default()
+            },
         };
 
         let counts = usage.counts.iter().map(|count| {
@@ -103,14 +155,14 @@ impl View {
             };
             (process, count)
         });
-        Some(QuotaUsage {
+        QuotaUsage {
             resets: usage.resets,
             counts: counts.collect(),
             ..described
-        })
+        }
     }
 
-    fn to_node_process(&self, process: Process) -> NodeProcess {
+    pub(super) fn to_node_process(&self, process: Process) -> NodeProcess {
         if process == Process::LOCAL {
             return self.process();
         }

@@ -1,5 +1,5 @@
 use limits::{Key, KeyName, LimitName, Period, PolicyId, Request, Rule, Scope, Span};
-use model::{Usage, api::KeySelection};
+use model::{Usage, api::KeySelection, usage::QuotaUsage};
 
 use super::*;
 
@@ -75,6 +75,11 @@ fn deliver(from: &mut Counters, to: &mut Counters) {
     });
 }
 
+fn unreported(counters: &Counters) -> Vec<QuotaUsage> {
+    let unstored = counters.view.unstored().into_iter();
+    unstored.map(|key| counters.view.to_report(key)).collect()
+}
+
 fn usage_by_node(counters: &Counters) -> Vec<(u64, u64)> {
     let most_used =
         counters
@@ -124,7 +129,7 @@ fn a_starting_node_is_not_isolated_while_distant_members_confirm_their_boots() {
 }
 
 #[test]
-fn a_node_that_starts_learns_its_own_counts_and_those_of_silent_nodes() {
+fn a_node_that_starts_learns_its_own_counts_and_those_of_former_members() {
     let mut running = counters(process(1, 1));
     for (node, requests) in [(2, 40), (3, 25)] {
         let mut former = counters(process(node, 1));
@@ -132,13 +137,11 @@ fn a_node_that_starts_learns_its_own_counts_and_those_of_silent_nodes() {
         deliver(&mut former, &mut running);
     }
     assert_eq!(admitted(&running, DAY, 5), 5);
-    running.update_reachable(&members(3), Instant::now() + 2 * PEER_TIMEOUT);
+    running.update_reachable(&members(2), Instant::now() + 2 * PEER_TIMEOUT);
 
     let starting = counters(process(2, 2));
     for _ in 0..2 {
-        starting
-            .view
-            .learn_windows(running.view.windows_for(NodeId(2)));
+        starting.view.merge(running.view.page(&[], 0, usize::MAX));
     }
     assert_eq!(usage_by_node(&starting), [(1, 5), (2, 40), (3, 25)]);
     assert_eq!(admitted(&starting, DAY, 100), 30);
@@ -153,7 +156,7 @@ fn the_quota_usage_of_a_silent_process_is_reported_once_and_counts_once() {
     assert_eq!(admitted(&survivor, FAR_PERIOD, 5), 5);
 
     let mut committed = Usage::default();
-    committed.apply(&survivor.view.unreported(10));
+    committed.apply(&unreported(&survivor));
     let counts = &committed.get(Key::MIN.get()).unwrap().counts;
     let used: Vec<_> = counts
         .iter()
@@ -162,8 +165,23 @@ fn the_quota_usage_of_a_silent_process_is_reported_once_and_counts_once() {
     assert_eq!(used, [(process(1, 7), 5), (process(2, 9), 40)]);
 
     survivor.view.set_usage(committed);
-    assert_eq!(survivor.view.unreported(10), []);
+    assert_eq!(unreported(&survivor), []);
     assert_eq!(admitted(&survivor, FAR_PERIOD, 100), 55);
+}
+
+#[test]
+fn the_next_process_reports_the_quota_usage_in_the_file_under_its_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = journal::DataDir::plain(dir.path());
+    let stopping = counters(process(1, 7));
+    assert_eq!(admitted(&stopping, FAR_PERIOD, 40), 40);
+    stopping.view.save(&data);
+
+    let next = Counters::for_tests(&gateway_proxy::Registry::new());
+    next.view.load(&data);
+    next.view.set_start(process(1, 9));
+    assert_eq!(unreported(&next), unreported(&stopping));
+    assert_eq!(admitted(&next, FAR_PERIOD, 100), 60);
 }
 
 #[test]

@@ -8,12 +8,16 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
+    time::{Duration, Instant},
 };
 
-use limits::{Key, KeyName, Limiter, Node, Process, Rule, Timestamp, Usage};
+use limits::{Key, KeyName, Lag, Limiter, Node, Process, Rule, Timestamp, Usage};
 use model::{NodeId, Usage as CommittedUsage, api::KeySelection, usage::NodeProcess};
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
+
+/// The time for the last pushes of a stopping node. It is enough for 200,000 keys.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The limiter, and what this node knows about the cluster that shares it.
 pub(crate) struct View {
@@ -22,20 +26,26 @@ pub(crate) struct View {
     me: AtomicU64,
     /// The start time of this process, or 0 until [`View::set_start`].
     started_ms: AtomicU64,
-    pub(super) members: Mutex<Members>,
+    /// The other members whose datagrams arrive.
+    pub(super) reachable: Mutex<Vec<Process>>,
+    lags: Mutex<BTreeMap<NodeId, PendingLag>>,
+    has_lags: Notify,
     /// The committed usage that the limiter has.
     pub(super) usage: watch::Sender<CommittedUsage>,
-    /// True once this process has the counts of long windows from the other members.
+    /// True once this process has the counts of the other members.
     pub(crate) has_caught_up: AtomicBool,
     /// Has one permit, for [`View::scan`].
     scans: Arc<Semaphore>,
 }
 
-/// The other members.
-#[derive(Default)]
-pub(super) struct Members {
-    pub(super) reachable: Vec<Process>,
-    pub(super) silent: Vec<NodeId>,
+/// The [`Lag`]s behind one peer, for which no snapshot was fetched yet.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PendingLag {
+    pub(crate) process: Process,
+    /// When the peer has last become reachable, if it has.
+    pub(crate) returned_at: Option<Instant>,
+    /// All lost pushes have lower numbers.
+    pub(crate) pushes: u64,
 }
 
 /// The keys that have used most of their limits.
@@ -60,7 +70,9 @@ impl View {
             limiter,
             me: AtomicU64::new(0),
             started_ms: AtomicU64::new(0),
-            members: Mutex::default(),
+            reachable: Mutex::default(),
+            lags: Mutex::default(),
+            has_lags: Notify::new(),
             usage: watch::Sender::default(),
             has_caught_up: AtomicBool::new(false),
             scans: Arc::new(Semaphore::new(1)),
@@ -80,6 +92,55 @@ impl View {
             work(&self)
         });
         scanning.await.map_err(|error| error.to_string())
+    }
+
+    /// Returns the other members whose datagrams arrive.
+    pub(crate) fn reachable(&self) -> Vec<NodeId> {
+        let reachable = self.reachable.lock();
+        let ids = reachable.iter().map(|process| NodeId(process.node.id()));
+        ids.collect()
+    }
+
+    pub(super) fn record_lag(&self, lag: Lag, now: Instant) {
+        let process = lag.process();
+        // After a start, members count as reachable before they are heard.
+        if process.started_at == Timestamp::EPOCH {
+            return;
+        }
+
+        let none = PendingLag {
+            process,
+            returned_at: None,
+            pushes: 0,
+        };
+        let mut lags = self.lags.lock();
+        let pending = lags.entry(NodeId(process.node.id())).or_insert(none);
+        if pending.process != process {
+            *pending = none;
+        }
+        match lag {
+            Lag::Returned(_) => pending.returned_at = Some(now),
+            Lag::Gap(_, pushes) => pending.pushes = pushes,
+        }
+        self.has_lags.notify_one();
+    }
+
+    /// Waits until no key waits for its push, for at most [`FLUSH_TIMEOUT`].
+    pub(crate) async fn until_pushed(&self) {
+        let deadline = Instant::now() + FLUSH_TIMEOUT;
+        while self.limiter.has_pushes() && Instant::now() < deadline {
+            tokio::time::sleep(FLUSH_TIMEOUT / 100).await;
+        }
+    }
+
+    /// Waits until this node may have a new lag.
+    pub(crate) async fn until_lag(&self) {
+        self.has_lags.notified().await;
+    }
+
+    /// Returns the lags since the last call.
+    pub(crate) fn take_lags(&self) -> BTreeMap<NodeId, PendingLag> {
+        std::mem::take(&mut self.lags.lock())
     }
 
     /// The id of this node, or 0 before the node has one.

@@ -56,7 +56,7 @@ fn counters(bytes: &[u8]) {
     );
 
     let _ = pusher.receive(peer, bytes, now);
-    let _ = limiter.restore(limits::Node::LOCAL, bytes, now);
+    let _ = limiter.restore(peer, limits::Process::LOCAL, bytes, now);
     pusher.poll(now, drop);
 }
 

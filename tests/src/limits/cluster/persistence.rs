@@ -1,16 +1,35 @@
-//! The counts that outlive a process: snapshots of long windows, and quotas in the Raft store. This
-//! follows node/src/tasks/windows.rs and node/src/tasks/quotas.rs.
+//! The counts that outlive a process: snapshots, and quotas in the Raft store. This follows
+//! node/src/tasks/catch_up.rs and node/src/tasks/quotas.rs.
 
 use std::time::Duration;
 
-use limits::Node;
+use limits::{Lag, Limiter, Process, Reader, Snapshot, Timestamp};
 
 use super::{Cluster, Event};
 
-/// When a node asks its peers for their counts, after a start or a step of its clock.
-const CATCH_UP_DELAYS: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(3)];
+/// The time until a peer's snapshot is taken and merged.
+const FETCH_DELAY: Duration = Duration::from_millis(50);
 /// The time between two reports of a node to the Raft store.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Merges the snapshot of the process `from` into the limiter of the process `me`.
+pub(super) fn restore(
+    limiter: &Limiter,
+    me: Process,
+    from: Process,
+    snapshot: &Snapshot,
+    now: Timestamp,
+) {
+    for (&owner, part) in &snapshot.parts {
+        let owner = if owner == Process::LOCAL { from } else { owner };
+        limiter
+            .restore(owner, me, part, now)
+            .expect("the snapshot is intact");
+    }
+    for (key, name) in &snapshot.names {
+        limiter.set_name(*key, name.clone());
+    }
+}
 
 impl Cluster {
     /// Saves the counts of a node that stops.
@@ -19,59 +38,63 @@ impl Cluster {
         let Some(gateway) = self.gateway(node) else {
             return;
         };
+        gateway.limiter.flush();
         let file = gateway
             .limiter
-            .snapshot(Node::LOCAL, usize::MAX, self.clock(node));
-        self.machines[node].file = Some(file);
+            .snapshot(Reader::Successor, 0, usize::MAX, self.clock(node));
+        self.machines[node].file = Some((gateway.process, file));
+        self.poll(node);
     }
 
     pub(super) fn schedule_catch_up(&mut self, node: usize) {
-        for delay in CATCH_UP_DELAYS {
-            self.timeline
-                .schedule(self.now + delay, Event::CatchUp(node));
-        }
+        self.timeline
+            .schedule(self.now + FETCH_DELAY, Event::CatchUp(node));
     }
 
-    /// Asks all connected peers for their counts.
+    pub(super) fn schedule_fetch(&mut self, node: usize, lag: Lag) {
+        let is_peer = |peer: &usize| self.machines[*peer].node == lag.process().node;
+        let peer = self.indexes().find(is_peer).expect("the peer is a member");
+        self.timeline
+            .schedule(self.now + FETCH_DELAY, Event::Fetch { node, peer });
+    }
+
+    /// Asks all peers for their counts.
     pub(super) fn catch_up(&mut self, node: usize) {
-        for peer in self.indexes() {
-            if peer != node && self.are_connected(node, peer) {
-                self.learn_from(node, peer);
-            }
+        for peer in self.indexes().filter(|peer| *peer != node) {
+            self.fetch(node, peer);
         }
         self.follow_store(node);
         self.poll(node);
     }
 
-    /// Gives a node the counts that a peer has of itself, of this node, and of silent nodes.
-    fn learn_from(&self, node: usize, peer: usize) {
-        let Some(asking) = self.gateway(node) else {
+    /// Gives a node the snapshot of a connected peer, without the counts of other connected peers.
+    pub(super) fn fetch(&mut self, node: usize, peer: usize) {
+        let Some((asking, answering)) = self.gateway(node).zip(self.gateway(peer)) else {
             return;
         };
-        let Some(answering) = self.gateway(peer) else {
+        if !self.are_connected(node, peer) {
             return;
-        };
-
-        for owner in self.indexes() {
-            if owner != node && answering.heard.contains_key(&owner) {
-                continue;
-            }
-            let owner_for = |viewer| {
-                if owner == viewer {
-                    Node::LOCAL
-                } else {
-                    self.machines[owner].node
-                }
-            };
-            let snapshot =
-                answering
-                    .limiter
-                    .snapshot(owner_for(peer), usize::MAX, self.clock(peer));
-            let restored = asking
-                .limiter
-                .restore(owner_for(node), &snapshot, self.clock(node));
-            restored.expect("the snapshot is intact");
         }
+
+        let mut skipped = Vec::new();
+        for other in self.indexes() {
+            if other != node && other != peer && self.are_connected(node, other) {
+                skipped.push(self.machines[other].node);
+            }
+        }
+        let reader = Reader::Peer(&skipped);
+        let snapshot = answering
+            .limiter
+            .snapshot(reader, 0, usize::MAX, self.clock(peer));
+        let clock = self.clock(node);
+        restore(
+            &asking.limiter,
+            asking.process,
+            answering.process,
+            &snapshot,
+            clock,
+        );
+        self.wake_if_asked(peer);
     }
 
     pub(super) fn schedule_first_report(&mut self, node: usize) {
@@ -92,9 +115,10 @@ impl Cluster {
             return;
         };
         let is_silent = |process| gateway.heard.values().all(|heard| heard.process != process);
-        let report = gateway
-            .limiter
-            .unstored_usage(usize::MAX, is_silent, self.clock(node));
+        let mut report = gateway.limiter.unstored_usage(is_silent, self.clock(node));
+        report.retain(|key| {
+            !key.usage.counts.is_empty() && (key.name.is_some() || self.store.has(key.key))
+        });
         if report.is_empty() || !self.has_majority(node) {
             return;
         }

@@ -338,7 +338,7 @@ fn a_new_node_learns_all_counts() {
         cluster.inject(Fault::Kill(2));
         send_one_each(&mut cluster, 0, rate(5, HOUR), clients);
 
-        // The node misses the snapshots, so only datagrams can inform it.
+        // The node reaches nobody at its start.
         cluster.inject(Fault::Isolate(2));
         cluster.inject(Fault::Start(2));
         cluster.run_for(10 * SECOND);

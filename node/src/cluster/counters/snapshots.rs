@@ -1,0 +1,165 @@
+//! The one way in which a node catches up with counts: a snapshot of a limiter (docs/adr/0015). A
+//! node that stops saves one in a file. A node that starts, or has missed pushes, fetches one from
+//! its peers.
+
+use std::sync::Arc;
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use journal::DataDir;
+use limits::{Key, KeyName, LimitName, Node, Process, Reader, Timestamp};
+use model::{NodeId, usage::NodeProcess};
+use serde::{Deserialize, Serialize};
+
+use super::{View, to_process};
+use crate::{cluster::questions::Question, os::stored_file::StoredFile};
+
+const FILE: StoredFile = StoredFile("counts");
+/// The file of version 0.3.0. It is one part, with the node's own counts of long windows.
+const OLD_FILE: StoredFile = StoredFile("rate-limits");
+/// The size of a page, before Base64. It takes a second at 10 Mbit/s.
+const PAGE_BYTES: usize = 1 << 20;
+/// Version 0.3.0 asks for only one page. In Base64, it takes 7.2 MB.
+const OLD_PAGE_BYTES: usize = 5_400_000;
+
+/// The parts of a snapshot by their processes, in Base64.
+type Parts = Vec<(NodeProcess, String)>;
+
+/// A [`limits::Snapshot`], as it is saved and sent.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Snapshot {
+    /// The process that has taken it.
+    pub(crate) process: NodeProcess,
+    pub(crate) pushes: u64,
+    pub(crate) next: Option<usize>,
+    parts: Parts,
+    /// The key, its policy, its limit, and what it counts by.
+    names: Vec<(Key, String, Option<String>, Box<str>)>,
+}
+
+/// Asks a member for a page of its snapshot.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct GetSnapshot {
+    /// The nodes whose counts the asking node gets from elsewhere.
+    pub(crate) skipped: Vec<NodeId>,
+    pub(crate) cursor: usize,
+}
+
+impl Question for GetSnapshot {
+    const NAME: &'static str = "counts";
+    type Answer = Snapshot;
+}
+
+/// The question of version 0.3.0, with the asking node. That version reads only long windows.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct GetWindows(pub(crate) NodeId);
+
+impl Question for GetWindows {
+    const NAME: &'static str = "windows";
+    type Answer = Parts;
+}
+
+/// Answers [`GetSnapshot`].
+pub(super) async fn respond(view: Arc<View>, question: GetSnapshot) -> Result<Snapshot, String> {
+    view.scan(move |view| view.page(&question.skipped, question.cursor, PAGE_BYTES))
+        .await
+}
+
+/// Answers [`GetWindows`].
+pub(super) async fn respond_to_old_version(
+    view: Arc<View>,
+    GetWindows(asking): GetWindows,
+) -> Result<Parts, String> {
+    let mut skipped = view.reachable();
+    skipped.retain(|node| *node != asking);
+    view.scan(move |view| view.page(&skipped, 0, OLD_PAGE_BYTES).parts)
+        .await
+}
+
+impl View {
+    /// Saves all counts in the data directory `data`. Blocks on file I/O.
+    pub(crate) fn save(&self, data: &DataDir) {
+        let snapshot = self.snapshot(Reader::Successor, 0, usize::MAX);
+        if serde_json::to_vec(&snapshot).is_ok_and(|json| FILE.save(data, &json)) {
+            let _ = std::fs::remove_file(data.path().join(OLD_FILE.0));
+        }
+    }
+
+    /// Continues with the counts that a former process of this node has saved in the data directory
+    /// `data`. Blocks on file I/O.
+    pub(crate) fn load(&self, data: &DataDir) {
+        OLD_FILE.load(data, |part| {
+            let now = Timestamp::now();
+            Ok(self
+                .limiter
+                .restore(Process::LOCAL, Process::LOCAL, part, now)?)
+        });
+
+        if let Some(snapshot) = FILE.load_json::<Option<Snapshot>>(data) {
+            // This process may not know its id yet. It only has to differ from the former ones.
+            let me = NodeProcess {
+                node: snapshot.process.node,
+                at_ms: snapshot.process.at_ms.saturating_add(1),
+            };
+            self.merge_as(me, snapshot);
+        }
+    }
+
+    /// Merges a page from a peer.
+    pub(crate) fn merge(&self, snapshot: Snapshot) {
+        self.merge_as(self.process(), snapshot);
+    }
+
+    /// Merges the answer to [`GetWindows`].
+    pub(crate) fn merge_windows(&self, parts: Parts) {
+        self.merge_parts(self.process(), parts);
+    }
+
+    fn merge_as(&self, me: NodeProcess, snapshot: Snapshot) {
+        self.merge_parts(me, snapshot.parts);
+        for (key, policy, limit, by) in snapshot.names {
+            let limit = Arc::new(LimitName { policy, limit });
+            self.limiter.set_name(key, KeyName { limit, by });
+        }
+    }
+
+    /// Skips the parts that are malformed.
+    fn merge_parts(&self, me: NodeProcess, parts: Parts) {
+        for (owner, text) in parts {
+            let part = STANDARD.decode(text).unwrap_or_default();
+            let now = Timestamp::now();
+            let restored = self
+                .limiter
+                .restore(to_process(owner), to_process(me), &part, now);
+            if let Err(error) = restored {
+                tracing::warn!(node = %owner.node, %error, "the counts of a node are ignored");
+            }
+        }
+    }
+
+    pub(super) fn page(&self, skipped: &[NodeId], cursor: usize, bytes_max: usize) -> Snapshot {
+        let others = skipped.iter().filter(|node| **node != self.me());
+        let skipped: Vec<Node> = others.map(|node| Node::from_id(node.0)).collect();
+        self.snapshot(Reader::Peer(&skipped), cursor, bytes_max)
+    }
+
+    fn snapshot(&self, reader: Reader<'_>, cursor: usize, bytes_max: usize) -> Snapshot {
+        let snapshot = self
+            .limiter
+            .snapshot(reader, cursor, bytes_max, Timestamp::now());
+        let parts = snapshot.parts.into_iter();
+        let parts = parts.map(|(owner, part)| (self.to_node_process(owner), STANDARD.encode(part)));
+        let names = snapshot
+            .names
+            .into_iter()
+            .map(|(key, KeyName { limit, by })| {
+                (key, limit.policy.clone(), limit.limit.clone(), by)
+            });
+        Snapshot {
+            process: self.process(),
+            pushes: snapshot.pushes,
+            next: snapshot.next,
+            parts: parts.collect(),
+            names: names.collect(),
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! Fetches snapshots of counts from the other members: at a start, after a large gap in a peer's
+//! pushes, and when a peer returns (docs/adr/0015).
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::{Duration, Instant},
+};
+
+use base::backoff::Backoff;
+use futures::future::join_all;
+use journal::DataDir;
+use limits::Process;
+use model::NodeId;
+use tokio::{sync::watch, time::sleep};
+
+use crate::cluster::{
+    clocks::Clocks,
+    counters::{
+        PendingLag,
+        snapshots::{GetSnapshot, GetWindows},
+        to_process,
+    },
+    member::Member,
+    questions::{self, BoxError},
+};
+
+/// Time limit for a member to begin its answer.
+const TIMEOUT: Duration = Duration::from_secs(10);
+const BACKOFF: Backoff = Backoff {
+    base: Duration::from_millis(250),
+    max: Duration::from_secs(30),
+};
+/// A fetch can fill a slow link, so that the peer seems to leave and to return. Its returns are
+/// ignored for this many times the duration of a fetch. Lost pushes are still repaired.
+const QUIET_FACTOR: u32 = 10;
+
+/// Catches up now, and starts again after each correction (step) of this process's clock. With the
+/// wrong time, valid counts may have been discarded as expired.
+pub(crate) async fn run(member: Arc<Member>, data: DataDir, mut clocks: watch::Receiver<Clocks>) {
+    if clocks.wait_for(|clocks| clocks.is_compared).await.is_err() {
+        return;
+    }
+
+    // If the clock was wrong at the start, load the stored counts again. This is not repeated after
+    // later steps, which would make the file look younger than it is.
+    if clocks.borrow().steps > 0 {
+        let view = member.limits.clone();
+        let _ = view.scan(move |view| view.load(&data)).await;
+    }
+
+    loop {
+        let steps = clocks.borrow().steps;
+        let mut fetcher = Fetcher {
+            member: &member,
+            fetched: BTreeMap::new(),
+            unheard: BTreeSet::new(),
+        };
+        let fetching = async {
+            fetcher.fetch_from_all().await;
+            fetcher.follow_lags().await;
+        };
+        let stepped = async {
+            clocks
+                .wait_for(|clocks| clocks.steps != steps)
+                .await
+                .is_ok()
+        };
+        tokio::select! {
+            () = fetching => {}
+            has_stepped = stepped => if !has_stepped { return },
+        }
+    }
+}
+
+/// A snapshot that this node has merged.
+struct Fetched {
+    /// `None` for a node of version 0.3.0.
+    process: Option<Process>,
+    /// See [`limits::Snapshot::pushes`].
+    pushes: u64,
+    /// See [`QUIET_FACTOR`].
+    quiet_until: Instant,
+}
+
+impl Fetched {
+    /// True if the lag needs no further snapshot.
+    fn covers(&self, lag: &PendingLag) -> bool {
+        self.process == Some(lag.process)
+            && lag.pushes <= self.pushes
+            && lag.returned_at.is_none_or(|at| at < self.quiet_until)
+    }
+}
+
+struct Fetcher<'m> {
+    member: &'m Member,
+    /// The last snapshot of each peer.
+    fetched: BTreeMap<NodeId, Fetched>,
+    /// The members that may still know counts of this node's former processes.
+    unheard: BTreeSet<NodeId>,
+}
+
+impl Fetcher<'_> {
+    /// Asks all members until one has answered.
+    async fn fetch_from_all(&mut self) {
+        let me = self.member.identity.node_id;
+        for attempt in 0..u32::MAX {
+            // Members that this node remembers as stopped may be running again.
+            let cluster = self.member.consensus.cluster().borrow().clone();
+            let others: Vec<NodeId> = cluster
+                .nodes
+                .keys()
+                .copied()
+                .filter(|id| *id != me)
+                .collect();
+            self.unheard = others.iter().copied().collect();
+
+            let answered = self.fetch_each(&others, &others).await;
+            if let Some(first) = answered.first()
+                && !self.unheard.is_empty()
+            {
+                // The counts of the silent members were skipped too.
+                self.fetch_each(&[*first], &answered).await;
+            }
+            if others.is_empty() || !answered.is_empty() {
+                break;
+            }
+
+            tokio::select! {
+                () = sleep(BACKOFF.jittered_delay(attempt)) => {}
+                () = self.member.limits.until_lag() => {}
+            }
+        }
+        self.member.limits.has_caught_up.store(true, Relaxed);
+    }
+
+    /// Fetches a snapshot whenever this node has missed counts of a peer. Never returns.
+    async fn follow_lags(&mut self) {
+        let view = &self.member.limits;
+        // The nodes that have not answered at the start may lack a lag, because they were heard.
+        let mut needed = self.unheard.clone();
+        let mut failures = 0;
+        loop {
+            for (node, lag) in view.take_lags() {
+                if !self
+                    .fetched
+                    .get(&node)
+                    .is_some_and(|last| last.covers(&lag))
+                {
+                    self.fetched.remove(&node);
+                    needed.insert(node);
+                }
+            }
+            // An unreachable peer causes a new lag when it returns.
+            let reachable = view.reachable();
+            needed.retain(|node| reachable.contains(node));
+            if needed.is_empty() {
+                failures = 0;
+                view.until_lag().await;
+                continue;
+            }
+
+            let nodes = Vec::from_iter(needed.iter().copied());
+            for node in self.fetch_each(&nodes, &reachable).await {
+                needed.remove(&node);
+            }
+            if !needed.is_empty() {
+                tokio::select! {
+                    () = sleep(BACKOFF.jittered_delay(failures)) => failures += 1,
+                    () = view.until_lag() => {}
+                }
+            }
+        }
+    }
+
+    /// Asks these nodes once, and returns those that have answered. Each leaves out the counts of
+    /// the other `skipped` nodes.
+    async fn fetch_each(&mut self, nodes: &[NodeId], skipped: &[NodeId]) -> Vec<NodeId> {
+        let me = self.member.identity.node_id;
+        let fetches = nodes.iter().map(|node| {
+            let mut skipped = skipped.to_vec();
+            if !self.unheard.contains(node) {
+                skipped.push(me);
+            }
+            fetch(self.member, *node, skipped)
+        });
+        let results = join_all(fetches).await;
+
+        let mut answered = Vec::new();
+        for (&node, result) in nodes.iter().zip(results) {
+            match result {
+                Ok(fetched) => {
+                    self.fetched.insert(node, fetched);
+                    self.unheard.remove(&node);
+                    answered.push(node);
+                }
+                Err(error) => tracing::debug!(%node, %error, "a member has sent no counts"),
+            }
+        }
+        answered
+    }
+}
+
+/// Fetches and merges all pages of a node's snapshot.
+async fn fetch(member: &Member, node: NodeId, skipped: Vec<NodeId>) -> Result<Fetched, BoxError> {
+    let started_at = Instant::now();
+    let mut question = GetSnapshot { skipped, cursor: 0 };
+    let mut first_page = None;
+    loop {
+        let view = member.limits.clone();
+        let page = match member.ask_one(node, &question, TIMEOUT).await {
+            Err(error) if error.to_string().contains(questions::UNKNOWN) => {
+                let question = GetWindows(member.identity.node_id);
+                let parts = member.ask_one(node, &question, TIMEOUT).await?;
+                view.scan(move |view| view.merge_windows(parts)).await?;
+                break;
+            }
+            page => page?,
+        };
+
+        let (process, _) = *first_page.get_or_insert((page.process, page.pushes));
+        if process != page.process {
+            return Err("the node has restarted meanwhile".into());
+        }
+        let next = page.next;
+        view.scan(move |view| view.merge(page)).await?;
+        match next {
+            Some(cursor) if cursor > question.cursor => question.cursor = cursor,
+            _ => break,
+        }
+    }
+
+    tracing::debug!(%node, took = ?started_at.elapsed(), "fetched the counts of a member");
+    Ok(Fetched {
+        process: first_page.map(|(process, _)| to_process(process)),
+        pushes: first_page.map_or(0, |(_, pushes)| pushes),
+        quiet_until: Instant::now() + started_at.elapsed() * QUIET_FACTOR,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use model::usage::NodeProcess;
+
+    use super::*;
+
+    #[test]
+    fn a_snapshot_is_fetched_again_only_for_new_losses_late_returns_and_new_processes() {
+        let process = |at_ms| {
+            let node = NodeId(2);
+            to_process(NodeProcess { node, at_ms })
+        };
+        let now = Instant::now();
+        let fetched = Fetched {
+            process: Some(process(1)),
+            pushes: 100,
+            quiet_until: now + TIMEOUT,
+        };
+        for (at_ms, returned_at, pushes, is_covered) in [
+            (1, Some(now), 100, true),
+            (1, None, 101, false),
+            (1, Some(now + TIMEOUT), 0, false),
+            (2, Some(now), 0, false),
+        ] {
+            let lag = PendingLag {
+                process: process(at_ms),
+                returned_at,
+                pushes,
+            };
+            assert_eq!(fetched.covers(&lag), is_covered, "{lag:?}");
+        }
+    }
+}
