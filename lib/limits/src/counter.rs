@@ -6,6 +6,7 @@
 //!
 //! The log also has the entries of other nodes. Each node *pushes* its own entries to its peers.
 
+mod debt;
 mod holds;
 mod pushes;
 
@@ -14,7 +15,7 @@ use std::{sync::Arc, time::Duration};
 use base::clock::micros;
 use base::random::{mix_bits, scaled};
 
-use self::pushes::PushState;
+use self::{debt::Debt, pushes::PushState};
 pub(crate) use self::{
     holds::HoldSize,
     pushes::{PAUSE, Priority, Watch},
@@ -36,6 +37,8 @@ const FLOODED_FOR: Duration = Duration::from_millis(20);
 const CONTENDED_FOR: Duration = Duration::from_secs(1);
 /// The jitter of a flooded key is at most this fraction of the window.
 const JITTER_DIVISOR: u32 = 50;
+/// The wait for a quota that only open requests fill. They may be refunded at any moment.
+const HOLD_RETRY_AFTER: Duration = Duration::from_secs(5);
 /// The maximum time for which a thread is suspended after it has read the clock. An entry that is
 /// further in the future means that the clock was set back.
 const CLOCK_LAG_MAX: Duration = Duration::from_secs(10);
@@ -50,6 +53,15 @@ pub struct Decision {
     pub refill_after: Option<Duration>,
     /// True if the key has no name yet: see [`Limiter::set_name`](crate::Limiter::set_name).
     pub needs_name: bool,
+}
+
+/// Why a cost does not fit into a limit now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Shortage {
+    /// How much of the limit is left, as far as this node knows.
+    pub remaining: u32,
+    /// The time after which a retry can succeed, if no other request comes first.
+    pub wait: Duration,
 }
 
 /// An admitted request.
@@ -130,6 +142,7 @@ struct Overload {
     excess_max: u64,
     /// When this node began to measure `excess_max`.
     excess_since: Timestamp,
+    debt: Debt,
 }
 
 impl Counter {
@@ -157,6 +170,8 @@ impl Counter {
             if rule.scope() == Scope::Node {
                 self.log.retain(Entry::is_local);
             }
+            self.cancel_debt();
+            self.forgive_excess(context.now);
         }
 
         let newest = self.log.entries().last();
@@ -171,8 +186,21 @@ impl Counter {
         self.expire(context.now - self.jitter(key, context));
     }
 
-    /// Removes the entries that are at least one window old.
+    /// Removes the entries that are at least one window old. Their excess becomes a [`debt`].
     pub(crate) fn expire(&mut self, now: Timestamp) {
+        if let Some(window) = self.rule.window() {
+            self.update_debt(window, now);
+            self.remove_expired(now);
+        }
+    }
+
+    /// Removes the merged entries that have expired already. They create no debt, because a report
+    /// may be repeated.
+    pub(crate) fn discard_late(&mut self, key: Key, context: Context) {
+        self.remove_expired(context.now - self.jitter(key, context));
+    }
+
+    fn remove_expired(&mut self, now: Timestamp) {
         let Some(window) = self.rule.window() else {
             return;
         };
@@ -215,15 +243,23 @@ impl Counter {
         }
     }
 
+    /// Returns the sum of the known costs. A debt takes the whole limit.
+    pub(crate) fn used(&self) -> u64 {
+        match self.debt_until() {
+            Some(_) => self.log.used().max(self.rule.limit().into()),
+            None => self.log.used(),
+        }
+    }
+
     /// Returns how much of the limit the known requests leave.
     pub(crate) fn remaining(&self) -> u32 {
-        let used = u32::try_from(self.log.used()).unwrap_or(u32::MAX);
+        let used = u32::try_from(self.used()).unwrap_or(u32::MAX);
         self.rule.limit().saturating_sub(used)
     }
 
     /// True if the known requests leave room for this cost.
     pub(crate) fn fits(&self, cost: u32) -> bool {
-        self.log.used() + u64::from(cost) <= self.rule.limit().into()
+        self.used() + u64::from(cost) <= self.rule.limit().into()
     }
 
     /// Admits or refuses a request by the entries that this node knows, without asking the peers.
@@ -260,7 +296,41 @@ impl Counter {
         let overload = self.overload.get_or_insert_default();
         overload.refused = overload.refused.wrapping_add(request.cost);
 
-        let wait = self.time_until_room_for(request.cost, context.now);
+        Decision {
+            admission: None,
+            refill_after: self.retry_after(request.cost, context),
+            needs_name: self.name.is_none(),
+        }
+    }
+
+    /// Returns what a client must know about a cost that does not fit, or `None` if it fits.
+    pub(crate) fn shortage(&self, cost: u32, context: Context) -> Option<Shortage> {
+        if self.fits(cost) {
+            return None;
+        }
+
+        let charged = || self.log.sum(|entry| !entry.is_hold()) + u64::from(cost);
+        let wait = match self.rule.period() {
+            Some(period) if charged() > self.rule.limit().into() => {
+                period.ends_at().since(context.clock)
+            }
+            Some(period) => period.ends_at().since(context.clock).min(HOLD_RETRY_AFTER),
+            None => self.retry_after(cost, context).unwrap_or_default(),
+        };
+        let remaining = self.remaining();
+        Some(Shortage { remaining, wait })
+    }
+
+    /// Returns the time until a refused cost fits, or `None` if the rule has no window.
+    fn retry_after(&self, cost: u32, context: Context) -> Option<Duration> {
+        let wait = self.time_until_room_for(cost, context.now)?;
+        let debt_until = if self.exceeds_limit(self.log.used()) {
+            self.debt_after(self.rule.window()?, |_| true)
+        } else {
+            self.debt_until()
+        };
+        let debt = debt_until.unwrap_or_default().since(context.now);
+
         // While the key is flooded, the jitter delays the expiry of entries. So the client must
         // wait at least until the key no longer counts as flooded.
         let wait_min = if self.nodes(context) > 1 {
@@ -268,17 +338,16 @@ impl Counter {
         } else {
             Duration::ZERO
         };
-        Decision {
-            admission: None,
-            refill_after: wait.map(|wait| wait.max(wait_min)),
-            needs_name: self.name.is_none(),
-        }
+        Some(wait.max(debt).max(wait_min))
     }
 
     /// Returns the time until enough entries have expired, or `None` if the rule has no window.
     fn time_until_room_for(&self, cost: u32, now: Timestamp) -> Option<Duration> {
         let window = self.rule.window()?;
         let mut used = self.log.used();
+        if used + u64::from(cost) <= self.rule.limit().into() {
+            return Some(Duration::ZERO);
+        }
         for entry in self.log.entries() {
             used -= u64::from(entry.cost);
             if used + u64::from(cost) <= self.rule.limit().into() {
@@ -387,7 +456,7 @@ impl Counter {
         self.log.merge(entry);
         // The growth is negative after a refund.
         let growth = self.log.used().wrapping_sub(used_before).cast_signed();
-        self.push.record_change(entry.at, growth);
+        self.push.record_change(entry.at, growth, self.rule.limit());
     }
 
     /// Removes all counts.
@@ -451,7 +520,7 @@ impl Counter {
     pub(crate) fn is_idle(&self, context: Context) -> bool {
         let is_unused = match self.rule.span() {
             Span::Period(period) => period.is_over(context.clock),
-            Span::Window { .. } | Span::InFlight(_) => self.log.used() == 0,
+            Span::Window { .. } | Span::InFlight(_) => self.used() == 0,
         };
         is_unused && self.push.queued.is_none()
     }

@@ -33,7 +33,7 @@ mod usage;
 mod wire;
 
 pub use base::clock::Timestamp;
-pub use counter::{Admission, Decision, KeyName, LimitName, Receipt};
+pub use counter::{Admission, Decision, KeyName, LimitName, Receipt, Shortage};
 pub use gradient::{Bounds, Gradient};
 pub use limiter::{Limiter, Settings, Waiter};
 pub use node::{Node, Process};

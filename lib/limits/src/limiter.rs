@@ -25,8 +25,8 @@ use std::{
 use parking_lot::{Mutex, RwLock};
 
 use crate::{
-    Decision, Evictions, Key, KeyName, Node, Process, Receipt, Request, Rule, Scope, Timestamp,
-    UsageStore,
+    Decision, Evictions, Key, KeyName, Node, Process, Receipt, Request, Rule, Scope, Shortage,
+    Timestamp, UsageStore,
     counter::{Context, Counter, HoldSize, PAUSE, Priority, Watch},
     log::Kind,
     table::{self, Table},
@@ -64,6 +64,14 @@ pub(crate) struct WaitingRequest {
     pub(crate) request: Request,
     pub(crate) arrived_at: Timestamp,
     pub(crate) waiter: Box<dyn Waiter>,
+}
+
+/// How a record has arrived.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Datagram,
+    /// The record does not show under which rule its entries were admitted.
+    Snapshot,
 }
 
 /// The effect of a record on the usage of its key.
@@ -212,6 +220,14 @@ impl Limiter {
         })
     }
 
+    /// Returns why a request would be refused now, or `None` if it fits. Counts nothing.
+    pub fn shortage(&self, request: Request, now: Timestamp) -> Option<Shortage> {
+        let context = self.context(now);
+        self.update_refreshed(request, context, |counter| {
+            counter.shortage(request.cost, context)
+        })
+    }
+
     /// Replaces the cost of an admitted request by its final cost, even if that exceeds the limit.
     /// An additional cost counts from `now`. A request from before a reset gets no refund.
     pub fn settle(&self, receipt: Receipt, cost: u32, now: Timestamp) {
@@ -304,6 +320,7 @@ impl Limiter {
         from: Process,
         record: &Record,
         sent_at: Timestamp,
+        origin: Origin,
         context: Context,
     ) -> MergeEffect {
         let mut entries = record.entries(from, sent_at, context);
@@ -342,8 +359,10 @@ impl Limiter {
             for entry in entries {
                 counter.log.merge(entry);
             }
-            // The merged entries may have expired already, and must then not count as growth.
-            counter.refresh(record.key, record.rule, context);
+            counter.discard_late(record.key, context);
+            if origin == Origin::Snapshot && counter.log.used() > used_before {
+                counter.forgive_excess(context.now);
+            }
 
             let growth = counter.log.used().saturating_sub(used_before);
             MergeEffect {

@@ -22,6 +22,7 @@ use self::{
 use crate::{
     Key, Limiter, Malformed, Node, Process, Timestamp,
     counter::{Context, PAUSE, Priority, Watch},
+    limiter::Origin,
     wire::{ENTRIES_MAX, Message, Push, RECORDS_BYTES_MAX, Record},
 };
 
@@ -256,7 +257,9 @@ impl Pusher {
     /// Merges a peer's record into the limiter, and updates the statistics.
     fn merge(&mut self, from: Process, record: &Record, sent_at: Timestamp, context: Context) {
         self.totals.received += 1;
-        let merged = self.limiter.merge(from, record, sent_at, context);
+        let merged = self
+            .limiter
+            .merge(from, record, sent_at, Origin::Datagram, context);
         // The statistics leave out concurrency limits.
         if !record.rule.is_in_flight() {
             self.totals.admitted += merged.growth;
@@ -361,11 +364,13 @@ impl Pusher {
         if !counter.rule().is_in_flight() {
             self.totals.admitted += u64::from(counter.push.unpushed_cost());
         }
-        let unpushed = counter.take_unpushed();
-        unpushed
+        let records = counter
+            .unpushed()
             .chunks(ENTRIES_MAX)
             .map(|entries| Record::new(key, counter, entries, context))
-            .collect()
+            .collect();
+        counter.mark_pushed();
+        records
     }
 
     /// Puts a numbered push for all peers into the outbox, and keeps a copy for retransmission.

@@ -93,6 +93,12 @@ impl PolicyId {
             .fold(1, |digest, byte| mix_bits(digest ^ u64::from(byte)));
         Self((digest >> 32) as u32)
     }
+
+    /// Returns the id of the same policy with `shadow`. So the end of `shadow` changes the rule on
+    /// all nodes, which cancels the debts.
+    pub fn in_shadow(self) -> Self {
+        Self(!self.0)
+    }
 }
 
 impl Rule {
@@ -128,6 +134,14 @@ impl Rule {
     pub fn for_period(self, period: Period) -> Self {
         Self {
             span: Span::Period(period),
+            ..self
+        }
+    }
+
+    /// Returns the same rule with at least this limit.
+    pub(crate) fn raised_to(self, limit: u32) -> Self {
+        Self {
+            limit: self.limit.max(limit),
             ..self
         }
     }

@@ -10,6 +10,7 @@ use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 use crate::{
     Key, KeyName, Limiter, Malformed, Node, Process, Scope, Timestamp,
     counter::{Context, Counter, Priority, Watch},
+    limiter::Origin,
     log::Entry,
     wire::{self, ENTRIES_MAX, Record},
 };
@@ -139,7 +140,7 @@ impl Limiter {
             // A quota has a count for each process. Other entries pass to the next process.
             let is_local = owner == me || (owner.node == me.node && record.rule.period().is_none());
             let from = if is_local { Process::LOCAL } else { owner };
-            self.merge(from, &record, taken_at, context);
+            self.merge(from, &record, taken_at, Origin::Snapshot, context);
         }
         Ok(())
     }

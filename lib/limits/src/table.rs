@@ -161,7 +161,7 @@ impl Shard {
                 // The peers must hear of a refund before its key is evicted.
                 u64::MAX
             } else {
-                counter.log.used().saturating_mul(1_000_000) / u64::from(counter.rule().limit())
+                counter.used().saturating_mul(1_000_000) / u64::from(counter.rule().limit())
             };
             let newest = counter.log.entries().last();
             candidates.push(Candidate {

@@ -11,7 +11,7 @@ pub struct Usage {
     pub key: Key,
     /// The limit.
     pub rule: Rule,
-    /// The sum of the costs that count now, on all nodes.
+    /// The sum of the costs that count now, on all nodes. With a debt, it is at least the limit.
     pub used: u64,
     /// The sum of the costs that this node has refused since the key entered its table. Wraps
     /// around.
@@ -25,7 +25,7 @@ impl Usage {
         Self {
             key,
             rule: counter.rule(),
-            used: counter.log.used(),
+            used: counter.used(),
             refused: counter.refused(),
             resets: counter.resets,
         }
@@ -53,7 +53,7 @@ impl Limiter {
             let mut shard = shard.lock();
             for (key, counter) in &mut shard.counters {
                 counter.expire(context.now);
-                if counter.log.used() > 0 || counter.is_contended(context.now) {
+                if counter.used() > 0 || counter.is_contended(context.now) {
                     visit(Usage::new(*key, counter), counter.name.as_ref());
                 }
             }

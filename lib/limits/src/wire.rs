@@ -118,7 +118,7 @@ impl Record {
         };
         Self {
             key,
-            rule: counter.rule(),
+            rule: counter.rule().raised_to(counter.push.limit),
             resets: counter.resets,
             entries: entries.iter().map(to_sent).collect(),
         }

@@ -50,10 +50,10 @@ fn describe_evictions(
         return None;
     }
 
-    let policy = config
-        .policies
-        .keys()
-        .find(|name| PolicyId::from_name(name.as_str()) == evictions.policy);
+    let policy = config.policies.keys().find(|name| {
+        let id = PolicyId::from_name(name.as_str());
+        [id, id.in_shadow()].contains(&evictions.policy)
+    });
     let owner = match policy {
         Some(name) => format!("policy {name}"),
         None => "the policy with the most keys".to_owned(),

@@ -24,7 +24,7 @@ use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use base::clock::Timestamp;
 use http::HeaderValue;
-use limits::{Decision, Key, KeyName, LimitName, Request, Rule};
+use limits::{Decision, Key, KeyName, LimitName, Request, Rule, Shortage};
 use model::{Code, Name, usage::period_key};
 use policy::{
     BodyUse, BuildContext, BuildResult, Declaration, Exchange, Isolation, Policy, PolicyType,
@@ -57,8 +57,7 @@ pub(crate) struct RateLimit {
     by: Box<[Property]>,
     /// The group that this policy variant is for, if the variant has separate counters.
     group: Option<Name>,
-    /// Longest window first. If a request exceeds several limits, the response describes the
-    /// limit that lasts longest.
+    /// Longest window first.
     limits: Box<[Limit]>,
     cost: Cost,
     /// The form in which `by` and `cost` need the request body.
@@ -288,24 +287,47 @@ impl RateLimit {
         exchange.hooks.add_header(fields::RATELIMIT, remaining);
     }
 
+    /// Returns the limit for which a refused request must wait longest. `refusing` has made the
+    /// `decision`. The request must hold nothing in other limits.
+    fn strictest<'p>(
+        &'p self,
+        (partition, cost): (&Partition, u32),
+        refusing: &'p Limit,
+        decision: &Decision,
+        exchange: &Exchange<'_>,
+    ) -> (&'p Limit, Shortage) {
+        let now = crate::decision_time(exchange);
+        let shortages = self.limits.iter().rev().filter_map(|limit| {
+            let request = limit.request(partition, cost, now);
+            Some((limit, exchange.rates.limiter().shortage(request, now)?))
+        });
+
+        // The cost fits if another request has just been refunded.
+        let wait = decision.refill_after.unwrap_or(Duration::from_secs(1));
+        let ended = (refusing, Shortage { remaining: 0, wait });
+        shortages
+            .max_by_key(|(_, shortage)| shortage.wait)
+            .unwrap_or(ended)
+    }
+
     /// Creates the response for a request that exceeds `limit`.
     fn refusal(
         &self,
         partition: &Partition,
         limit: &Limit,
-        retry_after: Duration,
+        shortage: Shortage,
         detail: impl Into<Cow<'static, str>>,
     ) -> Refusal {
         let mut refusal = Refusal::new(Code::Exhausted, reasons::RATE_LIMITED, detail);
 
         let headers = &mut refusal.headers;
-        let retry_after_s = fields::whole_seconds(retry_after);
+        let retry_after_s = fields::whole_seconds(shortage.wait);
         headers.push((http::header::RETRY_AFTER, HeaderValue::from(retry_after_s)));
         if let Some(policy_header) = &self.policy_header {
             if let Some(value) = policy_header.value(partition) {
                 headers.push((fields::RATELIMIT_POLICY, value));
             }
-            if let Some(value) = fields::exhausted(limit, retry_after) {
+            if let Some(value) = fields::exceeded(limit, shortage) {
                 headers.push((fields::RATELIMIT, value));
             }
         }

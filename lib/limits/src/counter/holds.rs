@@ -84,7 +84,8 @@ impl Counter {
 
     /// True if a cost fits once the peers have released their holds.
     pub(crate) fn fits_without_peer_holds(&self, cost: u32) -> bool {
-        self.certain_usage() + u64::from(cost) <= self.rule.limit().into()
+        self.debt_until().is_none()
+            && self.certain_usage() + u64::from(cost) <= self.rule.limit().into()
     }
 
     /// Returns the usage without the holds of peers, which may have ended.

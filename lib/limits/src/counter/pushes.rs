@@ -44,6 +44,9 @@ pub(crate) enum Priority {
 pub(crate) struct PushState {
     /// This node's new costs, less its refunds.
     growth: i32,
+    /// The highest limit under which they were admitted. A peer would otherwise take them for an
+    /// excess after the limit is lowered.
+    pub(crate) limit: u32,
     /// The time of this node's oldest changed entry, or [`Timestamp::NEVER`] if none has changed.
     changed_since: Timestamp,
     /// True if this node had holds at the last push.
@@ -62,6 +65,7 @@ impl PushState {
     pub(super) fn new() -> Self {
         Self {
             growth: 0,
+            limit: 0,
             changed_since: Timestamp::NEVER,
             peers_know_holds: false,
             have_holds_ended: false,
@@ -82,7 +86,8 @@ impl PushState {
     }
 
     /// Notes that this node's entry with the time `at` has grown or shrunk.
-    pub(super) fn record_change(&mut self, at: Timestamp, growth: i64) {
+    pub(super) fn record_change(&mut self, at: Timestamp, growth: i64, limit: u32) {
+        self.limit = self.limit.max(limit);
         let sum = i64::from(self.growth) + growth;
         self.growth = i32::try_from(sum).unwrap_or(if sum < 0 { i32::MIN } else { i32::MAX });
         self.changed_since = self.changed_since.min(at);
@@ -155,24 +160,24 @@ impl Counter {
             && self.rule.window().is_none_or(|window| window > PAUSE)
     }
 
-    /// Returns this node's entries that the peers lack, and marks them as pushed.
-    pub(crate) fn take_unpushed(&mut self) -> Vec<Entry> {
-        let entries = self
-            .log
+    /// Returns this node's entries that the peers lack.
+    pub(crate) fn unpushed(&self) -> Vec<Entry> {
+        self.log
             .entries()
             .iter()
             .rev()
             .take_while(|entry| entry.at >= self.push.changed_since)
             .filter(|entry| entry.is_local())
             .copied()
-            .collect();
+            .collect()
+    }
 
+    pub(crate) fn mark_pushed(&mut self) {
         self.push = PushState {
             was_pushed: true,
             watch: self.push.watch,
             peers_know_holds: self.has_local_holds(),
             ..PushState::new()
         };
-        entries
     }
 }

@@ -5,6 +5,7 @@
 mod clocks;
 mod cluster;
 mod datagrams;
+mod debts;
 mod eviction;
 mod holds;
 mod refunds;

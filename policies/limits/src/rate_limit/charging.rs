@@ -118,7 +118,6 @@ impl ChargingLimit {
         let policy = &*self.policy;
         let limit = &policy.limits[progress.next_limit()];
         policy.name_key(limit, request.key, &decision, exchange);
-        let refill_after = refill_after(request, &decision, decision_time(exchange));
 
         let Some(admission) = decision.admission else {
             progress.charges.refund(exchange.rates);
@@ -127,9 +126,12 @@ impl ChargingLimit {
             if matches!(policy.cost, Cost::Response(_)) {
                 exchange.hooks.on_response(progress.charges);
             }
-            return Err(policy.refusal(&progress.partition, limit, refill_after, ""));
+            let claim = (&progress.partition, progress.cost);
+            let (limit, shortage) = policy.strictest(claim, limit, &decision, exchange);
+            return Err(policy.refusal(&progress.partition, limit, shortage, ""));
         };
 
+        let refill_after = refill_after(request, &decision, decision_time(exchange));
         progress.charges.add(admission.receipt);
         progress
             .limit_header

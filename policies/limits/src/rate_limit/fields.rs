@@ -15,6 +15,7 @@
 use std::time::Duration;
 
 use http::{HeaderName, HeaderValue};
+use limits::Shortage;
 use policy::{ProblemType, message::header_map::transient_value};
 use smallvec::SmallVec;
 
@@ -80,10 +81,10 @@ impl PolicyHeader {
     }
 }
 
-/// Returns the value of `RateLimit` for a limit that is used up.
-pub(super) fn exhausted(limit: &Limit, refill_after: Duration) -> Option<HeaderValue> {
+/// Returns the value of `RateLimit` for a limit that has refused the request.
+pub(super) fn exceeded(limit: &Limit, shortage: Shortage) -> Option<HeaderValue> {
     let mut header = LimitHeader::new();
-    header.add(limit, 0, refill_after);
+    header.add(limit, shortage.remaining, shortage.wait);
     header.finish()
 }
 

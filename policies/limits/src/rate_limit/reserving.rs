@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use http::{HeaderValue, header::RETRY_AFTER};
-use limits::Request;
+use limits::{Decision, Request, Shortage};
 use policy::{BodyUse, Declaration, Exchange, Policy, Refusal, Verdict};
 
 use super::{
@@ -117,6 +117,7 @@ impl ReservingLimit {
             match reserve(exchange.rates.limiter(), request, now) {
                 // One refusal is enough. Dropping the other reservations refunds them.
                 Reserving::Decided(reserved) if reserved.reservation.is_none() => {
+                    drop((decided, waiting));
                     return self.decide(claim, vec![outcome(reserved)], exchange);
                 }
                 Reserving::Decided(reserved) => decided.push(outcome(reserved)),
@@ -130,7 +131,7 @@ impl ReservingLimit {
         let this = self.clone();
         Ok(Verdict::wait(async move {
             decided.extend(join_all(waiting).await);
-            // Restore the order of the limits, so that a refusal names the longest one.
+            // The header lists the limits in their order.
             decided.sort_by_key(|outcome| outcome.index);
             move |exchange: &mut Exchange<'_>| this.decide(claim, decided, exchange)
         }))
@@ -148,17 +149,37 @@ impl ReservingLimit {
         let mut reservations = Vec::with_capacity(decided.len());
         let now = crate::decision_time(exchange);
 
-        for outcome in decided {
-            let limit = &policy.limits[outcome.index];
-            let reserved = outcome.reserved;
-            policy.name_key(limit, outcome.request.key, &reserved.decision, exchange);
-            let refill_after = refill_after(outcome.request, &reserved.decision, now);
+        for Outcome {
+            index,
+            request,
+            reserved,
+        } in &decided
+        {
+            policy.name_key(
+                &policy.limits[*index],
+                request.key,
+                &reserved.decision,
+                exchange,
+            );
+        }
+        if let Some(refused) = decided.iter().find(|it| it.reserved.reservation.is_none()) {
+            let limit = &policy.limits[refused.index];
+            let decision = refused.reserved.decision;
+            drop(decided);
+            return self.refuse_exhausted(claim, limit, &decision, exchange);
+        }
 
-            let Some(admission) = reserved.decision.admission else {
-                return self.refuse_exhausted(claim, limit, refill_after, exchange);
-            };
+        for Outcome {
+            index,
+            request,
+            reserved,
+        } in decided
+        {
+            if let Some(admission) = reserved.decision.admission {
+                let refill_after = refill_after(request, &reserved.decision, now);
+                limit_header.add(&policy.limits[index], admission.remaining, refill_after);
+            }
             reservations.extend(reserved.reservation);
-            limit_header.add(limit, admission.remaining, refill_after);
         }
 
         policy.add_headers(&claim.partition, limit_header, exchange);
@@ -181,9 +202,11 @@ impl ReservingLimit {
              Send a smaller one, or ask for less output."
         );
 
-        let mut refusal = self
-            .policy
-            .refusal(&claim.partition, limit, Duration::ZERO, text);
+        let shortage = Shortage {
+            remaining: 0,
+            wait: Duration::ZERO,
+        };
+        let mut refusal = self.policy.refusal(&claim.partition, limit, shortage, text);
         // Waiting does not help.
         refusal
             .headers
@@ -196,7 +219,7 @@ impl ReservingLimit {
         &self,
         claim: Claim,
         limit: &Limit,
-        retry_after: Duration,
+        decision: &Decision,
         exchange: &mut Exchange<'_>,
     ) -> Result<Verdict, Refusal> {
         if claim.estimate.is_free {
@@ -212,12 +235,13 @@ impl ReservingLimit {
             ),
         };
 
-        let mut refusal = self
-            .policy
-            .refusal(&claim.partition, limit, retry_after, text);
+        let policy = &*self.policy;
+        let (limit, shortage) =
+            policy.strictest((&claim.partition, amount), limit, decision, exchange);
+        let mut refusal = policy.refusal(&claim.partition, limit, shortage, text);
         let mut headers = refusal.headers.iter_mut();
         if let Some((_, value)) = headers.find(|(name, _)| *name == RETRY_AFTER) {
-            *value = HeaderValue::from(whole_seconds(retry_after).min(RETRY_AFTER_S_MAX));
+            *value = HeaderValue::from(whole_seconds(shortage.wait).min(RETRY_AFTER_S_MAX));
         }
         self.refuse(exchange, claim.estimate, refusal)
     }

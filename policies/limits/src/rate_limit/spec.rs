@@ -256,10 +256,16 @@ impl<A> Spec<A> {
         }
         let mut limits = Vec::with_capacity(self.limits.len() + 1);
         if let Some(spec) = &self.limit {
-            limits.extend(compile_limit(spec, name, None, scope, &mut violations));
+            limits.extend(compile_limit(spec, context, None, scope, &mut violations));
         }
         for (key, spec) in &self.limits {
-            limits.extend(compile_limit(spec, name, Some(key), scope, &mut violations));
+            limits.extend(compile_limit(
+                spec,
+                context,
+                Some(key),
+                scope,
+                &mut violations,
+            ));
         }
 
         let counts_tokens = check_unit(&limits, context, &mut violations);
@@ -302,11 +308,12 @@ impl<A> Spec<A> {
 /// Compiles one limit of a policy. `key` is its name in `limits`, or `None` for the field `limit`.
 fn compile_limit(
     spec: &impl CompileLimit,
-    policy: &Name,
+    context: BuildContext<'_>,
     key: Option<&Name>,
     scope: Scope,
     violations: &mut Violations,
 ) -> Option<Limit> {
+    let policy = context.name;
     let name = LimitName {
         policy: policy.to_string(),
         limit: key.map(Name::to_string),
@@ -317,7 +324,10 @@ fn compile_limit(
         return None;
     };
 
-    let policy_id = PolicyId::from_name(policy.as_str());
+    let mut policy_id = PolicyId::from_name(policy.as_str());
+    if context.is_shadow {
+        policy_id = policy_id.in_shadow();
+    }
     let span = spec.span(amount, scope, policy_id, &path, violations)?;
     let label = match key {
         Some(key) => format!("{policy}/{key}"),

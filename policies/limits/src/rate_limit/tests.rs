@@ -157,6 +157,44 @@ fn requests_above_the_limit_are_refused_with_headers() {
 }
 
 #[test]
+fn a_refusal_has_the_longest_wait_of_all_limits() {
+    let mut node = Node::new();
+    let text = r#"{"type":"rate-limit","limits":{
+        "short":{"requests":2,"per":"6s"},"long":{"requests":3,"per":"8s"}}}"#;
+    let built = KIT.policy(text).unwrap();
+    assert_eq!(node.admits(&built, 1, |_| ()), 1);
+    node.now_us += 6_000_000;
+    assert_eq!(node.admits(&built, 2, |_| ()), 2);
+
+    let refused = node.run(&built, |_| ());
+    assert_eq!(refused.header("retry-after"), "6");
+    assert_eq!(refused.header("ratelimit"), r#""p/short";r=0;t=6"#);
+}
+
+#[test]
+fn a_refusal_shows_the_remainder_that_is_too_small() {
+    let node = Node::new();
+    let text = r#"{"type":"rate-limit","limit":{"requests":100,"per":"1m"},"cost":70}"#;
+    let built = KIT.policy(text).unwrap();
+    assert_eq!(node.admits(&built, 1, |_| ()), 1);
+    assert_eq!(
+        node.run(&built, |_| ()).header("ratelimit"),
+        r#""p";r=30;t=60"#
+    );
+}
+
+#[test]
+fn the_wait_for_a_quota_is_short_while_open_requests_may_be_refunded() {
+    let node = Node::new();
+    let text = r#"{"type":"quota","limit":{"requests":1,"per":"day"}}"#;
+    let built = KIT.policy(text).unwrap();
+    let open = node.run(&built, |_| ());
+    assert_eq!(node.run(&built, |_| ()).header("retry-after"), "5");
+    node.respond(open, &HeaderMap::new());
+    assert_eq!(node.run(&built, |_| ()).header("retry-after"), "86400");
+}
+
+#[test]
 fn the_longest_exceeded_limit_is_reported_and_the_others_are_not_charged() {
     let node = Node::new();
     let text = r#"{"type":"rate-limit","limits":{
@@ -673,6 +711,7 @@ fn a_quota_counts_by_calendar_period() {
         node.now_us + 2_415_600_000_000
     );
     assert_eq!(named.unwrap().limit.limit.as_deref(), Some("month"));
+    node.respond(first, &HeaderMap::new());
     assert_eq!(node.admits(&built, 5, |_| ()), 1);
 
     let refused = node.run(&built, |_| ());

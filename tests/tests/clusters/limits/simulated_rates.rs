@@ -137,6 +137,38 @@ fn bursts_and_floods_exceed_a_limit_by_a_bounded_amount() {
     }
 }
 
+/// Returns the mean usage of client 0 over 200 windows, as a multiple of the limit. The client sends
+/// a burst of its limit to each of `nodes` in every `interval`.
+fn mean_of_bursts(mut cluster: Cluster, call: Call, nodes: usize, interval: Duration) -> f64 {
+    let rule = call.request.rule;
+    let length = rule.window().expect("the rule is a rate limit") * 200;
+    while cluster.now() < length {
+        for node in 0..nodes {
+            for _ in 0..rule.limit() {
+                cluster.send(node, call);
+            }
+        }
+        cluster.run_for(interval);
+    }
+    let cost = call.hold.map_or(call.request.cost, |hold| hold.final_cost);
+    let served = cluster.count(key(0), Status::Served) as f64;
+    served * f64::from(cost) / f64::from(rule.limit() * 200)
+}
+
+#[test]
+fn a_client_cant_take_an_excess_in_every_window() {
+    let costly = Call::reservation(rate(100, 5 * SECOND), 1, 50, 1_500 * MILLISECOND);
+    let mean = mean_of_bursts(Cluster::new(Setup::new(3, 1)), costly, 1, 5 * SECOND);
+    assert!((0.9..=1.3).contains(&mean), "costs: {mean}");
+
+    for nodes in [3, 5] {
+        let cluster = Cluster::new(Setup::new(nodes, 1));
+        let call = Call::charge(per_second(100), 1);
+        let mean = mean_of_bursts(cluster, call, nodes, 1_100 * MILLISECOND);
+        assert!((0.8..=1.3).contains(&mean), "{nodes} nodes: {mean}");
+    }
+}
+
 #[test]
 fn each_side_of_a_partition_admits_the_limit_once() {
     for rule in [per_second(100), per_minute(100), quota(100)] {

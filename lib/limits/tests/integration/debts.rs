@@ -1,0 +1,110 @@
+//! The excess of a rate limit, which is carried into the next windows.
+
+use limits::{Reader, Request, Rule};
+
+use crate::cluster::*;
+
+/// Admits a request at node 0, whose response then reports a cost.
+fn spend(cluster: &mut Cluster, request: Request, cost: u32) {
+    let receipt = cluster.reserve(0, request).unwrap();
+    cluster.settle(0, receipt, cost);
+    cluster.sync();
+}
+
+#[test]
+fn an_excess_is_paid_back_on_all_nodes_and_the_wait_is_exact() {
+    for (cost, windows) in [(100, 1), (300, 3), (5_000, 50), (1_000_000, 101)] {
+        let mut cluster = Cluster::new(2);
+        let request = rate(100, MINUTE);
+        spend(&mut cluster, request, cost);
+        let wait = cluster.acquire(1, request).refill_after;
+        assert_eq!(wait, Some(MINUTE * windows), "{cost}");
+
+        cluster.advance(MINUTE * windows - SECOND);
+        for node in 0..2 {
+            assert_eq!(cluster.exhaust(node, request), 0, "{cost}");
+            assert_eq!(cluster.reserve(node, request), None, "{cost}");
+        }
+        cluster.advance(SECOND);
+        assert_eq!(cluster.exhaust(1, request), 100, "{cost}");
+    }
+}
+
+#[test]
+fn a_debt_lasts_for_at_most_a_day() {
+    let mut cluster = Cluster::new(1);
+    spend(&mut cluster, rate(100, HOUR), 10_000);
+    cluster.advance(25 * HOUR);
+    assert_eq!(cluster.exhaust(0, rate(100, HOUR)), 100);
+}
+
+#[test]
+fn a_refunded_excess_and_open_holds_create_no_debt() {
+    let mut cluster = Cluster::new(3);
+    let request = rate(10, MINUTE).with_cost(10);
+    cluster.admit(0, request);
+    let refunded = cluster.admit(1, request);
+    let _open = cluster.nodes[2].limiter.hold_alone(request, START);
+    cluster.sync();
+    cluster.refund(1, refunded);
+    cluster.run(MINUTE);
+    assert_eq!(cluster.exhaust(0, rate(10, MINUTE)), 10);
+}
+
+#[test]
+fn lowering_a_limit_creates_no_debt_on_any_node() {
+    let lowered = rate(10, MINUTE);
+    // The smaller cost is pushed only after the change.
+    for cost in [30, 900] {
+        let mut cluster = Cluster::new(3);
+        cluster.admit(0, rate(1_000, MINUTE).with_cost(cost));
+        cluster.sync();
+        assert_eq!(cluster.exhaust(0, lowered), 0);
+        cluster.run(10 * SECOND);
+        cluster.restart(2);
+        cluster.restore(2, &cluster.snapshot(0, Reader::Peer(&[])));
+
+        cluster.run(50 * SECOND);
+        for node in 0..3 {
+            assert_eq!(cluster.exhaust(node, lowered), 10, "{cost} at {node}");
+        }
+    }
+}
+
+#[test]
+fn the_end_of_shadow_and_a_reset_cancel_a_debt() {
+    let enforced = rate(100, MINUTE);
+    let policy = enforced.rule.policy().in_shadow();
+    let rule = Rule::new(100, enforced.rule.span(), policy).unwrap();
+    for ends_after in [SECOND, 2 * MINUTE] {
+        let mut cluster = Cluster::new(2);
+        spend(&mut cluster, Request { rule, ..enforced }, 5_000);
+        cluster.advance(ends_after);
+        cluster.used(1, KEY);
+        cluster.acquire(1, enforced.with_cost(101));
+        cluster.advance(MINUTE);
+        assert_eq!(cluster.exhaust(1, enforced), 100);
+    }
+
+    let mut cluster = Cluster::new(1);
+    spend(&mut cluster, enforced, 5_000);
+    cluster.advance(2 * MINUTE);
+    assert_eq!(cluster.used(0, KEY), 100);
+    cluster.set_store(0, &Store::new(1, &[]));
+    assert_eq!(cluster.exhaust(0, enforced), 100);
+}
+
+#[test]
+fn a_repeated_push_does_not_raise_a_debt() {
+    let mut cluster = Cluster::new(2);
+    let request = rate(100, MINUTE);
+    let receipt = cluster.admit(0, request);
+    cluster.settle(0, receipt, 200);
+    let packets = cluster.sync();
+    cluster.advance(MINUTE);
+    for _ in 0..2 {
+        cluster.deliver(&packets[0]);
+    }
+    cluster.advance(MINUTE);
+    assert_eq!(cluster.exhaust(1, request), 100);
+}
