@@ -82,7 +82,7 @@ pub struct Declaration {
     pub changed_parameters: Vec<String>,
     /// The parameters among `changed_parameters` that the policy sets.
     pub written_parameters: Vec<String>,
-    /// The parameters among `changed_parameters` that the policy adds beside the client's values.
+    /// The parameters among `changed_parameters` that the policy adds beside other values.
     pub added_parameters: Vec<String>,
     /// True if the policy can set, move or remove members of request bodies.
     pub changes_request_body: bool,

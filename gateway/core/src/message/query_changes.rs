@@ -99,10 +99,12 @@ impl CompiledQuery {
         names.filter(|name| self.removed.contains(name))
     }
 
-    /// Returns the names of the parameters that are added beside the client's values.
+    /// Returns the names of the parameters that are added beside other values.
     pub fn added(&self) -> impl Iterator<Item = &String> {
-        let names = self.added.iter().map(|(name, _)| name);
-        names.filter(|name| !self.removed.contains(name))
+        let names = || self.added.iter().map(|(name, _)| name);
+        names().filter(move |name| {
+            !self.removed.contains(name) || names().filter(|other| other == name).count() > 1
+        })
     }
 
     /// Returns the variables that the expressions read.
