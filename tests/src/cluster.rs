@@ -148,6 +148,16 @@ impl Cluster {
         Self::form_by(count, Some(Links::new(seed)), folders)
     }
 
+    /// Like [`Self::form_linked_in`], with nodes that run this `gwnode`.
+    pub fn form_linked_of(
+        program: PathBuf,
+        count: usize,
+        folders: Vec<PathBuf>,
+        seed: u64,
+    ) -> Self {
+        Self::empty(program, BTreeMap::new(), Some(Links::new(seed)), folders).grow(count)
+    }
+
     /// Forms a cluster of nodes that run this `gwnode` with these environment variables.
     pub fn form_of(program: PathBuf, environment: BTreeMap<String, String>, count: usize) -> Self {
         Self::empty(program, environment, None, Vec::new()).grow(count)

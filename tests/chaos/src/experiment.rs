@@ -87,13 +87,20 @@ pub struct Experiment {
 }
 
 impl Experiment {
-    /// Forms a cluster, starts all clients, and waits until writes succeed.
+    /// Forms a cluster of this release, starts all clients, and waits until writes succeed.
     ///
     /// # Errors
     /// Fails if `disks` is set and this machine can't mount simulated disks.
-    pub fn start(platform: Platform, nodes: usize, disks: bool, seed: u64) -> io::Result<Self> {
+    pub fn start(
+        platform: Platform,
+        build: String,
+        nodes: usize,
+        disks: bool,
+        seed: u64,
+    ) -> io::Result<Self> {
         let disks = disks.then(|| Disks::mount(nodes)).transpose()?;
-        let nodes = platform.form(
+        let nodes = platform.form_of(
+            build,
             nodes,
             disks.as_ref().map(Disks::paths).unwrap_or_default(),
             seed,

@@ -88,9 +88,22 @@ impl Requirement {
 }
 
 impl Fault {
-    /// Returns true if the fault requires simulated disks.
-    pub fn requires_disks(&self) -> bool {
-        self.requires.contains(&Requirement::Disks)
+    /// Starts a cluster that meets the fault's requirements.
+    ///
+    /// # Errors
+    /// As for [`Experiment::start`].
+    pub fn start_experiment(
+        &self,
+        platform: Platform,
+        nodes: usize,
+        seed: u64,
+    ) -> std::io::Result<Experiment> {
+        // The previous release may not support the feature level of a new cluster.
+        let before = Requirement::build_before(platform)
+            .filter(|_| self.requires.contains(&Requirement::BuildBefore));
+        let build = before.unwrap_or_else(|| platform.build());
+        let has_disks = self.requires.contains(&Requirement::Disks);
+        Experiment::start(platform, build, nodes, has_disks, seed)
     }
 
     /// Injects the fault, ends it again, and waits until the cluster works. Observes the floating

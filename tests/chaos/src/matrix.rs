@@ -10,12 +10,7 @@ use std::{
 };
 
 pub use self::table::{SkippedFault, table};
-use crate::{
-    experiment::{Experiment, RunResult},
-    fault::Fault,
-    metrics::Metrics,
-    nodes::Platform,
-};
+use crate::{experiment::RunResult, fault::Fault, metrics::Metrics, nodes::Platform};
 
 /// The runs of one fault.
 pub struct Row {
@@ -37,22 +32,21 @@ pub struct Run {
 /// Injects a fault into a new cluster once. Saves logs, history and metrics in a folder of `keep`
 /// if the run failed.
 pub fn run(fault: &'static Fault, platform: Platform, nodes: usize, seed: u64, keep: &Path) -> Run {
-    let mut experiment =
-        match catch_unwind(|| Experiment::start(platform, nodes, fault.requires_disks(), seed)) {
-            Ok(Ok(experiment)) => experiment,
-            Ok(Err(error)) => {
-                return Run {
-                    problems: vec![format!("starting the cluster failed: {error}")],
-                    ..Run::default()
-                };
-            }
-            Err(panic) => {
-                return Run {
-                    problems: vec![format!("starting the cluster failed: {}", message(&*panic))],
-                    ..Run::default()
-                };
-            }
-        };
+    let mut experiment = match catch_unwind(|| fault.start_experiment(platform, nodes, seed)) {
+        Ok(Ok(experiment)) => experiment,
+        Ok(Err(error)) => {
+            return Run {
+                problems: vec![format!("starting the cluster failed: {error}")],
+                ..Run::default()
+            };
+        }
+        Err(panic) => {
+            return Run {
+                problems: vec![format!("starting the cluster failed: {}", message(&*panic))],
+                ..Run::default()
+            };
+        }
+    };
     let injected = catch_unwind(AssertUnwindSafe(|| fault.run(&mut experiment)));
     let mut problems: Vec<String> = injected
         .err()

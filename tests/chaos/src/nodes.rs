@@ -35,8 +35,29 @@ impl Platform {
     /// Forms a cluster, with its data in these folders if there are any. `seed` decides which
     /// packets are lost and delayed on bad links.
     pub fn form(self, nodes: usize, folders: Vec<PathBuf>, seed: u64) -> Box<dyn Nodes> {
+        self.form_of(self.build(), nodes, folders, seed)
+    }
+
+    /// Returns the release under test: the path of `gwnode`, or the name of an image.
+    pub fn build(self) -> String {
         match self {
-            Self::Processes => Box::new(Cluster::form_linked_in(nodes, folders, seed)),
+            Self::Processes => phalanx_tests::cluster::gwnode().display().to_string(),
+            Self::Containers(_) => Options::default().image,
+        }
+    }
+
+    /// Like [`Self::form`], with this release.
+    pub fn form_of(
+        self,
+        build: String,
+        nodes: usize,
+        folders: Vec<PathBuf>,
+        seed: u64,
+    ) -> Box<dyn Nodes> {
+        match self {
+            Self::Processes => {
+                Box::new(Cluster::form_linked_of(build.into(), nodes, folders, seed))
+            }
             Self::Containers(network) => {
                 let with_data = |data| NodeOptions {
                     data: Some(data),
@@ -56,12 +77,12 @@ impl Platform {
                     .into();
                 let nodes_options = on_disks.enumerate().collect();
                 let options = Options {
+                    image: build,
                     network,
                     seed,
                     environment,
                     origins: false,
                     nodes: nodes_options,
-                    ..Options::default()
                 };
                 Box::new(Compose::up(nodes, options))
             }

@@ -21,14 +21,13 @@ pub(super) const FAULTS: &[Fault] = &[
         inject: |experiment| roll(experiment, &[None]),
     },
     Fault {
-        name: "rolling upgrade N → N−1 → N → N−1",
+        name: "rolling upgrade N−1 → N → N−1 → N",
         requires: &[Requirement::BuildBefore],
         limits: LIMITS,
         inject: |experiment| {
-            let now = experiment.nodes.build(0);
-            let before =
-                Requirement::build_before(experiment.platform).expect("a previous release");
-            roll(experiment, &[Some(before.clone()), Some(now), Some(before)]);
+            let before = experiment.nodes.build(0);
+            let now = experiment.platform.build();
+            roll(experiment, &[Some(now.clone()), Some(before), Some(now)]);
         },
     },
 ];

@@ -3,14 +3,13 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use chaos::{compose::NetworkMode, experiment::Experiment, fault, nodes::Platform};
+use chaos::{compose::NetworkMode, fault, nodes::Platform};
 
 fn assert_promises_hold(platform: Platform, name: &str) {
     let fault = fault::all()
         .find(|fault| fault.name == name)
         .expect("a fault with this name");
-    let mut experiment =
-        Experiment::start(platform, 3, fault.requires_disks(), 1).expect("a cluster");
+    let mut experiment = fault.start_experiment(platform, 3, 1).expect("a cluster");
     let injected = catch_unwind(AssertUnwindSafe(|| fault.run(&mut experiment)));
     let ended = experiment.end();
     assert!(injected.is_ok(), "{:#?}", ended.logs);
