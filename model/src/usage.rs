@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::NodeId;
 
-/// The maximum number of keys. Only the nodes' tables have the usage of further keys. Resets may add
-/// as many again.
+/// The maximum number of keys. Only the nodes' tables have the usage of further keys. Resets may
+/// add as many again.
 pub const KEYS_MAX: usize = 100_000;
 /// The minimum time for which the usage of a completed period is kept, in seconds.
 const RETENTION_S_MIN: u64 = 7 * 86_400;

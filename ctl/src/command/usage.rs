@@ -119,8 +119,8 @@ fn describe_gaps(gaps: &QuotaGaps, names: &NodeNames) -> Vec<String> {
         ));
     }
     if gaps.has_unlisted_keys {
-        let text = "keys are missing, because too many are not replicated. Try again in 5s, select \
-                    a policy, or run `gwctl doctor`";
+        let text = "keys are missing, because too many are not replicated. If this lasts, run \
+                    `gwctl doctor`";
         sentences.push(text.to_owned());
     }
     if gaps.has_unnamed_keys {

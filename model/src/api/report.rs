@@ -28,7 +28,7 @@ crate::operations! {
     /// Show how much of each quota is used, by node.
     GetQuotas {
         /// The maximum number of keys. The default is 20.
-        #[schemars(range(min = 1, max = 1_000))]
+        #[schemars(range(min = 1, max = 100_000))]
         pub limit: Option<usize>,
         /// Only the keys of this policy.
         pub policy: Option<Name>,
@@ -189,7 +189,7 @@ pub struct QuotaReportItem {
     /// cluster no longer knows them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<u64>,
-    /// The final usage by node.
+    /// The usage by node, without open requests and reservations.
     pub nodes: Vec<NodeCount>,
 }
 

@@ -18,7 +18,7 @@ use raft::{RestoreSource, Storage};
 
 pub(crate) use self::decryption::Key;
 use crate::{
-    cluster::address,
+    cluster::{address, counters::snapshots},
     identity::{self, NodeIdentity, NodeInfo},
     os::{
         data_dir::lock,
@@ -164,6 +164,7 @@ async fn restore(
             .context("restore the traffic statistics")?,
         // A damaged disk must not prevent the recovery of the cluster.
         Statistics::Member(member) => {
+            snapshots::copy_saved(&member, &data);
             if let Err(error) = restore_from_member(&member, data.path(), &members) {
                 let _ = writeln!(
                     io::stderr(),

@@ -74,7 +74,7 @@ pub(crate) async fn run(member: Arc<Member>, data: DataDir, mut clocks: watch::R
 }
 
 /// A snapshot that this node has merged.
-struct Fetched {
+struct MergedSnapshot {
     /// `None` for a node of version 0.3.0.
     process: Option<Process>,
     /// See [`limits::Snapshot::pushes`].
@@ -83,10 +83,10 @@ struct Fetched {
     quiet_until: Instant,
 }
 
-impl Fetched {
+impl MergedSnapshot {
     /// True if the lag needs no further snapshot.
     fn covers(&self, lag: &PendingLag) -> bool {
-        self.process == Some(lag.process)
+        self.process.is_none_or(|process| process == lag.process)
             && lag.pushes <= self.pushes
             && lag.returned_at.is_none_or(|at| at < self.quiet_until)
     }
@@ -95,7 +95,7 @@ impl Fetched {
 struct Fetcher<'m> {
     member: &'m Member,
     /// The last snapshot of each peer.
-    fetched: BTreeMap<NodeId, Fetched>,
+    fetched: BTreeMap<NodeId, MergedSnapshot>,
     /// The members that may still know counts of this node's former processes.
     unheard: BTreeSet<NodeId>,
 }
@@ -161,9 +161,12 @@ impl Fetcher<'_> {
             }
 
             let nodes = Vec::from_iter(needed.iter().copied());
+            let started_at = Instant::now();
             for node in self.fetch_each(&nodes, &reachable).await {
                 needed.remove(&node);
             }
+            // Fetches leave half of a slow link to the pushes, even if new gaps keep coming.
+            sleep(started_at.elapsed().min(BACKOFF.max)).await;
             if !needed.is_empty() {
                 tokio::select! {
                     () = sleep(BACKOFF.jittered_delay(failures)) => failures += 1,
@@ -202,7 +205,11 @@ impl Fetcher<'_> {
 }
 
 /// Fetches and merges all pages of a node's snapshot.
-async fn fetch(member: &Member, node: NodeId, skipped: Vec<NodeId>) -> Result<Fetched, BoxError> {
+async fn fetch(
+    member: &Member,
+    node: NodeId,
+    skipped: Vec<NodeId>,
+) -> Result<MergedSnapshot, BoxError> {
     let started_at = Instant::now();
     let mut question = GetSnapshot { skipped, cursor: 0 };
     let mut first_page = None;
@@ -231,7 +238,7 @@ async fn fetch(member: &Member, node: NodeId, skipped: Vec<NodeId>) -> Result<Fe
     }
 
     tracing::debug!(%node, took = ?started_at.elapsed(), "fetched the counts of a member");
-    Ok(Fetched {
+    Ok(MergedSnapshot {
         process: first_page.map(|(process, _)| to_process(process)),
         pushes: first_page.map_or(0, |(_, pushes)| pushes),
         quiet_until: Instant::now() + started_at.elapsed() * QUIET_FACTOR,
@@ -251,7 +258,7 @@ mod tests {
             to_process(NodeProcess { node, at_ms })
         };
         let now = Instant::now();
-        let fetched = Fetched {
+        let fetched = MergedSnapshot {
             process: Some(process(1)),
             pushes: 100,
             quiet_until: now + TIMEOUT,

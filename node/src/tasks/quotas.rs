@@ -16,15 +16,15 @@ use model::{
     usage::{KEYS_MAX, QuotaUsage},
 };
 use raft::Consensus;
-use tokio::sync::watch;
-
-use self::room::Room;
-use crate::{
-    background::every,
-    cluster::{clocks::Clocks, counters::View, member::Member, questions::BoxError},
+use tokio::{
+    sync::watch,
+    time::{Instant, MissedTickBehavior, interval_at},
 };
 
-/// The time between two reports. With its commit, a count is stored within 5 s.
+use self::room::Room;
+use crate::cluster::{clocks::Clocks, counters::View, member::Member, questions::BoxError};
+
+/// The time between two reports. It leaves time to commit a count within 5 s.
 const INTERVAL: Duration = Duration::from_millis(4_800);
 /// How long a log entry may take to be committed.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,12 +37,14 @@ const DELETIONS_MAX: usize = 10_000;
 
 /// Reports at intervals, and deletes the usage of old periods.
 pub(crate) async fn report_periodically(member: Arc<Member>, clocks: watch::Receiver<Clocks>) {
-    tokio::time::sleep(INTERVAL).await;
-    every(
-        || INTERVAL,
-        |()| panics::contain(panics::Operation::Background, run_round(&member, &clocks)),
-    )
-    .await;
+    // The interval includes the time that a round takes.
+    let mut ticks = interval_at(Instant::now() + INTERVAL, INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        let round = Box::pin(run_round(&member, &clocks));
+        panics::contain(panics::Operation::Background, round).await;
+    }
 }
 
 async fn run_round(member: &Member, clocks: &watch::Receiver<Clocks>) {
@@ -134,7 +136,7 @@ fn prepare(
         (None, None) => false,
         (None, Some(name)) => room
             .as_mut()
-            .is_none_or(|room| room.take(&name.limit.policy)),
+            .is_none_or(|room| room.take(&name.limit.policy, &name.by)),
     });
     let reports = unstored.into_iter().map(|key| view.to_report(key));
     // The name is missing if the key has just left the store.

@@ -289,9 +289,10 @@ impl RateLimit {
 
     /// Returns the limit for which a refused request must wait longest. `refusing` has made the
     /// `decision`. The request must hold nothing in other limits.
-    fn strictest<'p>(
+    fn find_longest_wait<'p>(
         &'p self,
-        (partition, cost): (&Partition, u32),
+        partition: &Partition,
+        cost: u32,
         refusing: &'p Limit,
         decision: &Decision,
         exchange: &Exchange<'_>,

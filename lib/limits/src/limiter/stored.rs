@@ -30,7 +30,12 @@ impl Limiter {
                 continue;
             };
             let slots_before = table::slots(counter);
-            self.stored(key).unwrap_or_default().apply_to(counter);
+            let stored = self.stored(key);
+            // A key that has left the store must still be listed, and may enter it again.
+            if stored.is_none() && counter.rule().period().is_some() {
+                shard.unstored.insert(key);
+            }
+            stored.unwrap_or_default().apply_to(counter);
             shard.used_slots += table::slots(counter).saturating_sub(slots_before);
         }
     }

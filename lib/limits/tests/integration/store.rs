@@ -157,6 +157,13 @@ fn usage_is_reported_until_it_is_stored() {
 
     cluster.set_store(0, &Store::new(0, &[count(Process::LOCAL, 3)]));
     assert_eq!(unstored(&cluster), []);
+    cluster.nodes[0].limiter.set_store(Store::default(), [KEY]);
+    assert_eq!(
+        unstored(&cluster).len(),
+        1,
+        "a displaced key is reported again"
+    );
+
     cluster.admit(0, quota(10));
     assert_eq!(
         unstored(&cluster)[0].usage.counts,

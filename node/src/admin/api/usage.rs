@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use ::limits::Timestamp;
+use ::limits::{PolicyId, Timestamp};
 use model::{
     Config, NodeId, Scope, Usage,
     api::{GetQuotas, KeySelection, NodeCount, QuotaGaps, QuotaReport, QuotaReportItem},
@@ -44,15 +44,16 @@ async fn report(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
         ..KeySelection::default()
     };
     let member = &*node.member()?;
+    let config = member.consensus.config().borrow().clone();
+    let question = live_question(&config, &call.caller.scope, &selection);
     let now_s = Timestamp::now().as_secs();
     let (known, mut crashes) = tokio::join!(
-        Box::pin(KnownUsage::collect(member, &selection)),
+        Box::pin(KnownUsage::collect(member, &question)),
         Box::pin(crashes::find(
             member,
             now_s.saturating_sub(PERIOD_S_MAX)..u64::MAX
         )),
     );
-    let config = member.consensus.config().borrow().clone();
 
     let mut items = Vec::new();
     let mut begins_s = None;
@@ -82,6 +83,17 @@ async fn report(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
     reply::json(&QuotaReport { keys, items, gaps })
 }
 
+fn live_question(config: &Config, scope: &Scope, selection: &KeySelection) -> GetLiveUsage {
+    let names = config.policies.keys().filter(|name| {
+        scope.includes(name.as_str()) && selection.policy.as_ref().is_none_or(|only| only == *name)
+    });
+    let ids = names.map(|name| PolicyId::from_name(name.as_str()));
+    GetLiveUsage {
+        selection: selection.clone(),
+        policies: ids.flat_map(|id| [id, id.in_shadow()]).collect(),
+    }
+}
+
 /// The usage in the Raft log, and at all members that answer.
 struct KnownUsage {
     committed: Usage,
@@ -93,8 +105,8 @@ struct KnownUsage {
 }
 
 impl KnownUsage {
-    async fn collect(member: &Member, selection: &KeySelection) -> Self {
-        let answers = member.ask(&GetLiveUsage(selection.clone())).await;
+    async fn collect(member: &Member, question: &GetLiveUsage) -> Self {
+        let answers = member.ask(question).await;
         // An answer lacks what its node has committed. Without a quorum, members are silent anyway.
         if member.consensus.status().quorum {
             let _ = member.consensus.read_barrier(BARRIER_TIMEOUT).await;

@@ -1,9 +1,10 @@
 //! Connects the limiter with the Raft log, which has the usage of quotas and all resets.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use limits::{
-    Key, KeyName, Process, ProcessCount, Rule, StoredUsage, Timestamp, UnstoredUsage, UsageStore,
+    Key, KeyName, PolicyId, Process, ProcessCount, Rule, StoredUsage, Timestamp, UnstoredUsage,
+    UsageStore,
 };
 use model::{
     NodeId, Usage,
@@ -22,7 +23,11 @@ const LIVE_KEYS_MAX: usize = 20_000;
 
 /// Asks for the usage of the selected quotas that is not in the Raft log.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct GetLiveUsage(pub(crate) KeySelection);
+pub(crate) struct GetLiveUsage {
+    pub(crate) selection: KeySelection,
+    /// The selected policies that the caller may see. A key without a name has only this id.
+    pub(crate) policies: BTreeSet<PolicyId>,
+}
 
 /// The answer to [`GetLiveUsage`].
 #[derive(Serialize, Deserialize)]
@@ -49,7 +54,7 @@ impl Question for GetLiveUsage {
 
 /// Answers [`GetLiveUsage`].
 pub(super) async fn respond(view: Arc<View>, question: GetLiveUsage) -> Result<LiveUsage, String> {
-    view.scan(move |view| view.live_usage(&question.0)).await
+    view.scan(move |view| view.live_usage(&question)).await
 }
 
 /// One version of the committed usage, as the limiter reads it.
@@ -109,8 +114,15 @@ impl View {
         self.limiter.unstored_usage(is_silent, Timestamp::now())
     }
 
-    fn live_usage(&self, selection: &KeySelection) -> LiveUsage {
-        let mut live = self.unstored().into_iter().filter_map(|unstored| {
+    fn live_usage(&self, question: &GetLiveUsage) -> LiveUsage {
+        let GetLiveUsage {
+            selection,
+            policies,
+        } = question;
+        let mut unstored = self.unstored();
+        unstored.retain(|key| policies.contains(&key.rule.policy()));
+
+        let mut live = unstored.into_iter().filter_map(|unstored| {
             let held = unstored.held;
             let mut usage = self.to_report(unstored);
             let is_selected =

@@ -32,8 +32,15 @@ pub(crate) struct Snapshot {
     pub(crate) pushes: u64,
     pub(crate) next: Option<usize>,
     parts: Parts,
-    /// The key, its policy, its limit, and what it counts by.
-    names: Vec<(Key, String, Option<String>, Box<str>)>,
+    names: Vec<NamedKey>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct NamedKey {
+    key: Key,
+    policy: String,
+    limit: Option<String>,
+    by: Box<str>,
 }
 
 /// Asks a member for a page of its snapshot.
@@ -73,6 +80,16 @@ pub(super) async fn respond_to_old_version(
     skipped.retain(|node| *node != asking);
     view.scan(move |view| view.page(&skipped, 0, OLD_PAGE_BYTES).parts)
         .await
+}
+
+/// Passes the counts that a stopped member has saved to the node that is restored from it. They
+/// include what the member has counted without a quorum. Blocks on file I/O.
+pub(crate) fn copy_saved(from: &DataDir, to: &DataDir) {
+    if let Ok(sealed) = from.read(FILE.0)
+        && let Ok(json) = journal::open(FILE.0.as_bytes(), &sealed)
+    {
+        FILE.save(to, json);
+    }
 }
 
 impl View {
@@ -116,7 +133,13 @@ impl View {
 
     fn merge_as(&self, me: NodeProcess, snapshot: Snapshot) {
         self.merge_parts(me, snapshot.parts);
-        for (key, policy, limit, by) in snapshot.names {
+        for NamedKey {
+            key,
+            policy,
+            limit,
+            by,
+        } in snapshot.names
+        {
             let limit = Arc::new(LimitName { policy, limit });
             self.limiter.set_name(key, KeyName { limit, by });
         }
@@ -151,8 +174,11 @@ impl View {
         let names = snapshot
             .names
             .into_iter()
-            .map(|(key, KeyName { limit, by })| {
-                (key, limit.policy.clone(), limit.limit.clone(), by)
+            .map(|(key, KeyName { limit, by })| NamedKey {
+                key,
+                policy: limit.policy.clone(),
+                limit: limit.limit.clone(),
+                by,
             });
         Snapshot {
             process: self.process(),

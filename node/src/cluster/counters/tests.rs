@@ -177,8 +177,12 @@ fn the_next_process_reports_the_quota_usage_in_the_file_under_its_name() {
     assert_eq!(admitted(&stopping, FAR_PERIOD, 40), 40);
     stopping.view.save(&data);
 
+    let restored_dir = tempfile::tempdir().unwrap();
+    let restored = journal::DataDir::plain(restored_dir.path());
+    snapshots::copy_saved(&data, &restored);
+
     let next = Counters::for_tests(&gateway_proxy::Registry::new());
-    next.view.load(&data);
+    next.view.load(&restored);
     next.view.set_start(process(1, 9));
     assert_eq!(unreported(&next), unreported(&stopping));
     assert_eq!(admitted(&next, FAR_PERIOD, 100), 60);

@@ -1,13 +1,14 @@
 //! Shares a full store of quotas among the policies, by the rule of the limiter's table: the policy
-//! with the most keys loses its least used ones. See ADR 0015.
+//! with the most keys loses its least used ones. The keys of consumers go last, because clients
+//! can't invent them. See ADR 0015.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use base::clock::Timestamp;
 use limits::Period;
 use model::{
     Config, Usage,
-    usage::{KEYS_MAX, QuotaUsage},
+    usage::{KEYS_MAX, QuotaUsage, consumer_in},
 };
 
 /// Decides which new keys enter the store, and which stored keys leave it for them.
@@ -17,13 +18,32 @@ pub(super) struct Room<'u> {
     keys: usize,
     /// The keys that any policy may replace.
     obsolete: Vec<u64>,
-    shares: BTreeMap<String, Share<'u>>,
+    shares: BTreeMap<(Origin, String), Share<'u>>,
     /// `None` if the clock is not reliable.
     now: Option<Timestamp>,
     deletions: Vec<u64>,
 }
 
-/// The keys of one policy.
+/// Who decides that a key exists.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Origin {
+    /// The key may be invented, such as an address or a header.
+    Client,
+    /// The key has a consumer or an API key.
+    Admin,
+}
+
+impl Origin {
+    fn from_description(by: &str) -> Self {
+        if consumer_in(by).is_some() || by.starts_with("key ") {
+            Self::Admin
+        } else {
+            Self::Client
+        }
+    }
+}
+
+/// The keys of one policy with one origin.
 #[derive(Default)]
 struct Share<'u> {
     /// The least valuable key is the last.
@@ -59,17 +79,18 @@ fn has_ended(used: &QuotaUsage, now: Option<Timestamp>) -> bool {
 impl<'u> Room<'u> {
     pub(super) fn new(usage: &'u Usage, config: &'u Config, now: Option<Timestamp>) -> Self {
         let mut obsolete = Vec::new();
-        let mut by_policy = BTreeMap::<&str, Vec<&QuotaUsage>>::new();
+        let mut by_policy = BTreeMap::<_, Vec<&QuotaUsage>>::new();
         for used in usage.iter() {
             if is_obsolete(used, config) {
                 obsolete.push(used.key);
             } else {
-                by_policy.entry(&used.policy).or_default().push(used);
+                let owner = (Origin::from_description(&used.by), &used.policy);
+                by_policy.entry(owner).or_default().push(used);
             }
         }
 
         let mut shares = BTreeMap::new();
-        for (policy, mut stored) in by_policy {
+        for ((origin, policy), mut stored) in by_policy {
             // Old periods go first, and then the least used part of a quota, in millionths.
             stored.sort_by_cached_key(|used| {
                 let part = used.total().saturating_mul(1_000_000) / used.limit.max(1);
@@ -77,7 +98,7 @@ impl<'u> Room<'u> {
                 (if is_current { u64::MAX } else { used.ends_at_s }, part)
             });
             stored.reverse();
-            shares.insert(policy.to_owned(), Share { stored, added: 0 });
+            shares.insert((origin, policy.clone()), Share { stored, added: 0 });
         }
         Self {
             config,
@@ -89,22 +110,25 @@ impl<'u> Room<'u> {
         }
     }
 
-    /// Takes the room for a new key of this policy. Returns false if it gets none.
-    pub(super) fn take(&mut self, policy: &str) -> bool {
+    /// Takes the room for a new key of a policy, such as `consumer acme`. Returns false if it gets
+    /// none.
+    pub(super) fn take(&mut self, policy: &str, by: &str) -> bool {
+        let owner = (Origin::from_description(by), policy.to_owned());
         while self.keys >= KEYS_MAX {
-            let Some(key) = self.find_victim(policy) else {
+            let Some(key) = self.find_victim(&owner) else {
                 return false;
             };
             self.deletions.push(key);
             self.keys -= 1;
         }
         self.keys += 1;
-        self.shares.entry(policy.to_owned()).or_default().added += 1;
+        self.shares.entry(owner).or_default().added += 1;
         true
     }
 
-    /// Removes and returns the stored key that makes room for this policy.
-    fn find_victim(&mut self, policy: &str) -> Option<u64> {
+    /// Removes and returns the stored key that makes room for a key of this share.
+    fn find_victim(&mut self, owner: &(Origin, String)) -> Option<u64> {
+        let (origin, policy) = owner;
         if !has_policy(self.config, policy) {
             return None;
         }
@@ -112,14 +136,19 @@ impl<'u> Room<'u> {
             return Some(key);
         }
 
-        let own_keys = self.shares.get(policy).map_or(0, Share::keys);
-        let largest = self.shares.values_mut().max_by_key(|share| share.keys())?;
-        let victim = if largest.keys() > own_keys + 1 {
-            largest.stored.pop()
-        } else {
-            let own = &mut self.shares.get_mut(policy)?.stored;
-            own.pop_if(|used| has_ended(used, self.now))
-        };
+        let own_keys = self.shares.get(owner).map_or(0, Share::keys);
+        let candidates = self.shares.iter_mut().filter(|((other, _), share)| {
+            let is_larger = other == origin && share.keys() > own_keys + 1;
+            !share.stored.is_empty() && (other < origin || is_larger)
+        });
+        let victim =
+            match candidates.max_by_key(|((other, _), share)| (Reverse(*other), share.keys())) {
+                Some((_, share)) => share.stored.pop(),
+                None => {
+                    let own = &mut self.shares.get_mut(owner)?.stored;
+                    own.pop_if(|used| has_ended(used, self.now))
+                }
+            };
         victim.map(|used| used.key)
     }
 
@@ -196,7 +225,11 @@ mod tests {
             let mut usage = flooded.clone();
             usage.insert(stored.clone());
             let mut room = Room::new(&usage, &config, NOW);
-            assert_eq!(room.take(policy), deleted.is_some(), "{stored:?} {policy}");
+            assert_eq!(
+                room.take(policy, ""),
+                deleted.is_some(),
+                "{stored:?} {policy}"
+            );
             assert_eq!(
                 room.into_deletions(),
                 deleted.as_slice(),
@@ -205,8 +238,26 @@ mod tests {
         }
 
         let mut room = Room::new(&flooded, &config, NOW);
-        let taken = (0..KEYS_MAX).filter(|_| room.take("paid")).count();
+        let taken = (0..KEYS_MAX).filter(|_| room.take("paid", "")).count();
         assert_eq!(taken, KEYS_MAX / 2);
         assert!(is_full(&flooded, &config) && !is_full(&flooded, &Config::default()));
+    }
+
+    #[test]
+    fn invented_keys_take_no_room_from_consumers_however_many_there_are() {
+        let mut usage = Usage::default();
+        for key in 1..=KEYS_MAX as u64 {
+            usage.insert(QuotaUsage {
+                by: format!("consumer c{key}"),
+                ..current(key, "paid", 1)
+            });
+        }
+        usage.insert(current(7, "free", 9));
+
+        let config = config();
+        let mut room = Room::new(&usage, &config, NOW);
+        assert!(!room.take("free", "address 192.0.2.1"));
+        assert!(room.take("paid", "consumer new"));
+        assert_eq!(room.into_deletions(), [7]);
     }
 }

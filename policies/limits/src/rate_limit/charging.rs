@@ -126,8 +126,13 @@ impl ChargingLimit {
             if matches!(policy.cost, Cost::Response(_)) {
                 exchange.hooks.on_response(progress.charges);
             }
-            let claim = (&progress.partition, progress.cost);
-            let (limit, shortage) = policy.strictest(claim, limit, &decision, exchange);
+            let (limit, shortage) = policy.find_longest_wait(
+                &progress.partition,
+                progress.cost,
+                limit,
+                &decision,
+                exchange,
+            );
             return Err(policy.refusal(&progress.partition, limit, shortage, ""));
         };
 

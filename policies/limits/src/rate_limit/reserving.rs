@@ -237,7 +237,7 @@ impl ReservingLimit {
 
         let policy = &*self.policy;
         let (limit, shortage) =
-            policy.strictest((&claim.partition, amount), limit, decision, exchange);
+            policy.find_longest_wait(&claim.partition, amount, limit, decision, exchange);
         let mut refusal = policy.refusal(&claim.partition, limit, shortage, text);
         let mut headers = refusal.headers.iter_mut();
         if let Some((_, value)) = headers.find(|(name, _)| *name == RETRY_AFTER) {
