@@ -6,6 +6,7 @@ export * from "./objects.d.ts";
 export type AccessLog = boolean | string;
 
 export type AdmittedReport = {
+  crashes?: Array<Crash>;
   former?: Array<FormerNode>;
   from_s?: number;
   items: Array<ConsumerRequests>;
@@ -182,6 +183,12 @@ export type Counts = {
   create: number;
   delete: number;
   update: number;
+};
+
+export type Crash = {
+  from_s: number;
+  node_id: NodeId;
+  to_s: number;
 };
 
 export type Created = {
@@ -422,6 +429,7 @@ export type LimitReportItem = {
   admitted: number;
   by: string;
   counts_tokens?: boolean;
+  debt_s?: number;
   each_node?: boolean;
   key: string;
   limit: string | null;
@@ -618,6 +626,7 @@ export type ProblemKind = "NoQuorum" | "NodeDown" | "NodeCrashed" | "DiskFault" 
 export type ProblemReport = {
   checks: number;
   nodes: Array<NodeId>;
+  notes?: Array<string>;
   problems: Array<FoundProblem>;
   silent?: Array<NodeId>;
 };
@@ -633,7 +642,15 @@ export type Quantiles = {
   p99: number;
 };
 
+export type QuotaGaps = {
+  crashes: Array<Crash>;
+  has_unlisted_keys: boolean;
+  has_unnamed_keys: boolean;
+  silent: Array<NodeId>;
+};
+
 export type QuotaReport = {
+  gaps: QuotaGaps;
   items: Array<QuotaReportItem>;
   keys: number;
 };
@@ -810,6 +827,8 @@ export type RolloutStatus = {
 
 export type RotateSecretsResult = {
   ca_certificate: string;
+  counts_lost_reason?: string;
+  keeps_counts: boolean;
   members: Record<string, string>;
   remaining: Array<StoredSecrets>;
   waiting: Array<NodeId>;

@@ -31,7 +31,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use self::{
-    crashes::CrashTimes, logins::Logins, refusals::Refusals, served::Served, sources::StoredSources,
+    crashes::KnownCrashes, logins::Logins, refusals::Refusals, served::Served,
+    sources::StoredSources,
 };
 use crate::{
     auth_failures::AuthFailures,
@@ -113,7 +114,7 @@ pub(crate) struct Node {
     pub(crate) renewals: Renewals,
     pub(crate) traffic: Arc<Traffic>,
     /// When earlier processes of this node have crashed.
-    pub(crate) crashes: CrashTimes,
+    pub(crate) crashes: watch::Sender<KnownCrashes>,
     pub(crate) backups: BackupStatus,
     pub(crate) registry_failures: discovery::Failures,
     /// The state of the files that `gwnode serve` follows.

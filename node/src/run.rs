@@ -289,14 +289,9 @@ impl Runner {
     async fn save_progress(&self, member: &Member) {
         let limits = member.limits.clone();
         let data = self.node.data.clone();
-        limits.limiter.flush();
         write_to_disk("save the counts of limits", move || limits.save(&data)).await;
-        // The node may never start again, so the others get its counts too.
         let clocks = self.node.clocks.borrow().clone();
-        tokio::join!(
-            quotas::report_last(member, &clocks),
-            member.limits.until_pushed()
-        );
+        quotas::hand_over_before_stop(member, &clocks).await;
 
         let delivered = self.audit_delivered.borrow().clone();
         if let Err(error) = audit_log::commit(&member.consensus, delivered).await {

@@ -111,7 +111,10 @@ fn rate_table(items: &[LimitReportItem], names: &NodeNames) -> String {
         })
         .column("BY", |item| &item.by)
         .column("ADMITTED", |item| item.admitted)
-        .column("REMAINING", |item| item.remaining)
+        .column("REMAINING", |item| match item.debt_s {
+            Some(debt_s) => format!("0 (debt: {debt_s}s)"),
+            None => item.remaining.to_string(),
+        })
         .column("REFUSED HERE", |item| item.refused)
         .column("BY NODE", |item| format_nodes(&item.nodes, names))
         .with_optional(&["BY NODE", "ADMITTED"])
@@ -173,6 +176,7 @@ mod tests {
             each_node: false,
             admitted: 70,
             remaining: 30,
+            debt_s: None,
             refused: 2,
             nodes: vec![
                 NodeCount {

@@ -324,12 +324,7 @@ impl Counter {
     /// Returns the time until a refused cost fits, or `None` if the rule has no window.
     fn retry_after(&self, cost: u32, context: Context) -> Option<Duration> {
         let wait = self.time_until_room_for(cost, context.now)?;
-        let debt_until = if self.exceeds_limit(self.log.used()) {
-            self.debt_after(self.rule.window()?, |_| true)
-        } else {
-            self.debt_until()
-        };
-        let debt = debt_until.unwrap_or_default().since(context.now);
+        let debt = self.debt(context.now).unwrap_or_default();
 
         // While the key is flooded, the jitter delays the expiry of entries. So the client must
         // wait at least until the key no longer counts as flooded.

@@ -39,7 +39,7 @@ pub use limiter::{Limiter, Settings, Waiter};
 pub use node::{Node, Process};
 pub use pusher::{Datagram, EXCHANGE_TIMEOUT, Lag, Peers, Pusher, Totals};
 pub use rule::{Key, Period, PolicyId, Request, Rule, Scope, Span};
-pub use snapshot::{Reader, Snapshot};
+pub use snapshot::{KeyDebt, Reader, Snapshot};
 pub use store::{ProcessCount, StoredUsage, UnstoredUsage, UsageStore};
 pub use table::Evictions;
 pub use usage::Usage;

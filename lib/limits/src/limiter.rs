@@ -450,7 +450,7 @@ impl Limiter {
         was_idle
     }
 
-    /// Queues all rests for a push, without waiting for a pause. Call this before the process ends,
+    /// Queues all rests for a push, without waiting for a pause. Call this before the node leaves,
     /// and wait while [`Self::has_pushes`].
     pub fn flush(&self) {
         let watched = std::mem::take(&mut self.queues.lock().watched);

@@ -106,7 +106,7 @@ impl Rule {
     pub const LIMIT_MAX: u32 = 1 << 30;
     /// The maximum window.
     pub const WINDOW_MAX: Duration = Duration::from_hours(24);
-    /// The shortest window that can be reset. A shorter one is over before a reset takes effect.
+    /// The shortest window whose counts can be reset. A shorter one is over before a reset applies.
     const LONG_WINDOW_MIN: Duration = Duration::from_secs(10);
 
     /// Creates a rule. Returns `None` if the limit or the window is 0 or too large.

@@ -7,8 +7,10 @@
 
 use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 
+use serde::{Deserialize, Serialize};
+
 use crate::{
-    Key, KeyName, Limiter, Malformed, Node, Process, Scope, Timestamp,
+    Key, KeyName, Limiter, Malformed, Node, Process, Rule, Scope, Timestamp,
     counter::{Context, Counter, Priority, Watch},
     limiter::Origin,
     log::Entry,
@@ -27,6 +29,16 @@ pub enum Reader<'a> {
     Peer(&'a [Node]),
 }
 
+/// The debt of a key, whose entries may have expired long ago.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyDebt {
+    key: Key,
+    rule: Rule,
+    resets: u32,
+    /// When it is paid, by the wall clock.
+    until: Timestamp,
+}
+
 /// The counts of all kinds of limits, without the usage of quotas that is stored.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Snapshot {
@@ -34,6 +46,8 @@ pub struct Snapshot {
     pub parts: BTreeMap<Process, Vec<u8>>,
     /// The names of the keys of quotas, without which they can't be stored.
     pub names: Vec<(Key, KeyName)>,
+    /// The input for [`Limiter::restore_debt`], after the parts.
+    pub debts: Vec<KeyDebt>,
     /// The snapshot has the counts of all pushes with lower numbers.
     pub pushes: u64,
     /// The cursor of the next page, unless this page is the last.
@@ -68,6 +82,9 @@ impl Limiter {
                 counter.expire(context.now);
                 let entries = self.entries_for(reader, *key, counter);
                 snapshot.add(*key, counter, entries, context);
+                if matches!(reader, Reader::Successor) || counter.rule().scope() == Scope::Cluster {
+                    snapshot.add_debt(*key, counter, context);
+                }
 
                 // Only the refund of a pushed entry triggers another push. The key is watched, so
                 // the pusher is polled soon.
@@ -144,9 +161,35 @@ impl Limiter {
         }
         Ok(())
     }
+
+    /// Merges a debt of a snapshot. It is ignored if the key has another rule here, or was reset.
+    pub fn restore_debt(&self, debt: KeyDebt, now: Timestamp) {
+        if debt.until <= now || !debt.rule.is_valid() {
+            return;
+        }
+        let context = self.context(now);
+        self.update(debt.key, debt.rule, context, |counter| {
+            if (counter.rule(), counter.resets) == (debt.rule, debt.resets) {
+                counter.restore_debt(debt.until.since(now), context.now);
+            }
+        });
+    }
 }
 
 impl Snapshot {
+    fn add_debt(&mut self, key: Key, counter: &Counter, context: Context) {
+        if let Some(debt) = counter.debt(context.now) {
+            // In JSON, a debt takes several times its size.
+            self.bytes += 4 * size_of::<KeyDebt>();
+            self.debts.push(KeyDebt {
+                key,
+                rule: counter.rule(),
+                resets: counter.resets,
+                until: context.clock + debt,
+            });
+        }
+    }
+
     fn add(
         &mut self,
         key: Key,

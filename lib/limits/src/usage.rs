@@ -1,6 +1,6 @@
 //! Reports the usage of keys, for the admin API.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use crate::{Key, KeyName, Limiter, Node, Rule, Timestamp, counter::Counter};
 
@@ -11,8 +11,10 @@ pub struct Usage {
     pub key: Key,
     /// The limit.
     pub rule: Rule,
-    /// The sum of the costs that count now, on all nodes. With a debt, it is at least the limit.
+    /// The sum of the costs that count now, on all nodes.
     pub used: u64,
+    /// For how long the key is refused, because it has exceeded its rate limit.
+    pub debt: Option<Duration>,
     /// The sum of the costs that this node has refused since the key entered its table. Wraps
     /// around.
     pub refused: u32,
@@ -21,11 +23,12 @@ pub struct Usage {
 }
 
 impl Usage {
-    fn new(key: Key, counter: &Counter) -> Self {
+    fn new(key: Key, counter: &Counter, now: Timestamp) -> Self {
         Self {
             key,
             rule: counter.rule(),
-            used: counter.used(),
+            used: counter.log.used(),
+            debt: counter.debt(now),
             refused: counter.refused(),
             resets: counter.resets,
         }
@@ -33,6 +36,9 @@ impl Usage {
 
     /// Returns how much of the limit is left.
     pub fn remaining(&self) -> u32 {
+        if self.debt.is_some() {
+            return 0;
+        }
         self.rule
             .limit()
             .saturating_sub(u32::try_from(self.used).unwrap_or(u32::MAX))
@@ -54,7 +60,10 @@ impl Limiter {
             for (key, counter) in &mut shard.counters {
                 counter.expire(context.now);
                 if counter.used() > 0 || counter.is_contended(context.now) {
-                    visit(Usage::new(*key, counter), counter.name.as_ref());
+                    visit(
+                        Usage::new(*key, counter, context.now),
+                        counter.name.as_ref(),
+                    );
                 }
             }
         }
@@ -64,8 +73,9 @@ impl Limiter {
     pub fn usage(&self, key: Key, now: Timestamp) -> Option<Usage> {
         let mut shard = self.table.lock(key);
         let counter = shard.counters.get_mut(&key)?;
-        counter.expire(self.context(now).now);
-        Some(Usage::new(key, counter))
+        let now = self.context(now).now;
+        counter.expire(now);
+        Some(Usage::new(key, counter, now))
     }
 
     /// Returns the name of a key, if this node has had a request for it.

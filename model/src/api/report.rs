@@ -265,6 +265,9 @@ pub struct LimitReportItem {
     pub admitted: u64,
     /// The number of requests that the limit has room for.
     pub remaining: u32,
+    /// For how many seconds the key is still refused, because it has exceeded the limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub debt_s: Option<u64>,
     /// Requests that the responding node has refused since it started to track the key.
     pub refused: u32,
     /// The number of admitted requests within the last window, by node.

@@ -1,11 +1,18 @@
 //! When this node has crashed. A crash loses the newest counts of traffic and quotas, so the
-//! reports for billing ask all members for their crashes.
+//! reports for billing ask all members for their crashes. Members also keep each other's crashes,
+//! because a node that has crashed is often removed.
 
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use base::clock::Timestamp;
+use futures::future::join_all;
 use journal::DataDir;
-use model::api::Crash;
+use model::{
+    NodeId,
+    api::Crash,
+    cluster::{Cluster, NODES_MAX},
+};
+use policy::cluster::ANSWER_TIMEOUT;
 use serde::{Deserialize, Serialize};
 
 use super::Node;
@@ -15,7 +22,7 @@ use crate::{
     traffic::MINUTE_S,
 };
 
-/// The crashes of this node. The age of the file shows when the node was last running.
+/// The known crashes. The age of the file shows when the node was last running.
 const FILE: StoredFile = StoredFile("crashes");
 const TOUCH_INTERVAL: Duration = Duration::from_secs(30);
 /// The maximum number of stored crashes. Beyond it, the two closest crashes become one.
@@ -23,12 +30,45 @@ const CRASHES_MAX: usize = 32;
 
 /// The crashes of a node, oldest first. Each range is in Unix seconds, from the last sign of life
 /// to the next start.
-pub(crate) type CrashTimes = Vec<Range<u64>>;
+type CrashTimes = Vec<Range<u64>>;
+
+/// The crashes that a node knows of.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct KnownCrashes {
+    own: CrashTimes,
+    /// Beyond [`NODES_MAX`] nodes, the oldest is forgotten.
+    others: BTreeMap<NodeId, CrashTimes>,
+}
+
+impl KnownCrashes {
+    /// Adds the crashes that the node `from` knows of.
+    fn merge(&mut self, from: NodeId, known: Self) {
+        for (node, crashes) in known.others.into_iter().chain([(from, known.own)]) {
+            for crash in crashes {
+                self.add_other(node, crash);
+            }
+        }
+    }
+
+    /// Adds a crash, unless it is known. Nodes differ in the times that they have observed.
+    fn add_other(&mut self, node: NodeId, crash: Range<u64>) {
+        let crashes = self.others.entry(node).or_default();
+        if !crashes
+            .iter()
+            .any(|known| known.start < crash.end && crash.start < known.end)
+        {
+            add(crashes, crash);
+        }
+        if self.others.len() > NODES_MAX {
+            self.others.pop_first();
+        }
+    }
+}
 
 /// Returns the stored crashes, and that of the previous process. Call it before the admin socket is
 /// opened. Blocks on file I/O.
-pub(crate) fn load(data: &DataDir) -> CrashTimes {
-    let mut crashes: CrashTimes = FILE.load_json(data);
+pub(crate) fn load(data: &DataDir) -> KnownCrashes {
+    let mut crashes: KnownCrashes = FILE.load_json(data);
 
     // A clean shutdown removes the socket.
     if let Ok(socket) = data.path().join(SOCKET_FILE).metadata() {
@@ -38,7 +78,10 @@ pub(crate) fn load(data: &DataDir) -> CrashTimes {
             .or_else(|| socket.modified().ok()?.elapsed().ok())
             .unwrap_or_default();
         let now_s = Timestamp::now().as_secs();
-        add(&mut crashes, now_s.saturating_sub(age.as_secs() + 1)..now_s);
+        add(
+            &mut crashes.own,
+            now_s.saturating_sub(age.as_secs() + 1)..now_s,
+        );
     }
     crashes
 }
@@ -65,35 +108,81 @@ fn add(crashes: &mut CrashTimes, crash: Range<u64>) {
 
 /// Stores the crashes, and then keeps recording that the node is running.
 pub(crate) async fn keep_stored(node: Arc<Node>) {
+    let mut known = node.crashes.subscribe();
     let mut written = None;
     loop {
-        let crashes = Some(node.crashes.clone());
+        let crashes = Some(known.borrow_and_update().clone());
         if FILE.update_json(&node.data, crashes, &mut written).await {
             FILE.touch(&node.data).await;
         }
-        tokio::time::sleep(TOUCH_INTERVAL).await;
+        let _ = tokio::time::timeout(TOUCH_INTERVAL, known.changed()).await;
     }
 }
 
-/// Asks a member when it has crashed.
+/// Records that a member has left the cluster without its last counts, after this silence.
+pub(crate) fn record_lost(node: &Node, id: NodeId, silence: Duration) {
+    let now_s = Timestamp::now().as_secs();
+    let crash = now_s.saturating_sub(silence.as_secs() + 1)..now_s;
+    node.crashes.send_modify(|known| known.add_other(id, crash));
+}
+
+/// Learns the crashes of each member whose entry changes, as at its start and its stop. A member
+/// that is evicted without a stop has crashed too.
+pub(crate) async fn follow_members(node: Arc<Node>, member: Arc<Member>) {
+    let me = member.identity.node_id;
+    let mut clusters = member.consensus.cluster();
+    let mut before = Arc::<Cluster>::default();
+    loop {
+        let cluster = clusters.borrow_and_update().clone();
+        for &id in &cluster.evicted {
+            if before.nodes.contains_key(&id) && !before.is_stopped(id) {
+                record_lost(&node, id, node.settings.remove_after);
+            }
+        }
+
+        let changed = cluster.nodes.iter().filter(|(id, entry)| {
+            **id != me && !cluster.is_stopped(**id) && before.nodes.get(id) != Some(entry)
+        });
+        let member = &member;
+        let asking = changed.map(|(id, _)| async move {
+            (*id, member.ask_one(*id, &GetCrashes, ANSWER_TIMEOUT).await)
+        });
+        for (id, answer) in join_all(asking).await {
+            if let Ok(crashes) = answer {
+                node.crashes.send_modify(|known| known.merge(id, crashes));
+            }
+        }
+
+        before = cluster;
+        if clusters.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Asks a member for the crashes that it knows of.
 #[derive(Serialize, Deserialize)]
 pub(super) struct GetCrashes;
 
 impl Question for GetCrashes {
     const NAME: &'static str = "crashes";
-    type Answer = CrashTimes;
+    type Answer = KnownCrashes;
 }
 
-pub(super) async fn respond(node: Arc<Node>, _: GetCrashes) -> Result<CrashTimes, String> {
-    Ok(node.crashes.clone())
+pub(super) async fn respond(node: Arc<Node>, _: GetCrashes) -> Result<KnownCrashes, String> {
+    Ok(node.crashes.borrow().clone())
 }
 
-/// Returns the crashes of all members that may have lost counts of this range of Unix seconds.
-/// Members that don't answer are left out, and so are members of version 0.3.0.
+/// Returns the crashes that may have lost counts of this range of Unix seconds, as far as the
+/// answering members know them. Nodes of version 0.3.0 record none.
 pub(crate) async fn find(member: &Member, times_s: Range<u64>) -> Vec<Crash> {
-    let answers = member.ask(&GetCrashes).await.answers;
+    let mut known = KnownCrashes::default();
+    for (id, crashes) in member.ask(&GetCrashes).await.answers {
+        known.merge(id, crashes);
+    }
+
     let mut found = Vec::new();
-    for (node_id, crashes) in answers {
+    for (node_id, crashes) in known.others {
         let relevant = crashes.iter().filter(|crash| affects(crash, &times_s));
         found.extend(relevant.map(|crash| Crash {
             node_id,
@@ -125,19 +214,35 @@ mod tests {
             file.set_modified(time).unwrap();
         };
         let length_s = |crash: &Range<u64>| crash.end - crash.start;
-        assert!(load(&data).is_empty());
+        assert!(load(&data).own.is_empty());
 
         set_age(File::create(&socket).unwrap(), 9_000);
-        assert!(length_s(&load(&data)[0]) >= 9_000);
+        assert!(length_s(&load(&data).own[0]) >= 9_000);
 
-        assert!(FILE.save(&data, b"[]"));
+        assert!(FILE.save(&data, br#"{"own":[],"others":{}}"#));
         set_age(File::open(dir.path().join(FILE.0)).unwrap(), 500);
         let crashes = load(&data);
-        assert!((500..9_000).contains(&length_s(&crashes[0])));
+        assert!((500..9_000).contains(&length_s(&crashes.own[0])));
 
         assert!(FILE.save(&data, &serde_json::to_vec(&crashes).unwrap()));
         std::fs::remove_file(socket).unwrap();
         assert_eq!(load(&data), crashes);
+    }
+
+    #[test]
+    fn a_crash_that_several_nodes_report_counts_once_and_the_oldest_node_is_forgotten() {
+        let mut known = KnownCrashes::default();
+        known.add_other(NodeId(1), 10..20);
+        let mut reported = KnownCrashes::default();
+        add(&mut reported.own, 12..25);
+        add(&mut reported.own, 25..30);
+        known.merge(NodeId(1), reported);
+        assert_eq!(known.others[&NodeId(1)], [10..20, 25..30]);
+
+        for id in 0..NODES_MAX as u64 {
+            known.add_other(NodeId(2 + id), 10..20);
+        }
+        assert!(known.others.len() == NODES_MAX && !known.others.contains_key(&NodeId(1)));
     }
 
     #[test]

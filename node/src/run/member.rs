@@ -33,7 +33,7 @@ use crate::{
     },
     doctor, floating_ips,
     identity::{NodeIdentity, renew},
-    node::{Node, sources},
+    node::{Node, crashes, sources},
     notify, registries, rollout,
     tasks::{
         acme, audit_log, catch_up, certificates, clocks, drains, expiry, freshness,
@@ -218,6 +218,7 @@ impl Runner {
 
         self.spawn_restarted(member, floating_ips::reach::watch);
         self.spawn_restarted(member, sources::fill_missing);
+        self.spawn_restarted(member, crashes::follow_members);
         self.spawn_restarted(member, rollout::end_expired_changes);
         self.spawn_restarted(member, expire_drains);
         self.spawn_restarted(member, expire_leases);

@@ -181,7 +181,7 @@ async fn assemble(
             catalog: process.catalog,
             registry: process.registry,
             descriptors: process.descriptors,
-            crashes: crashes::load(&stored.data),
+            crashes: watch::Sender::new(crashes::load(&stored.data)),
             data: stored.data,
             served: Mutex::new(stored.served),
             config: stored.storage.config(),
@@ -271,6 +271,7 @@ impl Runner {
         admin::api::add_responders(responders, node);
         traffic::add_responders(responders, &node.traffic, &node.member);
         clocks::add_responders(responders);
+        responders.add(&node.member, crate::tasks::quotas::respond);
         counters::add_responders(responders, &counters.view());
         acme::add_responders(responders, challenges, node.settings.options.connector());
     }

@@ -11,18 +11,24 @@ use std::{sync::Arc, time::Duration};
 
 use base::clock::Timestamp;
 use model::{
-    Config, Usage,
+    Config, NodeId, Usage,
     cluster::ClusterChange,
     usage::{KEYS_MAX, QuotaUsage},
 };
 use raft::Consensus;
+use serde::{Deserialize, Serialize};
 use tokio::{
     sync::watch,
     time::{Instant, MissedTickBehavior, interval_at},
 };
 
 use self::room::Room;
-use crate::cluster::{clocks::Clocks, counters::View, member::Member, questions::BoxError};
+use crate::cluster::{
+    clocks::Clocks,
+    counters::View,
+    member::{Member, Membership},
+    questions::{self, BoxError, Question},
+};
 
 /// The time between two reports. It leaves time to commit a count within 5 s.
 const INTERVAL: Duration = Duration::from_millis(4_800);
@@ -88,9 +94,44 @@ async fn delete(consensus: &Consensus, keys: &[u64], timeout: Duration) -> Resul
     Ok(())
 }
 
-/// Reports the last counts before the node stops.
-pub(crate) async fn report_last(member: &Member, clocks: &Clocks) {
-    if let Err(error) = report(member, clocks, LAST_TIMEOUT).await {
+/// Asks a member to hand over its counts, because it is about to be removed.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct HandOverCounts;
+
+impl Question for HandOverCounts {
+    const NAME: &'static str = "hand_over_counts";
+    type Answer = ();
+}
+
+/// Answers [`HandOverCounts`].
+pub(crate) async fn respond(membership: Membership, _: HandOverCounts) -> Result<(), BoxError> {
+    let member = membership.require()?;
+    hand_over(&member, &Clocks::default()).await
+}
+
+/// Lets a running member hand over its counts. Returns false if it has not answered.
+pub(crate) async fn hand_over_before_removal(member: &Member, node: NodeId) -> bool {
+    let cluster = member.consensus.cluster().borrow().clone();
+    if !cluster.nodes.contains_key(&node) || cluster.is_stopped(node) {
+        return true;
+    }
+    match member.ask_one(node, &HandOverCounts, LAST_TIMEOUT).await {
+        Ok(()) => true,
+        Err(error) => error.to_string().contains(questions::UNKNOWN),
+    }
+}
+
+/// Pushes the last counts to the peers, and stores those of quotas.
+async fn hand_over(member: &Member, clocks: &Clocks) -> Result<(), BoxError> {
+    member.limits.limiter.flush();
+    let reporting = Box::pin(report(member, clocks, LAST_TIMEOUT));
+    let (reported, ()) = tokio::join!(reporting, member.limits.until_pushed());
+    reported
+}
+
+/// Hands over the last counts of a stopping node, which may never start again.
+pub(crate) async fn hand_over_before_stop(member: &Member, clocks: &Clocks) {
+    if let Err(error) = hand_over(member, clocks).await {
         tracing::warn!(
             %error,
             "the last usage of quotas is only in this node's data directory: start the node \

@@ -4,7 +4,7 @@
 //! the responses show. When such charges expire, they become a *debt*. The key is then refused for
 //! the time in which its limit would have allowed them.
 //!
-//! Each node derives the debt from its own log, so no message carries it.
+//! Each node derives the debt from its own log, so no datagram carries it.
 
 use std::time::Duration;
 
@@ -32,6 +32,26 @@ impl Counter {
         self.overload.as_ref()?.debt.until
     }
 
+    /// Returns the time until the debt is paid, including the excess that has not expired yet.
+    pub(crate) fn debt(&self, now: Timestamp) -> Option<Duration> {
+        let until = if self.exceeds_limit(self.log.used()) {
+            self.debt_after(self.rule.window()?, |_| true)
+        } else {
+            self.debt_until()
+        };
+        Some(until?.since(now))
+    }
+
+    /// Takes over the [`Self::debt`] of another process, which includes the current entries.
+    pub(crate) fn restore_debt(&mut self, debt: Duration, now: Timestamp) {
+        if let Some(window) = self.rule.window() {
+            let until = Some(now + debt.min(debt_max(window) + window));
+            let own = self.debt(now).map(|own| now + own);
+            self.overload.get_or_insert_default().debt.until = until.max(own);
+            self.forgive_excess(now);
+        }
+    }
+
     /// Turns the excess in the entries that expire at `now` into debt, and ends a paid debt.
     pub(super) fn update_debt(&mut self, window: Duration, now: Timestamp) {
         if self.exceeds_limit(self.log.used()) {
@@ -44,17 +64,13 @@ impl Counter {
         if let Some(overload) = &mut self.overload {
             let unpaid = overload.debt.until.filter(|until| *until > now);
             // The clock may have been set back.
-            overload.debt.until = unpaid.map(|until| until.min(now + debt_max(window)));
+            overload.debt.until = unpaid.map(|until| until.min(now + debt_max(window) + window));
         }
     }
 
     /// Returns when the debt is paid once the oldest entries have expired, as far as they are
     /// selected.
-    pub(super) fn debt_after(
-        &self,
-        window: Duration,
-        expires: impl Fn(&Entry) -> bool,
-    ) -> Option<Timestamp> {
+    fn debt_after(&self, window: Duration, expires: impl Fn(&Entry) -> bool) -> Option<Timestamp> {
         let forgiven_until = self.overload.as_ref().map(|it| it.debt.forgiven_until);
         let span = window - window / TIME_MARGIN_DIVISOR;
         let charges = || self.log.entries().iter().filter(|entry| !entry.is_hold());
@@ -82,7 +98,7 @@ impl Counter {
     }
 
     /// True if a sum of costs is above the limit by more than shared entries can explain.
-    pub(super) fn exceeds_limit(&self, sum: u64) -> bool {
+    fn exceeds_limit(&self, sum: u64) -> bool {
         let limit = u64::from(self.rule.limit());
         sum > limit + limit / ENTRY_COST_DIVISOR
     }

@@ -221,6 +221,9 @@ impl Cluster {
                 .restore(owner, member.process, part, member.clock)
                 .unwrap();
         }
+        for debt in &snapshot.debts {
+            member.limiter.restore_debt(*debt, member.clock);
+        }
     }
 
     /// Gives each node the snapshots for its lags.

@@ -31,6 +31,28 @@ fn an_excess_is_paid_back_on_all_nodes_and_the_wait_is_exact() {
 }
 
 #[test]
+fn snapshots_keep_a_debt_and_do_not_raise_it() {
+    for restarts_after in [SECOND, 2 * MINUTE] {
+        let mut cluster = Cluster::new(2);
+        let request = rate(100, MINUTE);
+        spend(&mut cluster, request, 500);
+        cluster.advance(restarts_after);
+        let file = cluster.snapshot(0, Reader::Successor);
+        cluster.restart(0);
+        cluster.restore(0, &file);
+        assert_eq!(cluster.exhaust(0, request), 0);
+
+        cluster.run(5 * MINUTE - restarts_after - SECOND);
+        assert_eq!([0, 1].map(|node| cluster.exhaust(node, request)), [0, 0]);
+        cluster.advance(SECOND);
+        assert_eq!(
+            [0, 1].map(|node| cluster.exhaust(node, request)),
+            [100, 100]
+        );
+    }
+}
+
+#[test]
 fn a_debt_lasts_for_at_most_a_day() {
     let mut cluster = Cluster::new(1);
     spend(&mut cluster, rate(100, HOUR), 10_000);
@@ -89,7 +111,7 @@ fn the_end_of_shadow_and_a_reset_cancel_a_debt() {
     let mut cluster = Cluster::new(1);
     spend(&mut cluster, enforced, 5_000);
     cluster.advance(2 * MINUTE);
-    assert_eq!(cluster.used(0, KEY), 100);
+    assert_eq!(cluster.exhaust(0, enforced), 0);
     cluster.set_store(0, &Store::new(1, &[]));
     assert_eq!(cluster.exhaust(0, enforced), 100);
 }

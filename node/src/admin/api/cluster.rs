@@ -127,7 +127,18 @@ async fn remove_member(
     node_id: NodeId,
 ) -> Answer<()> {
     let options = WriteOptions::read(call)?;
-    crate::traffic::hand_over_before_removal(&node.traffic, member, node_id).await;
+    let (has_counts, ()) = tokio::join!(
+        Box::pin(crate::tasks::quotas::hand_over_before_removal(
+            member, node_id
+        )),
+        Box::pin(crate::traffic::hand_over_before_removal(
+            &node.traffic,
+            member,
+            node_id
+        )),
+    );
+    let silence = member.silences()(node_id);
+
     // A removed node may repeat `leave`, so skip the check that would refuse it.
     let has_already_left =
         node_id == member.identity.node_id && member.consensus.was_removed_itself();
@@ -151,6 +162,9 @@ async fn remove_member(
         "cluster"
     );
     outcome_to_result(outcome?)?;
+    if !has_counts {
+        crate::node::crashes::record_lost(node, node_id, silence);
+    }
     Ok(reply::empty())
 }
 

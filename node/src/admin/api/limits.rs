@@ -168,6 +168,7 @@ fn to_limit_item(used: NamedKeyUsage, config: &Config) -> LimitReportItem {
         each_node: usage.rule.scope() == Scope::Node,
         admitted: usage.used,
         remaining: usage.remaining(),
+        debt_s: usage.debt.map(|debt| debt.as_secs() + 1),
         refused: usage.refused,
         nodes: by_node
             .into_iter()

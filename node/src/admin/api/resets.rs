@@ -44,7 +44,8 @@ impl LimitType {
                 "no quota with usage in its current period matches: `gwctl usage` shows the keys"
             }
             Self::RateLimit => {
-                "no rate limit with a window of at least 10s matches: `gwctl limits` shows the keys"
+                "no rate limit with a debt or a window of at least 10s matches: `gwctl limits` shows \
+                 the keys"
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use limits::{Rule, Timestamp};
+use limits::{Rule, Timestamp, Usage};
 use model::{api::KeySelection, usage::QuotaUsage};
 use serde::{Deserialize, Serialize};
 
@@ -20,17 +20,18 @@ const COUNTED_S_MAX: u64 = 2 * Rule::WINDOW_MAX.as_secs();
 #[derive(Serialize, Deserialize)]
 pub(crate) struct FindKeys {
     pub(crate) selection: KeySelection,
-    /// True selects quotas, and false selects rate limits with long windows.
+    /// True selects quotas, and false selects rate limits with long windows or debts.
     pub(crate) of_quotas: bool,
 }
 
 impl FindKeys {
-    /// True if keys with this rule are of the requested type: quotas or rate limits.
-    fn selects_rule(&self, rule: Rule, now: Timestamp) -> bool {
+    /// True if a key is of the requested type: a quota or a rate limit.
+    fn selects_type(&self, usage: &Usage, now: Timestamp) -> bool {
+        let rule = usage.rule;
         if self.of_quotas {
             rule.period().is_some_and(|period| period.ends_at() > now)
         } else {
-            rule.has_long_window()
+            rule.has_long_window() || usage.debt.is_some()
         }
     }
 }
@@ -53,7 +54,7 @@ impl View {
         let now = Timestamp::now();
         let mut keys = Vec::new();
         self.limiter.for_each_key(now, |usage, name| {
-            if keys.len() >= KEYS_MAX || !question.selects_rule(usage.rule, now) {
+            if keys.len() >= KEYS_MAX || !question.selects_type(&usage, now) {
                 return;
             }
             if let Some(name) = name

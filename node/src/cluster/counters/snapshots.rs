@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use journal::DataDir;
-use limits::{Key, KeyName, LimitName, Node, Process, Reader, Timestamp};
+use limits::{Key, KeyDebt, KeyName, LimitName, Node, Process, Reader, Timestamp};
 use model::{NodeId, usage::NodeProcess};
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +33,7 @@ pub(crate) struct Snapshot {
     pub(crate) next: Option<usize>,
     parts: Parts,
     names: Vec<NamedKey>,
+    debts: Vec<KeyDebt>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -133,6 +134,9 @@ impl View {
 
     fn merge_as(&self, me: NodeProcess, snapshot: Snapshot) {
         self.merge_parts(me, snapshot.parts);
+        for debt in snapshot.debts {
+            self.limiter.restore_debt(debt, Timestamp::now());
+        }
         for NamedKey {
             key,
             policy,
@@ -186,6 +190,7 @@ impl View {
             next: snapshot.next,
             parts: parts.collect(),
             names: names.collect(),
+            debts: snapshot.debts,
         }
     }
 }

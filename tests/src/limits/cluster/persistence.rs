@@ -26,6 +26,9 @@ pub(super) fn restore(
             .restore(owner, me, part, now)
             .expect("the snapshot is intact");
     }
+    for debt in &snapshot.debts {
+        limiter.restore_debt(*debt, now);
+    }
     for (key, name) in &snapshot.names {
         limiter.set_name(*key, name.clone());
     }
