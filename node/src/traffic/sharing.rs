@@ -28,6 +28,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// The delay after startup or a membership change. Until the others know of the change, they would
 /// reject this node's calls and log them as unauthenticated.
 const SETTLE_DELAY: Duration = Duration::from_secs(5);
+/// A request reaches the statistics within this time: a worker keeps its batch for up to a second.
+const COLLECTION_DELAY: Duration = Duration::from_millis(1_500);
 /// How long a member may take for an answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for copying the daily summaries of a node that stops or is removed.
@@ -300,15 +302,14 @@ pub(crate) async fn hand_over_before_removal(
     member: &Member,
     leaving: NodeId,
 ) {
-    let is_member = member
-        .consensus
-        .cluster()
-        .borrow()
-        .nodes
-        .contains_key(&leaving);
-    if is_member {
-        Sharing::new(traffic, member).hand_over(leaving).await;
+    let cluster = member.consensus.cluster().borrow().clone();
+    if !cluster.nodes.contains_key(&leaving) {
+        return;
     }
+    if !cluster.is_stopped(leaving) {
+        tokio::time::sleep(COLLECTION_DELAY).await;
+    }
+    Sharing::new(traffic, member).hand_over(leaving).await;
 }
 
 /// Lets the other members copy today's statistics of this node, which may never start again.
