@@ -18,7 +18,7 @@ use base::random::{mix_bits, scaled};
 use self::{debt::Debt, pushes::PushState};
 pub(crate) use self::{
     holds::HoldSize,
-    pushes::{PAUSE, Priority, Watch},
+    pushes::{PAUSE, Priority},
 };
 use crate::{
     Key, Node, Process, Request, Rule, Scope, Span, Timestamp,
@@ -376,6 +376,7 @@ impl Counter {
         let mut entry = self.entry_for(kind, cost, at, context);
         entry.cost = entry.cost.saturating_add(cost);
         self.merge_local(entry);
+        self.push.active_at = self.push.active_at.max(context.now);
         entry.id
     }
 

@@ -13,7 +13,8 @@
 mod stored;
 
 use std::{
-    collections::VecDeque,
+    cmp::Reverse,
+    collections::{BinaryHeap, VecDeque},
     fmt,
     sync::{
         Arc,
@@ -27,11 +28,14 @@ use parking_lot::{Mutex, RwLock};
 use crate::{
     Decision, Evictions, Key, KeyName, Node, Process, Receipt, Request, Rule, Scope, Shortage,
     Timestamp, UsageStore,
-    counter::{Context, Counter, HoldSize, PAUSE, Priority, Watch},
+    counter::{Context, Counter, HoldSize, PAUSE, Priority},
     log::Kind,
     table::{self, Table},
     wire::Record,
 };
+
+/// Watched keys are due at multiples of this time, in microseconds, so their rests share datagrams.
+const WATCH_TICK_US: u64 = 400_000;
 
 /// The settings of a limiter.
 #[derive(Debug, Clone, Copy)]
@@ -90,8 +94,8 @@ pub(crate) struct Queues {
     pub(crate) urgent: VecDeque<Key>,
     /// Keys to push with [`Priority::Bulk`].
     pub(crate) bulk: VecDeque<Key>,
-    /// Keys with a rest, each with the time of the next look at it.
-    pub(crate) watched: VecDeque<(Key, Timestamp)>,
+    /// Keys with a rest, by the time of the next look at them.
+    pub(crate) watched: BinaryHeap<Reverse<(Timestamp, Key)>>,
     /// Requests for which the peers must be asked.
     pub(crate) waiting: Vec<WaitingRequest>,
 }
@@ -422,8 +426,8 @@ impl Limiter {
         if counter.is_push_due(context) {
             let priority = counter.push.next_priority();
             must_wake = self.queue_push(key, counter, priority);
-        } else if counter.push.watch == Watch::Off && counter.has_rest() {
-            must_wake = self.watch(key, counter, context);
+        } else if !counter.push.is_watched && counter.has_rest() {
+            must_wake = self.watch(key, counter);
         }
         self.table.make_room(shard, context);
         drop(guard);
@@ -435,29 +439,36 @@ impl Limiter {
     }
 
     /// Schedules a look at a key with a rest. Returns true if the caller must wake the pusher.
-    pub(crate) fn watch(&self, key: Key, counter: &mut Counter, context: Context) -> bool {
+    pub(crate) fn watch(&self, key: Key, counter: &mut Counter) -> bool {
         if !self.has_peers.load(Relaxed) {
             return false;
         }
 
+        let paused_at_us = (counter.push.active_at + PAUSE).as_micros();
+        let due_us = paused_at_us.checked_next_multiple_of(WATCH_TICK_US);
+        let due_at = Timestamp::from_micros(due_us.unwrap_or(paused_at_us));
+
         let mut queues = self.queues.lock();
-        let was_idle = queues.watched.is_empty();
+        let is_first = queues
+            .watched
+            .peek()
+            .is_none_or(|Reverse((first, _))| due_at < *first);
         // Evicted keys stay in the queue, so it could outgrow the table.
         if queues.watched.len() < self.table.capacity() {
-            queues.watched.push_back((key, context.now + PAUSE));
-            counter.push.watch = Watch::Quiet;
+            queues.watched.push(Reverse((due_at, key)));
+            counter.push.is_watched = true;
         }
-        was_idle
+        is_first
     }
 
     /// Queues all rests for a push, without waiting for a pause. Call this before the node leaves,
     /// and wait while [`Self::has_pushes`].
     pub fn flush(&self) {
         let watched = std::mem::take(&mut self.queues.lock().watched);
-        for (key, _) in watched {
+        for Reverse((_, key)) in watched {
             let mut shard = self.table.lock(key);
             if let Some(counter) = shard.counters.get_mut(&key) {
-                counter.push.watch = Watch::Off;
+                counter.push.is_watched = false;
                 if counter.has_rest() {
                     self.queue_push(key, counter, Priority::Bulk);
                 }

@@ -9,6 +9,7 @@ mod exchange;
 mod repair;
 
 use std::{
+    cmp::Reverse,
     collections::BTreeMap,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
@@ -21,7 +22,7 @@ use self::{
 };
 use crate::{
     Key, Limiter, Malformed, Node, Process, Timestamp,
-    counter::{Context, PAUSE, Priority, Watch},
+    counter::{Context, PAUSE, Priority},
     limiter::Origin,
     wire::{ENTRIES_MAX, Message, Push, RECORDS_BYTES_MAX, Record},
 };
@@ -35,8 +36,6 @@ const ROUND_BURST: u32 = 32;
 const BYTES_PER_INTERVAL: u64 = 2 * RECORDS_BYTES_MAX;
 /// A round ends once it has this many bytes.
 const ROUND_BYTES: u64 = 8 * RECORDS_BYTES_MAX;
-/// A look at a watched key may be this late, so that the rests of many keys share a datagram.
-const WATCH_SLACK: Duration = Duration::from_millis(250);
 
 /// The other nodes, as the failure detector sees them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -269,26 +268,29 @@ impl Pusher {
 
     /// Queues the rests of the keys whose clients have paused. Returns when the next look is due.
     fn queue_rests(&self, context: Context) -> Option<Timestamp> {
-        // Only a clock that was set back can put a look much further away.
+        // Only a clock that was set back can put a time much further away.
         let is_due = |at: Timestamp| at <= context.now || at > context.now + 2 * PAUSE;
         loop {
             let mut queues = self.limiter.queues.lock();
-            let Some((key, _)) = queues.watched.pop_front_if(|(_, at)| is_due(*at)) else {
-                return queues.watched.front().map(|(_, at)| *at + WATCH_SLACK);
-            };
+            let &Reverse((due_at, key)) = queues.watched.peek()?;
+            if !is_due(due_at) {
+                return Some(due_at);
+            }
+            queues.watched.pop();
             drop(queues);
 
             let mut shard = self.limiter.table.lock(key);
             let Some(counter) = shard.counters.get_mut(&key) else {
                 continue;
             };
-            let was_active = counter.push.watch == Watch::Active;
-            counter.push.watch = Watch::Off;
+            counter.push.is_watched = false;
             if !counter.has_rest() {
                 continue;
             }
-            if was_active {
-                self.limiter.watch(key, counter, context);
+            let active_at = counter.push.active_at;
+            let was_clock_set_back = active_at > context.now + PAUSE / 2;
+            if context.now < active_at + PAUSE && !was_clock_set_back {
+                self.limiter.watch(key, counter);
             } else {
                 self.limiter.queue_push(key, counter, Priority::Bulk);
             }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Key, KeyName, Limiter, Malformed, Node, Process, Rule, Scope, Timestamp,
-    counter::{Context, Counter, Priority, Watch},
+    counter::{Context, Counter, Priority},
     limiter::Origin,
     log::Entry,
     wire::{self, ENTRIES_MAX, Record},
@@ -88,7 +88,7 @@ impl Limiter {
 
                 // Only the refund of a pushed entry triggers another push. The key is watched, so
                 // the pusher is polled soon.
-                let is_recent = counter.push.watch != Watch::Off && counter.push.has_changes();
+                let is_recent = counter.push.is_watched && counter.push.has_changes();
                 if is_recent && matches!(reader, Reader::Peer(_)) {
                     self.queue_push(*key, counter, Priority::Bulk);
                 }

@@ -31,7 +31,7 @@ use crate::cluster::{
 };
 
 /// The time between two reports. It leaves time to commit a count within 5 s.
-const INTERVAL: Duration = Duration::from_millis(4_800);
+const INTERVAL: Duration = Duration::from_millis(4_900);
 /// How long a log entry may take to be committed.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The same time limit for a stopping node.

@@ -18,17 +18,9 @@ const PUSH_DIVISOR: u64 = 8;
 const RELAXED_PUSH_DIVISOR: u64 = 4;
 /// In a larger cluster, a node may leave one request unpushed if its key is far below the limit.
 const FEW_NODES_MAX: u32 = 12;
-/// The time between two looks at a key with a rest. So a pause is noticed within twice this time.
-pub(crate) const PAUSE: Duration = Duration::from_secs(2);
-
-/// Whether the pusher waits for a pause of the key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Watch {
-    Off,
-    /// The key has not changed since the last look.
-    Quiet,
-    Active,
-}
+/// A client has paused after this time without a request. It is as long as the promised 5 s allow,
+/// so that the ordinary gaps between requests rarely count.
+pub(crate) const PAUSE: Duration = Duration::from_millis(4_400);
 
 /// The queue in which a key waits for its push.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,7 +49,10 @@ pub(crate) struct PushState {
     pub(crate) queued: Option<Priority>,
     /// False until the first push.
     was_pushed: bool,
-    pub(crate) watch: Watch,
+    /// True while the pusher waits for a pause of the key.
+    pub(crate) is_watched: bool,
+    /// When this node has last added a cost.
+    pub(crate) active_at: Timestamp,
 }
 
 impl PushState {
@@ -71,7 +66,8 @@ impl PushState {
             have_holds_ended: false,
             queued: None,
             was_pushed: false,
-            watch: Watch::Off,
+            is_watched: false,
+            active_at: Timestamp::EPOCH,
         }
     }
 
@@ -91,9 +87,6 @@ impl PushState {
         let sum = i64::from(self.growth) + growth;
         self.growth = i32::try_from(sum).unwrap_or(if sum < 0 { i32::MIN } else { i32::MAX });
         self.changed_since = self.changed_since.min(at);
-        if self.watch == Watch::Quiet {
-            self.watch = Watch::Active;
-        }
     }
 
     /// Notes that an entry has expired. The peers no longer need to hear of it.
@@ -175,7 +168,7 @@ impl Counter {
     pub(crate) fn mark_pushed(&mut self) {
         self.push = PushState {
             was_pushed: true,
-            watch: self.push.watch,
+            is_watched: self.push.is_watched,
             peers_know_holds: self.has_local_holds(),
             ..PushState::new()
         };

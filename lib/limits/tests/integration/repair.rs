@@ -117,13 +117,13 @@ fn the_permits_of_a_peer_count_again_when_it_returns() {
 
 #[test]
 fn a_small_rest_is_pushed_once_when_the_client_pauses() {
-    for request in [rate(10_000, MINUTE), quota(10_000)] {
+    for request in [rate(10_000, HOUR), quota(10_000)] {
         let mut cluster = Cluster::new(3);
         for _ in 0..35 {
             cluster.admit(0, request);
-            assert_eq!(count_records(&cluster.run(SECOND)), 0);
+            assert_eq!(count_records(&cluster.run(4 * SECOND)), 0);
         }
-        assert_eq!(count_records(&cluster.run(4 * SECOND)), 2);
+        assert_eq!(count_records(&cluster.run(SECOND)), 2);
         assert_eq!(cluster.used(1, KEY), 35);
         assert_eq!(count_records(&cluster.run(MINUTE)), 0);
         assert!(cluster.is_idle());
