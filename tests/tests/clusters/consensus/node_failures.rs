@@ -150,7 +150,10 @@ fn a_node_serves_requests_during_the_shutdown_delay() {
 #[test]
 #[ignore = "keeps a cluster busy for long: run `cargo xtask test`"]
 fn a_rolling_restart_behind_a_load_balancer_fails_no_requests() {
-    let mut cluster = Cluster::form(3);
+    // The kernel resets a connection that arrives just as a listener closes. So the load balancer
+    // needs time to notice the drain.
+    let delay = [("PHALANX_SHUTDOWN_DELAY".to_owned(), "500ms".to_owned())];
+    let mut cluster = Cluster::form_of(phalanx_tests::cluster::gwnode(), delay.into(), 3);
     let origin = Origin::start();
     cluster.route_to(&origin, 0);
     let load = Load::start_balanced(&cluster.members(), 6, 600, "/load");
