@@ -13,11 +13,14 @@ use base::clock::Timestamp;
 use imbl::{OrdMap, ordmap::DiffItem};
 use serde::{Deserialize, Serialize};
 
-use crate::NodeId;
+use crate::{NodeId, feature::LARGE_USAGE_LEVEL};
 
-/// The maximum number of keys. Only the nodes' tables have the usage of further keys. Resets may
-/// add as many again.
-pub const KEYS_MAX: usize = 100_000;
+/// The maximum number of keys. Only the nodes' tables have the usage of further keys.
+pub const KEYS_MAX: usize = 300_000;
+/// The maximum number of keys in version 0.3.0.
+const BASE_KEYS_MAX: usize = 100_000;
+/// The number of keys that resets may add to a full store.
+const RESET_KEYS_MAX: usize = 100_000;
 /// The minimum time for which the usage of a completed period is kept, in seconds.
 const RETENTION_S_MIN: u64 = 7 * 86_400;
 /// The unit of period numbers, in seconds: a period is numbered by the hour in which it begins.
@@ -50,6 +53,15 @@ pub struct Count {
     pub refunds: u32,
     /// The sum of the costs, minus the refunds.
     pub used: u64,
+}
+
+/// Returns the maximum number of keys in a cluster with this feature level.
+pub fn capacity(level: u32) -> usize {
+    if level >= LARGE_USAGE_LEVEL {
+        KEYS_MAX
+    } else {
+        BASE_KEYS_MAX
+    }
 }
 
 /// Returns the key under which `counter` is counted in one period. Applied to that key, it returns
@@ -219,8 +231,9 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Applies reports, and returns the keys whose usage was changed.
-    pub fn apply(&mut self, reports: &[QuotaUsage]) -> Vec<u64> {
+    /// Applies reports, and returns the keys whose usage was changed. New keys beyond
+    /// `capacity` are ignored.
+    pub fn apply(&mut self, reports: &[QuotaUsage], capacity: usize) -> Vec<u64> {
         let mut changed = Vec::new();
         for report in reports {
             let texts = [&report.policy, &report.limit_name, &report.by];
@@ -230,7 +243,7 @@ impl Usage {
 
             let merged = match self.by_key.get(&report.key) {
                 Some(usage) => usage.merged(report),
-                None if !self.has_room_for(report) => continue,
+                None if !self.has_room_for(report, capacity) => continue,
                 None => {
                     // Start without counts and resets, so that either is a change.
                     let unused = QuotaUsage {
@@ -250,11 +263,11 @@ impl Usage {
     }
 
     /// True if the key of this report may be added. Resets have a reserve of their own.
-    fn has_room_for(&self, report: &QuotaUsage) -> bool {
+    fn has_room_for(&self, report: &QuotaUsage, capacity: usize) -> bool {
         let keys_max = if report.resets == 0 {
-            KEYS_MAX
+            capacity
         } else {
-            2 * KEYS_MAX
+            capacity + RESET_KEYS_MAX
         };
         self.by_key.len() < keys_max
     }
@@ -305,6 +318,8 @@ mod tests {
 
     use super::*;
 
+    const CAPACITY: usize = 100;
+
     fn start(node: u64, at_ms: u64) -> NodeProcess {
         NodeProcess {
             node: NodeId(node),
@@ -340,9 +355,18 @@ mod tests {
     #[test]
     fn counts_only_grow_until_a_reset() {
         let mut usage = Usage::default();
-        assert_eq!(usage.apply(&[used(1, 24, &[(1, 5, 10), (2, 5, 3)])]), [1]);
-        assert_eq!(usage.apply(&[used(1, 24, &[(1, 5, 8)])]), [] as [u64; 0]);
-        assert_eq!(usage.apply(&[used(1, 24, &[(1, 6, 2), (2, 5, 4)])]), [1]);
+        assert_eq!(
+            usage.apply(&[used(1, 24, &[(1, 5, 10), (2, 5, 3)])], CAPACITY),
+            [1]
+        );
+        assert_eq!(
+            usage.apply(&[used(1, 24, &[(1, 5, 8)])], CAPACITY),
+            [] as [u64; 0]
+        );
+        assert_eq!(
+            usage.apply(&[used(1, 24, &[(1, 6, 2), (2, 5, 4)])], CAPACITY),
+            [1]
+        );
         assert_eq!(usage.get(1).unwrap().total(), 16);
 
         let reset = QuotaUsage {
@@ -353,7 +377,10 @@ mod tests {
             resets: 1,
             ..used(1, 24, &[(2, 5, 1)])
         };
-        usage.apply(&[reset.clone(), after, used(1, 24, &[(1, 5, 99)]), reset]);
+        usage.apply(
+            &[reset.clone(), after, used(1, 24, &[(1, 5, 99)]), reset],
+            CAPACITY,
+        );
         assert_eq!(
             usage.get(1).unwrap().total(),
             1,
@@ -369,7 +396,7 @@ mod tests {
         };
         for order in [[(0, 400), (1, 10), (1, 15)], [(1, 15), (1, 10), (0, 400)]] {
             let mut usage = Usage::default();
-            usage.apply(&order.map(report));
+            usage.apply(&order.map(report), CAPACITY);
             assert_eq!(usage.get(1).unwrap().total(), 15);
         }
     }
@@ -401,34 +428,40 @@ mod tests {
     fn the_counts_of_old_processes_are_added_up_once() {
         let mut usage = Usage::default();
         for at_ms in 1..=9 {
-            usage.apply(&[used(1, 24, &[(1, at_ms, 10)])]);
+            usage.apply(&[used(1, 24, &[(1, at_ms, 10)])], CAPACITY);
         }
         let known = usage.get(1).unwrap().clone();
         assert_eq!((known.total(), known.counts.len()), (90, PROCESSES_MAX + 1));
         // A late report about an old process changes nothing, and neither does a repeated report.
-        usage.apply(&[used(1, 24, &[(1, 2, 50)]), QuotaUsage::clone(&known)]);
+        usage.apply(
+            &[used(1, 24, &[(1, 2, 50)]), QuotaUsage::clone(&known)],
+            CAPACITY,
+        );
         assert_eq!(usage.get(1).unwrap().total(), 90);
     }
 
     #[test]
     fn the_number_of_keys_and_the_length_of_names_are_limited() {
         let mut usage = Usage::default();
-        let many: Vec<QuotaUsage> = (10..10 + KEYS_MAX as u64)
+        let many: Vec<QuotaUsage> = (10..10 + CAPACITY as u64)
             .map(|key| used(key, 700, &[(1, 1, 1)]))
             .collect();
-        usage.apply(&many);
+        usage.apply(&many, CAPACITY);
 
         let before = usage.clone();
         assert_eq!(
-            usage.apply(&[used(3, 700, &[(1, 1, 1)])]),
+            usage.apply(&[used(3, 700, &[(1, 1, 1)])], CAPACITY),
             [] as [u64; 0],
             "there is no room"
         );
         assert_eq!(
-            usage.apply(&[QuotaUsage {
-                resets: 1,
-                ..used(3, 700, &[])
-            }]),
+            usage.apply(
+                &[QuotaUsage {
+                    resets: 1,
+                    ..used(3, 700, &[])
+                }],
+                CAPACITY
+            ),
             [3]
         );
 
@@ -439,7 +472,7 @@ mod tests {
             by: "x".repeat(TEXT_BYTES_MAX + 1),
             ..used(11, 700, &[(1, 1, 9)])
         };
-        assert_eq!(usage.apply(&[long]), [] as [u64; 0]);
+        assert_eq!(usage.apply(&[long], CAPACITY), [] as [u64; 0]);
     }
 
     proptest! {
@@ -466,9 +499,9 @@ mod tests {
             }
             let mut one = Usage::default();
             let mut other = Usage::default();
-            one.apply(&reports);
+            one.apply(&reports, CAPACITY);
             for report in &shuffled {
-                other.apply(std::slice::from_ref(report));
+                other.apply(std::slice::from_ref(report), CAPACITY);
             }
             prop_assert!(one.iter().eq(other.iter()));
         }

@@ -360,7 +360,8 @@ impl State {
     }
 
     fn apply_usage(&mut self, report: &[QuotaUsage], steps: &mut Vec<Step>) {
-        for key in self.usage.apply(report) {
+        let capacity = model::usage::capacity(self.cluster.feature_level.level);
+        for key in self.usage.apply(report, capacity) {
             steps.push(self.usage_step(key));
         }
     }

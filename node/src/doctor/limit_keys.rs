@@ -1,16 +1,16 @@
 //! Checks whether limits are counted less exactly, because there are too many keys.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use limits::{Evictions, PolicyId, Timestamp};
 use model::{
-    Config,
+    Config, Usage,
     api::{FoundProblem, ProblemKind},
-    usage::KEYS_MAX,
+    usage::{KEYS_MAX, capacity},
 };
 
 use super::CheckContext;
-use crate::tasks::quotas::room;
+use crate::tasks::quotas::room::{INVENTED_KEYS_MAX, Room};
 
 /// An eviction is reported for this long.
 const REPORTED_FOR: Duration = Duration::from_mins(10);
@@ -23,20 +23,45 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
     let mut problems = Vec::from_iter(evicting);
 
     let usage = context.member.consensus.usage().borrow().clone();
-    if room::is_full(&usage, &config) {
-        problems.push(FoundProblem::new(
-            ProblemKind::LimitKeysFull,
-            "quotas",
-            format!(
-                "the cluster stores the usage of {KEYS_MAX} keys of quotas, so it stores no \
-                 further keys of the policy that has the most"
-            ),
-            "of that policy can start their quota again if nodes are killed",
-            "gwctl usage. Count quotas by something that clients can't invent, such as the \
-             consumer",
-        ));
-    }
+    let level = context
+        .member
+        .consensus
+        .cluster()
+        .borrow()
+        .feature_level
+        .level;
+    problems.extend(describe_full_quotas(&usage, &config, capacity(level)));
     problems
+}
+
+/// Returns a problem if the store has no room for further keys of a quota.
+fn describe_full_quotas(usage: &Usage, config: &Config, capacity: usize) -> Option<FoundProblem> {
+    if usage.key_count() < INVENTED_KEYS_MAX {
+        return None;
+    }
+    let room = Room::new(usage, config, capacity, None);
+    let policies = Vec::from_iter(BTreeSet::from_iter(room.full_policies()));
+    if policies.is_empty() {
+        return None;
+    }
+
+    let mut next_step = "gwctl usage. Count quotas by something that clients can't invent, such \
+                         as the consumer"
+        .to_owned();
+    if capacity < KEYS_MAX {
+        next_step.push_str(". For a larger store: gwctl cluster raise-level");
+    }
+    Some(FoundProblem::new(
+        ProblemKind::LimitKeysFull,
+        "quotas",
+        format!(
+            "the cluster stores the usage of {} keys, and has no room for further keys of: {}",
+            usage.key_count(),
+            policies.join(", ")
+        ),
+        "of these quotas can start again at 0 if nodes are killed",
+        next_step,
+    ))
 }
 
 /// Returns a problem if keys were evicted lately. `keys_max` is the setting `rate_limit_keys`.

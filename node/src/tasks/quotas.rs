@@ -13,7 +13,7 @@ use base::clock::Timestamp;
 use model::{
     Config, NodeId, Usage,
     cluster::ClusterChange,
-    usage::{KEYS_MAX, QuotaUsage},
+    usage::{self, QuotaUsage},
 };
 use raft::Consensus;
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,7 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval_at},
 };
 
-use self::room::Room;
+use self::room::{INVENTED_KEYS_MAX, Room};
 use crate::cluster::{
     clocks::Clocks,
     counters::View,
@@ -121,7 +121,7 @@ pub(crate) async fn hand_over_before_removal(member: &Member, node: NodeId) -> b
     }
 }
 
-/// Pushes the last counts to the peers, and stores those of quotas.
+/// Pushes the last counts to the peers, and stores the usage of quotas.
 async fn hand_over(member: &Member, clocks: &Clocks) -> Result<(), BoxError> {
     member.limits.limiter.flush();
     let reporting = Box::pin(report(member, clocks, LAST_TIMEOUT));
@@ -146,10 +146,11 @@ async fn report(member: &Member, clocks: &Clocks, timeout: Duration) -> Result<(
     // In this order, so that the config has the policies of all keys, unless they were deleted.
     let committed = consensus.usage().borrow().clone();
     let config = consensus.config().borrow().clone();
+    let capacity = usage::capacity(consensus.cluster().borrow().feature_level.level);
     let now = clocks.is_reliable().then(Timestamp::now);
 
     let view = member.limits.clone();
-    let preparing = view.scan(move |view| prepare(view, &committed, &config, now));
+    let preparing = view.scan(move |view| prepare(view, &committed, &config, capacity, now));
     let (deletions, reports) = preparing.await?;
 
     delete(consensus, &deletions, timeout).await?;
@@ -164,20 +165,22 @@ fn prepare(
     view: &View,
     committed: &Usage,
     config: &Config,
+    capacity: usize,
     now: Option<Timestamp>,
 ) -> (Vec<u64>, Vec<QuotaUsage>) {
     let mut unstored = view.unstored();
     unstored.retain(|key| !key.usage.counts.is_empty());
-    let may_be_full = committed.key_count() + unstored.len() > KEYS_MAX;
-    let mut room = may_be_full.then(|| Room::new(committed, config, now));
+    let may_be_full = committed.key_count() + unstored.len() > INVENTED_KEYS_MAX;
 
+    let mut room = None;
     unstored.retain(|key| match (committed.get(key.key.get()), &key.name) {
         (Some(_), _) => true,
         // A key can only enter the store with its name.
         (None, None) => false,
+        (None, Some(_)) if !may_be_full => true,
         (None, Some(name)) => room
-            .as_mut()
-            .is_none_or(|room| room.take(&name.limit.policy, &name.by)),
+            .get_or_insert_with(|| Room::new(committed, config, capacity, now))
+            .take(&name.limit.policy, &name.by),
     });
     let reports = unstored.into_iter().map(|key| view.to_report(key));
     // The name is missing if the key has just left the store.

@@ -156,7 +156,7 @@ fn the_quota_usage_of_a_silent_process_is_reported_once_and_counts_once() {
     assert_eq!(admitted(&survivor, FAR_PERIOD, 5), 5);
 
     let mut committed = Usage::default();
-    committed.apply(&unreported(&survivor));
+    committed.apply(&unreported(&survivor), model::usage::KEYS_MAX);
     let counts = &committed.get(Key::MIN.get()).unwrap().counts;
     let used: Vec<_> = counts
         .iter()

@@ -1,8 +1,7 @@
-//! Shares a full store of quotas among the policies, by the rule of the limiter's table: the policy
-//! with the most keys loses its least used ones. The keys of consumers go last, because clients
-//! can't invent them. See ADR 0015.
+//! Shares the store of quotas among the policies. Keys that clients can invent get a limited part
+//! of it, and never displace a key of another policy. See ADR 0015.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::collections::BTreeMap;
 
 use base::clock::Timestamp;
 use limits::Period;
@@ -11,18 +10,27 @@ use model::{
     usage::{KEYS_MAX, QuotaUsage, consumer_in},
 };
 
+/// The maximum number of a policy's keys that clients can invent. A policy with that many leaves
+/// room for as many of another policy.
+pub(crate) const INVENTED_KEYS_MAX: usize = KEYS_MAX / 3;
+
 /// Decides which new keys enter the store, and which stored keys leave it for them.
-pub(super) struct Room<'u> {
+pub(crate) struct Room<'u> {
     config: &'u Config,
-    /// The number of stored keys. Resets can raise it above [`KEYS_MAX`].
+    /// The maximum number of keys at the cluster's feature level.
+    capacity: usize,
+    /// The number of stored keys. Resets can raise it above `capacity`.
     keys: usize,
     /// The keys that any policy may replace.
     obsolete: Vec<u64>,
-    shares: BTreeMap<(Origin, String), Share<'u>>,
+    shares: BTreeMap<Owner, Share<'u>>,
     /// `None` if the clock is not reliable.
     now: Option<Timestamp>,
     deletions: Vec<u64>,
 }
+
+/// The origin and the policy of the keys in a [`Share`].
+type Owner = (Origin, String);
 
 /// Who decides that a key exists.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,12 +65,6 @@ impl Share<'_> {
     }
 }
 
-/// True if the store has no room for a new key of the policy with the most keys.
-pub(crate) fn is_full(usage: &Usage, config: &Config) -> bool {
-    let needed = || usage.iter().filter(|used| !is_obsolete(used, config));
-    usage.key_count() >= KEYS_MAX && needed().count() >= KEYS_MAX
-}
-
 /// True if the policy was deleted, or the quota was reset and not used since.
 fn is_obsolete(used: &QuotaUsage, config: &Config) -> bool {
     (used.is_quota() && used.counts.is_empty()) || !has_policy(config, &used.policy)
@@ -77,7 +79,12 @@ fn has_ended(used: &QuotaUsage, now: Option<Timestamp>) -> bool {
 }
 
 impl<'u> Room<'u> {
-    pub(super) fn new(usage: &'u Usage, config: &'u Config, now: Option<Timestamp>) -> Self {
+    pub(crate) fn new(
+        usage: &'u Usage,
+        config: &'u Config,
+        capacity: usize,
+        now: Option<Timestamp>,
+    ) -> Self {
         let mut obsolete = Vec::new();
         let mut by_policy = BTreeMap::<_, Vec<&QuotaUsage>>::new();
         for used in usage.iter() {
@@ -102,6 +109,7 @@ impl<'u> Room<'u> {
         }
         Self {
             config,
+            capacity,
             keys: usage.key_count(),
             obsolete,
             shares,
@@ -113,43 +121,68 @@ impl<'u> Room<'u> {
     /// Takes the room for a new key of a policy, such as `consumer acme`. Returns false if it gets
     /// none.
     pub(super) fn take(&mut self, policy: &str, by: &str) -> bool {
-        let owner = (Origin::from_description(by), policy.to_owned());
-        while self.keys >= KEYS_MAX {
-            let Some(key) = self.find_victim(&owner) else {
-                return false;
-            };
-            self.deletions.push(key);
-            self.keys -= 1;
+        if !has_policy(self.config, policy) {
+            return false;
         }
+
+        let owner = (Origin::from_description(by), policy.to_owned());
+        if !self.may_grow(&owner) && !self.displace(&owner) {
+            return false;
+        }
+        while self.keys >= self.capacity {
+            if let Some(key) = self.obsolete.pop() {
+                self.delete(key);
+            } else if !self.displace(&owner) {
+                return false;
+            }
+        }
+
         self.keys += 1;
         self.shares.entry(owner).or_default().added += 1;
         true
     }
 
-    /// Removes and returns the stored key that makes room for a key of this share.
-    fn find_victim(&mut self, owner: &(Origin, String)) -> Option<u64> {
-        let (origin, policy) = owner;
-        if !has_policy(self.config, policy) {
-            return None;
-        }
-        if let Some(key) = self.obsolete.pop() {
-            return Some(key);
+    /// Returns the policies whose new keys get room only in place of other keys.
+    pub(crate) fn full_policies(&self) -> impl Iterator<Item = &str> {
+        let full = self.shares.keys().filter(|owner| !self.may_grow(owner));
+        full.map(|(_, policy)| policy.as_str())
+    }
+
+    /// True if a share may get a further key without the loss of any usage.
+    fn may_grow(&self, owner: &Owner) -> bool {
+        let needed = self.keys - self.obsolete.len();
+        if needed >= self.capacity {
+            return false;
         }
 
-        let own_keys = self.shares.get(owner).map_or(0, Share::keys);
-        let candidates = self.shares.iter_mut().filter(|((other, _), share)| {
-            let is_larger = other == origin && share.keys() > own_keys + 1;
-            !share.stored.is_empty() && (other < origin || is_larger)
+        // A share leaves as much room as it has, so that several floods can't fill the store either
+        // (the dynamic threshold of Choudhury and Hahne, 1998).
+        let own = self.shares.get(owner).map_or(0, Share::keys);
+        owner.0 == Origin::Admin || (own < INVENTED_KEYS_MAX && needed + own < KEYS_MAX)
+    }
+
+    /// Deletes a key in favor of a new key of this share. Returns false if none may be deleted.
+    fn displace(&mut self, owner: &Owner) -> bool {
+        let invented = self.shares.iter_mut().filter(|((origin, _), share)| {
+            owner.0 == Origin::Admin && *origin == Origin::Client && !share.stored.is_empty()
         });
-        let victim =
-            match candidates.max_by_key(|((other, _), share)| (Reverse(*other), share.keys())) {
-                Some((_, share)) => share.stored.pop(),
-                None => {
-                    let own = &mut self.shares.get_mut(owner)?.stored;
-                    own.pop_if(|used| has_ended(used, self.now))
-                }
-            };
-        victim.map(|used| used.key)
+        let victim = match invented.max_by_key(|(_, share)| share.keys()) {
+            Some((_, largest)) => largest.stored.pop(),
+            None => self
+                .shares
+                .get_mut(owner)
+                .and_then(|own| own.stored.pop_if(|used| has_ended(used, self.now))),
+        };
+        let Some(victim) = victim else {
+            return false;
+        };
+        self.delete(victim.key);
+        true
+    }
+
+    fn delete(&mut self, key: u64) {
+        self.deletions.push(key);
+        self.keys -= 1;
     }
 
     /// Returns the stored keys that must be deleted before the new ones are reported.
@@ -170,7 +203,7 @@ mod tests {
     const NOW: Option<Timestamp> = Some(Timestamp::from_micros(10 * 86_400_000_000));
 
     fn config() -> Config {
-        Config::default().with_ops(&["free", "paid"].map(|name| Op::Put {
+        Config::default().with_ops(&["free", "trial", "demo", "paid"].map(|name| Op::Put {
             kind: Kind::Policy,
             name: Name::new(name).unwrap(),
             doc: br#"{"type":"quota"}"#.as_slice().into(),
@@ -202,62 +235,77 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_full_store_loses_its_least_valuable_key_and_never_one_of_a_smaller_policy() {
-        let mut flooded = Usage::default();
-        for key in 1..=KEYS_MAX as u64 {
-            flooded.insert(current(key, "free", 2));
+    fn of_consumer(used: QuotaUsage) -> QuotaUsage {
+        QuotaUsage {
+            by: "consumer acme".to_owned(),
+            ..used
         }
-        flooded.insert(current(7, "free", 1));
+    }
 
-        let config = config();
-        for (stored, policy, deleted) in [
-            (current(1, "paid", 1), "paid", Some(7)),
-            (current(1, "paid", 1), "free", None),
-            (ended(1, "paid"), "free", None),
-            (ended(1, "paid"), "paid", Some(7)),
-            (ended(1, "free"), "paid", Some(1)),
-            (ended(1, "free"), "free", Some(1)),
-            (current(1, "paid", 0), "free", Some(1)),
-            (current(1, "deleted", 9), "free", Some(1)),
-            (current(1, "paid", 1), "deleted", None),
-        ] {
-            let mut usage = flooded.clone();
-            usage.insert(stored.clone());
-            let mut room = Room::new(&usage, &config, NOW);
-            assert_eq!(
-                room.take(policy, ""),
-                deleted.is_some(),
-                "{stored:?} {policy}"
-            );
-            assert_eq!(
-                room.into_deletions(),
-                deleted.as_slice(),
-                "{stored:?} {policy}"
-            );
-        }
-
-        let mut room = Room::new(&flooded, &config, NOW);
-        let taken = (0..KEYS_MAX).filter(|_| room.take("paid", "")).count();
-        assert_eq!(taken, KEYS_MAX / 2);
-        assert!(is_full(&flooded, &config) && !is_full(&flooded, &Config::default()));
+    /// Offers more invented keys than the store can hold, and returns how many get room.
+    fn flood(room: &mut Room<'_>, policy: &str) -> usize {
+        (0..=KEYS_MAX).filter(|_| room.take(policy, "")).count()
     }
 
     #[test]
-    fn invented_keys_take_no_room_from_consumers_however_many_there_are() {
+    fn a_flood_takes_neither_keys_nor_room_from_a_larger_policy() {
         let mut usage = Usage::default();
-        for key in 1..=KEYS_MAX as u64 {
-            usage.insert(QuotaUsage {
-                by: format!("consumer c{key}"),
-                ..current(key, "paid", 1)
-            });
+        for key in 1..=30_000 {
+            usage.insert(ended(key, "paid"));
+            usage.insert(current(30_000 + key, "paid", 1));
         }
-        usage.insert(current(7, "free", 9));
 
         let config = config();
-        let mut room = Room::new(&usage, &config, NOW);
-        assert!(!room.take("free", "address 192.0.2.1"));
-        assert!(room.take("paid", "consumer new"));
-        assert_eq!(room.into_deletions(), [7]);
+        let mut room = Room::new(&usage, &config, KEYS_MAX, NOW);
+        assert_eq!(flood(&mut room, "free"), INVENTED_KEYS_MAX);
+        assert_eq!(Vec::from_iter(room.full_policies()), ["free"]);
+        assert!((60_000..INVENTED_KEYS_MAX).all(|_| room.take("paid", "")));
+        assert!(room.into_deletions().is_empty());
+    }
+
+    #[test]
+    fn several_floods_leave_room_for_other_policies() {
+        let usage = Usage::default();
+        let config = config();
+        let mut room = Room::new(&usage, &config, KEYS_MAX, NOW);
+        let taken = ["free", "trial", "demo", "paid"].map(|policy| flood(&mut room, policy));
+        assert_eq!(taken, [100_000, 100_000, 50_000, 25_000]);
+        assert!(room.take("paid", "consumer acme"));
+    }
+
+    #[test]
+    fn a_full_store_loses_only_obsolete_keys_own_old_periods_or_invented_keys_to_a_consumer() {
+        const CONSUMER: &str = "consumer new";
+        let mut full = Usage::default();
+        for key in 1..=10 {
+            full.insert(current(key, "free", 2));
+        }
+        full.insert(current(7, "free", 1));
+
+        let config = config();
+        for (stored, policy, by, deleted) in [
+            (current(1, "paid", 1), "paid", "", None),
+            (current(1, "paid", 1), "free", "", None),
+            (ended(1, "paid"), "free", "", None),
+            (ended(1, "free"), "paid", "", None),
+            (ended(1, "free"), "free", "", Some(1)),
+            (current(1, "paid", 0), "free", "", Some(1)),
+            (current(1, "deleted", 9), "free", "", Some(1)),
+            (current(1, "deleted", 9), "paid", CONSUMER, Some(1)),
+            (current(1, "deleted", 9), "deleted", "", None),
+            (of_consumer(ended(1, "paid")), "paid", "", None),
+            (of_consumer(ended(1, "paid")), "paid", CONSUMER, Some(7)),
+            (ended(1, "free"), "paid", CONSUMER, Some(1)),
+        ] {
+            let mut usage = full.clone();
+            usage.insert(stored.clone());
+            let mut room = Room::new(&usage, &config, 10, NOW);
+            let is_taken = room.take(policy, by);
+            assert_eq!(
+                (is_taken, room.into_deletions()),
+                (deleted.is_some(), Vec::from_iter(deleted)),
+                "{stored:?} {policy} {by}"
+            );
+        }
     }
 }
