@@ -21,6 +21,7 @@ pub(super) fn warnings(
     scope: &Scope,
 ) -> Vec<String> {
     let mut warnings = edited_quotas(old, new, ops, scope);
+    warnings.extend(moved_consumers(old, new, ops, scope));
     warnings.extend(replaced_quotas(old, new, scope));
     warnings
 }
@@ -75,6 +76,11 @@ fn restart_reason(
     let Some(after) = stored_counts(new, policy, group) else {
         return Some("its type changes".to_owned());
     };
+    difference(&before, &after)
+}
+
+/// Returns why the counts of `before` don't continue in `after`.
+fn difference(before: &StoredCounts, after: &StoredCounts) -> Option<String> {
     if before.by != after.by {
         return Some("its `by` changes".to_owned());
     }
@@ -82,10 +88,76 @@ fn restart_reason(
         return Some("the group gains or loses its own counters".to_owned());
     }
 
-    // A limit that is only added or only removed leaves the other counts as they are.
+    // A limit that is only added or only removed leaves the other counts unchanged.
     let lost = before.limits.difference(&after.limits).next()?;
     let added = after.limits.difference(&before.limits).next()?;
     Some(format!("it counts {added} instead of {lost}"))
+}
+
+/// Returns the warnings about consumers whose new groups have other limits in a quota.
+fn moved_consumers(
+    old: &Affected<'_>,
+    new: &Affected<'_>,
+    ops: &[Op],
+    scope: &Scope,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for name in ops
+        .iter()
+        .filter(|op| op.kind() == Kind::Consumer)
+        .map(Op::name)
+    {
+        let (Some(before), Some(after)) = (
+            old.kinds.config.consumers.get(name),
+            new.kinds.config.consumers.get(name),
+        ) else {
+            continue;
+        };
+
+        let before = overriding_groups(old, &before.spec.groups);
+        let after = overriding_groups(new, &after.spec.groups);
+        for policy in BTreeSet::from_iter(before.keys().chain(after.keys())) {
+            let groups = [&before, &after].map(|groups| groups.get(policy).copied());
+            if let Some(reason) = move_reason(old, new, policy, groups) {
+                let [policy, name] = [policy, name].map(|name| visible_name(name, scope));
+                warnings.push(format!(
+                    "quota {policy} starts again at 0 for consumer {name}, because {reason}"
+                ));
+            }
+        }
+    }
+    warnings
+}
+
+/// Returns for each policy the first of these groups that overrides it.
+fn overriding_groups<'c>(
+    affected: &Affected<'c>,
+    groups: &'c [Name],
+) -> BTreeMap<&'c Name, &'c Name> {
+    let mut by_policy = BTreeMap::new();
+    for name in groups {
+        let group = affected.kinds.config.groups.get(name);
+        for policy in group.iter().flat_map(|group| group.spec.policies.keys()) {
+            by_policy.entry(policy).or_insert(name);
+        }
+    }
+    by_policy
+}
+
+/// Returns why a consumer loses its counts of a policy if it moves between these groups.
+fn move_reason(
+    old: &Affected<'_>,
+    new: &Affected<'_>,
+    policy: &Name,
+    [from, to]: [Option<&Name>; 2],
+) -> Option<String> {
+    let before = stored_counts(old, policy, from)?;
+    let after = stored_counts(new, policy, to)?;
+    // Counters that a group shares were never the consumer's.
+    if from == to || before.group != after.group {
+        return None;
+    }
+    difference(&before, &after)
 }
 
 /// Returns the warnings about routes that get another quota, or that are counted by another name.

@@ -173,6 +173,28 @@ fn an_override_causes_a_warning_only_if_the_group_gets_other_counters() {
 }
 
 #[test]
+fn a_consumer_that_moves_causes_a_warning_only_if_it_gets_another_period() {
+    let per = |per: &str| json!({"policies": {"plan": {"limit": {"requests": 9, "per": per}}}});
+    let daily = "for consumer acme, because it counts requests per day (UTC) instead of requests \
+                 per month (UTC)";
+    for (before, after, expected) in [
+        (json!([]), json!(["trial"]), daily),
+        (json!(["gold", "trial"]), json!(["trial", "gold"]), daily),
+        (json!(["trial"]), json!([]), "of requests per day (UTC)"),
+        (json!([]), json!(["gold"]), ""),
+        (json!(["gold"]), json!(["gold", "trial"]), ""),
+    ] {
+        let [before, after] = [before, after].map(|groups| {
+            let mut document = document("api", "plan", &json!({}));
+            document["groups"] = json!({"gold": per("month"), "trial": per("day")});
+            document["consumers"] = json!({"acme": {"groups": groups}});
+            document
+        });
+        assert_warning(&before, &after, expected);
+    }
+}
+
+#[test]
 fn a_rename_causes_a_warning_only_if_the_counters_have_the_name() {
     for (by, route, policy, expected) in [
         (
