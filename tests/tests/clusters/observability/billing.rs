@@ -157,3 +157,44 @@ fn a_bill_warns_of_a_killed_node_but_not_of_a_stopped_one() {
     let command = format!("usage --month {}", month.trim());
     gwctl.fails(&command, 8, "crashed or was killed");
 }
+
+#[test]
+fn a_removed_node_hands_over_its_last_requests_or_leaves_a_warning() {
+    let cluster = &mut Cluster::form(3);
+    let quota = json!({"requests": 100, "per": "month"});
+    let document = json!({
+        "version": 1,
+        "policies": {"plan": {"type": "quota", "by": "route", "limit": quota}},
+        "routes": {"orders": {"policies": ["plan"], "respond": {"status": 200}}},
+    });
+    let document = json!({"document": document.to_string()});
+    cluster
+        .admin(0)
+        .must("POST", "/v1/apply?wait=all", &document);
+    let ids = [1, 2].map(|index| cluster.admin(index).id());
+    let remove = |cluster: &Cluster, id: u64| {
+        let path = format!("/v1/cluster/members/{id}");
+        cluster.admin(0).must("DELETE", &path, &Value::Null);
+    };
+    let get = |cluster: &Cluster, path: &str| cluster.admin(0).must("GET", path, &Value::Null);
+
+    cluster.nodes[2].kill();
+    remove(cluster, ids[1]);
+
+    for _ in 0..3 {
+        http::get(cluster.nodes[1].proxy, "/", &[]).unwrap();
+    }
+    remove(cluster, ids[0]);
+    cluster.nodes[1].kill();
+
+    until_true("the last requests are in both reports", || {
+        get(cluster, "/v1/usage")["items"][0]["replicated"] == 3
+            && get(cluster, "/v1/traffic")["total"]["requests"] == 3
+    });
+    let usage = get(cluster, "/v1/usage");
+    let crashes = usage["gaps"]["crashes"].as_array().unwrap();
+    assert!(
+        crashes.len() == 1 && crashes[0]["node_id"] == ids[1],
+        "{usage}"
+    );
+}
