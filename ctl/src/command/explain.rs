@@ -163,7 +163,7 @@ fn format_explanation(explanation: &Explanation) -> String {
     let mut text = format!("{host} {path} at revision {}\n", explanation.revision);
     text += &sanitize(&format_verdict(explanation));
     text.push('\n');
-    text += &format_dropped_headers(&explanation.dropped_headers);
+    text += &format_dropped_headers(explanation);
     text += &format_policies(&explanation.policies);
     text += &format_steps(&explanation.steps);
     text.push('\n');
@@ -192,15 +192,16 @@ fn format_verdict(explanation: &Explanation) -> String {
 }
 
 /// Lists the headers that are removed before policies run.
-fn format_dropped_headers(names: &[String]) -> String {
-    if names.is_empty() {
+fn format_dropped_headers(explanation: &Explanation) -> String {
+    if explanation.dropped_headers.is_empty() {
         return String::new();
     }
-    let names = names.join(", ");
-    format!(
-        "dropped headers: {} (use `-` in names, or the setting underscores_in_headers)\n",
-        sanitize(&names)
-    )
+    let names = explanation.dropped_headers.join(", ");
+    let mut text = format!("dropped headers: {}\n", sanitize(&names));
+    for (name, reason) in &explanation.drop_reasons {
+        text += &format!("  {}: {}\n", sanitize(name), sanitize(reason));
+    }
+    text
 }
 
 /// Describes the outcome of a request that matches a route.

@@ -187,6 +187,13 @@ impl Declaration {
         self.credentials.iter().filter_map(CredentialSource::header)
     }
 
+    /// Returns all request headers that the policy sets or adds by name.
+    pub fn set_headers(&self) -> impl Iterator<Item = &HeaderName> {
+        self.identity_headers
+            .iter()
+            .chain(&self.written_request_headers)
+    }
+
     /// Returns all request headers that the policy reads.
     pub fn read_headers(&self) -> impl Iterator<Item = HeaderName> {
         self.reads.iter().cloned().chain(self.credential_headers())

@@ -345,6 +345,9 @@ fn initial_plan(settings: &Settings, catalog: Catalog, sources: Arc<Sources>) ->
     plan.listeners = Some(Arc::new(tcp_listeners.chain(tls_listener).collect()));
     plan.route_counts = Arc::new(RouteCounts::new(settings.worker_count()));
     plan.limits = Arc::new(settings.limits.clone());
+    plan.protected_headers.listed = settings.options.pass_headers.as_slice().into();
+    plan.protected_headers.proxies.addresses = !settings.options.trusted_proxies.is_empty();
+    plan.protected_headers.proxies.identity = !settings.options.trusted_identity_proxies.is_empty();
     plan.is_trial = settings.is_trial;
     plan
 }

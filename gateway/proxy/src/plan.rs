@@ -10,6 +10,7 @@ pub(crate) mod new_path;
 pub(crate) mod own_routes;
 pub(crate) mod paths;
 mod plain_http;
+pub(crate) mod protected_headers;
 mod protection;
 pub(crate) mod required;
 mod revocations;
@@ -54,6 +55,7 @@ use upstream::{
 
 use self::{
     known_keys::{Digest, KnownKeys},
+    protected_headers::ProtectedHeaders,
     revocations::Revocations,
 };
 use crate::plan::{
@@ -102,6 +104,8 @@ pub struct Plan {
     own_routes: OwnRoutes,
     /// The prefixes of the private cookies of all policies.
     pub(crate) private_cookies: Vec<&'static str>,
+    /// The protected headers that every client may send.
+    pub(crate) protected_headers: ProtectedHeaders,
     /// The revoked access tokens.
     revocations: Revocations,
     /// Changes whenever a caller may have lost access.
@@ -192,6 +196,7 @@ impl Plan {
             raw_routes: 0,
             own_routes: OwnRoutes::new(hasher.clone()),
             private_cookies: Vec::new(),
+            protected_headers: ProtectedHeaders::default(),
             revocations: Revocations::new(hasher.clone()),
             access_version: 0,
             certificates: Certificates::new(tickets, hasher.clone()),

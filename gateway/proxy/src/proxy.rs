@@ -306,6 +306,9 @@ impl<'a> Flow<'a> {
         let received = route
             .keeps_received_request()
             .then(|| copy_received(&head, removed_headers));
+        if hop.has_exception {
+            self.plan.drop_set_headers(matched, &mut head.headers);
+        }
         if hop.has_punctuation {
             self.drop_punctuated(matched, &mut head);
         }

@@ -1,5 +1,7 @@
 //! The JSON for the explanation of which route takes a request or connection, and why.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -60,9 +62,12 @@ pub struct Explanation {
     /// of another owner's route.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub route: Option<Name>,
-    /// The headers that the gateway drops, because their names have `_` or other punctuation.
+    /// The headers that the gateway drops before policies run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dropped_headers: Vec<String>,
+    /// For each dropped header, why it is dropped and how it can pass.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub drop_reasons: BTreeMap<String, String>,
     /// The policies of that route, in the order in which they run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub policies: Vec<ExplainedPolicy>,
@@ -79,6 +84,14 @@ pub struct Explanation {
     /// request.
     #[serde(default)]
     pub candidates_left_out: usize,
+}
+
+impl Explanation {
+    /// Reports a header that the gateway drops.
+    pub fn add_dropped_header(&mut self, name: &str, reason: &str) {
+        self.dropped_headers.push(name.to_owned());
+        self.drop_reasons.insert(name.to_owned(), reason.to_owned());
+    }
 }
 
 /// A policy of a route, with its decision about a request.

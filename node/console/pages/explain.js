@@ -99,7 +99,7 @@ export function closest(candidates) {
 function answer(explanation) {
   const { route, tcp_route, refused, action, policies = [], candidates, candidates_left_out } = explanation;
   const rows = parameter("all") ? candidates : closest(candidates);
-  const dropped = explanation.dropped_headers?.join(", ");
+  const dropped = Object.entries(explanation.drop_reasons ?? {});
   const refusing = policies.find((policy) => policy.result === "refuses");
   const outcome = refusing
     ? [", but the policy ", named("policy", refusing.name), ` refuses it with ${refusing.status}.`]
@@ -116,8 +116,7 @@ function answer(explanation) {
       )
       : notice("bad", other),
     reasons.length > 0 && card("Reasons", reasons),
-    !!dropped &&
-    notice("warn", `The setting underscores_in_headers is off, so the node drops ${dropped}.`),
+    ...dropped.map(([name, why]) => notice("warn", `The node drops the header ${name}: ${why}.`)),
     policies.length > 0 && tableCard("Policies, in execution order", {
       label: "Policies",
       rows: policies,

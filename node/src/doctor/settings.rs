@@ -39,6 +39,10 @@ pub(super) fn shared(settings: &Settings) -> BTreeMap<String, String> {
         ("backup_dir", settings.backup_dir.is_some().to_string()),
     ];
 
+    let pass_headers = settings.options.pass_headers.iter();
+    let pass_headers: BTreeSet<&str> = pass_headers.map(|name| name.as_str()).collect();
+    values.push(("pass_headers", Vec::from_iter(pass_headers).join(", ")));
+
     if settings.announcer.is_some() {
         values.push((
             "takeover_after",

@@ -12,8 +12,11 @@ use smallvec::SmallVec;
 
 use super::reading::is_method_override;
 use crate::message::header_map::AppendLine;
-use protected::{STRUCTURAL_HEADERS, is_identity_header, is_protected, must_not_send};
-pub use protected::{Trust, describes_certificate, is_reserved};
+use protected::{STRUCTURAL_HEADERS, is_identity_header};
+pub use protected::{
+    Trust, describes_address, describes_certificate, is_credential_header, is_own_identity_header,
+    is_protected, is_reserved, must_not_send,
+};
 pub use spelling::{
     has_prefix_in_any_spelling, has_punctuation, is_same_in_any_spelling, other_spellings,
     remove_spellings,
@@ -60,6 +63,8 @@ pub struct HopInfo {
     pub has_unknown_expectation: bool,
     /// True if the name of a header has `_` or other punctuation than `-`.
     pub has_punctuation: bool,
+    /// True if a protected header has stayed only as an exception.
+    pub has_exception: bool,
 }
 
 /// True for the headers that every target of a composition gets: headers that the gateway sets
@@ -98,13 +103,15 @@ pub fn identifies_client(name: &HeaderName) -> bool {
 
 /// Removes hop-by-hop headers, and protected headers unless the peer is trusted to send them.
 pub fn clean_request(headers: &mut HeaderMap, trust: Trust) -> HopInfo {
-    clean_request_into(headers, trust, &mut Vec::new())
+    clean_request_into(headers, trust, |_| false, &mut Vec::new())
 }
 
-/// Like [`clean_request`], and moves the protected headers to `removed`.
+/// Like [`clean_request`], and moves the protected headers to `removed`. A protected header stays
+/// if `is_exception` returns `true` for its name.
 pub fn clean_request_into(
     headers: &mut HeaderMap,
     trust: Trust,
+    is_exception: impl Fn(&HeaderName) -> bool,
     removed: &mut Vec<(HeaderName, HeaderValue)>,
 ) -> HopInfo {
     // One pass classifies all names. The map can only be changed afterwards.
@@ -133,8 +140,13 @@ pub fn clean_request_into(
             | &header::USER_AGENT => {}
             name if is_hop_by_hop(name) => has_hop_by_hop = true,
             name if must_not_send(name.as_str(), trust) => {
-                for value in headers.get_all(name) {
-                    removed.push((name.clone(), value.clone()));
+                if is_exception(name) {
+                    info.has_exception = true;
+                    info.has_punctuation |= has_punctuation(name.as_str());
+                } else {
+                    for value in headers.get_all(name) {
+                        removed.push((name.clone(), value.clone()));
+                    }
                 }
             }
             name => info.has_punctuation |= has_punctuation(name.as_str()),

@@ -7,13 +7,7 @@ use base::cidr::Cidr;
 use bytes::Bytes;
 use gateway_core::{
     client::{client_address::ClientAddress, upload::Upload},
-    message::{
-        error::ErrorResponse,
-        headers::{self, Trust},
-        reading::Reading,
-        reason::Reason,
-        refusal::Refusal,
-    },
+    message::{error::ErrorResponse, reading::Reading, reason::Reason, refusal::Refusal},
     support::{
         memory::Memory,
         timer::{self, Deadlines},
@@ -37,7 +31,7 @@ use tokio::{runtime::Handle, time::Instant};
 use traffic::Variant;
 
 use crate::{
-    plan::{Matched, Plan, explain::ParsedRequest},
+    plan::{Matched, Plan, explain::ParsedRequest, protected_headers::DropReason},
     proxy::authorize::run_policies,
     settings::Settings,
 };
@@ -99,6 +93,7 @@ fn explain_policies(
     if let Some(cookies) = take_private_cookies(&mut parsed.headers, &plan.private_cookies) {
         hooks.notes.insert(cookies);
     }
+    plan.protected_headers.clean_simulated(&mut parsed.headers);
     let Ok((matched, path)) = plan.find(&parsed.head(), &parsed.path, &mut Reading::default())
     else {
         return;
@@ -109,9 +104,13 @@ fn explain_policies(
     }
 
     let path = matched.path_for_policies(&path).into_owned();
+    for name in plan.drop_set_headers(matched, &mut parsed.headers) {
+        explanation.add_dropped_header(name.as_str(), DropReason::SetByConfig.describe());
+    }
     if !settings.limits.underscores_in_headers {
-        let dropped = plan.drop_punctuated(matched, &parsed.method, &mut parsed.headers);
-        explanation.dropped_headers = dropped.iter().map(ToString::to_string).collect();
+        for name in plan.drop_punctuated(matched, &parsed.method, &mut parsed.headers) {
+            explanation.add_dropped_header(name.as_str(), DropReason::Punctuation.describe());
+        }
     }
 
     let route = matched.route;
@@ -188,11 +187,6 @@ impl PolicyDryRun<'_> {
         policies: &mut [ExplainedPolicy],
     ) -> Variant {
         let mut headers = request.headers.clone();
-        let trust = Trust {
-            addresses: true,
-            identity: false,
-        };
-        headers::clean_request(&mut headers, trust);
 
         // The simulated peer counts as a trusted proxy, so that `X-Forwarded-For` can set the
         // client.

@@ -189,7 +189,8 @@ async fn find_route(
     request: ExplainRequest,
 ) -> Result<Option<Name>, TrialError> {
     let limits = Arc::new(settings.limits.clone());
-    let empty = Plan::new(catalog.clone());
+    let mut empty = Plan::new(catalog.clone());
+    empty.protected_headers.listed = settings.options.pass_headers.as_slice().into();
     let compiling = panics::spawn_blocking(move || {
         let mut plan = empty
             .install(&config)

@@ -8,7 +8,9 @@ use std::{
 
 use gateway_core::{
     message::{
-        header_map, host,
+        header_map,
+        headers::describes_address,
+        host,
         matcher::{Arrival, Head},
         path::{self, RawPath},
         reading::Reading,
@@ -24,7 +26,10 @@ use model::{
     route::{Listener, Scheme},
 };
 
-use crate::plan::{CompiledRoute, Matched, Plan, paths::Unrouted, router, teams::visible_name};
+use crate::plan::{
+    CompiledRoute, Matched, Plan, paths::Unrouted, protected_headers::DropReason, router,
+    teams::visible_name,
+};
 
 /// The maximum number of candidates in an explanation.
 const CANDIDATES_MAX: usize = 100;
@@ -102,6 +107,7 @@ impl Plan {
             }
         };
         policy::host::take_private_cookies(&mut parsed.headers, &self.private_cookies);
+        self.explain_admission(&mut parsed.headers, &mut explanation);
 
         let host = &parsed.host;
         let sent_path = &parsed.path;
@@ -169,6 +175,24 @@ impl Plan {
         explanation.host.clone_from(host);
         explanation.path = path.into_owned();
         explanation
+    }
+
+    /// Removes and reports the headers that admission removes. Headers about the client's address
+    /// are reported but stay, so that they can simulate a client.
+    fn explain_admission(&self, headers: &mut HeaderMap, explanation: &mut Explanation) {
+        let sent = headers.clone();
+        let hop = self.protected_headers.clean_simulated(headers);
+        for name in sent.keys() {
+            // The gateway writes these headers again for the target.
+            let is_rewritten = name == header::TRANSFER_ENCODING
+                || (name == header::TE && hop.trailers)
+                || (name == header::CONNECTION && hop.upgrade);
+            let is_removed = !headers.contains_key(name) || describes_address(name.as_str());
+            if is_removed && !is_rewritten {
+                let reason = DropReason::at_admission(name.as_str());
+                explanation.add_dropped_header(name.as_str(), reason.describe());
+            }
+        }
     }
 
     /// Adds the matching route with its policies and its action.

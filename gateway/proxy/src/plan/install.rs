@@ -120,6 +120,11 @@ impl Plan {
             next.install_own_routes(config, &mut violations);
             next.install_private_cookies(config);
         }
+        if has_changed_policies || !self.config.teams.ptr_eq(&config.teams) {
+            let policies = next.policies.iter();
+            let declarations = policies.map(|(name, policy)| (name, policy.declaration()));
+            next.protected_headers.set_policies(config, declarations);
+        }
         next.install_consumers(config);
         next.install_revocations(config);
 

@@ -40,7 +40,10 @@ impl<'a> Flow<'a> {
             addresses: self.connection.trusted,
             identity: self.connection.is_identity_trusted,
         };
-        let hop = headers::clean_request_into(&mut head.headers, trust, removed);
+        // A trusted proxy needs no exception, and `drop_set_headers` must not see its headers.
+        let protected = &self.plan.protected_headers;
+        let is_exception = |name: &HeaderName| !trust.identity && protected.is_exception(name);
+        let hop = headers::clean_request_into(&mut head.headers, trust, is_exception, removed);
         if hop.has_unknown_expectation {
             // `Expect` has a value other than `100-continue`.
             return Err(ErrorResponse::expectation().into());

@@ -200,8 +200,16 @@ impl Flow<'_> {
                 .any(|policy| policy.identity_headers.contains(name));
             is_identity && !model::credential::is_credential(name.as_str())
         };
+        let is_clients_credential = |name: &HeaderName| {
+            self.plan.protected_headers.is_exception(name)
+                && !self.connection.is_identity_trusted
+                && !self.plan.declarations(matched).any(|policy| {
+                    policy.changes_any_request_header || policy.set_headers().any(|set| set == name)
+                })
+        };
         for (name, value) in &head.headers {
-            if headers::is_for_every_target(name) || describes_caller(name) {
+            let is_for_all = headers::is_for_every_target(name) && !is_clients_credential(name);
+            if is_for_all || describes_caller(name) {
                 headers.append_line(name, value.clone());
             }
         }

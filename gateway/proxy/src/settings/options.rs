@@ -5,8 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 use base::cidr::Cidr;
 use gateway_core::{
     client::proxy_protocol::ProxyProtocol,
+    message::headers,
     outside::{Connector, HttpProxy, ProxyException},
 };
+use http::HeaderName;
 use model::settings::{
     Heading::{Node, Proxies, Tls},
     Reader, list, optional,
@@ -42,6 +44,9 @@ model::declare_settings! {
         /// Networks of proxies that report the client's identity, in `X-Consumer`, `X-Auth-*`,
         /// `X-Client-Cert-*` and others. A list: repeat the flag, or use commas
         pub trusted_identity_proxies: Vec<Cidr> = list(Proxies, network()),
+        /// [Protected headers](http.md#protected-headers-x-auth) that every client may send, such
+        /// as `X-Auth-Email`. A list: repeat the flag, or use commas
+        pub pass_headers: Vec<HeaderName> = list(Proxies, protected_header()),
         /// The [PROXY header](tls.md#proxy-protocol) with which trusted proxies begin each
         /// connection: `off`, `v1`, `v2` or `any`
         pub proxy_protocol: Option<ProxyProtocol> = setting(Proxies, proxy_protocol(), "off"),
@@ -110,6 +115,30 @@ fn proxy_exception() -> Parser<ProxyException> {
     })
 }
 
+fn protected_header() -> Parser<HeaderName> {
+    Parser::new("NAME", parse_protected_header)
+}
+
+/// Parses the exact name of a protected header that the gateway itself does not rely on.
+fn parse_protected_header(text: &str) -> Result<HeaderName, String> {
+    let Ok(header) = HeaderName::from_bytes(text.trim().as_bytes()) else {
+        return Err(format!("{text:?} is not the name of a header"));
+    };
+    let name = header.as_str();
+    let problem = if headers::has_punctuation(name) {
+        "may only have letters, digits and `-`: list each name, or see underscores_in_headers"
+    } else if headers::describes_address(name) {
+        "would let clients forge their address: use trusted_proxies"
+    } else if headers::is_own_identity_header(name) {
+        "is the gateway's own, and clients could pose as anyone: use trusted_identity_proxies"
+    } else if headers::is_protected(name) {
+        return Ok(header);
+    } else {
+        "is not a protected header: remove it from the list"
+    };
+    Err(format!("{text:?} {problem}"))
+}
+
 fn automatic_switch() -> Parser<Option<bool>> {
     one_of(
         "on|off|auto",
@@ -132,4 +161,27 @@ fn proxy_protocol() -> Parser<Option<ProxyProtocol>> {
             ("any", Some(Any)),
         ],
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_protected_headers_of_other_proxies_can_pass() {
+        for name in ["X-Auth-Email", "X-Forwarded-User", "X-Consumer-Id"] {
+            assert!(parse_protected_header(name).is_ok(), "{name}");
+        }
+        for (name, expected) in [
+            ("X-Consumer", "the gateway's own"),
+            ("X-Client-Cert-Subject", "the gateway's own"),
+            ("X-Forwarded-For", "trusted_proxies"),
+            ("X_Consumer", "letters"),
+            ("X-Auth-*", "list each name"),
+            ("Connection", "not a protected header"),
+        ] {
+            let error = parse_protected_header(name).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
 }

@@ -54,6 +54,7 @@ mod mirror;
 mod panics;
 mod policy_owners;
 mod policy_reviews;
+mod protected_headers;
 mod provider_tokens;
 mod proxy;
 mod proxy_protocol;

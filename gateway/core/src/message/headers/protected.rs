@@ -1,5 +1,9 @@
 //! Protected headers: they state the client's identity or address. Only trusted peers may send
 //! them, because other clients could use them to pretend to be someone else.
+//!
+//! The prefixes are wide, so they also cover [credentials](is_credential_header) such as
+//! `X-Auth-Token`. A target verifies a credential, so every client may send one. The proxy makes
+//! this exception, because it does not hold for a name that the config sets.
 
 use super::spelling::{
     has_prefix_in_any_spelling, has_punctuation, is_same_in_any_spelling, resembles_hyphen,
@@ -37,6 +41,45 @@ const IDENTITY_HEADERS: [&str; 4] = [
     "client-cert-chain",
     "x-original-url",
     "x-rewrite-url",
+];
+/// The last words of the `X-Auth-*` headers that carry a credential, or a parameter of a signature.
+/// Words such as `id`, `client` and `method` are missing, because a proxy can assert these.
+const CREDENTIAL_WORDS: [&str; 24] = [
+    "accesskey",
+    "accesstoken",
+    "algorithm",
+    "apikey",
+    "credential",
+    "credentials",
+    "date",
+    "digest",
+    "hash",
+    "hmac",
+    "jwt",
+    "key",
+    "nonce",
+    "otp",
+    "pass",
+    "passphrase",
+    "password",
+    "secret",
+    "sig",
+    "sign",
+    "signature",
+    "timestamp",
+    "token",
+    "version",
+];
+/// The credentials with other protected prefixes: those of Cloudflare Access, and of APIs that call
+/// their clients consumers. The remaining prefixes only have assertions of proxies. These include
+/// tokens such as `X-Forwarded-Access-Token`, which many targets read without verifying them.
+const CREDENTIAL_HEADERS: [&str; 6] = [
+    "cf-access-client-id",
+    "cf-access-client-secret",
+    "cf-access-token",
+    "x-consumer-key",
+    "x-consumer-secret",
+    "x-consumer-token",
 ];
 /// Protected headers in which a proxy reports the client's address and connection. All other
 /// protected headers state the client's identity or permitted path, for example `X-Forwarded-User`
@@ -104,13 +147,38 @@ pub struct Trust {
     pub identity: bool,
 }
 
-/// True if only trusted peers may send the header.
-pub(super) fn is_protected(name: &str) -> bool {
+/// True if only trusted peers may send the header, unless the proxy makes an exception.
+pub fn is_protected(name: &str) -> bool {
     CLIENT_ADDRESS_HEADERS.contains(&name)
         || IDENTITY_HEADERS.contains(&name)
         || PROTECTED_PREFIXES
             .iter()
             .any(|prefix| name.starts_with(prefix))
+}
+
+/// True for a protected header that carries the client's own credential, in any spelling.
+pub fn is_credential_header(name: &str) -> bool {
+    if has_prefix_in_any_spelling(name, "x-auth-") {
+        let mut words = name.rsplit(|char: char| !char.is_ascii_alphanumeric());
+        let last_word = words.next().unwrap_or_default();
+        // In `X-Auth-Request-*`, oauth2-proxy describes a user whom it has authenticated.
+        return CREDENTIAL_WORDS.contains(&last_word)
+            && !has_prefix_in_any_spelling(name, "x-auth-request-");
+    }
+    CREDENTIAL_HEADERS
+        .iter()
+        .any(|listed| is_same_in_any_spelling(name, listed))
+}
+
+/// True for a header in which a proxy reports the client's address or connection.
+pub fn describes_address(name: &str) -> bool {
+    CLIENT_ADDRESS_HEADERS.contains(&name)
+}
+
+/// True for a header in which the gateway itself states the client's identity, without any config
+/// that names the header.
+pub fn is_own_identity_header(name: &str) -> bool {
+    name == "x-consumer" || name.starts_with("x-phalanx-") || describes_certificate(name)
 }
 
 /// True for a header in which the gateway itself describes the client to targets, in any spelling.
@@ -142,7 +210,7 @@ pub(super) fn is_identity_header(name: &str) -> bool {
 }
 
 /// True if the peer must not send this header. Names are in lower case, as `http` keeps them.
-pub(super) fn must_not_send(name: &str, trust: Trust) -> bool {
+pub fn must_not_send(name: &str, trust: Trust) -> bool {
     if has_punctuation(name) {
         return is_dangerous_spelling(name);
     }
@@ -245,6 +313,34 @@ mod tests {
                 ),
                 "{name}"
             );
+        }
+    }
+
+    #[test]
+    fn credentials_are_told_from_assertions_of_an_identity() {
+        let credentials = [
+            "x-auth-token",
+            "x_auth_token",
+            "x-auth-api-key",
+            "x-auth-client-secret",
+            "x-auth-nonce",
+        ];
+        for name in credentials.into_iter().chain(CREDENTIAL_HEADERS) {
+            assert!(is_credential_header(name), "{name}");
+        }
+
+        let assertions = [
+            "cf-access-jwt-assertion",
+            "x-auth-bypass",
+            "x-auth-client-id",
+            "x-auth-email",
+            "x-auth-request-access-token",
+            "x-auth_request_token",
+            "x-auth-token-subject",
+            "x-forwarded-access-token",
+        ];
+        for name in assertions.into_iter().chain(IDENTITY) {
+            assert!(!is_credential_header(name), "{name}");
         }
     }
 

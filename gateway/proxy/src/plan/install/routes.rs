@@ -125,6 +125,7 @@ impl Plan {
         let route = Arc::new(route);
         self.remove_route(name);
         self.router.insert(&route);
+        self.protected_headers.add_route(&route);
         if route.raw_path {
             self.raw_routes += 1;
         }
@@ -134,6 +135,7 @@ impl Plan {
     fn remove_route(&mut self, name: &Name) {
         if let Some(route) = self.routes.remove(name) {
             self.router.remove(&route);
+            self.protected_headers.remove_route(&route);
             self.routes_version += 1;
             if route.raw_path {
                 self.raw_routes -= 1;

@@ -120,7 +120,7 @@ fn check_head(head: &Parts) {
     );
     for name in head.headers.keys() {
         let name = name.as_str().replace('_', "-");
-        let is_identity = name == "x-consumer" || name.starts_with("x-auth-");
+        let is_identity = name == "x-consumer" || name == "x-auth-user";
         assert!(!is_identity, "a stranger has set the header {name}");
     }
 }

@@ -1,0 +1,96 @@
+//! Credentials with a protected prefix reach the target, unless the config sets their names.
+
+use model::Kind;
+use serde_json::{Value, json};
+
+use crate::{
+    explain::explain,
+    support::{Origin, TestGateway, header, settings, start, status},
+};
+
+/// Starts a gateway with the upstream `u` and these objects.
+fn start_with(origin: &Origin, pass_headers: &[&str], more: &[(Kind, &str, Value)]) -> TestGateway {
+    let mut settings = settings();
+    settings.limits.underscores_in_headers = true;
+    for name in pass_headers {
+        settings.options.pass_headers.push(name.parse().unwrap());
+    }
+    let upstream = json!({"targets": [{"address": origin.address.to_string()}]});
+    let mut objects = vec![(Kind::Upstream, "u", upstream)];
+    objects.extend(more.iter().cloned());
+    start(settings, &objects)
+}
+
+/// Sends these headers, and returns the names of those that reach the target.
+async fn forwarded(gateway: &TestGateway, origin: &Origin, names: &[&str]) -> String {
+    let lines: Vec<String> = names.iter().map(|name| format!("{name}: 1\r\n")).collect();
+    let lines = lines.concat();
+    let request = format!("GET /x HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{lines}\r\n");
+    let response = gateway.send(request).await;
+    assert_eq!(status(&response), "200", "{response}");
+
+    let head = origin.last().head;
+    let mut names = names.to_vec();
+    names.retain(|name| header(&head, name).is_some());
+    names.join(" ")
+}
+
+#[tokio::test]
+async fn a_header_that_the_config_sets_is_dropped_on_all_routes() {
+    let origin = Origin::with_body("").await;
+    let changes = json!({"set": {"X-Auth-Sig": "a", "x-auth-user": "a", "x-auth-secret": "a"}});
+    let other = json!({"hosts": ["b"], "upstream": "u", "request": {"headers": changes}});
+    let setter = json!({"type": "request-id", "header": "x-auth-key"});
+    let objects = [
+        (Kind::Policy, "p", setter),
+        (Kind::Route, "other", other),
+        (Kind::Route, "r", json!({"upstream": "u"})),
+    ];
+    let listed = ["x-auth-email", "x-auth-user", "x-auth-secret"];
+    let gateway = start_with(&origin, &listed, &objects);
+
+    let sent = [
+        "x-auth-token",
+        "x-auth-email",
+        "x-auth-secret",
+        "x-auth-key",
+        "x_auth_key",
+        "x-auth-sig",
+        "x-auth-user",
+        "x-auth-groups",
+        "x-consumer",
+    ];
+    assert_eq!(
+        forwarded(&gateway, &origin, &sent).await,
+        "x-auth-token x-auth-email x-auth-secret"
+    );
+
+    let reasons = explain(&gateway, &sent.map(|name| (name, "1")))
+        .await
+        .drop_reasons;
+    assert_eq!(reasons.len(), 6, "{reasons:?}");
+    assert!(reasons["x-auth-key"].contains("can set it"));
+    assert!(reasons["x-auth-groups"].contains("pass_headers"));
+    assert!(reasons["x-consumer"].contains("trusted_identity_proxies"));
+}
+
+#[tokio::test]
+async fn a_step_gets_a_credential_only_if_it_names_the_header() {
+    let origin = Origin::with_body("").await;
+    let step = json!({"upstream": "u", "send": ["x-auth-key"]});
+    let route = json!({"compose": {"steps": {"a": step}}});
+    let gateway = start_with(&origin, &["x-auth-email"], &[(Kind::Route, "r", route)]);
+    let sent = ["x-auth-token", "x-auth-key", "x-auth-email"];
+    assert_eq!(forwarded(&gateway, &origin, &sent).await, "x-auth-key");
+}
+
+#[tokio::test]
+async fn the_explanation_matches_routes_without_the_dropped_headers() {
+    let origin = Origin::with_body("").await;
+    let matches = json!([{"headers": {"x-auth-user": {"present": true}}}]);
+    let route = json!({"match": matches, "upstream": "u"});
+    let gateway = start_with(&origin, &[], &[(Kind::Route, "r", route)]);
+    let explanation = explain(&gateway, &[("x-auth-user", "ann")]).await;
+    assert_eq!(explanation.route, None);
+    assert_eq!(explanation.dropped_headers, ["x-auth-user"]);
+}
