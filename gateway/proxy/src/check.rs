@@ -24,6 +24,7 @@ mod outranked;
 mod overlaps;
 mod passed_canary;
 mod path_search;
+mod removed_headers;
 mod replacements;
 mod restarted_quotas;
 mod search;

@@ -14,7 +14,8 @@ use crate::{
     check::{
         cancelled_fields, combinations, expressions, idle_caches, idle_policies,
         losses::{self, Selection, View},
-        needs, operations, shared_keys, shared_limits, undone_policies, unreachable,
+        needs, operations, removed_headers, shared_keys, shared_limits, undone_policies,
+        unreachable,
     },
     plan::{Matched, Plan},
 };
@@ -96,6 +97,7 @@ impl Plan {
         warnings.extend(capped(needs::missing_http2(affected, ops)));
         warnings.extend(capped(shared_limits::warnings(affected, changed)));
         warnings.extend(capped(idle_policies::warnings(affected, view.plan)));
+        warnings.extend(capped(removed_headers::warnings(affected, view.plan)));
         warnings.extend(capped(operations::bypassed_policies(affected)));
         warnings
     }
