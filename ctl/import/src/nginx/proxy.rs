@@ -309,6 +309,16 @@ impl<'n> Nginx<'n> {
                 continue;
             }
 
+            // If the route set the header, the gateway would drop the client's value.
+            if is_copy && name.starts_with("x-auth-") {
+                let text = format!(
+                    "`{name}` is passed on only if it names a credential, such as a token or a \
+                     key: otherwise add it to `pass_headers` on each node"
+                );
+                self.report(Effect::Step, header, &text, rule);
+                continue;
+            }
+
             match super::value::translate_header(&value, scope) {
                 // nginx omits a header whose value is empty.
                 Some(text) if text.is_empty() => rule.treatment.request.remove.push(name),
