@@ -21,6 +21,7 @@ pub mod matcher;
 pub mod oauth;
 pub mod path;
 pub mod pattern;
+pub mod preflight;
 pub mod query_changes;
 pub mod query_edit;
 pub mod reading;

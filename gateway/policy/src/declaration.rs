@@ -100,6 +100,9 @@ pub struct Declaration {
     pub changes_status: bool,
     /// True if the policy skips responses whose status is not 2xx.
     pub skips_error_responses: bool,
+    /// True if the policy answers or refuses each CORS preflight, and lets none pass. Its routes
+    /// then get the preflights for their methods. Shadow mode does not apply to preflights.
+    pub answers_preflights: bool,
     /// The request headers that distinguish all responses of the route. They are added to `Vary`.
     pub varies_by: Vec<HeaderName>,
     /// What the policy's changes to messages depend on, besides the URL.

@@ -92,6 +92,11 @@ pub mod path {
     };
 }
 
+/// CORS preflights.
+pub mod preflight {
+    pub use gateway_core::message::preflight::requested_method;
+}
+
 /// Parameters of queries, as servers read them.
 pub mod query_edit {
     pub use gateway_core::message::query_edit::{PARAMETERS_READ_MIN, name, without};

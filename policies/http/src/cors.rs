@@ -5,6 +5,7 @@
 //! without credentials.
 
 mod origin;
+mod preflight;
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,7 +24,10 @@ use policy::{
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use self::origin::{OriginSpec, Origins};
+use self::{
+    origin::{OriginSpec, Origins},
+    preflight::Preflight,
+};
 use crate::regex_time;
 
 const ANY: HeaderValue = HeaderValue::from_static("*");
@@ -128,6 +132,7 @@ enum Foreign {
 #[derive(Debug)]
 pub(crate) struct Cors {
     foreign: Foreign,
+    is_shadow: bool,
     settings: Arc<CorsSettings>,
 }
 
@@ -160,7 +165,7 @@ impl PolicyType for Cors {
     const ONE_PER_ROUTE: Option<&'static str> = Some("of type cors");
     type Spec = Spec;
 
-    fn build(spec: Spec, _: BuildContext<'_>) -> BuildResult {
+    fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
         let origins = Origins::compile(&spec.origins, "origins", &mut violations);
         if origins.any && spec.credentials {
@@ -191,6 +196,7 @@ impl PolicyType for Cors {
         };
         Ok(Arc::new(Cors {
             foreign: spec.foreign,
+            is_shadow: context.is_shadow,
             settings: Arc::new(settings),
         }))
     }
@@ -277,6 +283,7 @@ impl Policy for Cors {
     fn declare(&self) -> Declaration {
         Declaration {
             response_headers: CORS_HEADERS.to_vec(),
+            answers_preflights: true,
             ..Declaration::complete()
         }
     }
@@ -301,6 +308,9 @@ impl Policy for Cors {
 
         let preflight = Preflight::read(exchange);
         let is_preflight = preflight.is_some();
+        let objection = preflight
+            .as_ref()
+            .and_then(|preflight| preflight.find_objection(&self.settings, !is_unlisted));
         let mut policy_headers = Vec::new();
         if allowed_origin.is_some() && !is_preflight {
             exchange.remaining.for_each_declaration(&mut |policy| {
@@ -317,50 +327,32 @@ impl Policy for Cors {
         // The hook also adds the headers to the answer to a preflight below.
         exchange.hooks.on_response(hook);
 
+        // The chain does not apply shadow mode to preflights.
+        let refuses_foreign = self.foreign == Foreign::Refuse && !(self.is_shadow && is_preflight);
         // Browsers also send `Origin` with some same-origin requests, which must pass.
-        if self.foreign == Foreign::Refuse && is_unlisted && exchange.is_cross_origin() {
+        if refuses_foreign && is_unlisted && exchange.is_cross_origin() {
             let text = "Requests from this origin are not allowed.";
             return Err(Refusal::new(Code::Denied, Reason::OriginDenied, text));
         }
-        if is_preflight {
-            let mut response = Response::new(ResponseBody::empty());
-            *response.status_mut() = StatusCode::NO_CONTENT;
-            return Ok(Verdict::respond(response));
+        if !is_preflight {
+            return Ok(Verdict::Pass);
         }
-        Ok(Verdict::Pass)
-    }
-}
 
-/// A CORS preflight request.
-#[derive(Debug)]
-struct Preflight {
-    method: HeaderValue,
-    headers: Option<HeaderValue>,
-    /// The headers that other policies of the route read, such as `x-api-key`.
-    policy_headers: Vec<HeaderName>,
-}
-
-impl Preflight {
-    /// Returns `None` if the request is not a preflight.
-    fn read(exchange: &Exchange<'_>) -> Option<Self> {
-        let request = &*exchange.headers;
-        if *exchange.method != Method::OPTIONS || !request.contains_key(header::ORIGIN) {
-            return None;
-        }
-        let method = request.get(header::ACCESS_CONTROL_REQUEST_METHOD)?.clone();
-        let headers = request.get(header::ACCESS_CONTROL_REQUEST_HEADERS).cloned();
-
-        let mut policy_headers = Vec::new();
-        exchange
-            .remaining
-            .for_each_declaration(&mut |policy| policy_headers.extend(policy.read_headers()));
-        // Pages can't set these headers.
-        policy_headers.retain(|name| name != header::COOKIE && !name.as_str().starts_with("sec-"));
-        Some(Self {
-            method,
-            headers,
-            policy_headers,
+        // A refused preflight gets 204 too, so that the browser's error names what is missing.
+        let mut response = Response::new(ResponseBody::empty());
+        *response.status_mut() = StatusCode::NO_CONTENT;
+        Ok(match objection {
+            Some(objection) => Verdict::Deny(objection.reason(), Box::new(response)),
+            None => Verdict::respond(response),
         })
+    }
+
+    fn explain(&self, exchange: &Exchange<'_>, _: Option<Reason>) -> Option<String> {
+        let preflight = Preflight::read(exchange)?;
+        let origin = exchange.headers.get(header::ORIGIN)?;
+        let is_origin_allowed = self.settings.origins.contains(origin);
+        let objection = preflight.find_objection(&self.settings, is_origin_allowed)?;
+        Some(objection.describe())
     }
 }
 

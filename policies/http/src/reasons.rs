@@ -8,6 +8,14 @@ policy::declare_reasons! {
     /// Next: Correct the header that the proxy sends. See
     /// docs/reference/settings.md#trusted-proxies-and-the-client-ip-address.
     ADDRESS_UNREADABLE "address_unreadable" "denied" Client,
+    /// A preflight asks for a method that the policy of type `cors` does not allow. It gets 204,
+    /// and the browser does not send the request.
+    /// Next: Add the method to `methods` of the policy.
+    CORS_METHOD_DENIED "cors_method_denied" "denied" Client,
+    /// A preflight asks for a header that the policy of type `cors` does not allow. It gets 204,
+    /// and the browser does not send the request.
+    /// Next: Add the header to `headers` of the policy. The browser's console names it.
+    CORS_HEADER_DENIED "cors_header_denied" "denied" Client,
     /// A policy of type `fault` made the request fail.
     /// Next: Remove the policy if the test is over.
     FAULT "fault" "fault" Server,

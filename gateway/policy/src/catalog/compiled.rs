@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use gateway_core::{
-    message::{oauth::ProviderOutage, reason::Reason, refusal::Refusal},
+    message::{oauth::ProviderOutage, preflight, reason::Reason, refusal::Refusal},
     support::DIAGNOSTIC,
 };
 use model::{Name, owner::team_prefix};
@@ -184,12 +184,16 @@ impl CompiledPolicy {
             stats.admit();
             return decision;
         };
-        stats.refuse(self.is_shadow);
+        // A preflight must not pass, because its route may not be meant for OPTIONS.
+        let must_answer = self.declaration.answers_preflights
+            && preflight::requested_method(exchange.method, exchange.headers).is_some();
+        let is_shadow = self.is_shadow && !must_answer;
+        stats.refuse(is_shadow);
         if self.counts_reasons {
             stats.count_reason(reason);
         }
 
-        if self.is_shadow {
+        if is_shadow {
             self.pass_refused(exchange, decider, reason, decision.as_ref().err());
             return Ok(Verdict::Pass);
         }

@@ -22,10 +22,11 @@ use model::{
     route::Scheme,
 };
 use policy::{
-    CompiledPolicy, Exchange, Explain, Purpose, Stage, Verdict,
+    CompiledPolicy, Declaration, Exchange, Explain, Purpose, Stage, Verdict,
     caller::{Caller, CallerFact},
     host::{Compiler, Environment, GroupedPolicy, HookQueue, RoutedRequest, take_private_cookies},
     outbound::{Outbound, Outcome},
+    remaining_chain::{BackgroundRequest, Effect, RemainingChain},
 };
 use tokio::{runtime::Handle, time::Instant};
 use traffic::Variant;
@@ -175,6 +176,32 @@ impl Outbound for NullOutbound {
     }
 }
 
+/// A chain that shows the declarations of a request's policies, and runs nothing.
+struct DeclaredChain<'p> {
+    plan: &'p Plan,
+    matched: Matched<'p>,
+}
+
+impl RemainingChain for DeclaredChain<'_> {
+    fn effect(&self, _: &Name, _: &Exchange<'_>) -> Effect {
+        Effect::default()
+    }
+
+    fn for_each_declaration(&self, visit: &mut dyn FnMut(&Declaration)) {
+        for declaration in self.plan.declarations(self.matched) {
+            visit(declaration);
+        }
+    }
+
+    fn has_login(&self) -> bool {
+        false
+    }
+
+    fn run(&self, _: BackgroundRequest) -> Pin<Box<dyn Future<Output = ()>>> {
+        Box::pin(async {})
+    }
+}
+
 impl PolicyDryRun<'_> {
     /// Runs the policies in their order until one ends the request. Returns the version that
     /// would get the request, if the route has a canary.
@@ -219,7 +246,12 @@ impl PolicyDryRun<'_> {
             rates: &self.settings.rate_limits,
             memory: &memory,
         };
+        let remaining = DeclaredChain {
+            plan: self.plan,
+            matched,
+        };
         let mut exchange = Exchange::new(environment, routed, &mut hooks);
+        exchange.remaining = &remaining;
 
         self.check_all(policies, &mut exchange).await;
         match matched.route.canary() {
@@ -310,8 +342,9 @@ impl PolicyDryRun<'_> {
                 explained.result = PolicyResult::WouldRefuse;
                 explained.reason = Some(reason.as_str().to_owned());
             }
-            (Ok(Some(response)), _) => {
+            (Ok(Some(response)), reason) => {
                 explained.result = PolicyResult::Answers;
+                explained.reason = reason.map(|reason| reason.as_str().to_owned());
                 explained.status = Some(response.status().as_u16());
             }
             (Err(refused), _) => record_refusal(explained, refused.refusal),
