@@ -1,17 +1,14 @@
-//! Warns about policies whose effect their route, or another policy of the route, cancels.
+//! Warns about policies whose effect another policy of their route cancels.
 
-use http::{HeaderMap, HeaderValue, Method, header};
-use model::{Name, Route, route::PathMatch};
+use model::{Name, Route};
 
-use crate::{check::affected::Affected, plan::Plan};
+use crate::check::affected::Affected;
 
-/// Returns the warnings for the affected routes. `new_plan` has the new routes.
-pub(super) fn warnings(affected: &Affected<'_>, new_plan: &Plan) -> Vec<String> {
+/// Returns the warnings for the affected routes.
+pub(super) fn warnings(affected: &Affected<'_>) -> Vec<String> {
     let mut warnings = Vec::new();
     for &(name, entry) in &affected.routes {
-        let capped = find_capped_body_limit(affected, name, &entry.spec);
-        let lost = find_lost_preflight(affected, name, &entry.spec, new_plan);
-        for problem in capped.into_iter().chain(lost) {
+        if let Some(problem) = find_capped_body_limit(affected, name, &entry.spec) {
             warnings.push(format!("route {name}: {problem}"));
         }
     }
@@ -49,80 +46,17 @@ fn find_capped_body_limit(affected: &Affected<'_>, name: &Name, route: &Route) -
     None
 }
 
-/// Describes a request of the route `name` whose CORS preflight no policy answers.
-fn find_lost_preflight(
-    affected: &Affected<'_>,
-    name: &Name,
-    route: &Route,
-    new_plan: &Plan,
-) -> Option<String> {
-    let answers_preflights = |name: &Name| {
-        let Some(policy) = affected.policy(name) else {
-            return false;
-        };
-        policy
-            .declaration()
-            .response_headers
-            .contains(&header::ACCESS_CONTROL_ALLOW_METHODS)
-    };
-    let host = route.hosts.first().map_or("", String::as_str);
-
-    for matching in &route.matches {
-        // Simple GET and HEAD requests need no preflight.
-        let mut methods = matching.methods.iter().map(String::as_str);
-        let Some(method) = methods.find(|method| !matches!(*method, "GET" | "HEAD")) else {
-            continue;
-        };
-
-        let path = match &matching.path {
-            Some(PathMatch::Exact(path) | PathMatch::Prefix(path) | PathMatch::Template(path)) => {
-                path.as_str()
-            }
-            Some(PathMatch::Regex(_)) => continue,
-            None => "/",
-        };
-        let policies = affected.kinds.config.policies_of(name, route).names();
-        let cors = policies
-            .into_iter()
-            .find(|policy| answers_preflights(policy))?;
-
-        // The example is valid only if the match has no further conditions.
-        let mut headers = HeaderMap::new();
-        let request = new_plan.route_for(host, &method.parse().ok()?, path, &headers);
-        let is_valid_example = request.is_some_and(|matched| {
-            matched.route.name == *name && matched.policies().any(answers_preflights)
-        });
-        if !is_valid_example {
-            continue;
-        }
-
-        headers.insert(
-            header::ACCESS_CONTROL_REQUEST_METHOD,
-            HeaderValue::from_str(method).ok()?,
-        );
-        let preflight = new_plan.route_for(host, &Method::OPTIONS, path, &headers);
-        if !preflight.is_some_and(|matched| matched.policies().any(answers_preflights)) {
-            return Some(format!(
-                "policy {cors} never gets the preflight of browsers for {method} {path}: add \
-                 OPTIONS to the methods of the match"
-            ));
-        }
-    }
-    None
-}
-
 #[cfg(test)]
 mod tests {
     use model::{Config, document::Document};
     use serde_json::{Value, json};
 
-    use super::*;
+    use crate::plan::Plan;
 
     fn assert_warning(routes: &Value, expected: &str) {
         let document = json!({
             "version": 1,
             "policies": {
-                "web": {"type": "cors", "origins": ["https://a.example"]},
                 "small": {"type": "body-limit", "max": "1KiB"},
                 "usual": {"type": "body-limit", "max": "1MiB"},
                 "large": {"type": "body-limit", "max": "1GiB"},
@@ -145,31 +79,16 @@ mod tests {
         );
     }
 
-    fn route(policy: &str, methods: &[&str]) -> Value {
-        let entry = json!({"path": {"template": "/a/{id}"}, "methods": methods});
-        json!({"match": [entry], "policies": [policy], "respond": {"status": 200}})
+    fn route(policy: &str) -> Value {
+        json!({"policies": [policy], "respond": {"status": 200}})
     }
 
     #[test]
     fn a_body_limit_above_a_required_one_causes_a_warning() {
         assert_warning(
-            &json!({"r": route("large", &[])}),
+            &json!({"r": route("large")}),
             "route r: policy large has no effect",
         );
-        assert_warning(&json!({"r": route("small", &[])}), "");
-    }
-
-    #[test]
-    fn a_route_whose_preflights_miss_its_cors_policy_causes_a_warning() {
-        assert_warning(
-            &json!({"r": route("web", &["GET", "PUT"])}),
-            "for PUT /a/{id}: add OPTIONS",
-        );
-        assert_warning(&json!({"r": route("web", &["PUT", "OPTIONS"])}), "");
-        assert_warning(
-            &json!({"r": route("web", &["PUT"]), "rest": route("web", &[])}),
-            "",
-        );
-        assert_warning(&json!({"r": route("small", &["PUT"])}), "");
+        assert_warning(&json!({"r": route("small")}), "");
     }
 }

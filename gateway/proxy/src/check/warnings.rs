@@ -96,8 +96,8 @@ impl Plan {
         warnings.extend(capped(needs::missing_facts(affected, self)));
         warnings.extend(capped(needs::missing_http2(affected, ops)));
         warnings.extend(capped(shared_limits::warnings(affected, changed)));
-        warnings.extend(capped(idle_policies::warnings(affected, view.plan)));
         warnings.extend(capped(removed_headers::warnings(affected, view.plan)));
+        warnings.extend(capped(idle_policies::warnings(affected)));
         warnings.extend(capped(operations::bypassed_policies(affected)));
         warnings
     }

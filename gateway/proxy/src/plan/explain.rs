@@ -136,16 +136,17 @@ impl Plan {
             _ => None,
         };
 
+        let preflight = self.find_for_preflight(&parsed.head(), sent_path);
+        let method = preflight
+            .as_ref()
+            .map_or(&parsed.method, |found| &found.method);
+
         // A HEAD request can fall back to the route for GET.
         let get = Method::GET;
         let route_methods = matched.map(|matched| matched.route.matches[matched.index].methods());
         let falls_back_to_get = route_methods
-            .is_some_and(|methods| methods.contains(&get) && !methods.contains(&parsed.method));
-        let method = if falls_back_to_get {
-            &get
-        } else {
-            &parsed.method
-        };
+            .is_some_and(|methods| methods.contains(&get) && !methods.contains(method));
+        let method = if falls_back_to_get { &get } else { method };
         let head = Head {
             method,
             path: equivalent_path.as_deref().unwrap_or(&path),

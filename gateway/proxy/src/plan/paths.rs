@@ -18,6 +18,7 @@ use gateway_core::message::{
     matcher::Head,
     path::{self, BadPath, RawPath},
     pattern::PathPattern,
+    preflight,
     reading::{Ambiguous, Reading},
 };
 use http::Method;
@@ -80,6 +81,14 @@ struct RoutePair<'p> {
     served: Matched<'p>,
 }
 
+/// The route of the request that a CORS preflight announces.
+pub(super) struct PreflightRoute<'p, 'h> {
+    /// The method that the preflight asks for.
+    pub(super) method: Method,
+    matched: Matched<'p>,
+    path: Cow<'h, str>,
+}
+
 impl Plan {
     /// Finds the route of a request. `sent` is the path as the client has sent it. Also returns the
     /// path for the target. `reading` must be the first reading of the request.
@@ -90,9 +99,51 @@ impl Plan {
         reading: &mut Reading,
     ) -> Result<(Matched<'_>, Cow<'h, str>), Unrouted> {
         with_time_limit(REGEX_TIME_MAX, || {
+            if *head.method == Method::OPTIONS
+                && let Some(found) = self.find_for_preflight(head, sent)
+            {
+                return Ok((found.matched, found.path));
+            }
             self.find_in_all_readings(head, sent, reading)
         })
         .unwrap_or(Err(Unrouted::TooSlow))
+    }
+
+    /// Routes a CORS preflight like the request that it announces. Returns `None` if the request
+    /// must be routed as any other OPTIONS request: if no policy of that route would answer it, or
+    /// if its own match is only for OPTIONS. So the result never leads to a target.
+    #[cold]
+    pub(super) fn find_for_preflight<'h>(
+        &self,
+        head: &Head<'_>,
+        sent: &'h str,
+    ) -> Option<PreflightRoute<'_, 'h>> {
+        let requested = preflight::requested_method(head.method, head.headers)?;
+        let method = Method::from_bytes(requested.as_bytes()).ok()?;
+        let announced = Head {
+            method: &method,
+            ..*head
+        };
+        let (matched, path) = self
+            .find_in_all_readings(&announced, sent, &mut Reading::default())
+            .ok()?;
+        if !self
+            .declarations(matched)
+            .any(|policy| policy.answers_preflights)
+        {
+            return None;
+        }
+
+        if let Ok((own, _)) = self.find_in_all_readings(head, sent, &mut Reading::default())
+            && own.route.matches[own.index].methods() == [Method::OPTIONS]
+        {
+            return None;
+        }
+        Some(PreflightRoute {
+            method,
+            matched,
+            path,
+        })
     }
 
     fn find_in_all_readings<'h>(

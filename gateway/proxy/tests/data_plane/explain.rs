@@ -21,7 +21,7 @@ use tokio::net::TcpListener;
 
 use crate::{
     jwt::{Provider, jwk, new_key, sign},
-    support::{Origin, TestGateway, settings, start, start_config, with},
+    support::{Origin, TestGateway, settings, start, start_config, wait_until, with},
 };
 
 const PEPPER: [u8; 32] = [7; 32];
@@ -645,4 +645,71 @@ async fn an_identity_provider_that_does_not_answer_is_not_waited_for() {
         policy.why.unwrap(),
         "the identity provider has not answered within 2 s"
     );
+}
+
+#[tokio::test]
+async fn a_refused_preflight_has_the_same_reason_in_the_explanation_and_in_the_metrics() {
+    let shop = "https://shop.example";
+    let cors =
+        json!({"type": "cors", "origins": [shop], "methods": ["PUT"], "headers": ["X-Cart"]});
+    let route = json!({
+        "match": [{"methods": ["GET", "PUT", "PATCH"]}],
+        "policies": ["pages", "keys"],
+        "respond": {"status": 200},
+    });
+    let objects = [
+        (Kind::Policy, "pages", cors),
+        (Kind::Policy, "keys", json!({"type": "api-key"})),
+        (Kind::Route, "r", route),
+    ];
+    let gateway = start(settings(), &objects);
+
+    for (origin, method, names, reason) in [
+        (shop, "PUT", "x-api-key,x-cart", None),
+        (shop, "GET", "x-cart", None),
+        (shop, "PATCH", "x-cart", Some("cors_method_denied")),
+        (shop, "PUT", "x-cart,x-other", Some("cors_header_denied")),
+        (
+            "https://evil.example",
+            "PUT",
+            "x-cart",
+            Some("origin_denied"),
+        ),
+    ] {
+        let headers = [
+            ("origin", origin),
+            ("access-control-request-method", method),
+            ("access-control-request-headers", names),
+        ];
+        let request = ExplainRequest {
+            method: "OPTIONS".into(),
+            url: "http://a/x".into(),
+            headers: headers
+                .iter()
+                .map(|(name, value)| ((*name).into(), (*value).into()))
+                .collect(),
+            ..ExplainRequest::default()
+        };
+        let role = model::cluster::Role::Operator;
+        let explaining = gateway
+            .inner
+            .explain(request, None, role, model::Scope::ALL);
+        let explanation = explaining.await.unwrap().unwrap();
+        assert_eq!(explanation.candidates[0].failed, None);
+        let policy = &explanation.policies[0];
+        assert_eq!(policy.status, Some(204), "{policy:?}");
+        assert_eq!(policy.reason.as_deref(), reason, "{policy:?}");
+        assert_eq!(policy.why.is_some(), reason.is_some(), "{policy:?}");
+
+        let mut head = "OPTIONS /x HTTP/1.1\r\nhost: a\r\nconnection: close\r\n".to_owned();
+        for (name, value) in headers {
+            head.push_str(&format!("{name}: {value}\r\n"));
+        }
+        let response = gateway.send(format!("{head}\r\n")).await;
+        assert!(response.starts_with("HTTP/1.1 204"), "{response}");
+        if let Some(reason) = reason {
+            let line = format!(r#"phalanx_refusals_total{{reason="{reason}",code="denied"}}"#);
+            wait_until(|| gateway.metric(&line) == Some(1.0)).await;
+        }
+    }
 }
