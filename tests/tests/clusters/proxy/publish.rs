@@ -61,3 +61,46 @@ fn a_customer_changes_tiers_without_losing_access() {
     run_next();
     assert!(matches!(status(), 401 | 403));
 }
+
+#[test]
+fn a_web_page_may_send_patch_with_authorization() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cluster, gwctl) = formed(dir.path());
+    let blocks = blocks(include_str!("../../../../docs/recipes/publish.md"));
+    let example = blocks
+        .iter()
+        .find(|block| block.text.contains("type: cors"))
+        .unwrap();
+    let route = "{match: [{methods: [PATCH]}], policies: [shop-pages], respond: {status: 200}}";
+    let config = format!("version: 1\n{}routes: {{invoices: {route}}}", example.text);
+    let applied = gwctl.feed("apply -f - --wait all", &config);
+    assert_eq!(applied.code, 0, "{}", applied.err);
+
+    let mut stream = http::connect(cluster.nodes[0].proxy).unwrap();
+    let mut send_preflight = |origin: &str| {
+        let headers = [
+            ("origin", origin),
+            ("access-control-request-method", "PATCH"),
+            (
+                "access-control-request-headers",
+                "authorization,content-type",
+            ),
+        ];
+        http::exchange(&mut stream, "OPTIONS", "/invoices/7", &headers, b"").unwrap()
+    };
+    let allowed = send_preflight("https://shop.example");
+    assert_eq!(allowed.status, 204);
+    for (name, value) in [
+        ("access-control-allow-origin", "https://shop.example"),
+        ("access-control-allow-methods", "PUT, PATCH, DELETE"),
+        ("access-control-allow-headers", "authorization,content-type"),
+    ] {
+        assert_eq!(allowed.header(name), Some(value));
+    }
+
+    let refused = send_preflight("https://evil.example");
+    assert_eq!(refused.header("access-control-allow-origin"), None);
+    until_true("the refused preflight is listed", || {
+        gwctl.json("requests").to_string().contains("origin_denied")
+    });
+}
