@@ -8,6 +8,7 @@ mod sources;
 mod values;
 
 use std::{
+    collections::BTreeSet,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
     path::PathBuf,
     time::Duration,
@@ -38,6 +39,8 @@ use crate::{
 /// reports the relevant events once.
 const DEFAULT_LOG_FILTER: &str =
     "info,openraft=error,openraft::raft::raft_inner=off,chitchat=warn,sled=warn";
+/// The default of the setting `proxy`.
+const DEFAULT_PROXY: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8080);
 /// The minimum of the setting `remove_after`.
 const REMOVE_AFTER_MIN: Duration = Duration::from_secs(5);
 /// The minimum of the setting `backup_every`.
@@ -58,10 +61,12 @@ model::declare_settings! {
         /// Name of the node in messages and lists [default: the host's name]
         pub(crate) name: String =
             optional(Node, text("NAME")).map(|name| name.unwrap_or_else(host_name)),
-        /// Address for clients, without TLS
-        pub(crate) proxy: SocketAddr = setting(Node, values::address(8080), "0.0.0.0:8080"),
-        /// Address for clients with [TLS](tls.md), over HTTP/2 and HTTP/1.1
-        pub(crate) proxy_tls: Option<SocketAddr> = optional(Node, values::address(8443)),
+        /// Addresses for clients, without TLS. A list: repeat the flag, or use commas
+        /// [default: 0.0.0.0:8080]
+        pub(crate) proxy: Vec<SocketAddr> = list(Node, values::address(8080))
+            .map(|given| if given.is_empty() { vec![DEFAULT_PROXY] } else { given }),
+        /// Addresses for clients with [TLS](tls.md), over HTTP/2 and HTTP/1.1. A list, like `proxy`
+        pub(crate) proxy_tls: Vec<SocketAddr> = list(Node, values::address(8443)),
         /// Addresses for [TCP routes](tcp.md), with the names that the routes use:
         /// `postgres=0.0.0.0:5432`. A list: repeat the flag, or use commas
         pub(crate) tcp: Vec<(Name, SocketAddr)> = list(Node, values::tcp_listener()),
@@ -181,9 +186,10 @@ impl Settings {
         data: &DataDir,
         descriptors: &Descriptors,
     ) -> gateway_proxy::Settings {
-        let mut proxy = gateway_proxy::Settings::new(self.proxy);
+        let mut proxy = gateway_proxy::Settings::new(DEFAULT_PROXY);
         proxy.name.clone_from(&self.name);
-        proxy.listen_tls = self.proxy_tls;
+        proxy.listen.clone_from(&self.proxy);
+        proxy.listen_tls.clone_from(&self.proxy_tls);
         proxy.listen_tcp.clone_from(&self.tcp);
 
         proxy.access_log = self.access_log.clone().map(|to| AccessLog {
@@ -238,8 +244,26 @@ impl Settings {
             );
         }
 
+        self.check_proxy_addresses(reader);
         self.check_backups(reader);
         self.check_bootstrap(reader);
+    }
+
+    fn check_proxy_addresses(&self, reader: &mut Reader) {
+        // An empty list must not open the default port.
+        if reader.input.get("proxy").is_some_and(Vec::is_empty) {
+            reader.reject("proxy", "needs at least one address");
+        }
+
+        let mut seen = BTreeSet::new();
+        for (name, addresses) in [("proxy", &self.proxy), ("proxy_tls", &self.proxy_tls)] {
+            for address in addresses {
+                if address.port() != 0 && !seen.insert(address) {
+                    let reason = format!("{address} may be only once in proxy and proxy_tls");
+                    reader.reject(name, reason);
+                }
+            }
+        }
     }
 
     fn check_bootstrap(&self, reader: &mut Reader) {

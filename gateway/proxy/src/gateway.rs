@@ -181,14 +181,22 @@ impl Gateway {
         })
     }
 
-    /// Returns the address of the HTTP listener.
+    /// Returns the first address for HTTP.
+    ///
+    /// # Panics
+    /// If [`Settings::listen`] was empty.
     pub fn address(&self) -> SocketAddr {
-        self.server.addresses.plain
+        self.addresses()[0]
     }
 
-    /// Returns the address of the TLS listener, if there is one.
-    pub fn address_tls(&self) -> Option<SocketAddr> {
-        self.server.addresses.tls
+    /// Returns the addresses for HTTP.
+    pub fn addresses(&self) -> &[SocketAddr] {
+        &self.server.addresses.plain
+    }
+
+    /// Returns the addresses for TLS.
+    pub fn addresses_tls(&self) -> &[SocketAddr] {
+        &self.server.addresses.tls
     }
 
     /// Returns the addresses of the listeners that only have TCP routes.
@@ -339,7 +347,7 @@ fn initial_plan(settings: &Settings, catalog: Catalog, sources: Arc<Sources>) ->
     context.connector = Arc::new(settings.options.connector());
     let tickets = Tickets::new(settings.options.tls_tickets);
     let tcp_listeners = settings.listen_tcp.iter().map(|(name, _)| name.to_string());
-    let tls_listener = settings.listen_tls.map(|_| PROXY_TLS.to_owned());
+    let tls_listener = settings.listen_tls.first().map(|_| PROXY_TLS.to_owned());
 
     let mut plan = Plan::with_context(catalog, tickets, context);
     plan.listeners = Some(Arc::new(tcp_listeners.chain(tls_listener).collect()));

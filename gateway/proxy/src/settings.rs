@@ -45,10 +45,10 @@ pub struct AuditLog {
 pub struct Settings {
     /// The name of the node, for traces.
     pub name: String,
-    /// The address of the HTTP listener. Port 0 selects a free port.
-    pub listen: SocketAddr,
-    /// The address of the TLS listener. `None` disables it.
-    pub listen_tls: Option<SocketAddr>,
+    /// The addresses for HTTP, at least one. Port 0 selects a free port.
+    pub listen: Vec<SocketAddr>,
+    /// The addresses for TLS.
+    pub listen_tls: Vec<SocketAddr>,
     /// The listeners that only have TCP routes, by name.
     pub listen_tcp: Vec<(Name, SocketAddr)>,
     /// The handovers of floating IPs. `None` saves a system call for each connection.
@@ -94,8 +94,8 @@ impl Settings {
     pub fn new(listen: SocketAddr) -> Self {
         Self {
             name: String::new(),
-            listen,
-            listen_tls: None,
+            listen: vec![listen],
+            listen_tls: Vec::new(),
             listen_tcp: Vec::new(),
             handovers: None,
             options: Options::default(),

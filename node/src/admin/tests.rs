@@ -103,7 +103,11 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
     let data = dir.path().join("data");
     let mut settings = crate::settings::RawSettings::default().check().unwrap();
     settings.data = data.clone();
-    for address in [&mut settings.proxy, &mut settings.peer, &mut settings.admin] {
+    for address in [
+        &mut settings.proxy[0],
+        &mut settings.peer,
+        &mut settings.admin,
+    ] {
         *address = "127.0.0.1:0".parse().unwrap();
     }
     settings.options.workers = 1;

@@ -60,7 +60,7 @@ async fn list_metrics(data: &Path, catalog: Catalog) -> anyhow::Result<Vec<Value
     std::fs::create_dir(data).with_context(|| format!("create {}", data.display()))?;
     let mut settings = RawSettings::default().check()?;
     let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
-    settings.proxy = any_port;
+    settings.proxy = vec![any_port];
     settings.peer = any_port;
     settings.admin = any_port;
     settings.data = data.to_owned();

@@ -1,7 +1,10 @@
 //! Checks whether the nodes have the same settings, where a difference would surprise clients
 //! or operators.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+};
 
 use model::{
     NodeId,
@@ -10,6 +13,11 @@ use model::{
 
 use super::CheckReport;
 use crate::settings::Settings;
+
+/// The name under which the ports of all listeners are compared.
+const ALL_LISTENERS: &str = "proxy, proxy_tls or tcp";
+/// The name under which nodes of 0.3.0 report their listeners. It is not a setting.
+const OLD_LISTENERS: &str = "listeners";
 
 /// The settings that should be the same on all nodes, as text.
 pub(super) fn shared(settings: &Settings) -> BTreeMap<String, String> {
@@ -33,8 +41,10 @@ pub(super) fn shared(settings: &Settings) -> BTreeMap<String, String> {
             settings.limits.underscores_in_headers.to_string(),
         ),
         ("body_bytes_max", format!("{:?}", limits.body_bytes_max)),
-        // Only compare whether these are set. Addresses, keys and paths may differ between nodes.
-        ("proxy_tls", settings.proxy_tls.is_some().to_string()),
+        // The ports themselves may differ, for example between nodes on one machine.
+        ("proxy", ports(&settings.proxy).len().to_string()),
+        ("proxy_tls", ports(&settings.proxy_tls).len().to_string()),
+        // Only compare whether these are set. Keys and paths may differ between nodes.
         ("data_key_file", settings.data_key.is_some().to_string()),
         ("backup_dir", settings.backup_dir.is_some().to_string()),
     ];
@@ -48,6 +58,7 @@ pub(super) fn shared(settings: &Settings) -> BTreeMap<String, String> {
             "takeover_after",
             settings.takeover_after.as_millis().to_string(),
         ));
+        values.push((ALL_LISTENERS, floating_ports(settings)));
     }
     if settings.backup_dir.is_some() {
         let keys: BTreeSet<String> = settings
@@ -69,6 +80,21 @@ pub(super) fn shared(settings: &Settings) -> BTreeMap<String, String> {
         .into_iter()
         .map(|(name, value)| (name.to_owned(), value))
         .collect()
+}
+
+fn ports(addresses: &[SocketAddr]) -> BTreeSet<u16> {
+    addresses.iter().map(SocketAddr::port).collect()
+}
+
+/// Describes the ports that clients reach at a floating IP. They must not depend on its holder.
+fn floating_ports(settings: &Settings) -> String {
+    let tcp = settings.tcp.iter().map(|(_, address)| *address).collect();
+    let lists = [settings.proxy.clone(), settings.proxy_tls.clone(), tcp];
+    let wildcard_ports = lists.map(|mut addresses| {
+        addresses.retain(|address| address.ip().is_unspecified());
+        ports(&addresses)
+    });
+    format!("{wildcard_ports:?}")
 }
 
 /// Compares the settings of all nodes. Returns a problem for each setting that differs.
@@ -119,6 +145,11 @@ fn describe(
         sides.push(format!("node {}", nodes.join(", ")));
     }
 
+    let name = if name == OLD_LISTENERS {
+        ALL_LISTENERS
+    } else {
+        name
+    };
     let what = format!("the setting {name} differs between {}", sides.join(" and "));
     let clients = if name.starts_with("backup_") || name == "data_key_file" {
         "not affected"
@@ -127,8 +158,9 @@ fn describe(
     };
     let next = match name {
         "data_key_file" => "give each node a data key, and restart it".to_owned(),
-        "proxy_tls" | "backup_dir" => {
-            format!("set {name} on all nodes or on none, and restart them")
+        "backup_dir" => format!("set {name} on all nodes or on none, and restart them"),
+        "proxy" | "proxy_tls" | ALL_LISTENERS => {
+            format!("give all nodes the same ports in {name}, and restart them")
         }
         "tcp" => {
             "give the listeners in tcp the same names on all nodes, and restart them".to_owned()
@@ -157,7 +189,7 @@ mod tests {
             backup_dir: Some("b".into()),
             ..Settings::default()
         });
-        for name in compared.keys() {
+        for name in compared.keys().filter(|name| *name != ALL_LISTENERS) {
             assert!(flags.contains(&name.replace('_', "-").as_str()), "{name}");
         }
     }
@@ -182,6 +214,45 @@ mod tests {
         examined.insert(NodeId(3), report(set));
         let found = compare(&examined, 0, |id| id.to_string());
         assert_eq!((found.len(), found[0].subject.as_str()), (1, "backup_dir"));
+    }
+
+    /// Returns the subjects of the problems of two nodes with these settings.
+    fn differences(settings: [BTreeMap<String, String>; 2]) -> Vec<String> {
+        let reports = settings.map(|settings| CheckReport {
+            problems: Vec::new(),
+            settings,
+        });
+        let reports = [NodeId(1), NodeId(2)].into_iter().zip(reports).collect();
+        let found = compare(&reports, 0, |id| id.to_string());
+        found.into_iter().map(|problem| problem.subject).collect()
+    }
+
+    #[test]
+    fn a_missing_port_differs_and_another_port_only_with_floating_ips() {
+        let with = |ports: &[u16], announcer: Option<&str>| {
+            let wildcard = |port: &u16| SocketAddr::from(([0, 0, 0, 0], *port));
+            shared(&Settings {
+                proxy_tls: ports.iter().map(wildcard).collect(),
+                announcer: announcer.map(Into::into),
+                ..Settings::default()
+            })
+        };
+        for (ports, announcer, expected) in [
+            (vec![443], None, vec!["proxy_tls"]),
+            (vec![443, 8449], None, vec![]),
+            (vec![443, 8449], Some("a"), vec![ALL_LISTENERS]),
+            (vec![8448, 443], Some("a"), vec![]),
+        ] {
+            let nodes = [with(&[443, 8448], announcer), with(&ports, announcer)];
+            assert_eq!(differences(nodes), expected, "{ports:?}");
+        }
+    }
+
+    #[test]
+    fn the_listeners_of_older_nodes_get_the_names_of_settings() {
+        let nodes = ["proxy", "proxy, proxy_tls"]
+            .map(|value| BTreeMap::from([(OLD_LISTENERS.to_owned(), value.to_owned())]));
+        assert_eq!(differences(nodes), [ALL_LISTENERS]);
     }
 
     #[test]

@@ -250,10 +250,15 @@ async fn install_context(node: &Node, member: &Member) -> anyhow::Result<Install
 /// Says where the node listens, and what to do next.
 pub(super) fn log_start(node: &Node, files: &Files) {
     let describe_addresses = |gateway: &Gateway| {
+        let plain = gateway
+            .addresses()
+            .iter()
+            .map(|address| format!("http://{address}"));
         let tls = gateway
-            .address_tls()
-            .map(|address| format!(" and https://{address}"));
-        format!("http://{}{}", gateway.address(), tls.unwrap_or_default())
+            .addresses_tls()
+            .iter()
+            .map(|address| format!("https://{address}"));
+        plain.chain(tls).collect::<Vec<_>>().join(" and ")
     };
     if let Ok(addresses) = node.with_gateway(describe_addresses) {
         tracing::info!(

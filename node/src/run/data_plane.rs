@@ -81,7 +81,7 @@ impl DataPlane {
 
         let rollouts = Arc::new(Rollouts::new(storage.past()));
         let gateway = Gateway::start(proxy, process.catalog.clone(), rollouts.served(), registry)
-            .with_context(|| format!("serve clients on {}", settings.proxy))?;
+            .context("serve clients")?;
         log_listeners(&gateway, storage);
 
         let collector = traffic::start(traffic.clone(), from_workers, gateway.installed())
@@ -131,15 +131,14 @@ fn share_rate_limits(
 }
 
 fn log_listeners(gateway: &Gateway, storage: &Storage) {
-    if let Some(address) = gateway.address_tls() {
+    for address in gateway.addresses_tls() {
         tracing::info!(%address, "serving clients over TLS");
     }
     for (listener, address) in gateway.addresses_tcp() {
         tracing::info!(%listener, %address, "serving clients of TCP routes");
     }
-    tracing::info!(
-        address = %gateway.address(),
-        revision = %storage.config().borrow().revision,
-        "serving clients"
-    );
+    let revision = storage.config().borrow().revision;
+    for address in gateway.addresses() {
+        tracing::info!(%address, %revision, "serving clients");
+    }
 }

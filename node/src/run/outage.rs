@@ -54,7 +54,7 @@ pub(super) async fn serve_last_config(
         configs,
         &gateway_proxy::Registry::new(),
     )
-    .with_context(|| format!("serve clients on {}", settings.proxy))?;
+    .context("serve clients")?;
 
     let stop = CancellationToken::new();
     let api = Outage {

@@ -159,9 +159,10 @@ fn read_entry(key: &str, value: Value) -> Result<(&'static str, Vec<String>), St
     };
 
     let values = match value {
-        value if !setting.is_list => vec![value],
-        Value::Array(values) => values,
-        _ => return Err("must be a list".to_owned()),
+        Value::Array(values) if setting.is_list => values,
+        // One text is read like the value of a flag.
+        Value::String(text) if setting.is_list => text.split(',').map(Value::from).collect(),
+        value => vec![value],
     };
     let texts = values.into_iter().map(|value| match value {
         Value::String(text) => Ok(text),

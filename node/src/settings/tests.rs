@@ -191,7 +191,7 @@ fn flags_override_the_file_and_the_file_overrides_defaults() {
         (settings.name.as_str(), settings.grace),
         ("flag", Duration::from_secs(3))
     );
-    assert_eq!(settings.proxy, "0.0.0.0:8080".parse().unwrap());
+    assert_eq!(settings.proxy, [DEFAULT_PROXY]);
 }
 
 #[test]
@@ -212,14 +212,14 @@ fn the_file_has_sizes_with_and_without_a_unit() {
 fn errors_in_the_file_are_reported_with_all_others() {
     let content = "colour = \"red\"\nworker = 2\nheaders_max = \"many\"\ngrace = \"soon\"\n\
                    console = true\n\
-                   tcp = \"a=127.0.0.1:1\"\n";
+                   tcp = 5432\n";
     let expected = [
         "colour: there is no such field",
         "worker: there is no such field: did you mean workers?",
         "headers_max: \"many\" is not an integer",
         "grace: \"soon\"",
         "console: has the type boolean",
-        "tcp: must be a list",
+        "tcp: \"5432\" is not NAME=ADDRESS:PORT",
         "proxy: \"nowhere\"",
     ];
     assert_errors(over_file(flags("--proxy nowhere"), content), &expected);
@@ -230,6 +230,32 @@ fn the_data_directory_has_room_for_the_path_of_its_socket() {
     let given = |length: usize| flags(&format!("--data {}", "d".repeat(length)));
     assert!(given(96).check().is_ok());
     assert_errors(given(149), &["the path has 149 bytes, and may have 96"]);
+}
+
+#[test]
+fn proxy_and_proxy_tls_take_one_or_several_addresses() {
+    let ports = |given: RawSettings| {
+        let settings = given.check().unwrap();
+        let proxy = settings.data_plane(&DataDir::plain("data"), &Descriptors::claim());
+        [proxy.listen, proxy.listen_tls]
+            .map(|addresses| addresses.iter().map(SocketAddr::port).collect::<Vec<_>>())
+    };
+    let file = |content: &str| over_file(flags(""), content);
+    assert_eq!(ports(flags("")), [vec![8080], vec![]]);
+    for given in [
+        flags("--proxy 0.0.0.0:80 --proxy [::]:81 --proxy-tls 0.0.0.0:443"),
+        flags("--proxy 0.0.0.0:80,[::]:81 --proxy-tls 0.0.0.0:443"),
+        file("proxy = ['0.0.0.0:80', '[::]:81']\nproxy_tls = '0.0.0.0:443'"),
+        file("proxy = '0.0.0.0:80, [::]:81'\nproxy_tls = ['0.0.0.0:443']"),
+    ] {
+        assert_eq!(ports(given), [vec![80, 81], vec![443]]);
+    }
+
+    let free = flags("--proxy 127.0.0.1:0 --proxy-tls 127.0.0.1:0,127.0.0.1:0");
+    assert_eq!(ports(free), [vec![0], vec![0, 0]]);
+    assert_errors(file("proxy = []"), &["proxy: needs at least one address"]);
+    let twice = flags("--proxy 0.0.0.0:80 --proxy-tls 0.0.0.0:443,0.0.0.0:80");
+    assert_errors(twice, &["proxy_tls: 0.0.0.0:80 may be only once"]);
 }
 
 #[test]

@@ -78,7 +78,8 @@ pub(super) fn data_dir() -> Parser<PathBuf> {
 /// The address of a listener. The error has an example with `usual_port`.
 pub(super) fn address(usual_port: u16) -> Parser<SocketAddr> {
     Parser::new("ADDR:PORT", move |text| {
-        text.parse()
+        text.trim()
+            .parse()
             .map_err(|_| format!("{text:?} is not ADDRESS:PORT, for example 0.0.0.0:{usual_port}"))
     })
 }

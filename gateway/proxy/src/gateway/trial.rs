@@ -271,8 +271,8 @@ fn trial_settings(node_settings: &Settings, hop: Hop) -> Result<Settings, TrialE
         .parse()
         .map_err(|_| failed("127.0.0.0/8 is a network"))?;
 
-    settings.listen = listen;
-    settings.listen_tls = None;
+    settings.listen = vec![listen];
+    settings.listen_tls.clear();
     settings.options.workers = 1;
     settings.listen_tcp.clear();
     settings.options.proxy_protocol = None;

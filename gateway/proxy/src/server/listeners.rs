@@ -26,8 +26,8 @@ pub(crate) type Listeners = Vec<(TcpListener, ListenerKind)>;
 /// The addresses of the listeners. They have a real port even if the settings have port 0.
 #[derive(Debug)]
 pub(crate) struct Addresses {
-    pub(crate) plain: SocketAddr,
-    pub(crate) tls: Option<SocketAddr>,
+    pub(crate) plain: Vec<SocketAddr>,
+    pub(crate) tls: Vec<SocketAddr>,
     pub(crate) tcp: Vec<(Name, SocketAddr)>,
 }
 
@@ -37,12 +37,19 @@ pub(super) fn bind(
     count: usize,
 ) -> Result<(Addresses, Vec<Listeners>), Error> {
     let mut workers: Vec<Listeners> = (0..count).map(|_| Vec::new()).collect();
-    let mut bind = |wanted, kind| bind_all(wanted, &kind, &mut workers);
-    let plain = bind(settings.listen, ListenerKind::Plain)?;
-    let tls = settings
-        .listen_tls
-        .map(|wanted| bind(wanted, ListenerKind::Tls))
-        .transpose()?;
+    let mut bind = |wanted, kind| {
+        let is_v6_only = has_ipv4_twin(wanted, settings);
+        bind_all(wanted, is_v6_only, &kind, &mut workers)
+    };
+
+    let mut plain = Vec::new();
+    for wanted in &settings.listen {
+        plain.push(bind(*wanted, ListenerKind::Plain)?);
+    }
+    let mut tls = Vec::new();
+    for wanted in &settings.listen_tls {
+        tls.push(bind(*wanted, ListenerKind::Tls)?);
+    }
     let mut tcp = Vec::new();
     for (name, wanted) in &settings.listen_tcp {
         let address = bind(*wanted, ListenerKind::Tcp(name.clone()))?;
@@ -51,15 +58,38 @@ pub(super) fn bind(
     Ok((Addresses { plain, tls, tcp }, workers))
 }
 
-/// Fails if another process uses the address. Listeners with `SO_REUSEPORT` would silently share it
-/// with another gateway.
-fn check_unused(address: SocketAddr) -> std::io::Result<()> {
+/// True for `[::]` if an IPv4 address in the settings has the same port. `[::]` usually accepts
+/// IPv4 too, so the two could not both be bound.
+fn has_ipv4_twin(address: SocketAddr, settings: &Settings) -> bool {
+    if !address.is_ipv6() || !address.ip().is_unspecified() || address.port() == 0 {
+        return false;
+    }
+    let tcp = settings.listen_tcp.iter().map(|(_, other)| other);
+    let mut all = settings
+        .listen
+        .iter()
+        .chain(&settings.listen_tls)
+        .chain(tcp);
+    all.any(|other| other.is_ipv4() && other.port() == address.port())
+}
+
+fn new_socket(address: SocketAddr, is_v6_only: bool) -> std::io::Result<Socket> {
     let socket = Socket::new(
         Domain::for_address(address),
         Type::STREAM,
         Some(Protocol::TCP),
     )?;
     socket.set_reuse_address(true)?;
+    if is_v6_only {
+        socket.set_only_v6(true)?;
+    }
+    Ok(socket)
+}
+
+/// Fails if another process uses the address. Listeners with `SO_REUSEPORT` would silently share it
+/// with another gateway.
+fn check_unused(address: SocketAddr, is_v6_only: bool) -> std::io::Result<()> {
+    let socket = new_socket(address, is_v6_only)?;
     socket.bind(&address.into())
 }
 
@@ -67,6 +97,7 @@ fn check_unused(address: SocketAddr) -> std::io::Result<()> {
 /// even if `wanted` has port 0.
 fn bind_all(
     wanted: SocketAddr,
+    is_v6_only: bool,
     kind: &ListenerKind,
     workers: &mut [Listeners],
 ) -> Result<SocketAddr, Error> {
@@ -74,10 +105,10 @@ fn bind_all(
         address: wanted,
         error,
     };
-    check_unused(wanted).map_err(listen_error)?;
+    check_unused(wanted, is_v6_only).map_err(listen_error)?;
     let mut address = wanted;
     for listeners in workers {
-        let listener = bind_listener(address).map_err(listen_error)?;
+        let listener = bind_listener(address, is_v6_only).map_err(listen_error)?;
         // With port 0, the other workers must bind the port that the first one got.
         address = listener.local_addr().map_err(listen_error)?;
         listeners.push((listener, kind.clone()));
@@ -87,13 +118,8 @@ fn bind_all(
 
 /// Binds a listener that shares its address with others. The kernel distributes connections among
 /// them.
-fn bind_listener(address: SocketAddr) -> std::io::Result<TcpListener> {
-    let socket = Socket::new(
-        Domain::for_address(address),
-        Type::STREAM,
-        Some(Protocol::TCP),
-    )?;
-    socket.set_reuse_address(true)?;
+fn bind_listener(address: SocketAddr, is_v6_only: bool) -> std::io::Result<TcpListener> {
+    let socket = new_socket(address, is_v6_only)?;
     socket.set_reuse_port(true)?;
     socket.set_nonblocking(true)?;
 
@@ -114,8 +140,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_ipv6_wildcard_leaves_ipv4_to_another_address_with_its_port() {
+        let address = |text: &str| text.parse::<SocketAddr>().unwrap();
+        let mut settings = Settings::new(address("0.0.0.0:80"));
+        settings.listen_tls = vec![address("127.0.0.1:0")];
+        for (text, expected) in [
+            ("[::]:80", true),
+            ("[::]:443", false),
+            ("[::]:0", false),
+            ("0.0.0.0:80", false),
+        ] {
+            assert_eq!(has_ipv4_twin(address(text), &settings), expected, "{text}");
+        }
+    }
+
+    #[test]
     fn accepted_connections_have_nodelay_and_keepalive() {
-        let listener = bind_listener(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let listener = bind_listener(SocketAddr::from(([127, 0, 0, 1], 0)), false).unwrap();
         listener.set_nonblocking(false).unwrap();
         let _client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (accepted, _) = listener.accept().unwrap();

@@ -137,7 +137,7 @@ pub(super) fn count_allocations(dir: &Path) -> usize {
     let (sender, _batches) = sync_channel(128);
     let mut settings = settings();
     settings.traffic = Some(sender);
-    settings.listen_tls = Some(settings.listen);
+    settings.listen_tls = settings.listen.clone();
     settings.limits.idle_timeout = Duration::from_secs(3_600);
     settings.access_log = Some(AccessLog {
         to: Destination::File(dir.join("access.log")),

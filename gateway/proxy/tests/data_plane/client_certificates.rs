@@ -59,7 +59,7 @@ fn gateway_with_client_certificates(
     }
 
     let mut settings = settings();
-    settings.listen_tls = Some("127.0.0.1:0".parse().unwrap());
+    settings.listen_tls = vec!["127.0.0.1:0".parse().unwrap()];
     let gateway = start(settings, &objects);
     let secrets = Some(Arc::new(model::config::Secrets::single([7; 32])));
     gateway.config.send_modify(|config| {

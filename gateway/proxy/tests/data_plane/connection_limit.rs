@@ -33,7 +33,7 @@ impl Fixture {
     async fn start(change: impl FnOnce(&mut Settings)) -> Self {
         let mut settings = settings();
         settings.options.workers = 2;
-        settings.listen_tls = Some("127.0.0.1:0".parse().unwrap());
+        settings.listen_tls = vec!["127.0.0.1:0".parse().unwrap()];
         settings.limits.connections_max = CONNECTIONS_MAX;
         settings.limits.handshake_timeout = Duration::from_secs(3_600);
         settings.limits.header_timeout = Duration::from_secs(3_600);
@@ -118,7 +118,7 @@ async fn idle_connections_make_room_and_requests_in_flight_stay() {
     for (is_tls, first_bytes) in floods {
         let fixture = Fixture::start(|_| {}).await;
         let address = if is_tls {
-            fixture.gateway.inner.address_tls().unwrap()
+            fixture.gateway.inner.addresses_tls()[0]
         } else {
             fixture.gateway.inner.address()
         };

@@ -193,7 +193,7 @@ async fn gateway_and_client(server: &Server) -> (TestGateway, Sender) {
     let address = server.start().await.to_string();
     let gateway = start(
         gateway_proxy::Settings {
-            listen_tls: Some("127.0.0.1:0".parse().unwrap()),
+            listen_tls: vec!["127.0.0.1:0".parse().unwrap()],
             ..settings()
         },
         &[

@@ -747,7 +747,7 @@ async fn check_cases(cases: Vec<Case>) {
     let target = Recorder::start().await;
     let certificate = self_signed(&["a.example"]);
     let settings = gateway_proxy::Settings {
-        listen_tls: Some("127.0.0.1:0".parse().unwrap()),
+        listen_tls: vec!["127.0.0.1:0".parse().unwrap()],
         ..settings()
     };
     let objects = [

@@ -212,7 +212,7 @@ async fn a_stream_that_is_read_below_the_minimum_rate_is_reset() {
 #[tokio::test]
 async fn an_unfinished_preface_or_head_ends_after_the_header_timeout() {
     let (gateway, _origin) = start_gateway(|settings| {
-        settings.listen_tls = Some("127.0.0.1:0".parse().unwrap());
+        settings.listen_tls = vec!["127.0.0.1:0".parse().unwrap()];
         settings.limits.header_timeout = Duration::from_millis(200);
     })
     .await;

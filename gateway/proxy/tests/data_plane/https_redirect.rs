@@ -1,7 +1,7 @@
 //! Routes match the scheme and the listener of a request, and redirect HTTP to HTTPS.
 
 use crate::client::{client_config, connect, self_signed};
-use crate::support::{TestGateway, header, settings, start, status, with_timeout};
+use crate::support::{Client, TestGateway, header, settings, start, status, with_timeout};
 use model::Kind;
 use rustls::version::TLS13;
 use serde_json::{Value, json};
@@ -40,7 +40,7 @@ fn start_gateway(
     is_trusted: bool,
 ) -> TestGateway {
     let mut settings = settings();
-    settings.listen_tls = Some("127.0.0.1:0".parse().unwrap());
+    settings.listen_tls = vec!["127.0.0.1:0".parse().unwrap()];
     if is_trusted {
         settings.options.trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
     }
@@ -136,5 +136,34 @@ async fn a_route_can_be_for_one_listener() {
                 .ends_with("tls"),
             "{proto}"
         );
+    }
+}
+
+#[tokio::test]
+async fn each_address_is_served_with_its_own_port() {
+    const REQUEST: &str = "GET / HTTP/1.1\r\nHost: a.example\r\nConnection: close\r\n\r\n";
+    let certificate = self_signed(&["a.example"]);
+    let mut settings = settings();
+    settings.listen = vec![settings.listen[0]; 2];
+    settings.listen_tls = settings.listen.clone();
+    let gateway = start(settings, &[(Kind::Certificate, "c", certificate.spec())]);
+
+    let plain = gateway.inner.addresses();
+    let tls = gateway.inner.addresses_tls();
+    let matches = json!([{"port": plain[1].port()}, {"port": tls[1].port()}]);
+    let route = json!({"match": matches, "respond": {"status": 200}});
+    gateway.put(&[(Kind::Route, "second", route)]).await;
+
+    for (index, want) in [(0, "404"), (1, "200")] {
+        let mut client = Client::connect(plain[index]).await;
+        client.write(REQUEST).await;
+        assert_eq!(status(&client.head().await), want);
+
+        let config = client_config(&[&certificate], &[], &[&TLS13]);
+        let mut stream = connect(tls[index], "a.example", config).await.unwrap();
+        stream.write_all(REQUEST.as_bytes()).await.unwrap();
+        let mut response = Vec::new();
+        let _ = with_timeout(stream.read_to_end(&mut response)).await;
+        assert_eq!(status(&String::from_utf8(response).unwrap()), want);
     }
 }

@@ -333,7 +333,7 @@ async fn a_provider_with_a_private_authority_needs_its_certificate_in_the_policy
     let ca = Ca::new();
     let target = Origin::with_body("hello").await;
     let mut with_tls = settings();
-    with_tls.listen_tls = Some("127.0.0.1:0".parse().unwrap());
+    with_tls.listen_tls = vec!["127.0.0.1:0".parse().unwrap()];
 
     let set = json!({"keys": [jwk("k1", &key)]}).to_string();
     let provider = start(
@@ -349,7 +349,7 @@ async fn a_provider_with_a_private_authority_needs_its_certificate_in_the_policy
     );
     let url = format!(
         "https://localhost:{}/keys",
-        provider.inner.address_tls().unwrap().port()
+        provider.inner.addresses_tls()[0].port()
     );
     let token = sign(
         &key,

@@ -38,7 +38,7 @@ async fn upload(client: &mut (impl AsyncWrite + Unpin)) {
 async fn a_large_upload_gets_the_refusal_of_the_gateway() {
     let certificate = self_signed(&["a.example"]);
     let mut settings = settings();
-    settings.listen_tls = Some("127.0.0.1:0".parse().unwrap());
+    settings.listen_tls = vec!["127.0.0.1:0".parse().unwrap()];
     let route = json!({"respond": {"status": 403}});
     let gateway = start(
         settings,

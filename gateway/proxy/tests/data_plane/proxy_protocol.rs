@@ -21,7 +21,7 @@ const V1: &str = "PROXY TCP4 192.0.2.7 192.0.2.8 56324 80\r\n";
 fn start_gateway(origin: &Origin, change: impl FnOnce(&mut Settings)) -> TestGateway {
     let mut settings = settings();
     settings.options.trusted_proxies = vec!["127.0.0.1/32".parse().unwrap()];
-    settings.listen_tls = Some("127.0.0.1:0".parse().unwrap());
+    settings.listen_tls = vec!["127.0.0.1:0".parse().unwrap()];
     change(&mut settings);
     let upstream = json!({"targets": [{"address": origin.address.to_string()}]});
     let objects = [

@@ -293,7 +293,7 @@ async fn a_complete_http2_response_is_not_logged_as_a_disconnect() {
     .await;
     let certificate = crate::client::self_signed(&["a.example"]);
     let mut settings = settings();
-    settings.listen_tls = Some("127.0.0.1:0".parse().unwrap());
+    settings.listen_tls = vec!["127.0.0.1:0".parse().unwrap()];
 
     let objects = [
         (Kind::Certificate, "c", certificate.spec()),

@@ -388,7 +388,7 @@ async fn after_the_grace_period_tunnels_and_hanging_requests_are_cut_off() {
 async fn two_gateways_can_not_use_the_same_address() {
     let gateway = start_with_target(unused_address());
     let mut taken = settings();
-    taken.listen = gateway.inner.address();
+    taken.listen.push(gateway.inner.address());
     let (_config, config) = tokio::sync::watch::channel(Default::default());
     let started = gateway_proxy::Gateway::start(
         taken,

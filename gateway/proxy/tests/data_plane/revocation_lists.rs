@@ -45,7 +45,7 @@ impl Rig {
         let ca = params.self_signed(&key).unwrap().pem();
         let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut settings = settings();
-        settings.listen_tls = Some("127.0.0.1:0".parse().unwrap());
+        settings.listen_tls = vec!["127.0.0.1:0".parse().unwrap()];
 
         let objects = [
             (

@@ -22,7 +22,7 @@ const GET: &str = "GET / HTTP/1.1\r\nHost: a.example\r\nConnection: close\r\n\r\
 
 fn over_tls() -> gateway_proxy::Settings {
     gateway_proxy::Settings {
-        listen_tls: Some("127.0.0.1:0".parse().unwrap()),
+        listen_tls: vec!["127.0.0.1:0".parse().unwrap()],
         ..settings()
     }
 }

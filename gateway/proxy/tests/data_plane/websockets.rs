@@ -26,7 +26,7 @@ async fn start_test() -> Test {
     let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let certificate = self_signed(&["a.example"]);
     let mut settings = settings();
-    settings.listen_tls = Some("127.0.0.1:0".parse().unwrap());
+    settings.listen_tls = vec!["127.0.0.1:0".parse().unwrap()];
     settings.limits.idle_timeout = std::time::Duration::from_millis(100);
 
     let address = target.local_addr().unwrap().to_string();

@@ -82,7 +82,7 @@ impl Rig {
         let (file, base, key) = load(start_origin().await);
         let mut settings = Settings::new("127.0.0.1:0".parse().unwrap());
         settings.options.workers = 1;
-        settings.listen_tcp = vec![(Name::new(NAME).unwrap(), settings.listen)];
+        settings.listen_tcp = vec![(Name::new(NAME).unwrap(), settings.listen[0])];
 
         let (configs, receiver) = watch::channel(Arc::new(base.clone()));
         let registry = Registry::new();

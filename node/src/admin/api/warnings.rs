@@ -153,7 +153,7 @@ fn missing_listener(settings: &Settings, op: &Op) -> Option<String> {
     };
     let node = &settings.name;
     match kind {
-        Kind::Certificate if settings.proxy_tls.is_none() => Some(format!(
+        Kind::Certificate if settings.proxy_tls.is_empty() => Some(format!(
             "node {node} serves no TLS, so no client gets this certificate: start the node with \
              --proxy-tls 0.0.0.0:8443"
         )),
@@ -165,8 +165,8 @@ fn missing_listener(settings: &Settings, op: &Op) -> Option<String> {
                 .filter_map(|rule| rule.port)
                 .find(|port| !may_listen_on(settings, *port))?;
             Some(format!(
-                "node {node} does not listen on port {missing}, which route {name} matches: write \
-                 the node's own port, or match the scheme"
+                "node {node} does not listen on port {missing}, which route {name} matches: add \
+                 the port to --proxy or --proxy-tls, write the node's own port, or match the scheme"
             ))
         }
         Kind::TcpRoute => {
@@ -189,13 +189,13 @@ fn missing_listener(settings: &Settings, op: &Op) -> Option<String> {
 
 /// True if a proxy listener has this port, or port 0, with which the system chooses the port.
 fn may_listen_on(settings: &Settings, port: u16) -> bool {
-    let mut addresses = std::iter::once(settings.proxy).chain(settings.proxy_tls);
+    let mut addresses = settings.proxy.iter().chain(&settings.proxy_tls);
     addresses.any(|address| address.port() == 0 || address.port() == port)
 }
 
 fn has_listener(settings: &Settings, listener: &str) -> bool {
     if listener == PROXY_TLS {
-        return settings.proxy_tls.is_some();
+        return !settings.proxy_tls.is_empty();
     }
     settings
         .tcp
@@ -235,8 +235,8 @@ mod tests {
             "{warnings:?}"
         );
 
-        settings.proxy_tls = Some(settings.proxy);
-        settings.tcp = vec![(Name::new("db").unwrap(), settings.proxy)];
+        settings.proxy_tls = vec![settings.proxy[0], "0.0.0.0:8448".parse().unwrap()];
+        settings.tcp = vec![(Name::new("db").unwrap(), settings.proxy[0])];
         assert_eq!(missing_listeners(&settings, &ops), Vec::<String>::new());
 
         let on_port = |port: u16| {
@@ -250,7 +250,9 @@ mod tests {
                 .concat()
                 .contains("port 443")
         );
-        assert!(missing_listeners(&settings, &on_port(settings.proxy.port())).is_empty());
+        for port in [8080, 8448] {
+            assert!(missing_listeners(&settings, &on_port(port)).is_empty());
+        }
     }
 
     #[test]

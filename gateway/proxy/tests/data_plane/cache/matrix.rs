@@ -168,7 +168,7 @@ async fn gateway(provider: &Provider, staff: &Issuer, ca: &Ca) -> (TestGateway, 
     let mut config = with(&Config::default(), &objects);
     config.cluster_secrets = Some(Arc::new(Secrets::single(PEPPER)));
     let mut settings = settings();
-    settings.listen_tls = Some("127.0.0.1:0".parse().unwrap());
+    settings.listen_tls = vec!["127.0.0.1:0".parse().unwrap()];
     (start_config(settings, config), certificate)
 }
 

@@ -265,7 +265,7 @@ async fn callers_with_the_same_groups_share_a_copy() {
 pub(super) async fn http2_gateway(origin: &Origin) -> (TestGateway, crate::client::Http2) {
     let certificate = self_signed(&["a.example"]);
     let mut settings = settings();
-    settings.listen_tls = Some("127.0.0.1:0".parse().unwrap());
+    settings.listen_tls = vec!["127.0.0.1:0".parse().unwrap()];
     let gateway = start(
         settings,
         &[

@@ -136,7 +136,7 @@ pub type Http2 = http2::SendRequest<Full<Bytes>>;
 
 impl TestGateway {
     pub fn tls(&self) -> SocketAddr {
-        self.inner.address_tls().unwrap()
+        self.inner.addresses_tls()[0]
     }
 
     /// Opens an HTTP/2 connection to `host`, which must have this certificate.

@@ -23,7 +23,7 @@ pub const NO_SUCH_NAME: [u8; 7] = [21, 3, 3, 0, 2, 2, 112];
 pub fn with_listener(change: impl FnOnce(&mut Settings)) -> Settings {
     let mut settings = settings();
     let any = "127.0.0.1:0".parse().unwrap();
-    settings.listen_tls = Some(any);
+    settings.listen_tls = vec![any];
     settings.listen_tcp = vec![
         (Name::new("one").unwrap(), any),
         (Name::new("two").unwrap(), any),
