@@ -322,8 +322,8 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Reports long requests to the state machine while a handover is in its first step. Each
-    /// response closes its connection then, so an old connection is idle or has a long request.
+    /// Reports long requests to the state machine while a handover is in its first step. A
+    /// connection ends then once it is idle or has its response, so an old one has a long request.
     fn track_long_requests(&mut self, steps: &Handovers) {
         let is_notifying = steps.values().any(|step| *step == HandoverStep::Notify);
         let now = self.node.floating.now();
@@ -338,7 +338,7 @@ impl<'a> Driver<'a> {
         } = finished.and_then(Result::ok).unwrap_or_default();
         if let Some(machine) = &mut *self.node.floating.machine.lock() {
             for ip in busy_addresses {
-                machine.record_long_request(ip, now);
+                machine.record_long_request(ip, self.node.settings.grace, now);
             }
         }
 

@@ -21,7 +21,7 @@ use prometheus::GaugeVec;
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::watch,
-    time::timeout,
+    time::{Instant, timeout},
 };
 
 use self::member::MemberParts;
@@ -44,6 +44,11 @@ use crate::{
 
 /// The time limit for each write to the disk during a shutdown.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The time that the handover of floating IPs may add to a shutdown. Any more, which it spends
+/// waiting for long requests, counts towards `grace`. A handover ends less than 3 s after `grace`,
+/// so the requests at the node's own addresses still get 2 s.
+const HANDOVER_ALLOWANCE: Duration = Duration::from_secs(5);
 
 /// The inputs of a node that are fixed for the life of its process.
 struct Process {
@@ -276,12 +281,16 @@ impl Runner {
     /// ready. Then closes the listeners, and finishes open requests.
     async fn drain_clients(&self) {
         let settings = &self.node.settings;
+        let started_at = Instant::now();
         self.floating.handed_over().await;
+        let used_grace = started_at.elapsed().saturating_sub(HANDOVER_ALLOWANCE);
         tokio::time::sleep(settings.shutdown_delay).await;
 
         let gateway = self.node.gateway.lock().take();
         if let Some(gateway) = gateway {
-            gateway.drain(settings.grace).await;
+            gateway
+                .drain(settings.grace.saturating_sub(used_grace))
+                .await;
         }
     }
 

@@ -105,7 +105,7 @@ model::declare_settings! {
         /// credentials for this long
         pub(crate) shutdown_delay: Duration = setting(Proxies, duration(), "0s"),
         /// How long open requests and connections may take to finish after a SIGTERM and
-        /// `shutdown_delay`
+        /// `shutdown_delay`, also at a floating IP
         pub(crate) grace: Duration = setting(Proxies, duration(), "10s"),
         /// Disk space for the statistics of earlier [traffic](../recipes/traffic.md), at least
         /// 16MiB. If it is full, the oldest minutes are deleted first, then the oldest hours. The

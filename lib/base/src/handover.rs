@@ -5,7 +5,8 @@
 /// connections, because the next holder would reset them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HandoverStep {
-    /// Close each connection after its next response. New connections are still served.
+    /// Close each connection after its next response, and idle ones from before the handover. New
+    /// connections are still served.
     Notify,
     /// Drop SYNs, so that clients repeat them, and close idle connections.
     Drain,

@@ -138,6 +138,8 @@ pub(crate) struct Address {
     obstacle: Option<Obstacle>,
     /// The time since which this node has had no obstacle. `None` while it has one.
     pub(crate) able_since: Option<u64>,
+    /// The time since which this node has been stopping.
+    stopping_since: Option<u64>,
     /// Until then, the node only collects reports, and does not take the address.
     listens_until: u64,
     /// The highest claim number that this node has heard or used.
@@ -154,6 +156,7 @@ impl Address {
             state: State::free_since(now + LISTEN_MS),
             obstacle: Some(Obstacle::NotReady),
             able_since: None,
+            stopping_since: None,
             listens_until: now + LISTEN_MS,
             highest_claim: 0,
             last_holder: None,
@@ -192,6 +195,8 @@ impl Address {
         let Context { peers, now, .. } = *context;
         self.obstacle = obstacle;
         self.able_since = obstacle.is_none().then(|| self.able_since.unwrap_or(now));
+        let is_stopping = obstacle == Some(Obstacle::Stopping);
+        self.stopping_since = is_stopping.then(|| self.stopping_since.unwrap_or(now));
         self.conflict = self
             .conflict
             .filter(|conflict| now < conflict.last_seen_at + CONFLICT_MS);
@@ -437,13 +442,17 @@ impl Address {
         }
     }
 
-    /// Records that a long request is in progress. That postpones a handover whose only purpose is
-    /// to balance the addresses among the nodes.
-    pub(crate) fn record_long_request(&mut self, now: u64) {
+    /// Records that a long request is in progress. That postpones a handover that balances the
+    /// addresses, and for up to `grace_ms` the handover of a stopping node. With another obstacle,
+    /// clients are better off at the successor.
+    pub(crate) fn record_long_request(&mut self, grace_ms: u64, now: u64) {
+        let deadline = self
+            .stopping_since
+            .map(|since| since.saturating_add(grace_ms));
         if let State::Held(hold) = &mut self.state
-            && self.obstacle.is_none()
+            && matches!(self.obstacle, None | Some(Obstacle::Stopping))
         {
-            hold.postpone(now);
+            hold.postpone(deadline, now);
         }
     }
 

@@ -81,10 +81,11 @@ impl Machine {
     }
 
     /// Records that a handover of `ip` would abort a request. A handover that only rebalances the
-    /// addresses is then postponed, for up to a minute.
-    pub fn record_long_request(&mut self, ip: IpAddr, now: Duration) {
+    /// addresses is then postponed, for up to a minute. The handover of a stopping node is
+    /// postponed until `grace` after the start of the stop.
+    pub fn record_long_request(&mut self, ip: IpAddr, grace: Duration, now: Duration) {
         if let Some(address) = self.addresses.get_mut(&ip) {
-            address.record_long_request(clock::millis(now));
+            address.record_long_request(clock::millis(grace), clock::millis(now));
         }
     }
 

@@ -5,7 +5,7 @@ mod world;
 
 use std::net::IpAddr;
 
-use self::world::World;
+use self::world::{GRACE_MS, World};
 use crate::{HandoverStep, NodeId, Obstacle, Trouble};
 
 /// Returns clusters with different timings, each with an address and its holder.
@@ -273,10 +273,10 @@ fn a_longer_timeout_outlasts_a_pause_and_lost_frames() {
 }
 
 #[test]
-fn spreading_waits_for_long_requests_within_a_bound_and_a_stop_does_not() {
+fn spreading_waits_for_long_requests_within_a_bound_and_a_fault_does_not() {
     for (has_long_request, obstacle, limit_ms) in [
         (false, None, 2_000),
-        (true, Some(Obstacle::Stopping), 2_000),
+        (true, Some(Obstacle::NotReady), 2_000),
         (true, None, 45_000),
     ] {
         let mut world = World::new(1, 2, 2, 2);
@@ -291,4 +291,60 @@ fn spreading_waits_for_long_requests_within_a_bound_and_a_stop_does_not() {
         node.obstacle = obstacle;
         assert!(world.run_until(|world| world.takes.iter().any(|(_, id)| *id == 2)) <= limit_ms);
     }
+}
+
+/// True while the node holds the address, and accepts new connections to it.
+fn accepts_connections(world: &World, id: NodeId, ip: IpAddr) -> bool {
+    let steps = world.nodes[&id].machine.as_ref().unwrap().steps();
+    world.server(ip) == Some(id)
+        && steps
+            .get(&ip)
+            .is_none_or(|step| *step == HandoverStep::Notify)
+}
+
+#[test]
+fn a_stopping_holder_accepts_connections_while_it_waits_for_long_requests_within_grace() {
+    let lengths_ms = [0, 3_000, 7_000, GRACE_MS, 60_000].into_iter().cycle();
+    for ((mut world, ip, holder), request_ms) in clusters(3, 1).zip(lengths_ms) {
+        let node = world.node(holder);
+        node.obstacle = Some(Obstacle::Stopping);
+        node.has_long_request = true;
+        node.is_busy = true;
+
+        let start = world.now;
+        while accepts_connections(&world, holder, ip) {
+            let has_long_request = world.now < start + request_ms;
+            world.node(holder).has_long_request = has_long_request;
+            world.step();
+        }
+
+        // The first step of a handover goes on for 1 s after the last long request.
+        let accepted_ms = world.now - start;
+        let expected_ms = GRACE_MS.min(request_ms + 1_000);
+        assert!(
+            accepted_ms.abs_diff(expected_ms) <= 150,
+            "{request_ms}: {accepted_ms}"
+        );
+        // Clients repeat a dropped SYN after 3 s.
+        assert!(takeover_ms(&mut world, ip, holder) <= 2_900);
+    }
+}
+
+#[test]
+fn a_stop_during_a_postponed_handover_waits_for_the_whole_grace() {
+    let mut world = World::new(1, 2, 2, 2);
+    world.kill(2);
+    world.run(5_000);
+    world.node(1).has_long_request = true;
+    world.start(2);
+    world.run(30_000);
+
+    world.node(1).obstacle = Some(Obstacle::Stopping);
+    let accepted_ms = world.run_until(|world| {
+        !world
+            .ips
+            .iter()
+            .all(|ip| accepts_connections(world, 1, *ip))
+    });
+    assert!(accepted_ms.abs_diff(GRACE_MS) <= 150, "{accepted_ms}");
 }

@@ -8,7 +8,7 @@ use tokio::{sync::watch, task::AbortHandle};
 
 use crate::settings::Handovers;
 
-/// During [`HandoverStep::Drain`], a connection is closed after it was idle for this long.
+/// During a handover, a connection is closed after it was idle for this long.
 const IDLE_MAX: Duration = Duration::from_secs(1);
 
 struct TrackedConnection {
@@ -16,13 +16,18 @@ struct TrackedConnection {
     connection: Rc<Connection>,
     /// Tunnels and TCP routes only end with their task.
     task: AbortHandle,
+    /// True if the connection was accepted during a handover. It may be in a slow handshake.
+    is_new: bool,
 }
 
 impl TrackedConnection {
     fn apply(&self, step: &HandoverStep) {
         let connection = &self.connection;
+        let is_idle = connection.is_idle_for(IDLE_MAX);
         match step {
-            HandoverStep::Drain if connection.is_idle_for(IDLE_MAX) => connection.finish(),
+            // An idle connection would count as a long request, and postpone the handover.
+            HandoverStep::Notify if is_idle && !self.is_new => connection.finish(),
+            HandoverStep::Drain if is_idle => connection.finish(),
             HandoverStep::Notify | HandoverStep::Drain => connection.end_soon(),
             HandoverStep::Close => {
                 connection.end_now();
@@ -51,7 +56,8 @@ impl LocalConnections {
         let Some(local) = connection.local.map(|local| local.ip().to_canonical()) else {
             return;
         };
-        if self.handovers.borrow().contains_key(&local) {
+        let is_new = self.handovers.borrow().contains_key(&local);
+        if is_new {
             connection.end_soon();
         }
 
@@ -59,6 +65,7 @@ impl LocalConnections {
             local,
             connection,
             task,
+            is_new,
         };
         self.tracked.borrow_mut().insert(id, tracked);
     }
@@ -79,11 +86,11 @@ impl LocalConnections {
                 }
             }
 
-            // During a drain, connections become idle over time, so they are checked at each tick.
-            let is_draining = steps.values().any(|step| *step == HandoverStep::Drain);
+            // Connections become idle over time, so they are checked at each tick.
+            let is_leaving = steps.values().any(|step| *step != HandoverStep::Close);
             tokio::select! {
                 Ok(()) = handovers.changed() => {}
-                () = tokio::time::sleep(timer::TICK), if is_draining => {}
+                () = tokio::time::sleep(timer::TICK), if is_leaving => {}
                 else => std::future::pending().await,
             }
         }

@@ -20,7 +20,7 @@ const END_MIN_MS: u64 = DRAIN_AT_MS + 250;
 const CLOSE_AT_MS: u64 = DRAIN_AT_MS + 2_500;
 /// The latest end of a handover. Clients repeat a dropped SYN after 1 s and after 3 s.
 const END_MAX_MS: u64 = CLOSE_AT_MS + 200;
-/// How long a handover may be postponed.
+/// How long a handover that balances the addresses may be postponed.
 const POSTPONED_MAX_MS: u64 = 60_000;
 
 #[derive(Debug)]
@@ -28,7 +28,8 @@ struct Handover {
     successor: NodeId,
     /// The start of the steps. Postponing moves it.
     since: u64,
-    postponed_ms: u64,
+    /// The start before any postponing.
+    first_since: u64,
     is_drained: bool,
 }
 
@@ -115,20 +116,23 @@ impl Hold {
             None => Handover {
                 successor,
                 since: now,
-                postponed_ms: 0,
+                first_since: now,
                 is_drained: false,
             },
         });
     }
 
-    /// Starts [`HandoverStep::Notify`] again, unless that step has ended.
-    pub(super) fn postpone(&mut self, now: u64) {
+    /// Starts [`HandoverStep::Notify`] again, unless that step has ended. It is extended at most
+    /// until `deadline`, or without one for about a minute.
+    pub(super) fn postpone(&mut self, deadline: Option<u64>, now: u64) {
         if let Some(handover) = &mut self.handover
-            && (handover.since..handover.since + DRAIN_AT_MS).contains(&now)
-            && handover.postponed_ms < POSTPONED_MAX_MS
+            && now < handover.since + DRAIN_AT_MS
         {
-            handover.postponed_ms += now - handover.since;
-            handover.since = now;
+            let latest_since = match deadline {
+                Some(deadline) => deadline.saturating_sub(DRAIN_AT_MS),
+                None => handover.first_since + POSTPONED_MAX_MS,
+            };
+            handover.since = handover.since.max(now.min(latest_since));
         }
     }
 

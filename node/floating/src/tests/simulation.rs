@@ -10,7 +10,7 @@ fn inject_fault(world: &mut World) {
     let count = world.nodes.len() as u64;
     let id = 1 + world.below(count);
     let other = 1 + world.below(count);
-    match world.below(13) {
+    match world.below(14) {
         0 => world.kill(id),
         1 => world.start(id),
         2 => world.node(id).is_paused ^= true,
@@ -26,6 +26,7 @@ fn inject_fault(world: &mut World) {
         9 => world.node(id).obstacle = Some(Obstacle::NotReady),
         10 if world.node(id).obstacle.is_none() => world.kill_announcer(id),
         11 => world.node(id).better = (1..id).collect(),
+        12 => world.node(id).has_long_request = true,
         _ => end_faults(world),
     }
 }
@@ -38,6 +39,7 @@ fn end_faults(world: &mut World) {
         node.is_paused = false;
         node.is_unplugged = false;
         node.obstacle = None;
+        node.has_long_request = false;
         node.better.clear();
         if node.machine.is_none() {
             world.start(id);

@@ -7,6 +7,8 @@ use base::clock;
 use crate::{HandoverStep, Inputs, Machine, NodeId, Obstacle, PAUSE, Packet, Report, Role, TICK};
 
 pub(super) const STEP_MS: u64 = 10;
+/// How long a stopping node waits for long requests.
+pub(super) const GRACE_MS: u64 = 10_000;
 const HEARTBEAT_MS: u64 = 250;
 /// The id of a machine that is no member.
 pub(super) const FOREIGN: NodeId = 99;
@@ -255,7 +257,11 @@ impl World {
             let addresses = self.ips.iter().map(|ip| (*ip, obstacle(ip))).collect();
             for (ip, step) in machine.steps() {
                 if node.has_long_request {
-                    machine.record_long_request(ip, Duration::from_millis(now));
+                    machine.record_long_request(
+                        ip,
+                        Duration::from_millis(GRACE_MS),
+                        Duration::from_millis(now),
+                    );
                 }
                 if step == HandoverStep::Drain && !node.is_busy {
                     machine.record_drained(ip, Duration::from_millis(now));
