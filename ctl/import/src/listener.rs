@@ -1,7 +1,7 @@
 //! Decides which parts of a config may be internal because of where they listen.
 //!
-//! A node has one address for HTTP and one for HTTPS, so each of its clients can reach every route.
-//! These addresses take the place of the most public listeners of the old gateway.
+//! A node serves each imported route on all its addresses, so each client can reach every route.
+//! These addresses take the place of the listeners of the most public sites.
 //!
 //! A *site* is a part of the config with its own listeners, such as a `server` of nginx.
 
@@ -54,6 +54,7 @@ pub(crate) struct Listener {
     pub(crate) reach: Reach,
     pub(crate) port: u16,
     pub(crate) is_tls: bool,
+    pub(crate) is_ipv6: bool,
 }
 
 impl Listener {
@@ -86,7 +87,34 @@ impl Listener {
             reach,
             port,
             is_tls: port == HTTPS_PORT,
+            is_ipv6: ip.is_some_and(|ip| ip.is_ipv6()),
         }
+    }
+
+    pub(crate) fn has_standard_port(&self) -> bool {
+        matches!(self.port, HTTP_PORT | HTTPS_PORT)
+    }
+
+    /// Returns the flag of `gwnode` for such a listener.
+    pub(crate) fn flag(&self) -> &'static str {
+        if self.is_tls {
+            "--proxy-tls"
+        } else {
+            "--proxy"
+        }
+    }
+
+    /// Returns the address for a node that is as public as this listener. The nodes have other IP
+    /// addresses than the old gateway, so a private one becomes a placeholder.
+    pub(crate) fn node_address(&self) -> String {
+        let ip = match (self.reach, self.is_ipv6) {
+            (Reach::Public, false) => "0.0.0.0",
+            (Reach::Public, true) => "[::]",
+            (Reach::Private, _) => "PRIVATE-IP",
+            (Reach::Local, false) => "127.0.0.1",
+            (Reach::Local, true) => "[::1]",
+        };
+        format!("{ip}:{}", self.port)
     }
 
     /// True if this listener is known to be at least as public as `other`. Two private addresses or
@@ -98,9 +126,8 @@ impl Listener {
             (reach, other_reach) => reach >= other_reach,
         };
 
-        let has_standard_port = matches!(self.port, HTTP_PORT | HTTPS_PORT);
         let covers_port =
-            has_standard_port || self.port == other.port || self.is_container_pair(other);
+            self.has_standard_port() || self.port == other.port || self.is_container_pair(other);
         covers_address && covers_port
     }
 
@@ -129,4 +156,22 @@ pub(crate) fn is_internal(site_listeners: &[Listener], config_listeners: &[Liste
     let is_covered =
         |other: &Listener| site_listeners.iter().any(|listener| listener.covers(other));
     !site_listeners.is_empty() && !config_listeners.iter().all(is_covered)
+}
+
+/// Returns a further sentence for the finding about a site that is not opened, or nothing if the
+/// site has only standard ports.
+pub(crate) fn how_to_keep_port(site_listeners: &[Listener]) -> String {
+    let Some(listener) = site_listeners
+        .iter()
+        .find(|listener| !listener.has_standard_port())
+    else {
+        return String::new();
+    };
+    format!(
+        ". To keep it on its own port, add `port: {}` to each `match` of its routes, and give the \
+         nodes a further `{} {}`. Routes without a `port` are served there too",
+        listener.port,
+        listener.flag(),
+        listener.node_address()
+    )
 }

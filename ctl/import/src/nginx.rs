@@ -67,6 +67,8 @@ pub fn nginx(
         return Err(Error::in_file(file, message));
     }
 
+    // Only the most public `listen` directives remain, but the nodes need the ports of all.
+    let written: Vec<_> = named(&http, "server").map(listen::tcp_listeners).collect();
     for server in http.iter_mut().filter(|block| block.name == "server") {
         listen::keep_most_public(server);
         server::replace_own_name(server);
@@ -98,6 +100,14 @@ pub fn nginx(
 
     nginx.report_settings();
     let servers = Server::read(&http, &mut nginx.output);
+    for (block, listeners) in named(&http, "server").zip(written) {
+        if let Some(server) = servers
+            .iter()
+            .find(|server| std::ptr::eq(server.node, block))
+        {
+            server.add_site(listeners, &mut nginx.output);
+        }
+    }
     for server in &servers {
         let rules = nginx.translate_server(server, &servers);
         let rules = order::settle(rules, &mut nginx.output);

@@ -4,6 +4,7 @@
 mod certificates;
 mod cors;
 mod forwarding;
+mod ports;
 mod route;
 mod skipped;
 mod users;
@@ -77,6 +78,7 @@ pub(crate) struct Output {
     /// The lines of the credentials script.
     script: Vec<String>,
     certificates: Vec<certificates::Certificate>,
+    sites: Vec<ports::Site>,
     /// Objects that the document refers to, but does not define.
     outside: Vec<(Kind, String)>,
 }
@@ -279,6 +281,7 @@ impl Output {
             let text = format!("`gwctl apply` refuses {violation}");
             self.findings.add(Effect::Invalid, &position, text);
         }
+        self.report_ports();
         self.report_credentials();
 
         let findings = std::mem::take(&mut self.findings).into_sorted();

@@ -24,7 +24,7 @@ use self::{
 use crate::{
     Effect, Error, Imported, Options, SourcePosition,
     address::Address,
-    listener::INTERNAL,
+    listener::{INTERNAL, how_to_keep_port},
     node::Node,
     order,
     output::{Output, Source},
@@ -153,7 +153,8 @@ fn translate_routers(traefik: &mut Traefik<'_>) -> Vec<Rule> {
             let text = format!(
                 "this router {INTERNAL}. To open it, import a static config in which its entry \
                  point has the address `:80` or `:443`. Add `ipAllowList` unless it is for all \
-                 clients"
+                 clients{}",
+                how_to_keep_port(&entry_point::known_listeners(router, &sources.settings))
             );
             traefik
                 .output
@@ -271,6 +272,9 @@ impl<'t> Traefik<'t> {
             base.close(position, text);
         }
         exposure.report_listeners(&self.sources.settings, &base, &mut self.output);
+        let listeners = entry_point::known_listeners(router, &self.sources.settings);
+        self.output
+            .add_site(listeners, &router.position, Some(base.origin()));
 
         let mut scheme = exposure.scheme;
         // No router serves plain HTTP, so such requests can be redirected instead of getting 404.

@@ -10,7 +10,7 @@ use kubernetes::Reference;
 
 use super::{Manifests, fields::to_json, hosts, name, refers_to, spec_list};
 use crate::{
-    listener::{INTERNAL, Listener as ListenAddress, Reach, is_internal},
+    listener::{INTERNAL, Listener as ListenAddress, Reach, how_to_keep_port, is_internal},
     node::Node,
     rule::Rule,
 };
@@ -152,7 +152,8 @@ impl<'m> Manifests<'m> {
         if is_only_internal {
             let text = format!(
                 "this route {INTERNAL}. To open it, import it in a file with only its own gateway \
-                 and listener. Add a policy `ip` unless it is for all clients"
+                 and listener. Add a policy `ip` unless it is for all clients{}",
+                how_to_keep_port(&route_addresses)
             );
             self.output.skip(&route.position, name(route), &text);
             return None;
@@ -162,6 +163,10 @@ impl<'m> Manifests<'m> {
         let rule = Rule::new(name(route), &route.position);
         self.output
             .report_reach(&route_addresses, &http_addresses, &rule);
+        if is_http_route {
+            self.output
+                .add_site(route_addresses, &route.position, Some(rule.origin()));
+        }
         Some(public_listeners)
     }
 

@@ -21,6 +21,23 @@ pub(super) fn listeners(server: &Directive) -> Vec<Listener> {
     }
 }
 
+/// Returns the listeners of a server that a node can have too: those with a TCP port.
+pub(super) fn tcp_listeners(server: &Directive) -> Vec<Listener> {
+    if !server.has_child("listen") {
+        return listeners(server);
+    }
+    let is_all_tls = server.all("ssl").any(|ssl| ssl.first() == "on");
+    server
+        .all("listen")
+        .filter(|listen| !listen.first().starts_with("unix:") && !listen.has("quic"))
+        .map(parse)
+        .map(|listener| Listener {
+            is_tls: listener.is_tls || is_all_tls,
+            ..listener
+        })
+        .collect()
+}
+
 pub(super) fn has_port(server: &Directive, port: u16) -> bool {
     listeners(server)
         .iter()

@@ -1,7 +1,7 @@
 //! Servers: their hosts, and whether clients use TLS.
 //!
-//! nginx chooses a server by address, port and host, but Phalanx only by scheme and host. So
-//! servers on different ports compete for their hosts, and some must be left out.
+//! nginx chooses a server by address, port and host, but imported routes match only scheme and
+//! host. So servers on different ports compete for their hosts, and some must be left out.
 
 use model::HostPattern;
 use serde_json::json;
@@ -9,13 +9,13 @@ use serde_json::json;
 use super::{
     Nginx, Scope,
     condition::BranchRules,
-    listen::{forwards, has_port, is_marked_default, listeners, split_internal},
+    listen::{forwards, has_port, is_marked_default, listeners, split_internal, tcp_listeners},
     location, names, reply,
     syntax::{Directive, named},
 };
 use crate::{
     Effect, host,
-    listener::{INTERNAL, Listener},
+    listener::{INTERNAL, Listener, how_to_keep_port},
     output::Output,
     path::Path,
     report::Origin,
@@ -202,7 +202,8 @@ impl<'n> Server<'n> {
             self.hosts.is_empty() || earlier.iter().any(|server| server.serves(self));
         if self.is_internal && lacks_own_host {
             return Err(format!(
-                "this server {INTERNAL}. It needs a host of its own. {HOW_TO_OPEN}"
+                "this server {INTERNAL}. It needs a host of its own. {HOW_TO_OPEN}{}",
+                how_to_keep_port(&tcp_listeners(self.node))
             ));
         }
         if !self.unsupported.is_empty() {
@@ -228,9 +229,11 @@ impl<'n> Server<'n> {
             self.hosts.iter().all(is_taken)
         };
         if are_all_hosts_taken {
-            let text = "another server has the same host. Phalanx has one address for HTTP and \
-                        one for HTTPS, so servers on other ports need a host of their own";
-            return Err(text.to_owned());
+            return Err(format!(
+                "another server has the same host. Imported routes are served on all ports, so \
+                 this server needs a host of its own{}",
+                how_to_keep_port(&tcp_listeners(self.node))
+            ));
         }
 
         let taken: Vec<String> = self.hosts.extract_if(.., |host| is_taken(host)).collect();
@@ -239,6 +242,13 @@ impl<'n> Server<'n> {
             self.report(Effect::Missing, &text, output);
         }
         Ok(())
+    }
+
+    /// Records that the nodes need these listeners of the server, unless the server is closed.
+    pub(super) fn add_site(&self, written: Vec<Listener>, output: &mut Output) {
+        if !self.is_internal {
+            output.add_site(written, &self.node.position, Some(self.origin()));
+        }
     }
 
     fn shares_scheme(&self, other: &Self) -> bool {
@@ -482,7 +492,10 @@ impl<'n> Nginx<'n> {
             if server.is_internal {
                 rule.close_without_fallback(
                     &server.node.position,
-                    format!("this server {INTERNAL}. {HOW_TO_OPEN}"),
+                    format!(
+                        "this server {INTERNAL}. {HOW_TO_OPEN}{}",
+                        how_to_keep_port(&tcp_listeners(server.node))
+                    ),
                 );
             }
         }

@@ -16,6 +16,8 @@ use crate::{
 /// The usual names of the public entry points without and with TLS.
 const HTTP_NAMES: [&str; 2] = ["web", "http"];
 const HTTPS_NAMES: [&str; 4] = ["websecure", "https", "web-secure", "web_secure"];
+/// The entry point for Traefik's own API and dashboard.
+const DASHBOARD_NAME: &str = "traefik";
 
 const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
@@ -141,6 +143,24 @@ fn entry_point_names(router: &Node, settings: &Node) -> Vec<String> {
     names.iter().map(|name| name.to_ascii_lowercase()).collect()
 }
 
+/// Returns the listeners of all entry points of a router whose addresses are known.
+pub(super) fn known_listeners(router: &Node, settings: &Node) -> Vec<Listener> {
+    let mut listeners = Vec::new();
+    for name in entry_point_names(router, settings) {
+        let config = settings.at(&["entrypoints", name.as_str()]);
+        let address = address(config);
+        if address.is_empty() || address.ends_with("/udp") || name == DASHBOARD_NAME {
+            continue;
+        }
+        let tls = router_tls(router).or_else(|| config?.at(&["http", "tls"]));
+        listeners.push(Listener {
+            is_tls: is_secure(&name, address).unwrap_or(tls.is_some()),
+            ..Listener::parse(address)
+        });
+    }
+    listeners
+}
+
 fn router_tls(router: &Node) -> Option<&Node> {
     router.get("tls").filter(|tls| !tls.is_false())
 }
@@ -213,6 +233,10 @@ pub(super) fn report_redirections(settings: &Node, output: &mut Output) {
                  match a route. Other requests get 404"
             );
             output.report_change(&config.position, text);
+            if has_address(Some(config)) {
+                let listener = Listener::parse(address(Some(config)));
+                output.add_site(vec![listener], &config.position, None);
+            }
         }
     }
 }

@@ -262,3 +262,74 @@ fn a_gateway_with_an_internal_load_balancer_is_not_opened() {
         assert_eq!(note.unwrap().routes.len(), 1 + usize::from(is_open));
     }
 }
+
+/// Returns the flags that the report gives the nodes.
+fn flags(imported: &Imported) -> Option<&str> {
+    let mut texts = imported.findings.iter().map(|finding| &finding.text);
+    texts.find_map(|text| text.strip_prefix("each node needs these ports: gwnode run "))
+}
+
+#[test]
+fn the_report_names_each_port_of_the_open_servers() {
+    for (a, b, want) in [
+        ("80", "443 ssl", None),
+        ("80", "8383", None),
+        (
+            "443 ssl; listen 8448 ssl",
+            "80; listen [::]:80; listen unix:/run/b.sock",
+            Some(
+                "--proxy 0.0.0.0:80 --proxy [::]:80 --proxy-tls 0.0.0.0:443 \
+                 --proxy-tls 0.0.0.0:8448",
+            ),
+        ),
+        (
+            "80; listen 127.0.0.1:81; listen 10.0.0.5:82",
+            "80; listen 10.0.0.5:80",
+            Some("--proxy 0.0.0.0:80 --proxy 127.0.0.1:81 --proxy PRIVATE-IP:82"),
+        ),
+    ] {
+        let imported = nginx(&format!("listen {a}"), &format!("listen {b}"));
+        assert_eq!(flags(&imported), want, "{a} {b}");
+    }
+}
+
+#[test]
+fn no_server_gains_or_loses_a_port_silently() {
+    let imported = nginx("listen 80; listen 8383", "listen 80");
+    let mut findings = imported.findings.iter();
+    let gain = findings.find(|finding| finding.text.contains("also reach this on port 8383"));
+    assert_eq!(gain.unwrap().routes, ["b.example"]);
+
+    let imported = nginx("listen 443 ssl", "listen 8448 ssl");
+    assert_eq!(opened(&imported), [true, false]);
+    assert_eq!(
+        effect(&imported, "`--proxy-tls 0.0.0.0:8448`"),
+        Some(Effect::Closed)
+    );
+}
+
+#[test]
+fn the_report_names_the_ports_of_entry_points_and_gateways() {
+    let want = Some("--proxy-tls 0.0.0.0:443 --proxy-tls 0.0.0.0:8448");
+
+    let entry_points = json!({"websecure": {"address": ":443"}, "peers": {"address": ":8448"}});
+    let settings = json!({"entryPoints": entry_points}).to_string();
+    let router =
+        json!({"rule": "Host(`a.example`)", "service": "a", "tls": {"options": "default"}});
+    let service = json!({"loadBalancer": {"servers": [{"url": "http://s"}]}});
+    let http = json!({"routers": {"a": router}, "services": {"a": service}});
+    let dynamic = json!({"http": http}).to_string();
+    let files = [
+        ("traefik.yml", settings.as_str()),
+        ("dynamic.yml", dynamic.as_str()),
+    ];
+    let imported = import::traefik(&files, &|_| None, &Options::default()).unwrap();
+    assert_eq!(flags(&imported), want);
+
+    let manifests = "kind: Gateway\nmetadata: {name: g}\n\
+        spec: {listeners: [{port: 443, protocol: HTTPS}, {port: 8448, protocol: HTTPS}]}\n---\n\
+        kind: HTTPRoute\nmetadata: {name: a}\n\
+        spec: {parentRefs: [{name: g}], rules: [{backendRefs: [{name: a, port: 80}]}]}\n";
+    let imported = import::gateway_api("g", manifests, &Options::default()).unwrap();
+    assert_eq!(flags(&imported), want);
+}
