@@ -6,6 +6,7 @@ pub(crate) mod http1;
 pub(crate) mod http2;
 pub(crate) mod http2_pool;
 pub(crate) mod http2_stream;
+pub(crate) mod http2_window;
 mod idle_limit;
 pub(crate) mod peer_settings;
 pub mod pool;

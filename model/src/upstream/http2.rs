@@ -13,8 +13,8 @@ pub struct Http2 {
     #[schemars(range(min = 1, max = 1_024))]
     pub streams_max: u32,
     /// How many bytes of a response a target may send before the client has received them. A
-    /// response gets no faster than this amount for each round trip. The window of a connection is
-    /// this value times `streams_max`, which may be at most 1GiB.
+    /// download from a distant target gets a larger window if memory allows it. The window of a
+    /// connection is this value times `streams_max`, which may be at most 1GiB.
     #[serde(with = "crate::size::Text")]
     #[schemars(extend("x-minimum" = "16KiB", "x-maximum" = "16MiB"))]
     pub stream_window: u64,

@@ -105,6 +105,8 @@ impl Account {
 pub(crate) struct BufferCharge {
     account: Account,
     permit: Option<Permit>,
+    /// Memory that is charged in advance, also while the buffer is empty. Boxed because it is rare.
+    reservation: Option<Box<Permit>>,
 }
 
 impl BufferCharge {
@@ -112,6 +114,34 @@ impl BufferCharge {
         Self {
             account,
             permit: None,
+            reservation: None,
+        }
+    }
+
+    /// Raises the reservation towards `wanted` bytes, and returns its size.
+    ///
+    /// A reservation only makes a transfer faster, so it must not displace requests. It grows only
+    /// within the first quarter of the budget, and a third of that for a network. It takes at most
+    /// half of the room there, which leaves some for the next one.
+    pub(crate) fn reserve(&mut self, wanted: usize) -> usize {
+        let account = &self.account;
+        let memory = &account.budget.memory;
+        let reservation = self
+            .reservation
+            .get_or_insert_with(|| Box::new(memory.empty_permit(account.client)));
+        let reserved = reservation.amount();
+
+        let open_part = memory.max() / 4;
+        let mut room = open_part.saturating_sub(memory.used());
+        if account.client.is_some() {
+            room = room.min((open_part / 3).saturating_sub(reservation.held_by_network()));
+        }
+
+        let allowed = wanted.min((reserved + room) / 2);
+        if allowed > reserved && reservation.grow(allowed - reserved) {
+            allowed
+        } else {
+            reserved
         }
     }
 
@@ -124,7 +154,8 @@ impl BufferCharge {
             SMALL_BUFFER_BYTES
         };
         let charged = self.permit.as_ref().map_or(0, Permit::amount);
-        let missing = bytes.saturating_sub(exempt_bytes + charged);
+        let reserved = self.reservation.as_deref().map_or(0, Permit::amount);
+        let missing = bytes.saturating_sub(exempt_bytes + charged + reserved);
         if missing == 0 {
             return Ok(());
         }
@@ -143,7 +174,7 @@ impl BufferCharge {
         }
     }
 
-    /// Ends the charge, because the buffer is empty.
+    /// Ends the charge, because the buffer is empty. The reservation stays.
     pub(crate) fn release(&mut self) {
         self.permit = None;
     }
@@ -180,6 +211,31 @@ mod tests {
             ..account(&budget, 1)
         };
         assert!(alone.reserve_descriptor().unwrap().is_none());
+    }
+
+    #[test]
+    fn reservations_take_at_most_a_quarter_of_the_memory_and_cover_their_buffers() {
+        let budget = budget();
+        let mut first = BufferCharge::new(account(&budget, 0));
+        assert_eq!(first.reserve(16 * MIB), 16 * MIB);
+        assert_eq!(first.cover(16 * MIB), Ok(()));
+        first.release();
+        assert_eq!(budget.used_bytes(), 16 * MIB);
+
+        let mut held = vec![first];
+        for network in 0..100 {
+            for _ in 0..20 {
+                let mut buffer = BufferCharge::new(account(&budget, network));
+                buffer.reserve(16 * MIB);
+                held.push(buffer);
+            }
+            let limit = if network == 0 { 43 * MIB } else { 128 * MIB };
+            assert!(budget.used_bytes() <= limit, "{}", budget.used_bytes());
+        }
+        assert!(account(&budget, 0).admit(0).is_ok());
+
+        drop(held);
+        assert_eq!(budget.used_bytes(), 0);
     }
 
     #[test]

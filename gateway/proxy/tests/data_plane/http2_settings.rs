@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::atomic::Ordering::SeqCst, time::Duration}
 use crate::support::{
     frames::{
         DATA, END_HEADERS, END_STREAM, Frame, GOAWAY, HEADERS, PING, PREFACE, SETTINGS,
-        WINDOW_UPDATE, fields, frame, greet, next,
+        WINDOW_UPDATE, fields, frame, greet, next, setting,
     },
     http2::Http2Origin,
     settings, start_with_upstream, wait_until, with_timeout,
@@ -175,6 +175,62 @@ async fn targets_get_the_configured_settings() {
         3 * (100 << 10),
         "as much as for all of its streams"
     );
+}
+
+#[tokio::test]
+async fn a_download_from_a_distant_target_gets_a_larger_window_until_the_next_request() {
+    const WINDOW: u32 = 16 << 10;
+    const DISTANCE: Duration = Duration::from_millis(150);
+    let acknowledgement = frame(SETTINGS, END_STREAM, 0, &[]);
+    let data = [b'x'; WINDOW as usize];
+
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let http2 = json!({"streams_max": 5, "stream_window": "16KiB"});
+    let gateway = start_with_upstream(settings(), upstream(listener.local_addr().unwrap(), http2));
+    let mut client = gateway.client().await;
+    client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    let mut target = accept(&listener).await;
+    target.write_all(&frame(SETTINGS, 0, 0, &[])).await.unwrap();
+    frame_of(&mut target, HEADERS).await;
+    tokio::time::sleep(DISTANCE).await;
+    target.write_all(&acknowledgement).await.unwrap();
+
+    // Each download is larger than the configured window of the connection.
+    let length = (8 * WINDOW).to_string();
+    let head = fields(&[(":status", "200"), ("content-length", &length)]);
+    for stream in [1, 3] {
+        let start = [
+            frame(HEADERS, END_HEADERS, stream, &head),
+            frame(DATA, 0, stream, &data),
+        ];
+        target.write_all(&start.concat()).await.unwrap();
+        let enlarged = next_settings(&mut target).await;
+        assert_eq!(enlarged, setting(INITIAL_WINDOW_SIZE, 8 * WINDOW));
+
+        let rest = [
+            acknowledgement.clone(),
+            frame(DATA, 0, stream, &data).repeat(6),
+            frame(DATA, END_STREAM, stream, &data),
+        ];
+        target.write_all(&rest.concat()).await.unwrap();
+        assert_eq!(client.response().await.body.len(), 8 * data.len());
+
+        client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+        let reset = next_settings(&mut target).await;
+        assert_eq!(reset, setting(INITIAL_WINDOW_SIZE, WINDOW));
+        frame_of(&mut target, HEADERS).await;
+        target.write_all(&acknowledgement).await.unwrap();
+    }
+}
+
+/// Returns the payload of the next SETTINGS frame that is no acknowledgement.
+async fn next_settings(io: &mut TcpStream) -> Vec<u8> {
+    loop {
+        let payload = frame_of(io, SETTINGS).await.payload;
+        if !payload.is_empty() {
+            return payload;
+        }
+    }
 }
 
 #[tokio::test]

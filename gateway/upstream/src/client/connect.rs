@@ -1,7 +1,7 @@
 //! Opens connections to targets: TCP, the PROXY protocol, TLS, and the choice between HTTP/1.1 and
 //! HTTP/2.
 
-use std::{future::poll_fn, io, net::SocketAddr, pin::Pin, rc::Rc, sync::Arc, time::Duration};
+use std::{future::poll_fn, io, net::SocketAddr, rc::Rc, sync::Arc, time::Duration};
 
 use futures::FutureExt;
 use gateway_core::{
@@ -32,6 +32,7 @@ use crate::{
         http1::Http1Connection,
         http2,
         http2_pool::{Http2Connection, Sharing},
+        http2_window::StreamWindow,
         peer_settings::PeerSettings,
         pool::{Pool, Reservation, TargetConnection},
         proxy_header,
@@ -434,9 +435,11 @@ async fn begin_http2(
     let (sender, mut driver) = handshake.await.map_err(ConnectError::Http)?;
 
     let keep_alive = upstream.spec.timeout.keep_alive;
+    let window = StreamWindow::new(spec);
     let connection = Http2Connection::new(
         sender,
         transport.inboxes(),
+        window.clone(),
         settings.clone(),
         reservation,
         keep_alive,
@@ -457,7 +460,8 @@ async fn begin_http2(
         // The permit is released when this task ends.
         let _permit = permit;
         let serving = poll_fn(|cx| {
-            let polled = transport.poll_turn(cx, |cx| Pin::new(&mut driver).poll(cx));
+            let polled =
+                transport.poll_turn(cx, |cx| window.poll_connection(&mut driver, &transport, cx));
             task_settings.update(driver.max_concurrent_send_streams());
             polled
         });

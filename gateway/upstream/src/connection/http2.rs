@@ -34,14 +34,21 @@ fn clamp(bytes: u64, range: RangeInclusive<u32>) -> u32 {
         .clamp(*range.start(), *range.end())
 }
 
+/// Returns the window with which each stream begins.
+pub(super) fn stream_window(spec: &Http2) -> u32 {
+    clamp(spec.stream_window, 1..=WINDOW_MAX)
+}
+
+/// Returns the window with which a connection begins.
+pub(super) fn connection_window(spec: &Http2) -> u32 {
+    http2::connection_window(stream_window(spec), spec.streams_max.max(1))
+}
+
 /// Returns the settings for connections of this upstream.
 pub(crate) fn builder(limits: &Limits, spec: &Http2) -> client::Builder {
-    let stream_window = clamp(spec.stream_window, 1..=WINDOW_MAX);
-    let connection_window = http2::connection_window(stream_window, spec.streams_max.max(1));
-
     let mut client = client::Builder::new();
-    client.initial_window_size(stream_window);
-    client.initial_connection_window_size(connection_window);
+    client.initial_window_size(stream_window(spec));
+    client.initial_connection_window_size(connection_window(spec));
     client.max_frame_size(clamp(spec.frame_max, FRAME_SIZES));
     client.initial_max_send_streams(STREAMS_UNKNOWN);
     client.max_header_list_size(u32::try_from(limits.head_bytes_max).unwrap_or(u32::MAX));

@@ -5,7 +5,8 @@
 //! requests *spread* over connections, and share them only when no more may be opened.
 //!
 //! gRPC calls share connections among themselves: their servers expect that, and small calls then
-//! share system calls. They avoid a *strained* connection, with many resets or a blocked upload.
+//! share system calls. They avoid a *strained* connection, with many resets, a blocked upload or an
+//! enlarged window.
 
 use std::{
     cell::{Cell, RefCell},
@@ -29,6 +30,7 @@ use tokio::sync::Notify;
 
 use super::{
     http2,
+    http2_window::StreamWindow,
     peer_settings::PeerSettings,
     pool::{Reservation, TargetConnection},
 };
@@ -82,6 +84,7 @@ impl Sharing {
 pub(crate) struct Http2Connection {
     sender: RefCell<SendRequest<Chunk>>,
     pub(super) inboxes: Inboxes,
+    pub(super) window: Rc<StreamWindow>,
     reservation: Option<Box<Reservation>>,
     /// The number of requests that use it.
     streams: Rc<Cell<usize>>,
@@ -109,6 +112,7 @@ impl Http2Connection {
     pub(crate) fn new(
         sender: SendRequest<Chunk>,
         inboxes: Inboxes,
+        window: Rc<StreamWindow>,
         settings: Rc<PeerSettings>,
         reservation: Option<Box<Reservation>>,
         keep_alive: Duration,
@@ -116,6 +120,7 @@ impl Http2Connection {
         Rc::new(Self {
             sender: sender.into(),
             inboxes,
+            window,
             reservation,
             streams: Rc::default(),
             sharing: Cell::default(),
@@ -171,9 +176,9 @@ impl Http2Connection {
     }
 
     /// True if other requests may make the target end the connection, or may have filled its
-    /// window.
+    /// window, or if a download would lose its enlarged window.
     fn is_strained(&self) -> bool {
-        self.has_many_resets() || self.has_blocked_upload()
+        self.has_many_resets() || self.has_blocked_upload() || self.window.is_enlarged()
     }
 
     fn has_reservation(&self, reservation: Option<&Reservation>) -> bool {
@@ -208,6 +213,10 @@ impl Http2Connection {
         self.streams.get() == 0
     }
 
+    pub(super) fn has_one_request(&self) -> bool {
+        self.streams.get() == 1
+    }
+
     fn has_room(&self) -> bool {
         self.streams.get() < self.settings.streams_max()
     }
@@ -224,6 +233,7 @@ impl Http2Connection {
             self.sharing.set(sharing);
         }
         self.streams.set(self.streams.get() + 1);
+        self.window.reset();
         StreamSlot {
             connection: self.clone(),
             reserved_at: timer::now(),

@@ -210,6 +210,15 @@ impl Body for Http2Body {
             Some(_) => has_all_data(&self.body),
             None => true,
         };
+
+        let connection = &self.stream.connection;
+        if !self.stream.is_closed
+            && connection.has_one_request()
+            && let Some(Ok(frame)) = &frame
+            && let Some(data) = frame.data_ref()
+        {
+            connection.window.record_read(data.len(), &self.body);
+        }
         Poll::Ready(frame)
     }
 

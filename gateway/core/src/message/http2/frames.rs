@@ -6,12 +6,14 @@ use crate::support::timer;
 // Frame types (RFC 9113, section 6).
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
+const SETTINGS: u8 = 4;
 const CONTINUATION: u8 = 9;
 /// A type for experiments, which h2 ignores.
 const IGNORED: u8 = 0xff;
 
 // Frame flags.
 const END_STREAM: u8 = 0x1;
+const ACK: u8 = 0x1;
 const END_HEADERS: u8 = 0x4;
 
 /// The size of the stream identifier, which ends the header of a frame.
@@ -33,6 +35,8 @@ pub(super) struct FrameScanner {
     is_head: bool,
     /// True if another frame must follow: after the preface, or within a head.
     is_continued: bool,
+    /// True once the peer has acknowledged our first settings.
+    pub(super) has_settings_ack: bool,
     /// The number of HEADERS frames. The owner may reset it.
     pub(super) heads: usize,
     /// The number of empty DATA frames in a row since `empty_since_ms`.
@@ -97,6 +101,9 @@ impl FrameScanner {
         self.is_continued = self.is_head && (flags & END_HEADERS) == 0;
         if kind == HEADERS {
             self.heads += 1;
+        }
+        if kind == SETTINGS && (flags & ACK) != 0 {
+            self.has_settings_ack = true;
         }
 
         let is_empty = kind == DATA && length == 0 && (flags & END_STREAM) == 0;

@@ -130,6 +130,12 @@ impl ReceivedBody {
         Self { inbox, remaining }
     }
 
+    /// Reserves memory for up to `wanted` bytes of unread data, until the body is dropped. Returns
+    /// the size of the whole reservation, which is less if the budget has little room.
+    pub fn reserve_memory(&self, wanted: usize) -> usize {
+        self.inbox.borrow_mut().charge.reserve(wanted)
+    }
+
     /// Marks the body as a client's request body, with at most `headers_max` trailers. The
     /// caller must keep the guard until the stream ends.
     pub fn guard_request(&self, headers_max: usize) -> InboxGuard {

@@ -122,6 +122,11 @@ impl Transport {
         self.0.borrow().scanner.is_in_head()
     }
 
+    /// True once the peer has acknowledged our first settings.
+    pub fn has_settings_ack(&self) -> bool {
+        self.0.borrow().scanner.has_settings_ack
+    }
+
     /// Sends a PING after each `interval` of silence, if `is_needed` says so. Returns if the answer
     /// takes longer than `timeout`. Without an interval, it never returns.
     pub async fn watch_with_pings(
