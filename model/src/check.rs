@@ -25,6 +25,7 @@ mod requirement;
 mod roles;
 mod route;
 mod target;
+mod target_host;
 mod tcp_route;
 mod team;
 mod text;
@@ -42,6 +43,7 @@ pub(crate) use self::references::references_of;
 pub use self::references::{outside_references, upstreams_only_for_sinks};
 pub use self::regexes::{RegexBudget, exceeds_regex_budget};
 pub use self::roles::{NeedsAdmin, operator_edit, target_change};
+pub use self::target_host::{NamedTarget, target_without_host};
 pub use self::text::{PROTECTED_HEADERS, is_dns_name, regex_error};
 pub use crate::violation::VIOLATIONS_MAX;
 use crate::{

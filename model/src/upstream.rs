@@ -48,7 +48,11 @@ pub use token::{ClientMethod, ProviderTls, TokenClient, UpstreamToken};
     {
         "label": "HTTPS",
         "description": "Connects with TLS, and verifies the certificate of the server.",
-        "body": {"targets": [{"address": "shop.example:443"}], "tls": {}},
+        "body": {
+            "targets": [{"address": "shop.example:443"}],
+            "tls": {},
+            "headers": {"host": "shop.example"},
+        },
     },
     {
         "label": "gRPC",

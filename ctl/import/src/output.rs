@@ -2,6 +2,7 @@
 //! script that stores the credentials, which a document can't contain.
 
 mod certificates;
+mod client_host;
 mod cors;
 mod forwarding;
 mod ports;
@@ -275,6 +276,7 @@ impl Output {
     /// Completes the document and checks it.
     pub(crate) fn finish(mut self) -> Imported {
         self.write_certificates();
+        self.confirm_client_hosts();
         let value = self.to_json();
         for violation in self.violations(&value) {
             let position = self.position_of(&violation.path);

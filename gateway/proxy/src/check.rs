@@ -31,6 +31,7 @@ mod search;
 mod shared_keys;
 mod shared_limits;
 mod takeovers;
+mod target_hosts;
 mod undone_policies;
 mod unreachable;
 mod warnings;

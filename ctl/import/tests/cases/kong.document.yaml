@@ -48,6 +48,7 @@ upstreams:
       connect: 1m
       response: 1m
     tls:
+      sni: shop.internal
       verify: false
 
 policies:

@@ -14,7 +14,8 @@ upstreams:
       - address: next.internal:443
     timeout:
       response: 1h
-    tls: {}
+    tls:
+      sni: next.internal
   # traefik.yml:29
   orders:
     health:

@@ -14,8 +14,8 @@ use crate::{
     check::{
         cancelled_fields, combinations, expressions, idle_caches, idle_policies,
         losses::{self, Selection, View},
-        needs, operations, removed_headers, shared_keys, shared_limits, undone_policies,
-        unreachable,
+        needs, operations, removed_headers, shared_keys, shared_limits, target_hosts,
+        undone_policies, unreachable,
     },
     plan::{Matched, Plan},
 };
@@ -71,6 +71,7 @@ impl Plan {
         let cancelled =
             cancelled_fields::warnings(&view.affected, &changed, scope, self.limits.body_bytes_max);
         warnings.extend(capped(cancelled));
+        warnings.extend(capped(target_hosts::warnings(after, &changed, scope)));
         warnings.extend(unused_share_warnings(after, &changed));
         warnings
     }
