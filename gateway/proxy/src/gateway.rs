@@ -9,7 +9,13 @@ mod explain;
 pub mod trial;
 mod watching;
 
-use std::{collections::BTreeMap, net::SocketAddr, ops::RangeInclusive, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    ops::RangeInclusive,
+    sync::Arc,
+    time::Duration,
+};
 
 use arc_swap::ArcSwap;
 use base::{clock::Timestamp, log_writer::LogWriter};
@@ -552,19 +558,38 @@ impl Installer {
     /// of its sources has a new answer, or if the time to hold on to removed targets is over. Wakes
     /// the requests that wait for the first addresses.
     fn refresh(&self) {
-        let old = self.plan.load_full();
         let outdated = self.sources.take_outdated();
-        if outdated.is_empty() {
-            return;
+        if !outdated.is_empty() {
+            self.refresh_with(&outdated, Plan::refreshed);
         }
+    }
 
-        // After a panic, the previous Plan stays in use.
-        let Ok(new) = panics::catch(|| old.refreshed(&outdated)) else {
-            return;
-        };
-        self.activate(&old, new);
-        for upstream in outdated.iter().filter_map(|name| old.upstream(name)) {
-            upstream.state.resolved.notify_waiters();
+    /// Activates the Plan that `compile` returns. An upstream for which it panics keeps its targets
+    /// and is tried again later, without holding up the others.
+    fn refresh_with(&self, outdated: &BTreeSet<Name>, compile: fn(&Plan, &BTreeSet<Name>) -> Plan) {
+        const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+        let old = self.plan.load_full();
+        match (panics::catch(|| compile(&old, outdated)), outdated.first()) {
+            (Ok(new), _) => {
+                self.activate(&old, new);
+                for upstream in outdated.iter().filter_map(|name| old.upstream(name)) {
+                    upstream.state.resolved.notify_waiters();
+                }
+            }
+            (Err(panic), Some(name)) if outdated.len() == 1 => {
+                panic
+                    .label("upstream", name.as_str())
+                    .report(Operation::Install);
+                let due = Timestamp::now() + RETRY_DELAY;
+                self.sources.mark_outdated_at(due.as_millis(), name);
+            }
+            (Err(panic), _) => {
+                panic.report(Operation::Install);
+                for name in outdated {
+                    self.refresh_with(&BTreeSet::from([name.clone()]), compile);
+                }
+            }
         }
     }
 
@@ -610,5 +635,42 @@ impl Installer {
         if let Ok(Ok(new)) = fallback {
             self.activate(&old, new);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        pin::pin,
+        task::{Context, Waker},
+    };
+
+    use model::Kind;
+    use serde_json::json;
+
+    use super::*;
+    use crate::plan::testing::put;
+
+    #[test]
+    fn a_panic_in_one_refresh_is_retried_and_holds_up_no_other_upstream() {
+        let spec = json!({"targets": [{"address": "10.0.0.1:80"}]});
+        let ops = ["bad", "good"].map(|name| put(Kind::Upstream, name, &spec));
+        let config = Config::default().with_ops(&ops);
+        let plan = Plan::empty().install(&config).unwrap();
+        let [bad, good] = ["bad", "good"].map(|name| Name::new(name).unwrap());
+        let upstream = plan.upstream(&good).unwrap().clone();
+        let mut resolved = pin!(upstream.state.resolved.notified());
+
+        let (sources, _unresolved) = Sources::new();
+        let plan = Arc::new(ArcSwap::from_pointee(plan));
+        let installer = Installer::new(plan, sources.clone(), &Registry::new()).unwrap();
+        installer.refresh_with(&BTreeSet::from([bad, good]), |plan, names| {
+            assert!(names.iter().all(|name| name.as_str() != "bad"));
+            plan.refreshed(names)
+        });
+
+        let mut cx = Context::from_waker(Waker::noop());
+        assert!(resolved.as_mut().poll(&mut cx).is_ready());
+        assert!(sources.next_outdated_in().is_some());
     }
 }

@@ -53,7 +53,7 @@ impl Sources {
     }
 
     /// Marks an upstream as outdated from a later time on, in milliseconds since the Unix epoch.
-    pub(crate) fn mark_outdated_at(&self, due_ms: u64, upstream: &Name) {
+    pub fn mark_outdated_at(&self, due_ms: u64, upstream: &Name) {
         self.outdated.lock().insert((due_ms, upstream.clone()));
     }
 
