@@ -93,7 +93,7 @@ fn server_url(config: &Value, context: &Value) -> Option<http::Uri> {
     cluster["server"].as_str()?.parse().ok()
 }
 
-/// True if the field has a value at any depth, so that a YAML merge key can't hide it.
+/// True if the field has a value at any depth.
 fn has_field(value: &Value, field: &str) -> bool {
     match value {
         Value::Object(fields) => fields

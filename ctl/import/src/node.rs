@@ -357,7 +357,6 @@ impl YamlConverter {
                     let key = self.convert(key)?.as_text().unwrap_or_default().to_owned();
                     fields.push((key, self.convert(value)?));
                 }
-                expand_merge_keys(&mut fields);
                 Content::Map(fields)
             }
         };
@@ -366,28 +365,6 @@ impl YamlConverter {
             content,
             usage: self.usages.entry(node.id()).or_default().clone(),
         })
-    }
-}
-
-/// Expands the YAML merge key `<<`. The map's own fields take precedence.
-fn expand_merge_keys(fields: &mut Vec<(String, Node)>) {
-    while let Some(index) = fields.iter().position(|(key, _)| key == "<<") {
-        let (_, merged) = fields.remove(index);
-        let maps = if let Content::List(maps) = merged.content {
-            maps
-        } else {
-            vec![merged]
-        };
-        for map in maps {
-            let Content::Map(inherited) = map.content else {
-                continue;
-            };
-            for (key, value) in inherited {
-                if !fields.iter().any(|(name, _)| *name == key) {
-                    fields.push((key, value));
-                }
-            }
-        }
     }
 }
 

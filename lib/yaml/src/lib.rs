@@ -3,7 +3,8 @@
 //! [`from_str`] and [`from_str_seed`] read one YAML 1.2 document. They limit its depth and its
 //! number of values, including the copies that aliases make. [`to_string`] writes a document that
 //! has the same meaning in YAML 1.1 and YAML 1.2. [`Outline`] finds the lines of values, and custom
-//! tags. [`parse_documents`] returns the trees of a file of another program.
+//! tags. [`parse_documents`] returns the trees of a file of another program. All readers
+//! expand merge keys (`<<: *name`).
 
 mod deserialize;
 mod error;

@@ -1,6 +1,10 @@
 //! Builds a tree from the events of the parser, and enforces the limits for untrusted input.
 
-use std::{borrow::Cow, collections::HashMap, sync::Arc};
+use std::{
+    borrow::Cow,
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
 use granit_parser::{
     ErrorKind as ScanErrorKind, Event, Marker, Parser, ScalarStyle, Span, Tag, options,
@@ -16,6 +20,8 @@ pub const VALUES_MAX: usize = 4_000_000;
 const DEPTH_MAX: usize = 128;
 /// The parser's anchor id for a node without an anchor.
 const NO_ANCHOR: usize = 0;
+/// A merge compares keys. This many bytes of them count as one value.
+const KEY_BYTES_PER_VALUE: usize = 64;
 
 /// A value. An alias shares the content of its anchor.
 #[derive(Clone)]
@@ -73,6 +79,27 @@ pub enum Content {
 /// Returns the children of a [`Content::Map`] as pairs of key and value.
 pub(crate) fn map_entries(children: &[Node]) -> &[[Node; 2]] {
     children.as_chunks().0
+}
+
+/// Returns the maps that an entry merges into its own map, or `None` for an ordinary entry. A merge
+/// has the unquoted key `<<`, and a map or a list of maps (<https://yaml.org/type/merge.html>).
+fn merged_maps([key, value]: &[Node; 2]) -> Option<Vec<&[Node]>> {
+    if !matches!(&key.content, Content::Plain(text) if &**text == "<<") {
+        return None;
+    }
+    let sources: &[Node] = match &value.content {
+        Content::List(items) => items,
+        _ => std::slice::from_ref(value),
+    };
+
+    let mut maps = Vec::new();
+    for source in sources {
+        let Content::Map(children) = &source.content else {
+            return None;
+        };
+        maps.push(&children[..]);
+    }
+    Some(maps)
 }
 
 /// Parses a text with at most one document. An empty text is null.
@@ -247,7 +274,10 @@ impl Builder {
                 });
             }
             Event::SequenceEnd { .. } => self.close(Content::List),
-            Event::MappingEnd { .. } => self.close(Content::Map),
+            Event::MappingEnd { .. } => {
+                self.expand_merge_keys()?;
+                self.close(Content::Map);
+            }
             _ => {}
         }
         Ok(())
@@ -265,6 +295,44 @@ impl Builder {
         self.check_depth(size.depth)?;
 
         self.attach(node, size, NO_ANCHOR);
+        Ok(())
+    }
+
+    /// Replaces the merge keys of the innermost open map with the entries that they name. The map's
+    /// own entries win, and then those of earlier maps.
+    fn expand_merge_keys(&mut self) -> Result<(), Error> {
+        let Some(map) = self.open.last_mut() else {
+            return Ok(());
+        };
+        let entries = map_entries(&map.children);
+        let sources: Vec<_> = entries.iter().filter_map(merged_maps).collect();
+        if sources.is_empty() {
+            return Ok(());
+        }
+
+        let own = entries.iter().filter(|entry| merged_maps(entry).is_none());
+        let inherited = sources.into_iter().flatten().flat_map(map_entries);
+        let candidates = own
+            .map(|entry| (entry, true))
+            .chain(inherited.map(|entry| (entry, false)));
+
+        let mut keys = HashSet::new();
+        let mut children = Vec::new();
+        for (entry, is_own) in candidates {
+            // Nested merges visit an entry many times, and aliases can repeat a long key.
+            let key = entry[0].text();
+            self.values += 1 + key.map_or(0, str::len) / KEY_BYTES_PER_VALUE;
+            if self.values > self.values_max {
+                return Err(Error::custom("the merge keys make this document too large"));
+            }
+
+            // The map's own duplicates stay, so that the reader reports them.
+            let is_new = key.is_none_or(|key| keys.insert(key));
+            if is_new || is_own {
+                children.extend_from_slice(entry);
+            }
+        }
+        map.children = children;
         Ok(())
     }
 
@@ -386,6 +454,34 @@ mod tests {
         };
         assert!(items[0].id() == items[1].id() && items[0].id() != items[2].id());
         assert_eq!((items[1].text(), second.line()), (Some("d"), 3));
+    }
+
+    #[test]
+    fn merge_keys_add_the_entries_that_a_map_lacks() {
+        let anchors = "a: &a {x: 1, y: 1}\nb: &b {<<: *a, y: 2, z: 2}\n";
+        for (map, expected) in [
+            ("{x: 3, <<: *b}", r#"{"x": 3, "y": 2, "z": 2}"#),
+            ("{<<: [*a, *b]}", r#"{"x": 1, "y": 1, "z": 2}"#),
+            ("{<<: {x: 4}}", r#"{"x": 4}"#),
+            ("{'<<': {x: 4}}", r#"{"<<": {"x": 4}}"#),
+            ("{<<: 5}", r#"{"<<": 5}"#),
+        ] {
+            let read: serde_json::Value = crate::from_str(&format!("{anchors}c: {map}")).unwrap();
+            let expected: serde_json::Value = serde_json::from_str(expected).unwrap();
+            assert_eq!(read["c"], expected, "{map}");
+        }
+    }
+
+    #[test]
+    fn the_work_of_merge_keys_is_limited() {
+        let long_key = format!("[&a {{? {} : 1}}", "k".repeat(6_400));
+        let repeated = long_key + &", {<<: *a}".repeat(20) + "]";
+        let entries: String = (0..50).map(|at| format!("k{at}: 1, ")).collect();
+        let nested = format!("{}{{{entries}}}{}", "{<<: ".repeat(50), "}".repeat(50));
+        for text in [repeated, nested] {
+            let error = parse_with(&text, 1_000, |_, _| {}).map(drop).unwrap_err();
+            assert!(error.to_string().contains("merge keys"), "{error}");
+        }
     }
 
     #[test]

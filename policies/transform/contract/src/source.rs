@@ -45,40 +45,5 @@ pub(crate) fn parse(text: &[u8]) -> Result<Value, String> {
 
     // An exceeded budget also fails the parser, but has the better message.
     memory.check()?;
-    let mut value = value?;
-    if !is_json {
-        expand_merge_keys(&mut value);
-    }
-    Ok(value)
-}
-
-/// Expands YAML merge keys (`<<: *name`).
-fn expand_merge_keys(value: &mut Value) {
-    match value {
-        Value::Array(elements) => {
-            for element in elements {
-                expand_merge_keys(element);
-            }
-        }
-        Value::Object(members) => {
-            for member in members.values_mut() {
-                expand_merge_keys(member);
-            }
-
-            let sources = match members.remove("<<") {
-                Some(Value::Array(sources)) => sources,
-                source => source.into_iter().collect(),
-            };
-            for source in sources {
-                let Value::Object(source) = source else {
-                    continue;
-                };
-                for (name, member) in source {
-                    // The object's own members win, and then earlier sources.
-                    members.entry(name).or_insert(member);
-                }
-            }
-        }
-        _ => {}
-    }
+    value
 }
