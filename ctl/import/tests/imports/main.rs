@@ -4,6 +4,7 @@
 
 mod cases;
 mod certificates;
+mod fails_closed;
 mod faithful;
 mod gateway_rules;
 mod listeners;

@@ -1,0 +1,411 @@
+//! A protection that is not translated completely closes its route.
+
+use gateway_proxy::Plan;
+use import::{Effect, Imported, Options};
+use serde_json::{Value, json};
+
+use crate::{config, route};
+
+/// The protections of Kong, with the defaults that `deck gateway dump` writes.
+const KONG_PROTECTIONS: [(&str, &str); 10] = [
+    (
+        "key-auth",
+        "anonymous: null, hide_credentials: false, key_in_body: false, key_in_header: true, \
+         key_in_query: true, key_names: [apikey], realm: null, run_on_preflight: true, \
+         identity_realms: [{id: null, region: null, scope: cp}], \
+         principals: {enabled: false, directory: default}",
+    ),
+    (
+        "basic-auth",
+        "anonymous: null, hide_credentials: false, realm: service, \
+         brute_force_protection: {strategy: 'off', redis: {port: 6379}}",
+    ),
+    (
+        "jwt",
+        "claims_to_verify: [exp], cookie_names: [], header_names: [authorization], \
+         key_claim_name: iss, maximum_expiration: 0, run_on_preflight: true, \
+         secret_is_base64: false, uri_param_names: [jwt]",
+    ),
+    (
+        "acl",
+        "allow: [a], deny: null, always_use_authenticated_groups: false, \
+         hide_groups_header: false, include_consumer_groups: false",
+    ),
+    (
+        "ip-restriction",
+        "allow: [10.0.0.0/8], deny: null, message: null, status: 404",
+    ),
+    (
+        "request-termination",
+        "echo: false, status_code: 403, trigger: null, content_type: null",
+    ),
+    (
+        "rate-limiting",
+        "minute: 5, day: null, error_code: 429, error_message: Slow, fault_tolerant: true, \
+         limit_by: consumer, policy: local, redis: {port: 6379}, redis_ssl: false, sync_rate: -1",
+    ),
+    (
+        "request-size-limiting",
+        "allowed_payload_size: 1, require_content_length: false",
+    ),
+    ("bot-detection", "allow: [], deny: []"),
+    (
+        "request-transformer",
+        "http_method: null, remove: {headers: [x-role], body: []}",
+    ),
+];
+
+/// The protections of Traefik, with their usual options.
+const TRAEFIK_PROTECTIONS: [(&str, &str); 9] = [
+    (
+        "basicAuth",
+        "users: ['ann:x'], realm: a, removeHeader: true, headerField: X-User",
+    ),
+    (
+        "forwardAuth",
+        "address: 'http://auth/check?a=b', trustForwardHeader: true, forwardBody: false, \
+         authResponseHeaders: [Remote-User], maxResponseBodySize: 8192",
+    ),
+    (
+        "ipAllowList",
+        "sourceRange: [10.0.0.0/8], ipStrategy: {depth: 0}",
+    ),
+    (
+        "ipWhiteList",
+        "sourceRange: [10.0.0.0/8], rejectStatusCode: 404",
+    ),
+    ("rateLimit", "average: 5, period: 1m, burst: 5"),
+    ("inFlightReq", "amount: 5"),
+    (
+        "buffering",
+        "maxRequestBodyBytes: 1024, memRequestBodyBytes: 1024",
+    ),
+    (
+        "headers",
+        "customRequestHeaders: {X-Role: ''}, sslProxyHeaders: {X-Forwarded-Proto: https}",
+    ),
+    ("chain", "middlewares: [role]"),
+];
+
+/// Imports a route for `/a` with these plugins, in front of an open route for all paths.
+fn kong(plugins: &str, rest: &str) -> Imported {
+    kong_route(&format!("paths: [/a], plugins: [{plugins}]"), rest)
+}
+
+fn kong_route(fields: &str, rest: &str) -> Imported {
+    let text = format!(
+        "services: [{{url: 'http://s', routes: [{{name: a, {fields}}}, {{name: rest, paths: [/]}}]}}]\n{rest}"
+    );
+    let options = Options {
+        issuer: Some("https://idp.example".to_owned()),
+        ..Options::default()
+    };
+    import::kong("k", &text, &options).unwrap()
+}
+
+/// Imports a router with these fields and the middleware `m`, in front of an open router.
+fn traefik_router(fields: &str, middleware: &str, rest: &str) -> Imported {
+    let text = format!(
+        "http:
+  routers:
+    a: {{{fields}}}
+    rest: {{rule: 'PathPrefix(`/`)', service: s}}
+  services:
+    s: {{loadBalancer: {{servers: [{{url: 'http://s'}}]}}}}
+    guarded: {{middlewares: [m], loadBalancer: {{servers: [{{url: 'http://s'}}]}}}}
+  middlewares:
+    m: {{{middleware}}}
+    role: {{headers: {{customRequestHeaders: {{X-Role: admin}}}}}}
+    strip: {{stripPrefix: {{prefixes: [/a]}}}}
+{rest}"
+    );
+    import::traefik(&[("t", text.as_str())], &|_| None, &Options::default()).unwrap()
+}
+
+fn traefik(names: &str, middleware: &str) -> Imported {
+    let fields = format!("rule: 'PathPrefix(`/a`)', service: s, middlewares: [{names}]");
+    traefik_router(&fields, middleware, "")
+}
+
+fn matched_route(imported: &Imported, path: &str) -> Value {
+    let plan = Plan::new(policies_standard::standard())
+        .install(&config(&imported.document, &[]))
+        .unwrap();
+    let name = route(&plan, "GET", &format!("https://a.example{path}")).unwrap();
+    imported.value["routes"][name.as_str()].clone()
+}
+
+/// Asserts that requests for `/a/x` get 501, and that the report has this reason.
+#[track_caller]
+fn assert_closed(imported: &Imported, reason: &str) {
+    let document = &imported.document;
+    assert_eq!(
+        matched_route(imported, "/a/x")["respond"]["status"],
+        501,
+        "{document}"
+    );
+    let has_reason = imported
+        .findings
+        .iter()
+        .any(|finding| finding.effect == Effect::Closed && finding.text.contains(reason));
+    assert!(has_reason, "{reason}\n{document}");
+}
+
+#[test]
+fn an_unknown_field_closes_each_protection_of_kong() {
+    for (name, defaults) in KONG_PROTECTIONS {
+        let with = |field: &str, option: &str| {
+            let plugin = format!(
+                "{{name: {name}, enabled: true, protocols: [http, https], tags: [t], {field} \
+                 config: {{{option} {defaults}}}}}"
+            );
+            kong(&plugin, "")
+        };
+        assert_eq!(with("", "").closed, 0, "{name}");
+        assert_closed(&with("", "odd: false,"), "`config.odd`");
+        assert_closed(&with("odd: 1,", ""), "`odd`");
+    }
+}
+
+#[test]
+fn an_unknown_field_closes_each_protection_of_traefik() {
+    for (kind, options) in TRAEFIK_PROTECTIONS {
+        assert_eq!(
+            traefik("m", &format!("{kind}: {{{options}}}")).closed,
+            0,
+            "{kind}"
+        );
+        assert_closed(
+            &traefik("m", &format!("{kind}: {{odd: 1, {options}}}")),
+            "`odd`",
+        );
+    }
+}
+
+#[test]
+fn known_fields_of_kong_without_an_equivalent_close_the_route() {
+    for (name, options, reason) in [
+        ("jwt", "maximum_expiration: 60", "maximum_expiration"),
+        ("jwt", "header_names: [], uri_param_names: []", "no header"),
+        (
+            "key-auth",
+            "key_in_header: false, key_in_query: false",
+            "no header",
+        ),
+        (
+            "key-auth",
+            "identity_realms: [{scope: realm}]",
+            "identity_realms",
+        ),
+        (
+            "basic-auth",
+            "brute_force_protection: {strategy: memory}",
+            "brute_force",
+        ),
+        (
+            "acl",
+            "allow: [a], include_consumer_groups: true",
+            "include_consumer_groups",
+        ),
+        ("acl", "deny: [a]", "`deny` of `acl`"),
+        (
+            "rate-limiting",
+            "second: 5, minute: $LIMIT",
+            "`config.minute`",
+        ),
+        (
+            "response-transformer",
+            "remove: {json: [password]}",
+            "hides",
+        ),
+        (
+            "request-transformer",
+            "add: {querystring: ['a:$(headers.b)']}",
+            "query",
+        ),
+        ("auth-log", "", "`auth-log`"),
+    ] {
+        assert_closed(
+            &kong(&format!("{{name: {name}, config: {{{options}}}}}"), ""),
+            reason,
+        );
+    }
+
+    let group = "consumer_groups: [{name: banned, plugins: [{name: request-termination}]}]";
+    assert_closed(&kong("{name: key-auth}", group), "`banned`");
+    assert_closed(
+        &kong_route("paths: [/a], filter_chains: [{name: f}]", ""),
+        "WebAssembly",
+    );
+}
+
+#[test]
+fn known_fields_of_traefik_without_an_equivalent_close_the_route() {
+    for (option, reason) in [
+        ("authResponseHeadersRegex: ^X-", "authResponseHeadersRegex"),
+        ("forwardBody: true", "forwardBody"),
+        ("preserveRequestMethod: true", "preserveRequestMethod"),
+        ("tls: {ca: ca.pem}", "`tls.ca`"),
+    ] {
+        let middleware = format!("forwardAuth: {{address: 'https://auth', {option}}}");
+        assert_closed(&traefik("m", &middleware), reason);
+    }
+
+    let auth = "forwardAuth: {address: 'http://auth:9091'}";
+    let limit = "rateLimit: {average: 1, sourceCriterion: {requestHeaderName: X-Role}}";
+    for (names, middleware, reason) in [
+        ("role, m", auth, "earlier middleware"),
+        ("strip, m", auth, "earlier middleware"),
+        ("role, m", limit, "earlier middleware"),
+        (
+            "m",
+            "ipAllowList: {sourceRange: [10.0.0.0/8], ipStrategy: {depth: 1}}",
+            "ipStrategy",
+        ),
+        ("m", "ipAllowList: {}", "sourceRange"),
+        ("m", "rateLimit: {average: many}", "`average`"),
+        ("m", "", "empty"),
+        ("m@kubernetescrd", auth, "not among"),
+    ] {
+        assert_closed(&traefik(names, middleware), reason);
+    }
+
+    for (fields, rest, reason) in [
+        ("service: s, parentRefs: [rest]", "", "`parentrefs`"),
+        ("service: guarded", "", "of a service"),
+        (
+            "service: s, tls: {options: o}",
+            "tls: {options: {o: {odd: 1}}}",
+            "`odd`",
+        ),
+        (
+            "service: s, middlewares: [m]",
+            "    M: {compress: {}}",
+            "two different",
+        ),
+    ] {
+        let fields = format!("rule: 'PathPrefix(`/a`)', {fields}");
+        assert_closed(&traefik_router(&fields, auth, rest), reason);
+    }
+
+    let open = traefik("m, role", auth);
+    assert_eq!(open.closed, 0);
+    assert_eq!(
+        open.value["upstreams"]["auth"]["headers"]["host"],
+        "auth:9091"
+    );
+}
+
+#[test]
+fn requests_of_an_unreadable_protected_route_reach_no_other_route() {
+    let router = "rule: 'PathPrefix(`/a`) && !Method(`PUT`)', service: s, middlewares: [m]";
+    let expression =
+        r#"expression: 'http.path ^= "/a" && net.dst.port == 443', plugins: [{name: key-auth}]"#;
+    for imported in [
+        traefik_router(router, "basicAuth: {users: ['ann:x']}", ""),
+        kong_route(expression, ""),
+        kong_route(
+            "paths: ['/a/${{ env \"V\" }}'], plugins: [{name: key-auth}]",
+            "",
+        ),
+    ] {
+        assert_closed(&imported, "placeholder");
+        assert_eq!(matched_route(&imported, "/b")["upstream"], "s");
+    }
+
+    let hosts = "paths: [/a], hosts: [b.example, 'a.*'], plugins: [{name: key-auth}]";
+    assert_closed(&kong_route(hosts, ""), "wildcard");
+}
+
+#[test]
+fn clients_cannot_forge_what_kong_overwrote() {
+    let imported = kong(
+        "{name: key-auth}, {name: request-transformer, config: {
+           rename: {headers: ['X-Consumer-ID:X-User']}, remove: {querystring: [Role]},
+           add: {querystring: ['Role:user', 'apiKey:abc']}}}",
+        "",
+    );
+    let removed = &imported.value["routes"]["a"]["request"]["headers"]["remove"];
+    for header in ["x-user", "x-credential-identifier", "x-anonymous-consumer"] {
+        assert!(
+            removed.as_array().unwrap().contains(&json!(header)),
+            "{header}"
+        );
+    }
+    assert_eq!(
+        imported.value["policies"]["query"]["request"]["query"]["set"],
+        json!({"Role": "{'user'}", "apiKey": "{request.query[?'apiKey'].orValue('abc')}"})
+    );
+}
+
+#[test]
+fn credentials_of_kong_gain_no_rights() {
+    let imported = kong(
+        "{name: jwt, config: {uri_param_names: []}}",
+        "consumers:
+  - {username: ann, keyauth_credentials: [{key: expiring-key, ttl: 60}], jwt_secrets: [
+      {key: i, algorithm: HS256, rsa_public_key: x, secret: abcdefghijklmnopqrstuvwxyz0123456789}]}
+  - {custom_id: bob, plugins: [{name: request-termination}]}",
+    );
+    assert!(!imported.credentials.contains("expiring-key"));
+    assert_eq!(imported.value["consumers"]["bob"]["disabled"], true);
+
+    let policy = &imported.value["policies"]["jwt-ann"];
+    assert_eq!(policy["in"], json!(["bearer"]));
+    assert!(policy["keys"]["secret"].is_string());
+}
+
+#[test]
+fn the_advice_for_a_closed_route_with_a_new_prefix_works() {
+    let imported = kong_route("paths: [/graphql/v1], plugins: [{name: pre-function}]", "");
+    assert_eq!(
+        matched_route(&imported, "/graphql/v1x")["respond"]["status"],
+        501
+    );
+
+    let mut document = imported.value.clone();
+    let reopened = document["routes"]["a"].as_object_mut().unwrap();
+    reopened.remove("respond");
+    reopened.insert("upstream".to_owned(), json!("s"));
+    reopened.insert("request".to_owned(), json!({"path": {"prefix": "/"}}));
+    config(&document.to_string(), &[]);
+}
+
+/// Returns an HTTPRoute for all requests to the gateway `g`.
+fn http_route(name: &str, metadata: &str) -> String {
+    format!(
+        "---\n{{kind: HTTPRoute, metadata: {{name: {name}, {metadata}}}, spec: {{parentRefs: \
+         [{{name: g}}], rules: [{{backendRefs: [{{name: {name}, port: 80}}]}}]}}}}\n"
+    )
+}
+
+#[test]
+fn policies_of_the_gateway_api_close_the_route_however_they_are_attached() {
+    let policy =
+        |spec: &str| format!("kind: SecurityPolicy, metadata: {{name: p}}, spec: {{{spec}}}");
+    let annotation = "annotations: {konghq.com/plugins: p}";
+    for (metadata, object) in [
+        ("", policy("targetRefs: [{kind: Gateway, name: g}]")),
+        (
+            "labels: {a: b}",
+            policy("targetSelectors: [{kind: HTTPRoute, matchLabels: {a: b}}]"),
+        ),
+        (annotation, String::new()),
+        (
+            "",
+            format!("kind: Service, metadata: {{name: a, {annotation}}}"),
+        ),
+    ] {
+        let text = format!("{}---\n{{{object}}}", http_route("a", metadata));
+        let imported = import::gateway_api("g", &text, &Options::default()).unwrap();
+        assert_closed(&imported, "`p`");
+    }
+}
+
+#[test]
+fn the_oldest_of_equal_http_routes_wins() {
+    let text = http_route("new", "creationTimestamp: '2026-02-01T00:00:00Z'")
+        + &http_route("old", "creationTimestamp: '2026-01-01T00:00:00Z'");
+    let imported = import::gateway_api("g", &text, &Options::default()).unwrap();
+    assert_eq!(matched_route(&imported, "/")["upstream"], "old");
+}
