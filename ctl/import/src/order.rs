@@ -357,20 +357,32 @@ fn narrow(rule: &Rule, from: &Condition, to: Condition) -> Option<Rule> {
         return None;
     }
 
-    if let Rewrite::Prefix(prefix) = rule.rewrite() {
-        let (Path::Below(old) | Path::Inside(old)) = &from.path else {
-            return None;
-        };
-        copy.treatment.rewrite = match &to.path {
-            Path::Below(path) | Path::Inside(path) => {
-                Rewrite::Prefix(prefix.clone() + path.strip_prefix(old)?)
-            }
-            Path::Exact(path) => Rewrite::full_or_root(prefix.clone() + path.strip_prefix(old)?),
-            _ => return None,
-        };
+    if let Some(prefix) = rule.new_prefix() {
+        match narrow_rewrite(prefix, &from.path, &to.path) {
+            Some(rewrite) => copy.treatment.rewrite = rewrite,
+            None if rule.problems.is_empty() => return None,
+            // A closed rule rewrites nothing yet.
+            None => {}
+        }
     }
     copy.conditions = vec![to];
     Some(copy)
+}
+
+/// Returns the rewrite for the path `to` that has the same result as replacing `from` by `prefix`.
+fn narrow_rewrite(prefix: &str, from: &Path, to: &Path) -> Option<Rewrite> {
+    let (Path::Below(old) | Path::Inside(old)) = from else {
+        return None;
+    };
+    match to {
+        Path::Below(path) | Path::Inside(path) => {
+            Some(Rewrite::Prefix(prefix.to_owned() + path.strip_prefix(old)?))
+        }
+        Path::Exact(path) => Some(Rewrite::full_or_root(
+            prefix.to_owned() + path.strip_prefix(old)?,
+        )),
+        _ => None,
+    }
 }
 
 /// Returns a condition for the requests that match both conditions. Returns `None` unless the path

@@ -230,6 +230,15 @@ impl Rule {
         }
     }
 
+    /// Returns the replacement of the matched prefix. Unlike [`Self::rewrite`], this includes
+    /// closed routes, whose matches must suit the rewrite once the user opens them.
+    pub(crate) fn new_prefix(&self) -> Option<&str> {
+        match &self.treatment.rewrite {
+            Rewrite::Prefix(prefix) if !self.treatment.responds_directly() => Some(prefix),
+            _ => None,
+        }
+    }
+
     /// True if an entry of `upstreams` replaces the matched prefix.
     pub(crate) fn rewrites_prefix_for_one_upstream(&self) -> bool {
         let entries = self

@@ -9,7 +9,7 @@ use crate::{
     Effect, host,
     output::Output,
     path::Path,
-    rule::{Condition, Rewrite, Rule, Treatment},
+    rule::{Condition, Rule, Treatment},
 };
 
 /// Replaces every [`Path::Start`].
@@ -61,7 +61,7 @@ fn handle_partial_segments(
     });
     let next = next.map(|(next, _)| next);
 
-    let replaces_prefix = matches!(rules[rule_index].rewrite(), Rewrite::Prefix(_));
+    let replaces_prefix = rules[rule_index].new_prefix().is_some();
     if !replaces_prefix && !output.options.whole_segments {
         if !next_is_equivalent {
             rules[rule_index].conditions.push(longer);
@@ -69,7 +69,10 @@ fn handle_partial_segments(
         return;
     }
 
-    if next.is_some_and(|next| output.is_weaker(next, &rules[rule_index])) {
+    // A closed rule keeps all of its requests, because the old gateway may still serve them.
+    let is_closed = !rules[rule_index].problems.is_empty();
+    let keeps_paths = is_closed && !output.options.whole_segments;
+    if keeps_paths || next.is_some_and(|next| output.is_weaker(next, &rules[rule_index])) {
         let not_found = not_found_rule(&rules[rule_index], longer);
         rules.push(not_found);
     }
@@ -93,6 +96,13 @@ fn not_found_rule(rule: &Rule, condition: Condition) -> Rule {
         rule.name
     )];
     not_found.treatment = Treatment::default();
+    if !rule.problems.is_empty() {
+        // A closed route may forward to the old gateway, which relies on the policies `ip`.
+        not_found
+            .treatment
+            .policies
+            .clone_from(&rule.treatment.policies);
+    }
     not_found
         .treatment
         .answer("respond", json!({"status": 404}));

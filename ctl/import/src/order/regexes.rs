@@ -7,11 +7,14 @@ use crate::{
     text,
 };
 
-/// Converts the path of a condition to a regex. Returns `None` if the rule's rewrite needs a
-/// prefix.
+/// Converts the path of a condition to a regex. Returns `None` if the rule is open, and its
+/// rewrite needs a prefix.
 pub(super) fn convert(rule: &mut Rule, index: usize) -> Option<()> {
-    if matches!(rule.rewrite(), Rewrite::Prefix(_)) {
-        return prefix_to_regex(rule);
+    if rule.new_prefix().is_some() {
+        let converted = prefix_to_regex(rule);
+        if converted.is_some() || rule.problems.is_empty() {
+            return converted;
+        }
     }
     to_regex(&mut rule.conditions, index);
     Some(())
