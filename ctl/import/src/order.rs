@@ -38,6 +38,7 @@ pub(crate) fn settle(mut rules: Vec<Rule>, output: &mut Output) -> Vec<Rule> {
         }
     }
 
+    remove_idle_placeholders(&mut rules);
     boundary::resolve(&mut rules, output);
     for rule in &mut rules {
         literals::preserve(rule, output);
@@ -48,6 +49,22 @@ pub(crate) fn settle(mut rules: Vec<Rule>, output: &mut Output) -> Vec<Rule> {
     rules.sort_by_key(|rule| rule.rank);
     regexes::pad(&mut rules);
     merge(rules)
+}
+
+/// Removes the placeholders whose requests no later route would take.
+fn remove_idle_placeholders(rules: &mut Vec<Rule>) {
+    for index in (0..rules.len()).rev() {
+        let rule = &rules[index];
+        let takes_requests = |later: &Rule| {
+            let overlaps = |condition: &Condition| condition.may_overlap(&rule.conditions[0]);
+            !later.is_placeholder
+                && later.shares_host(rule)
+                && later.conditions.iter().any(overlaps)
+        };
+        if rule.is_placeholder && !rules[index + 1..].iter().any(takes_requests) {
+            rules.remove(index);
+        }
+    }
 }
 
 /// Solves the conflicts between all pairs of rules. A solution can add or change rules, and so
@@ -306,11 +323,16 @@ impl Conflict {
             for_other_hosts.is_synthetic |= !loser.conditions.is_empty();
             rules.push(for_other_hosts);
         } else if loser.conditions.is_empty() && !loser.is_synthetic {
-            let text = format!(
-                "`{}` is left out. It got no requests, because the named route took them",
-                loser.name
-            );
-            findings.add_rule(Effect::Changed, &loser.position, &text, winner.origin());
+            let (effect, reason) = if winner.is_placeholder {
+                (Effect::Missing, "The named placeholder takes its requests")
+            } else {
+                (
+                    Effect::Changed,
+                    "It got no requests, because the named route took them",
+                )
+            };
+            let text = format!("`{}` is left out. {reason}", loser.name);
+            findings.add_rule(effect, &loser.position, &text, winner.origin());
         }
     }
 

@@ -41,6 +41,8 @@ pub(crate) struct Rule {
     pub(crate) excluded: Vec<Path>,
     /// True if the importer added this route, so it is left out of the route count.
     pub(crate) is_synthetic: bool,
+    /// True for the rules of [`Rule::placeholder`].
+    pub(crate) is_placeholder: bool,
     /// True if the user will edit the route later. No other route may then stand in for it, even
     /// if both currently behave the same.
     pub(crate) is_draft: bool,
@@ -149,6 +151,28 @@ impl Rule {
             position: position.clone(),
             ..Self::default()
         }
+    }
+
+    /// Creates a closed route in place of a protected route whose conditions can't be read. `hosts`
+    /// and `condition` must match at least the requests of that route.
+    pub(crate) fn placeholder(
+        name: &str,
+        position: &SourcePosition,
+        hosts: Vec<String>,
+        condition: Condition,
+    ) -> Self {
+        let mut rule = Self {
+            hosts,
+            conditions: vec![condition],
+            is_synthetic: true,
+            is_placeholder: true,
+            ..Self::new(name, position)
+        };
+        let text = "this is a placeholder for a protected route that is left out. It keeps \
+                    requests from routes with fewer checks, and may match more than the original";
+        // The original may check the client's address.
+        rule.close_without_fallback(position, text);
+        rule
     }
 
     /// Returns the key by which findings refer to this rule and its copies.

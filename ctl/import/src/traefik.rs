@@ -265,7 +265,7 @@ impl<'t> Traefik<'t> {
             Err(part) => {
                 let text = describe_unreadable_rule(router, &part);
                 self.output.skip(&router.position, &base.name, &text);
-                return Vec::new();
+                return self.placeholders(name, router, exposure);
             }
         };
         if let Some((position, text)) = unset_variable(router) {
@@ -313,6 +313,37 @@ impl<'t> Traefik<'t> {
             if let Some(config) = entry_point.config {
                 self.report_unread("the entry point", config, &["asdefault", "tls"], &base);
             }
+        }
+        rules
+    }
+
+    /// Returns the placeholders for a router whose rule can't be read, if it may be protected.
+    fn placeholders(&mut self, name: &str, router: &Node, exposure: &Exposure<'_>) -> Vec<Rule> {
+        // This rule only collects the reasons for which the router would be closed.
+        let mut probe = Rule::new(unqualified(name), &router.position);
+        for tls in &exposure.tls {
+            self.check_tls(name, tls, &mut probe);
+        }
+        if let Some(service) = router.text("service")
+            && !service.ends_with("@internal")
+        {
+            self.find_or_close("services", &qualify(service, name), &mut probe);
+        }
+        let middlewares = self.middleware_names(name, router, exposure, &probe);
+        let has_parents = router.get("parentrefs").is_some();
+        if middlewares.is_empty() && probe.problems.is_empty() && !has_parents {
+            return Vec::new();
+        }
+
+        let mut rules = Vec::new();
+        for mut alternative in rule::parse_widened(router.text("rule").unwrap_or_default()) {
+            alternative.condition.scheme = exposure.scheme;
+            rules.push(Rule::placeholder(
+                &probe.name,
+                &router.position,
+                alternative.hosts,
+                alternative.condition,
+            ));
         }
         rules
     }

@@ -136,6 +136,13 @@ pub(super) fn collect(root: &Node) -> Vec<Plugin<'_>> {
 }
 
 impl<'k> Kong<'k> {
+    /// True if the route has a plugin that may restrict its requests.
+    pub(super) fn may_be_protected(&self, route: &Node, service: Option<&Node>) -> bool {
+        self.plugins
+            .iter()
+            .any(|plugin| plugin.applies_to(route, service) && !is_telemetry(plugin.name))
+    }
+
     /// Applies the plugins of a route. Among plugins of the same name, the most specific one wins.
     pub(super) fn apply_plugins(
         &mut self,

@@ -105,14 +105,30 @@ impl<'k> Kong<'k> {
             return Vec::new();
         }
 
-        if route.get("expression").is_some() {
+        let is_protected = self.may_be_protected(route, service);
+        if let Some(expression) = route.get("expression") {
             let text = "routes with an `expression` can't be read. Write its conditions as \
                         `match` of a route";
             self.output.skip(&route.position, name, text);
-            return Vec::new();
+            if !is_protected {
+                return Vec::new();
+            }
+
+            let (hosts, path) = widen_expression(expression.as_text().unwrap_or_default());
+            let placeholder = Rule::placeholder(name, &route.position, hosts, Condition::new(path));
+            // Kong tries expressions before all other routes.
+            let priority = Priority {
+                conditions: usize::MAX,
+                ..Priority::new(route, None, self.expects_tilde())
+            };
+            return vec![(priority, placeholder)];
         }
 
         let condition = self.translate_condition(route, &mut rule);
+        // The closed route must also take the requests for the hosts that can't be translated.
+        if is_protected && rule.hosts.len() < route.list("hosts").len() {
+            rule.hosts.clear();
+        }
         rule.treatment.https_redirect = requires_tls(&protocols);
 
         if let Some(service) = service {
@@ -222,10 +238,10 @@ impl<'k> Kong<'k> {
         } else {
             ""
         };
-        let mut rules = Vec::new();
+        let mut rules: Vec<(Priority, Rule)> = Vec::new();
         for kong_path in &paths {
             let mut rule = Rule {
-                is_synthetic: !rules.is_empty(),
+                is_synthetic: rules.iter().any(|(_, earlier)| !earlier.is_synthetic),
                 ..rule.clone()
             };
             let (path, rewrite) = if is_regex(kong_path, self.expects_tilde()) {
@@ -240,6 +256,19 @@ impl<'k> Kong<'k> {
             } else {
                 let text = format!("no request has the path `{kong_path}` after it was normalised");
                 self.output.skip(&route.position, &rule.name, &text);
+                // A variable has a value in Kong, so this path did get requests.
+                if let Some((start, _)) = kong_path.split_once('$')
+                    && self.may_be_protected(route, service)
+                {
+                    let widened = Condition {
+                        path: widen_prefix(start),
+                        ..condition.clone()
+                    };
+                    let placeholder =
+                        Rule::placeholder(&rule.name, &route.position, rule.hosts.clone(), widened);
+                    let priority = Priority::new(route, Some(kong_path), self.expects_tilde());
+                    rules.push((priority, placeholder));
+                }
                 continue;
             };
 
@@ -255,6 +284,41 @@ impl<'k> Kong<'k> {
         }
         rules
     }
+}
+
+/// Returns a condition for at least the paths that begin with this text.
+fn widen_prefix(start: &str) -> Path {
+    if path::is_normal(start) {
+        Path::Start(start.to_owned())
+    } else {
+        Path::ANY
+    }
+}
+
+/// Returns hosts and a path that match at least the requests of a route's `expression`. Reads only
+/// the plain comparisons of an expression in which all conditions must hold.
+fn widen_expression(expression: &str) -> (Vec<String>, Path) {
+    let mut hosts = Vec::new();
+    let mut path = Path::ANY;
+    if expression.contains("||") || expression.replace("!=", "").contains('!') {
+        return (hosts, path);
+    }
+
+    for part in expression.split("&&") {
+        let part = part.trim_matches(|char: char| char.is_whitespace() || "()".contains(char));
+        let Some((comparison, value)) =
+            part.strip_suffix('"').and_then(|part| part.split_once('"'))
+        else {
+            continue;
+        };
+        let name = host::normalize(value);
+        match comparison.replace(' ', "").as_str() {
+            "http.host==" if host::is_valid(&name) => hosts.push(name),
+            "http.path==" | "http.path^=" => path = widen_prefix(value),
+            _ => {}
+        }
+    }
+    (hosts, path)
 }
 
 /// Translates a header match. Kong accepts any of the values, case-insensitively.

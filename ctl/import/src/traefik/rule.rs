@@ -62,6 +62,18 @@ impl Alternative {
             return Err("a second condition for the method".to_owned());
         }
 
+        let repeats_header = added
+            .headers
+            .keys()
+            .any(|name| merged.headers.contains_key(name));
+        let repeats_parameter = added
+            .query
+            .keys()
+            .any(|name| merged.query.contains_key(name));
+        if repeats_header || repeats_parameter {
+            return Err("a second condition for a header or query parameter".to_owned());
+        }
+
         both.excluded.extend(other.excluded.iter().cloned());
         merged.methods.extend(added.methods.iter().cloned());
         merged.headers.extend(added.headers.clone());
@@ -77,12 +89,22 @@ pub(super) fn parse(text: &str) -> Result<Vec<Alternative>, String> {
     let mut parser = Parser {
         rest: text.trim_start(),
         depth: 0,
+        widens: false,
     };
-    let alternatives = parser.parse_or()?;
-    match parser.rest {
-        "" => Ok(alternatives),
-        rest => Err(format!("`{rest}` can't be read")),
-    }
+    parser.parse_all()
+}
+
+/// Like [`parse`], but leaves out the unsupported conditions. The result matches at least the
+/// requests of the rule.
+pub(super) fn parse_widened(text: &str) -> Vec<Alternative> {
+    let mut parser = Parser {
+        rest: text.trim_start(),
+        depth: 0,
+        widens: true,
+    };
+    parser
+        .parse_all()
+        .unwrap_or_else(|_| vec![Alternative::any()])
 }
 
 /// A recursive descent parser for this grammar:
@@ -95,9 +117,19 @@ pub(super) fn parse(text: &str) -> Result<Vec<Alternative>, String> {
 struct Parser<'t> {
     rest: &'t str,
     depth: usize,
+    /// True if an unsupported condition counts as met, and is no error.
+    widens: bool,
 }
 
 impl Parser<'_> {
+    fn parse_all(&mut self) -> Result<Vec<Alternative>, String> {
+        let alternatives = self.parse_or()?;
+        match self.rest {
+            "" => Ok(alternatives),
+            rest => Err(format!("`{rest}` can't be read")),
+        }
+    }
+
     /// Skips `token` and the whitespace after it. Returns false if the input has another token.
     fn consume(&mut self, token: &str) -> bool {
         let Some(rest) = self.rest.strip_prefix(token) else {
@@ -125,7 +157,10 @@ impl Parser<'_> {
             let pairs = alternatives
                 .iter()
                 .flat_map(|left| others.iter().map(move |right| left.and(right)));
-            alternatives = pairs.collect::<Result<_, _>>()?;
+            let combined: Result<Vec<Alternative>, String> = pairs.collect();
+            if combined.is_ok() || !self.widens {
+                alternatives = combined?;
+            }
         }
         Ok(alternatives)
     }
@@ -138,8 +173,13 @@ impl Parser<'_> {
             return Err(refused());
         }
 
+        let operand = self.parse_operand()?;
+        if self.widens {
+            return Ok(vec![Alternative::any()]);
+        }
+
         let mut excluded = Vec::new();
-        for alternative in self.parse_operand()? {
+        for alternative in operand {
             let path = alternative.condition.path.clone();
             // The alternative must have a path, and nothing else.
             if path == Path::ANY || alternative != Alternative::from_path(path.clone()) {
@@ -190,7 +230,10 @@ impl Parser<'_> {
             arguments.push(self.parse_quoted()?);
             self.consume(",");
         }
-        translate_matcher(&name.trim().to_ascii_lowercase(), &arguments)
+        match translate_matcher(&name.trim().to_ascii_lowercase(), &arguments) {
+            Err(_) if self.widens => Ok(vec![Alternative::any()]),
+            result => result,
+        }
     }
 
     fn parse_quoted(&mut self) -> Result<String, String> {
