@@ -6,6 +6,7 @@ mod consumer;
 mod jwt;
 mod limit;
 mod plugin;
+mod protection;
 mod route;
 mod template;
 mod upstream;

@@ -175,13 +175,14 @@ impl Node {
 
     /// Returns the items of a list in a field. A single value counts as a list with one item.
     pub(crate) fn list(&self, key: &str) -> &[Self] {
-        match self.get(key) {
-            Some(Self {
-                content: Content::List(items),
-                ..
-            }) => items,
-            Some(single) => std::slice::from_ref(single),
-            None => &[],
+        self.get(key).map(Self::items).unwrap_or_default()
+    }
+
+    /// Returns the items of a list. A single value counts as a list with one item.
+    pub(crate) fn items(&self) -> &[Self] {
+        match &self.content {
+            Content::List(items) => items,
+            _ => std::slice::from_ref(self),
         }
     }
 

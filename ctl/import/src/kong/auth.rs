@@ -9,6 +9,16 @@ use serde_json::{Value, json};
 use super::{Kong, identity, is_named, plugin::Plugin, reference};
 use crate::{Effect, SourcePosition, node::Node, rule::Rule};
 
+/// The headers that Kong overwrites after authentication, and that nodes don't remove by default.
+const IDENTITY_HEADERS: [&str; 3] = [
+    "x-anonymous-consumer",
+    "x-credential-identifier",
+    "x-credential-username",
+];
+/// The value of `X-Anonymous-Consumer`. For a known consumer, it fails, which omits the header.
+const ANONYMOUS_MARK: &str =
+    "{(has(caller.consumer) ? optional.none() : optional.of('true')).value()}";
+
 /// The credentials that a route accepts.
 #[derive(Debug, Default)]
 pub(super) struct AuthPlugins {
@@ -46,7 +56,7 @@ impl Kong<'_> {
         &mut self,
         position: &SourcePosition,
         config: &Node,
-        rule: &Rule,
+        rule: &mut Rule,
         auth_plugins: &mut AuthPlugins,
     ) {
         let mut names = config.texts("key_names");
@@ -70,6 +80,11 @@ impl Kong<'_> {
             }
         }
 
+        if policies.is_empty() {
+            let text =
+                "`key-auth` reads no header and no query parameter. Use the policy `api-key`";
+            return rule.close(position, text);
+        }
         if config.is_on("key_in_body") {
             let text = "API keys in bodies are not accepted (`key_in_body`)";
             self.output.report(Effect::Breaking, position, text, rule);
@@ -173,12 +188,18 @@ impl Kong<'_> {
             }
         }
 
-        // Kong sends this header to the upstream after authentication.
+        // Kong sends these headers to the upstream after authentication.
+        let headers = &mut rule.treatment.request;
         let consumer = "{caller.consumer}".to_owned();
-        rule.treatment
-            .request
+        headers
             .set
             .insert("x-consumer-username".to_owned(), consumer);
+        if allows_anonymous {
+            headers
+                .set
+                .insert("x-anonymous-consumer".to_owned(), ANONYMOUS_MARK.to_owned());
+        }
+        headers.remove.extend(IDENTITY_HEADERS.map(str::to_owned));
     }
 
     /// Translates the plugin `acl` into a policy `authorize` on groups.

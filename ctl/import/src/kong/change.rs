@@ -40,12 +40,12 @@ fn entries(config: &Node, verb: &str, part: &str) -> Vec<String> {
         .unwrap_or_default()
 }
 
-/// Returns the entries of the form `name:value`, with names in lower case.
+/// Returns the entries of the form `name:value`.
 fn pairs(config: &Node, verb: &str, part: &str) -> Vec<(String, String)> {
     entries(config, verb, part)
         .iter()
         .filter_map(|text| text.split_once(':'))
-        .map(|(name, value)| (name.trim().to_ascii_lowercase(), value.trim().to_owned()))
+        .map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned()))
         .collect()
 }
 
@@ -58,6 +58,7 @@ fn header_expressions(
 ) -> BTreeMap<String, String> {
     let mut expressions = BTreeMap::new();
     for (name, value) in pairs(config, verb, "headers") {
+        let name = name.to_ascii_lowercase();
         if let Some(expression) = template::translate(&value) {
             expressions.insert(name, expression);
         } else {
@@ -112,8 +113,9 @@ fn change_headers(config: &Node, message: &str, headers: &mut Headers) -> BTreeS
     for (name, value) in appended {
         headers.add.insert(name, format!("{{{value}}}"));
     }
-    for (name, _) in pairs(config, "rename", "headers") {
-        untranslated.insert(name);
+    for (old_name, new_name) in pairs(config, "rename", "headers") {
+        untranslated.insert(old_name.to_ascii_lowercase());
+        untranslated.insert(new_name.to_ascii_lowercase());
     }
     headers.remove.extend(untranslated.iter().cloned());
     untranslated
@@ -187,11 +189,19 @@ impl Kong<'_> {
 
     /// Translates the removal and addition of query parameters. Any other change closes the route.
     fn change_query(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
-        let mut query = json!({"remove": entries(config, "remove", "querystring"), "set": {}});
-        for (name, value) in pairs(config, "add", "querystring") {
-            let key = literal(&name);
-            let default = literal(&value);
-            query["set"][name] = format!("{{request.query[?{key}].orValue({default})}}").into();
+        let removed = entries(config, "remove", "querystring");
+        let added = pairs(config, "add", "querystring");
+        let mut query = json!({"remove": removed, "set": {}});
+        for (name, value) in &added {
+            let key = literal(name);
+            let value = literal(value);
+            // Kong adds a parameter only if it is missing. Removal comes first.
+            let expression = if removed.contains(name) {
+                value
+            } else {
+                format!("request.query[?{key}].orValue({value})")
+            };
+            query["set"][name.as_str()] = format!("{{{expression}}}").into();
         }
         let policy = json!({"type": "transform", "request": {"query": query}});
         self.output.attach(rule, "query", policy, position);
@@ -199,7 +209,8 @@ impl Kong<'_> {
         let has_other_changes = ["append", "rename", "replace"]
             .iter()
             .any(|verb| !pairs(config, verb, "querystring").is_empty());
-        if has_other_changes {
+        let has_template = added.iter().any(|(_, value)| value.contains("$("));
+        if has_other_changes || has_template {
             rule.close(
                 position,
                 "this change of the query: use the policy `transform`",
@@ -215,7 +226,13 @@ impl Kong<'_> {
         rule: &mut Rule,
     ) {
         let untranslated = change_headers(config, "response", &mut rule.treatment.response);
-        if !untranslated.is_empty() || changes_part(config, "json") {
+        let hides_fields = ["remove", "replace", "allow"]
+            .iter()
+            .any(|verb| !entries(config, verb, "json").is_empty());
+        if hides_fields {
+            let text = "the plugin hides fields of responses: use the policy `transform`";
+            rule.close(position, text);
+        } else if !untranslated.is_empty() || changes_part(config, "json") {
             let text = "this change of responses is left out: use the policy `transform`";
             self.output.report(Effect::Breaking, position, text, rule);
         }

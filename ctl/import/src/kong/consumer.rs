@@ -130,9 +130,12 @@ impl<'k> Kong<'k> {
         let is_digest = node.get("username").is_some()
             && key.len() == DIGEST_CHARS
             && key.bytes().all(|byte| byte.is_ascii_hexdigit());
-        if is_digest || key.chars().count() < KEY_CHARS_MIN {
+        let expires = node.number("ttl").is_some_and(|ttl| ttl > 0);
+        if is_digest || expires || key.chars().count() < KEY_CHARS_MIN {
             let reason = if is_digest {
                 "only a digest"
+            } else if expires {
+                "valid only for its `ttl`"
             } else {
                 "shorter than 8 characters"
             };

@@ -28,6 +28,11 @@ impl Kong<'_> {
         auth_plugins: &mut AuthPlugins,
     ) {
         let position = &plugin.position;
+        if token_sources(config).is_empty() {
+            let text = "`jwt` reads no header, query parameter or cookie. Use the policy `jwt`";
+            return rule.close(position, text);
+        }
+
         let root = self.root;
         let mut credentials = Vec::new();
         for consumer in root.list("consumers") {
@@ -96,13 +101,16 @@ impl Kong<'_> {
         let issuer = credential
             .text("key")
             .ok_or("the credential has no `key`")?;
-        let keys = match credential.text("rsa_public_key") {
-            Some(pem) => {
-                let key =
-                    public_key(pem).ok_or("the public key can't be read. Use the policy `jwt`")?;
+        // A credential may have both a secret and a public key. Kong uses only one of them.
+        let keys = match credential.text("algorithm") {
+            Some(algorithm) if !algorithm.starts_with("HS") => {
+                let key = credential
+                    .text("rsa_public_key")
+                    .and_then(public_key)
+                    .ok_or("the public key can't be read. Use the policy `jwt`")?;
                 json!({"set": {"keys": [key]}})
             }
-            None => {
+            _ => {
                 let secret = credential
                     .text("secret")
                     .ok_or("the credential has no `secret`")?;
@@ -174,9 +182,10 @@ fn token_sources(config: &Node) -> Vec<Value> {
     sources
 }
 
+/// Returns the names in a field, or `default` if the field is missing. An empty list stays empty.
 fn names_or(config: &Node, field: &str, default: &str) -> Vec<String> {
     let mut names = config.texts(field);
-    if names.is_empty() {
+    if config.get(field).is_none() {
         names.push(default.to_owned());
     }
     names

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use super::{Kong, NAME_FIELDS, auth::AuthPlugins, is_named, reference};
+use super::{Kong, NAME_FIELDS, auth::AuthPlugins, is_named, protection, reference};
 use crate::{Effect, node::Node, rule::Rule};
 
 /// The object that a plugin is attached to.
@@ -33,7 +33,10 @@ impl<'k> Owner<'k> {
     fn name(self) -> Option<&'k str> {
         match self {
             Self::Name(name) => Some(name),
-            Self::Node(node) => NAME_FIELDS.iter().find_map(|key| node.text(key)),
+            Self::Node(node) => NAME_FIELDS
+                .iter()
+                .find_map(|key| node.text(key))
+                .or_else(|| node.text("custom_id")),
         }
     }
 }
@@ -46,6 +49,7 @@ pub(super) struct Plugin<'k> {
     route: Option<Owner<'k>>,
     service: Option<Owner<'k>>,
     consumer: Option<Owner<'k>>,
+    consumer_group: Option<Owner<'k>>,
 }
 
 impl<'k> Plugin<'k> {
@@ -60,8 +64,8 @@ impl<'k> Plugin<'k> {
             name,
             route: Owner::named(node, "route"),
             service: Owner::named(node, "service"),
-            consumer: Owner::named(node, "consumer")
-                .or_else(|| Owner::named(node, "consumer_group")),
+            consumer: Owner::named(node, "consumer"),
+            consumer_group: Owner::named(node, "consumer_group"),
         })
     }
 
@@ -82,8 +86,12 @@ impl<'k> Plugin<'k> {
 
     /// True if the plugin runs for all consumers of this route.
     fn applies_to(&self, route: &Node, service: Option<&Node>) -> bool {
-        self.consumer.is_none()
-            && self.route.is_none_or(|owner| owner.is(Some(route)))
+        self.consumer.is_none() && self.consumer_group.is_none() && self.covers(route, service)
+    }
+
+    /// True if the plugin runs on this route, at least for some consumers.
+    fn covers(&self, route: &Node, service: Option<&Node>) -> bool {
+        self.route.is_none_or(|owner| owner.is(Some(route)))
             && self.service.is_none_or(|owner| owner.is(service))
     }
 
@@ -125,8 +133,13 @@ pub(super) fn collect(root: &Node) -> Vec<Plugin<'_>> {
         }));
     }
 
-    let consumer_groups = root.list("consumer_groups");
-    for consumer in root.list("consumers").iter().chain(consumer_groups) {
+    for group in root.list("consumer_groups") {
+        plugins.extend(plugins_of(group).map(|plugin| Plugin {
+            consumer_group: Some(Owner::Node(group)),
+            ..plugin
+        }));
+    }
+    for consumer in root.list("consumers") {
         plugins.extend(plugins_of(consumer).map(|plugin| Plugin {
             consumer: Some(Owner::Node(consumer)),
             ..plugin
@@ -163,12 +176,67 @@ impl<'k> Kong<'k> {
             }
         }
 
+        let has_consumers = ["key-auth", "basic-auth", "jwt"]
+            .into_iter()
+            .any(|name| chosen.contains_key(name));
         let mut auth_plugins = AuthPlugins::default();
         for plugin in chosen.into_values() {
             self.record_use(plugin.node, rule);
+            if plugin.name == "acl" && !has_consumers && denies_groups(&plugin.config()) {
+                let text = "`deny` of `acl` needs a consumer, and no imported plugin identifies \
+                            one. Add a policy that does, and a policy `authorize`";
+                rule.close(&plugin.node.position, text);
+                continue;
+            }
+
+            let earlier_problems = rule.problems.len();
             self.apply_plugin(&plugin, rule, &mut auth_plugins);
+            // A translation that has given up has not read all fields.
+            if rule.problems.len() == earlier_problems {
+                protection::check_fields(plugin.name, plugin.node, rule);
+            }
         }
         self.require_credentials(auth_plugins, rule);
+
+        if has_consumers {
+            self.check_group_plugins(route, service, rule);
+        }
+        self.check_filter_chains(route, service, rule);
+    }
+
+    /// Closes the rule if a plugin of a consumer group runs on its route.
+    fn check_group_plugins(&self, route: &Node, service: Option<&Node>, rule: &mut Rule) {
+        for plugin in &self.plugins {
+            if let Some(group) = plugin.consumer_group
+                && plugin.covers(route, service)
+                && !is_telemetry(plugin.name)
+            {
+                let text = format!(
+                    "the plugin `{}` of the consumer group `{}` is not translated. Use a group",
+                    plugin.name,
+                    group.name().unwrap_or_default()
+                );
+                rule.close(&plugin.node.position, text);
+            }
+        }
+    }
+
+    /// Closes the rule if WebAssembly filters run on its route.
+    fn check_filter_chains(&self, route: &Node, service: Option<&Node>, rule: &mut Rule) {
+        let top_level = self.root.list("filter_chains").iter().filter(|chain| {
+            Owner::named(chain, "route").is_some_and(|owner| owner.is(Some(route)))
+                || Owner::named(chain, "service").is_some_and(|owner| owner.is(service))
+        });
+        let nested = service
+            .into_iter()
+            .chain([route])
+            .flat_map(|owner| owner.list("filter_chains"));
+        for chain in nested.chain(top_level) {
+            if chain.flag("enabled") != Some(false) {
+                let text = "WebAssembly filters have no equivalent. Use the policy `ext-proc`";
+                rule.close(&chain.position, text);
+            }
+        }
     }
 
     /// Translates one plugin for a rule. Authentication plugins depend on each other, so they are
@@ -240,20 +308,30 @@ impl<'k> Kong<'k> {
     }
 }
 
+/// True if the config of an `acl` names the groups that it refuses.
+fn denies_groups(config: &Node) -> bool {
+    !config.list("deny").is_empty() || !config.list("blacklist").is_empty()
+}
+
 /// True for plugins that change neither requests nor responses.
 fn is_telemetry(name: &str) -> bool {
-    name.ends_with("-log")
-        || matches!(
-            name,
-            "prometheus"
-                | "statsd"
-                | "statsd-advanced"
-                | "datadog"
-                | "syslog"
-                | "loggly"
-                | "zipkin"
-                | "opentelemetry"
-        )
+    matches!(
+        name,
+        "file-log"
+            | "http-log"
+            | "kafka-log"
+            | "solace-log"
+            | "tcp-log"
+            | "udp-log"
+            | "prometheus"
+            | "statsd"
+            | "statsd-advanced"
+            | "datadog"
+            | "syslog"
+            | "loggly"
+            | "zipkin"
+            | "opentelemetry"
+    )
 }
 
 /// Returns advice on how to replace a plugin manually, as a suffix for a message. May be empty.
