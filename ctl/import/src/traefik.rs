@@ -70,6 +70,33 @@ const HARMLESS_OPTIONS: [&str; 20] = [
     "snistrict",
     "trustforwardheader",
 ];
+/// The beginnings of further options whose loss lets no request past a protection.
+const UNRESTRICTIVE_OPTIONS: [&str; 22] = [
+    "accesscontrol",
+    "addauthcookies",
+    "alpnprotocols",
+    "authsigninurl",
+    "caoptional",
+    "disablesessiontickets",
+    "headerfield",
+    "isdevelopment",
+    "maxbodysize",
+    "maxresponsebody",
+    "maxversion",
+    "memrequestbodybytes",
+    "memresponsebodybytes",
+    "preferserverciphersuites",
+    "preservelocationheader",
+    "publickey",
+    "redis",
+    "rejectstatuscode",
+    "retryexpression",
+    "ssl",
+    "stsincludesubdomains",
+    "stspreload",
+];
+/// The key of a synthetic field. An object gets it if a different object has the same name.
+const CONFLICT_KEY: &str = "defined twice";
 
 /// The state of a translation.
 struct Traefik<'t> {
@@ -218,20 +245,51 @@ fn texts(node: &Node, key: &str) -> Vec<String> {
     parts.filter(|text| !text.is_empty()).collect()
 }
 
+/// Returns the effect of losing the option with this path from a protection.
+fn effect_of_loss(path: &str) -> Effect {
+    let is_harmless = |name: &str| HARMLESS_OPTIONS.contains(&name) || name.starts_with("domains");
+    let is_unrestrictive = |name: &str| {
+        UNRESTRICTIVE_OPTIONS
+            .iter()
+            .any(|start| name.starts_with(*start))
+    };
+    if path.split('.').any(is_harmless) {
+        Effect::Changed
+    } else if path.split('.').any(is_unrestrictive) {
+        Effect::Breaking
+    } else {
+        Effect::Closed
+    }
+}
+
 impl<'t> Traefik<'t> {
     /// Reports each option of an object that was not read. An unknown option counts as breaking.
     fn report_unread(&mut self, subject: &str, object: &Node, ignored: &[&str], rule: &Rule) {
         for (path, option) in object.unread(ignored) {
-            let is_harmless = path
-                .split('.')
-                .any(|name| HARMLESS_OPTIONS.contains(&name) || name.starts_with("domains"));
-            let effect = if is_harmless {
-                Effect::Changed
-            } else {
-                Effect::Breaking
+            let effect = match effect_of_loss(&path) {
+                Effect::Closed => Effect::Breaking,
+                effect => effect,
             };
             let text = format!("an option of {subject} is left out: `{path}`");
             self.output.report(effect, &option.position, &text, rule);
+        }
+    }
+
+    /// Like [`Self::report_unread`], for an object that can restrict access. An unknown option
+    /// closes the rule.
+    fn check_protection(&mut self, subject: &str, object: &Node, rule: &mut Rule) {
+        for (path, option) in object.unread(&[]) {
+            let text = format!("an option of {subject} is left out: `{path}`");
+            match effect_of_loss(&path) {
+                Effect::Closed => {
+                    let advice = "If you don't need it, remove it and import again";
+                    rule.close(
+                        &option.position,
+                        format!("{text}. It may restrict access. {advice}"),
+                    );
+                }
+                effect => self.output.report(effect, &option.position, &text, rule),
+            }
         }
     }
 
@@ -247,6 +305,16 @@ impl<'t> Traefik<'t> {
         if let Some((position, text)) = unset_variable(object) {
             rule.close(position, text);
             return None;
+        }
+
+        if let Some(other) = object.get(CONFLICT_KEY) {
+            let text = format!("two different `{kind}` have the name `{name}`. Rename one");
+            rule.close_without_fallback(&other.position, text);
+            return None;
+        }
+        if kind == "services" && !object.list("middlewares").is_empty() {
+            let text = "the `middlewares` of a service are not translated. Move them to the router";
+            rule.close_without_fallback(&object.position, text);
         }
         Some(object)
     }
@@ -308,7 +376,9 @@ impl<'t> Traefik<'t> {
             rules.push(rule);
         }
 
-        self.report_unread("the router", router, &[], &base);
+        for rule in &mut rules {
+            self.check_protection("the router", router, rule);
+        }
         for entry_point in &exposure.entry_points {
             if let Some(config) = entry_point.config {
                 self.report_unread("the entry point", config, &["asdefault", "tls"], &base);
@@ -453,7 +523,7 @@ impl<'t> Traefik<'t> {
                     format!("the TLS options have `clientAuth`. {advice}"),
                 );
             }
-            Some(options) => self.report_unread("TLS", options, &[], rule),
+            Some(options) => self.check_protection("TLS", options, rule),
             None if name != DEFAULT_OPTIONS => {
                 let text = format!("the TLS options `{name}` are missing. {MISSING_ADVICE}");
                 rule.close_without_fallback(&tls.position, text);

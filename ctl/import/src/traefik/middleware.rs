@@ -17,7 +17,7 @@ use crate::{
     address::Address,
     field::put,
     node::Node,
-    rule::{CORS_AGE_MAX_S, Headers, Rule},
+    rule::{CORS_AGE_MAX_S, Headers, Rewrite, Rule, Treatment},
     text::{burst, milliseconds},
 };
 
@@ -26,6 +26,18 @@ const IP_STRATEGY: (&str, &str) = (
     "ipStrategy",
     "Name the proxies in the setting `trusted_proxies`",
 );
+/// The middlewares that refuse requests, or that overwrite what a client could forge. Those
+/// without a translation always close the route.
+const PROTECTIONS: [&str; 8] = [
+    "basicauth",
+    "buffering",
+    "forwardauth",
+    "headers",
+    "inflightreq",
+    "ipallowlist",
+    "ipwhitelist",
+    "ratelimit",
+];
 /// The maximum number of middlewares of a router, including the members of chains.
 const MIDDLEWARES_MAX: usize = 200;
 /// Traefik's default `period` of `rateLimit`, in milliseconds.
@@ -47,13 +59,20 @@ impl Traefik<'_> {
             let Some(middleware) = self.find_or_close("middlewares", &name, rule) else {
                 continue;
             };
+            if middleware.fields().next().is_none() {
+                rule.close(
+                    &middleware.position,
+                    format!("the middleware `{name}` is empty"),
+                );
+            }
             for (kind, config) in middleware.fields() {
                 match kind {
                     "chain" => {
                         let members = texts(config, "middlewares");
                         names.extend(members.iter().rev().map(|member| qualify(member, &name)));
+                        self.check_protection("the middleware `chain`", config, rule);
                     }
-                    _ => self.translate_middleware(unqualified(&name), kind, config, rule),
+                    _ => self.translate_middleware(&name, kind, config, rule),
                 }
             }
         }
@@ -87,12 +106,24 @@ impl Traefik<'_> {
         if let Some(source) = source {
             self.report_options(source, &[IP_STRATEGY], rule);
         }
-        let name = format!("{}-{name}", rule.name);
+        if let Some(header) = policy["by"]["header"].as_str()
+            && changed_headers(&rule.treatment.request)
+                .any(|changed| changed.eq_ignore_ascii_case(header))
+        {
+            let text = format!(
+                "the limit counts by `{header}`, which an earlier middleware changes. A policy \
+                 would see the client's value. Choose another `by`"
+            );
+            rule.close(&config.position, text);
+        }
+
+        let name = format!("{}-{}", rule.name, unqualified(name));
         self.output.attach(rule, &name, policy, &config.position);
     }
 
     /// Applies one middleware to a rule, and then reports its unread options. A middleware that is
     /// left out as a whole returns early, because its options need no findings of their own.
+    /// `name` includes the provider.
     fn translate_middleware(&mut self, name: &str, kind: &str, config: &Node, rule: &mut Rule) {
         let position = &config.position;
         match kind {
@@ -115,14 +146,12 @@ impl Traefik<'_> {
                 };
                 self.translate_forward_auth(&address, config, rule);
             }
-            "ipwhitelist" | "ipallowlist" => {
-                self.report_options(config, &[IP_STRATEGY], rule);
-                let policy = json!({"type": "ip", "allow": texts(config, "sourcerange")});
-                self.output.attach(rule, "ip", policy, position);
-            }
+            "ipwhitelist" | "ipallowlist" => self.translate_allow_list(config, rule),
             "ratelimit" => {
                 // An average of 0, the default, turns the limit off.
-                let Some(average) = config.number("average").filter(|average| *average > 0) else {
+                let Some(average) =
+                    read_limit(config, "average", rule).filter(|average| *average > 0)
+                else {
                     return;
                 };
                 let policy = rate_limit_policy(config, average);
@@ -134,7 +163,7 @@ impl Traefik<'_> {
                 self.add_limit(name, policy, by_host, config, rule);
             }
             "buffering" => {
-                if let Some(size @ 1..) = config.number("maxrequestbodybytes") {
+                if let Some(size @ 1..) = read_limit(config, "maxRequestBodyBytes", rule) {
                     let policy = json!({"type": "body-limit", "max": model::size::format(size)});
                     self.output.attach(rule, "body-limit", policy, position);
                 }
@@ -162,7 +191,32 @@ impl Traefik<'_> {
         }
 
         let subject = format!("the middleware `{kind}`");
-        self.report_unread(&subject, config, &["permanent"], rule);
+        if PROTECTIONS.contains(&kind) {
+            self.check_protection(&subject, config, rule);
+        } else {
+            self.report_unread(&subject, config, &["permanent"], rule);
+        }
+    }
+
+    fn translate_allow_list(&mut self, config: &Node, rule: &mut Rule) {
+        // Without the strategy, the policy checks the proxy's address, which the list may allow.
+        if let Some(strategy) = config.get("ipstrategy") {
+            let has_depth = strategy.text("depth").is_some_and(|depth| depth != "0");
+            let has_exclusions = !strategy.list("excludedips").is_empty();
+            if has_depth || has_exclusions {
+                let (option, advice) = IP_STRATEGY;
+                let text = format!("`{option}` has no equivalent. {advice}");
+                rule.close_without_fallback(&strategy.position, text);
+            }
+        }
+
+        let ranges = texts(config, "sourcerange");
+        if ranges.is_empty() {
+            let text = "the list of addresses has no `sourceRange`. Give it one";
+            return rule.close_without_fallback(&config.position, text);
+        }
+        let policy = json!({"type": "ip", "allow": ranges});
+        self.output.attach(rule, "ip", policy, &config.position);
     }
 
     fn change_path(&mut self, kind: &str, config: &Node, rule: &mut Rule) {
@@ -210,7 +264,28 @@ impl Traefik<'_> {
             .iter()
             .filter_map(|entry| entry.split(':').next())
             .collect();
-        let group_name = config.text("usersfile").unwrap_or(name);
+
+        // Middlewares share a group only if they have the same users.
+        let has_namesake = self
+            .sources
+            .http
+            .entries("middlewares")
+            .any(|(other, _)| other != name && unqualified(other) == unqualified(name));
+        let own_name = if has_namesake {
+            name
+        } else {
+            unqualified(name)
+        };
+        let group_name = match config.text("usersfile") {
+            Some(file) if users.is_empty() => file,
+            Some(file) => {
+                let text =
+                    format!("the users in `{file}` are missing. Add them to the route's group");
+                self.output.report(Effect::Step, position, &text, rule);
+                own_name
+            }
+            None => own_name,
+        };
         self.output
             .add_users(rule, group_name, &users, hide, position);
 
@@ -229,16 +304,50 @@ impl Traefik<'_> {
         let skips_verification = config
             .get("tls")
             .is_some_and(|tls| tls.is_on("insecureskipverify"));
-        let upstream = address.upstream(!skips_verification);
+        let mut upstream = address.upstream(!skips_verification);
+        // With the client's `Host`, another virtual host could answer, and accept the request.
+        upstream["headers"] = json!({"host": address.authority()});
         let upstream = self
             .output
             .share(Kind::Upstream, &address.host, upstream, position);
-        let options = [
-            ("authResponseHeadersRegex", "Name the headers in `take`"),
-            ("addAuthCookiesToResponse", "Use `client_headers`"),
-            ("forwardBody", "The service gets no body"),
-        ];
+        let options = [("addAuthCookiesToResponse", "Use `client_headers`")];
         self.report_options(config, &options, rule);
+        for (name, advice) in [
+            (
+                "authResponseHeadersRegex",
+                "Clients could forge these headers. Name them in `take`",
+            ),
+            (
+                "forwardBody",
+                "The service would get no body. Use the policy `ext-proc`",
+            ),
+            (
+                "preserveRequestMethod",
+                "Let the service read `X-Forwarded-Method`",
+            ),
+        ] {
+            if let Some(option) = config.get(&name.to_ascii_lowercase())
+                && !option.is_false()
+                && option.as_text() != Some("")
+            {
+                rule.close(
+                    &option.position,
+                    format!("`{name}` has no equivalent. {advice}"),
+                );
+            }
+        }
+
+        // The policy removes the client's values of these headers by itself. The route would also
+        // remove those of the service.
+        let taken = texts(config, "authresponseheaders");
+        let is_taken = |name: &str| taken.iter().any(|header| header.eq_ignore_ascii_case(name));
+        rule.treatment.request.remove.retain(|name| !is_taken(name));
+        if changes_auth_request(&rule.treatment) {
+            let text = "an earlier middleware changes the path or the headers that `forwardAuth` \
+                        checks. The policy would send the client's. If the service doesn't need \
+                        the change, put `forwardAuth` first";
+            rule.close(position, text);
+        }
 
         let path = if address.path.is_empty() {
             "/"
@@ -246,7 +355,7 @@ impl Traefik<'_> {
             &address.path
         };
         let mut policy = json!({"type": "forward-auth", "upstream": upstream, "path": path});
-        put(&mut policy, "take", texts(config, "authresponseheaders"));
+        put(&mut policy, "take", taken);
         put(&mut policy, "send", texts(config, "authrequestheaders"));
         self.output.attach(rule, "forward-auth", policy, position);
     }
@@ -268,7 +377,10 @@ impl Traefik<'_> {
             for (name, value) in config.entries(field) {
                 match value.as_text().unwrap_or_default() {
                     // In Traefik, an empty value removes the header.
-                    "" => headers.remove.push(name.to_owned()),
+                    "" => {
+                        headers.set.remove(name);
+                        headers.remove.push(name.to_owned());
+                    }
                     host if name == "host" => treatment.host = Some(host.to_ascii_lowercase()),
                     value => {
                         headers
@@ -280,7 +392,7 @@ impl Traefik<'_> {
         }
 
         add_security_headers(config, &mut treatment.response);
-        if config.is_on("sslredirect") {
+        if config.is_on("sslredirect") || config.is_on("ssltemporaryredirect") {
             treatment.https_redirect = true;
         }
         if let Some(mut policy) = cors_policy(config) {
@@ -289,6 +401,31 @@ impl Traefik<'_> {
             self.output.attach(rule, "cors", policy, &config.position);
         }
     }
+}
+
+/// Returns the number in an option. Closes the rule if the option has another value.
+fn read_limit(config: &Node, name: &str, rule: &mut Rule) -> Option<u64> {
+    let key = name.to_ascii_lowercase();
+    let option = config.get(&key)?;
+    let limit = config.number(&key);
+    if limit.is_none() {
+        rule.close(&option.position, format!("`{name}` must be an integer"));
+    }
+    limit
+}
+
+/// Returns the names of the headers that are set or removed.
+fn changed_headers(headers: &Headers) -> impl Iterator<Item = &String> {
+    headers.set.keys().chain(&headers.remove)
+}
+
+/// True if the middlewares so far change what an auth service sees. A route makes its changes only
+/// after its policies.
+fn changes_auth_request(treatment: &Treatment) -> bool {
+    // The policy sets this header by itself.
+    let changes_headers =
+        changed_headers(&treatment.request).any(|name| name != "x-forwarded-proto");
+    changes_headers || treatment.rewrite != Rewrite::None
 }
 
 /// Translates the `sourceCriterion` of a limit to the field `by` of a policy.

@@ -6,7 +6,7 @@
 use std::{cell::RefCell, collections::BTreeSet, path::Path};
 
 use super::{
-    TCP_ADVICE,
+    CONFLICT_KEY, TCP_ADVICE,
     labels::{self, Pair},
     variables::{self, Variables},
 };
@@ -287,7 +287,8 @@ impl Sources {
     }
 }
 
-/// Adds the objects of a section. If two have the same name, the first stays.
+/// Adds the objects of a section. If two have the same name, the first stays. Two middlewares or
+/// TLS options with one name close their routers.
 fn merge(section: Option<&Node>, provider: &str, merged: &mut Node, output: &mut Output) {
     for (kind, objects) in section.into_iter().flat_map(Node::fields) {
         for (name, object) in objects.fields() {
@@ -302,6 +303,11 @@ fn merge(section: Option<&Node>, provider: &str, merged: &mut Node, output: &mut
                     );
                     match kind {
                         "routers" => output.skip(&object.position, unqualified(&name), &text),
+                        // Either definition may be the one that protects a router.
+                        "middlewares" | "options" => {
+                            let marker = Node::scalar(&object.position, &name);
+                            merged.insert(&[kind, &name, CONFLICT_KEY], marker);
+                        }
                         _ => output
                             .findings
                             .add(Effect::Breaking, &object.position, text),
