@@ -86,6 +86,16 @@ fn namespace(object: &Node) -> Option<&str> {
         .and_then(Node::as_text)
 }
 
+/// Returns a key that sorts the oldest object first, and objects of the same age by namespace and
+/// name (Gateway API, HTTPRouteRule). An object without a time was not created yet, so it is last.
+fn seniority(object: &Node) -> (bool, Option<&str>, Option<&str>, &str) {
+    // The API server writes all times in UTC and in one format, so they sort as text.
+    let created = object
+        .at(&["metadata", "creationTimestamp"])
+        .and_then(Node::as_text);
+    (created.is_none(), created, namespace(object), name(object))
+}
+
 /// True if `reference`, which is in the object `from`, points to the object `to`.
 fn refers_to(reference: &Node, from: &Node, to: &Node) -> bool {
     let wanted = reference.text("namespace").or_else(|| namespace(from));
@@ -117,8 +127,11 @@ impl<'m> Manifests<'m> {
     /// Translates all routes. Returns the HTTP and gRPC rules in order of precedence, and adds TCP
     /// and TLS routes directly to the output.
     fn translate_routes(&mut self) -> Vec<Rule> {
+        let mut objects = self.objects.clone();
+        objects.sort_by_key(|&(_, object)| seniority(object));
+
         let mut rules = Vec::new();
-        for (kind, route) in self.objects.clone() {
+        for (kind, route) in objects {
             match kind {
                 "HTTPRoute" => rules.extend(self.translate_route(ResourceKind::HttpRoute, route)),
                 "GRPCRoute" => rules.extend(self.translate_route(ResourceKind::GrpcRoute, route)),
@@ -136,7 +149,7 @@ impl<'m> Manifests<'m> {
             }
         }
 
-        // The most specific match wins. The sort is stable, so ties keep the order of the file.
+        // The most specific match wins. The sort is stable, so the oldest route wins a tie.
         let specificity = |rule: &Rule| {
             let host = rule
                 .patterns()
