@@ -1,6 +1,6 @@
 //! Translates the other objects that affect a route: gateways, listeners and attached policies.
 
-use super::{Manifests, name, refers_to, spec_list};
+use super::{Manifests, name, namespace, refers_to, spec_list};
 use crate::{Effect, node::Node, rule::Rule};
 
 impl Manifests<'_> {
@@ -59,23 +59,53 @@ impl Manifests<'_> {
             rule.close_without_fallback(&validation.position, text);
         }
 
-        // Each implementation has its own kinds of policies, so any object with a target counts.
+        // The route, and the objects in the file through which its requests pass.
+        let backends = rule_node.list("backendRefs");
+        let mut owners = gateways;
+        owners.push(route);
+        for &(kind, service) in &self.objects {
+            if kind == "Service"
+                && backends
+                    .iter()
+                    .any(|backend| refers_to(backend, route, service))
+            {
+                owners.push(service);
+            }
+        }
+        self.check_policies(route, backends, &owners, rule);
+        check_kong_plugins(&owners, rule);
+
+        if let Some(option) = rule_node.get("sessionPersistence") {
+            let text = "`sessionPersistence` is left out. Use `sticky` of the upstream";
+            self.output
+                .report(Effect::Breaking, &option.position, text, rule);
+        }
+    }
+
+    /// Closes the rule if a policy targets the route, a gateway or a backend. Each implementation
+    /// has its own kinds of policies, so any object with a target counts.
+    fn check_policies(&self, route: &Node, backends: &[Node], owners: &[&Node], rule: &mut Rule) {
         for (kind, policy) in &self.objects {
             let Some(spec) = policy.get("spec") else {
                 continue;
             };
             let applies = |target: &Node| match target.text("kind") {
-                Some("Gateway") => gateways
+                // The file may lack the gateway, so compare the references.
+                Some("Gateway" | "ListenerSet") => spec_list(route, "parentRefs")
                     .iter()
-                    .any(|gateway| refers_to(target, policy, gateway)),
-                Some("Service") => rule_node
-                    .list("backendRefs")
+                    .any(|parent| is_same_object(parent, route, target, policy)),
+                Some("Service") => backends
                     .iter()
                     .any(|backend| backend.text("name") == target.text("name")),
+                Some("GatewayClass" | "Namespace") => true,
                 _ => refers_to(target, policy, route),
             };
             let mut targets = spec.list("targetRefs").iter().chain(spec.list("targetRef"));
-            if targets.any(applies) {
+            let is_selected = spec
+                .list("targetSelectors")
+                .iter()
+                .any(|selector| owners.iter().any(|owner| may_select(selector, owner)));
+            if is_selected || targets.any(applies) {
                 let text = format!(
                     "the {kind} `{}` is not imported. Use a policy, or `tls` of the upstream",
                     name(policy)
@@ -83,11 +113,36 @@ impl Manifests<'_> {
                 rule.close(&policy.position, text);
             }
         }
+    }
+}
 
-        if let Some(option) = rule_node.get("sessionPersistence") {
-            let text = "`sessionPersistence` is left out. Use `sticky` of the upstream";
-            self.output
-                .report(Effect::Breaking, &option.position, text, rule);
+/// True if two references, each in its own object, point to the same name and namespace. A missing
+/// namespace matches any.
+fn is_same_object(left: &Node, left_owner: &Node, right: &Node, right_owner: &Node) -> bool {
+    let left_namespace = left.text("namespace").or_else(|| namespace(left_owner));
+    let right_namespace = right.text("namespace").or_else(|| namespace(right_owner));
+    let is_same_namespace =
+        left_namespace.is_none() || right_namespace.is_none() || left_namespace == right_namespace;
+    is_same_namespace && left.text("name") == right.text("name")
+}
+
+/// True if an object has the kind and the labels of a selector. `matchExpressions` counts as met.
+fn may_select(selector: &Node, object: &Node) -> bool {
+    let has_labels = selector.entries("matchLabels").all(|(label, value)| {
+        object
+            .at(&["metadata", "labels", label])
+            .is_some_and(|actual| actual.has_same_value(value))
+    });
+    has_labels && selector.text("kind") == object.text("kind")
+}
+
+/// Closes the rule if one of the objects names plugins of Kong's controller in an annotation.
+fn check_kong_plugins(objects: &[&Node], rule: &mut Rule) {
+    for object in objects {
+        if let Some(plugins) = object.at(&["metadata", "annotations", "konghq.com/plugins"]) {
+            let names = plugins.as_text().unwrap_or_default();
+            let text = format!("the plugins `{names}` of Kong are not imported. Use policies");
+            rule.close(&plugins.position, text);
         }
     }
 }

@@ -28,7 +28,8 @@ impl<'m> Manifests<'m> {
             .map(|backend| to_json("backendRefs", backend))
             .collect();
         let node = spec.list("rules").first().unwrap_or(spec);
-        let mut rule = Rule::default();
+        let mut rule = Rule::new(name(route), &route.position);
+        self.check_attached(route, node, &listeners, &mut rule);
         let mut translator = Translator {
             output: &mut self.output,
             route,
