@@ -289,10 +289,6 @@ impl<'a> Flow<'a> {
 
         let uri = head.uri.clone();
         let query = uri.query();
-        if query.is_some_and(|query| !query.is_ascii()) {
-            return Err(ErrorResponse::bad_request("The query is not ASCII").into());
-        }
-
         let (matched, path) = self.route(&head, &host, uri.path(), query)?;
         let target = RequestTarget {
             authority,

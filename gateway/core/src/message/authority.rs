@@ -1,8 +1,9 @@
-//! Reads the host to which a request is addressed.
+//! Checks the URL of a request, and reads the host to which the request is addressed.
 
 use std::{cell::RefCell, rc::Rc};
 
-use http::{HeaderValue, Method, Version, header, request::Parts};
+use http::{HeaderValue, Method, Uri, Version, header, request::Parts, uri::PathAndQuery};
+use percent_encoding::{CONTROLS, utf8_percent_encode};
 
 use crate::message::{error::ErrorResponse, host};
 
@@ -52,6 +53,29 @@ impl LastHost {
         });
         Some(host)
     }
+}
+
+/// Percent-encodes the characters outside ASCII in the path and the query (RFC 3987, section 3.1).
+/// They are not valid in a URL, but curl sends them in queries, and other proxies accept them.
+///
+/// # Errors
+///
+/// Fails if the encoded URL is too long.
+#[inline]
+pub fn encode_non_ascii(uri: &mut Uri) -> Result<(), ErrorResponse> {
+    let target = uri.path_and_query().map_or("", PathAndQuery::as_str);
+    if !target.is_ascii() {
+        *uri = with_encoded_target(uri, target).ok_or_else(ErrorResponse::target_too_long)?;
+    }
+    Ok(())
+}
+
+#[cold]
+fn with_encoded_target(uri: &Uri, target: &str) -> Option<Uri> {
+    let encoded = utf8_percent_encode(target, CONTROLS).to_string();
+    let mut parts = uri.clone().into_parts();
+    parts.path_and_query = Some(PathAndQuery::try_from(encoded).ok()?);
+    Uri::from_parts(parts).ok()
 }
 
 /// Reads the host of a request (RFC 9112, section 3.2).

@@ -167,12 +167,12 @@ const TARGETS: [Case; 33] = [
         Refuse("400"),
     ),
     (
-        "3.2 what is not ASCII",
-        b"GET /caf\xc3\xa9 HTTP/1.1\r\nHost: a\r\n\r\n",
-        Refuse("400"),
+        "3.2 UTF-8, as curl sends it",
+        b"GET /caf\xc3\xa9?q=<\xc3\xa9 HTTP/1.1\r\nHost: a\r\n\r\n",
+        Pass("GET /caf%C3%A9?q=%3C%C3%A9 HTTP/1.1", ""),
     ),
     (
-        "3.2 what is not ASCII in the query",
+        "3.2 what is not UTF-8",
         b"GET /?\xe9 HTTP/1.1\r\nHost: a\r\n\r\n",
         Refuse("400"),
     ),

@@ -30,8 +30,8 @@ pub enum ParseError {
     Syntax,
     /// The version is neither HTTP/1.0 nor HTTP/1.1.
     Version,
-    /// The request line contains a byte above 127, which is invalid in a URI (RFC 3986, section 2).
-    NotAscii,
+    /// The request target contains bytes above 127 that are not UTF-8.
+    NotUtf8,
     /// The method is too long.
     MethodTooLong,
     /// The request target is too long.
@@ -80,7 +80,7 @@ impl ParseError {
             Self::TargetControl => "The request target contains a tab or another control character",
             Self::Syntax => "The head is not valid HTTP/1.1",
             Self::Version => "The gateway does not support this version of HTTP",
-            Self::NotAscii => "The request line contains a character that is not ASCII",
+            Self::NotUtf8 => "The request target is not UTF-8. Percent-encode it",
             Self::MethodTooLong => "The method is too long",
             Self::TargetTooLong => "The request target is too long",
             Self::HeadersTooMany => "The message has too many header lines",

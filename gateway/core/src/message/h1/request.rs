@@ -156,9 +156,6 @@ fn parse_request_line(
 ) -> Result<RequestLine, ParseError> {
     let bounds = lines.bounds().next().ok_or(ParseError::Syntax)?;
     let line = &head[bounds];
-    if !line.is_ascii() {
-        return Err(ParseError::NotAscii);
-    }
 
     // There is exactly one space before and after the target. The URI parser rejects spaces in the
     // target.
@@ -198,6 +195,10 @@ fn parse_request_line(
 /// section 1.3). Fails if the target stays invalid.
 #[cold]
 fn encode_target(target: &[u8]) -> Result<Uri, ParseError> {
+    if std::str::from_utf8(target).is_err() {
+        return Err(ParseError::NotUtf8);
+    }
+
     let mut encoded = Vec::with_capacity(target.len() + 32);
     for &byte in target {
         match byte {
@@ -310,7 +311,7 @@ mod tests {
             ("G(T / HTTP/1.1\r\n\r\n", ParseError::Syntax),
             ("GET / HTTP/2.0\r\n\r\n", ParseError::Version),
             ("GET / HTTP/1.2\r\n\r\n", ParseError::Version),
-            ("GET /\u{e9} HTTP/1.1\r\n\r\n", ParseError::NotAscii),
+            ("G\u{e9}T / HTTP/1.1\r\n\r\n", ParseError::Syntax),
             ("PRI * HTTP/2.0\r\n\r\n", ParseError::Version),
             ("GET /a#b HTTP/1.1\r\n\r\n", ParseError::Fragment),
             ("GET / HTTP/1.1\n\r\n", ParseError::LineEnd),
