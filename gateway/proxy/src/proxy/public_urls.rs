@@ -27,7 +27,9 @@ pub(super) struct PublicUrls<'a> {
 
 /// True if a response with this status needs URL rewriting, given the route's `public_urls`.
 pub(super) fn may_need_rewrite(status: StatusCode, public_urls: Option<bool>) -> bool {
-    public_urls.unwrap_or_else(|| status.is_redirection() || status == StatusCode::CREATED)
+    public_urls.unwrap_or_else(|| {
+        status.is_redirection() || status == StatusCode::CREATED || status == StatusCode::ACCEPTED
+    })
 }
 
 impl PublicUrls<'_> {
@@ -254,6 +256,14 @@ mod tests {
     };
 
     use super::*;
+
+    #[test]
+    fn responses_that_send_the_client_to_a_url_are_rewritten_by_default() {
+        for (status, is_rewritten) in [(200, false), (201, true), (202, true), (302, true)] {
+            let status = StatusCode::from_u16(status).unwrap();
+            assert_eq!(may_need_rewrite(status, None), is_rewritten, "{status}");
+        }
+    }
 
     fn upstream() -> CompiledUpstream {
         let spec = serde_json::from_str(r#"{"targets":[{"address":"127.0.0.1:7003"}]}"#).unwrap();
