@@ -46,6 +46,7 @@ request_names:
     X-Authentication X-Authentication-Token X-Auth-Secret X-Auth-Signature X-Auth-Nonce
     X-Auth-Timestamp X-Auth-Password X-Auth-Access-Token X-Auth-Refresh-Token X-Auth-Api-Key
     X-Auth-ApiKey X-Consumer-Key X-Consumer-Secret X-Consumer-Token X-User-Id X-2fa-Code
+    CF-Access-Client-Id CF-Access-Client-Secret CF-Access-Token X-Auth-Client-Secret
     X-Vault-Token X-Vault-Namespace X-Consul-Token X-Nomad-Token X-Plex-Token X-Emby-Authorization
     X-Redmine-API-Key X-Metabase-Session X-N8N-API-KEY X-JFrog-Art-Api X-NuGet-ApiKey npm-otp
     X-Algolia-API-Key X-RapidAPI-Key X-Postmark-Server-Token X-MBX-APIKEY DD-API-KEY Fastly-Key
@@ -94,7 +95,7 @@ identity_names: >-
   Remote-User Remote-Groups X-Remote-User X-WebAuth-User X-Authenticated-Userid X-Authentik-Username
   X-Amzn-Oidc-Identity X-Amzn-Oidc-Data X-Amzn-Oidc-Accesstoken X-Goog-Authenticated-User-Email
   X-Goog-IAP-JWT-Assertion X-MS-CLIENT-PRINCIPAL-NAME Cf-Access-Authenticated-User-Email
-  Cf-Access-Jwt-Assertion CF-Access-Client-Id CF-Access-Client-Secret SSL-Client-Verify X-SSL-Cert
+  Cf-Access-Jwt-Assertion SSL-Client-Verify X-SSL-Cert
   X-SSL-Client-DN X-TLS-Client-Subject X-ARR-ClientCert X-Original-URL X-Rewrite-URL
 
 values:
