@@ -299,7 +299,8 @@ def explain_request(exchange, host, part, nginx, phalanx):
     rows = {
         "`\"`, `<`, `>`, backticks and UTF-8 in a URL": part == ":url" and encode_url(phalanx) == encode_url(nginx),
         "`//` and needless escapes in a path":
-            part == ":url" and host != RAW_HOST and encode_url(phalanx).removesuffix("?") == normalise(encode_url(nginx)),
+            part == ":url" and host != RAW_HOST
+            and encode_url(phalanx).removesuffix("?") == normalise(encode_url(nginx)),
         "HTTP version towards the target": part == ":version" and phalanx == "HTTP/1.1",
         "`Host`": part == "host" and phalanx == [host],
         "`X-Forwarded-For`, `-Host`, `-Proto`": part in own and phalanx == own[part],
@@ -309,7 +310,8 @@ def explain_request(exchange, host, part, nginx, phalanx):
         "headers with the client's identity": part in IDENTITY_NAMES and phalanx is None,
         "hop-by-hop headers of a request": phalanx is None and (
             part.startswith("proxy-") or part in connection[0].lower().split(", ")),
-        "`Upgrade`, `TE: trailers`": phalanx == sent and (part, sent) in (("upgrade", ["websocket"]), ("te", ["trailers"])),
+        "`Upgrade`, `TE: trailers`":
+            phalanx == sent and (part, sent) in (("upgrade", ["websocket"]), ("te", ["trailers"])),
         "`Max-Forwards` of OPTIONS":
             part == "max-forwards" and exchange.method == "OPTIONS" and (sent, phalanx) == (["1"], ["0"]),
     }
@@ -390,7 +392,8 @@ def parity(options):
 
     for row in sorted(rows):
         show(row, counts[row])
-    show("\nnames of request headers; requests; unlisted differences", f"{len(REQUEST_NAMES)}; {requests}; {len(unlisted)}")
+    show("\nnames of request headers; requests; unlisted differences",
+         f"{len(REQUEST_NAMES)}; {requests}; {len(unlisted)}")
     check(not unlisted, "\n".join([f"{DOCS.name} does not list these differences:", *unlisted.values()]))
     check(rows == counts.keys(), f"these rows of {DOCS.name} never occur: {sorted(rows - counts.keys())}")
 

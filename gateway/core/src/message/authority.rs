@@ -3,9 +3,8 @@
 use std::{cell::RefCell, rc::Rc};
 
 use http::{HeaderValue, Method, Uri, Version, header, request::Parts, uri::PathAndQuery};
-use percent_encoding::{CONTROLS, utf8_percent_encode};
 
-use crate::message::{error::ErrorResponse, host};
+use crate::message::{error::ErrorResponse, host, path};
 
 /// The maximum length of a host name (RFC 1035, section 2.3.4).
 const NAME_BYTES_MAX: usize = 255;
@@ -55,14 +54,13 @@ impl LastHost {
     }
 }
 
-/// Percent-encodes the characters outside ASCII in the path and the query (RFC 3987, section 3.1).
-/// They are not valid in a URL, but curl sends them in queries, and other proxies accept them.
+/// Applies [`path::encode_non_ascii`] to the URL of a request.
 ///
 /// # Errors
 ///
 /// Fails if the encoded URL is too long.
 #[inline]
-pub fn encode_non_ascii(uri: &mut Uri) -> Result<(), ErrorResponse> {
+pub fn encode_url(uri: &mut Uri) -> Result<(), ErrorResponse> {
     let target = uri.path_and_query().map_or("", PathAndQuery::as_str);
     if !target.is_ascii() {
         *uri = with_encoded_target(uri, target).ok_or_else(ErrorResponse::target_too_long)?;
@@ -72,7 +70,7 @@ pub fn encode_non_ascii(uri: &mut Uri) -> Result<(), ErrorResponse> {
 
 #[cold]
 fn with_encoded_target(uri: &Uri, target: &str) -> Option<Uri> {
-    let encoded = utf8_percent_encode(target, CONTROLS).to_string();
+    let encoded = path::encode_non_ascii(target).into_owned();
     let mut parts = uri.clone().into_parts();
     parts.path_and_query = Some(PathAndQuery::try_from(encoded).ok()?);
     Uri::from_parts(parts).ok()

@@ -11,7 +11,7 @@ mod raw;
 use std::borrow::Cow;
 
 use base::percent;
-use percent_encoding::{percent_decode_str, percent_encode_byte};
+use percent_encoding::{AsciiSet, percent_decode_str, percent_encode_byte, utf8_percent_encode};
 
 pub use raw::{
     RawPath, encode_unsafe_characters, fully_decoded, has_other_spelling, has_readings,
@@ -61,6 +61,12 @@ pub enum BadPath {
     /// A raw path has too many possible readings to check them all.
     #[error("the path mixes too many kinds of escapes and parameters")]
     TooManyReadings,
+}
+
+/// Percent-encodes the characters outside ASCII in a path and its query (RFC 3987, section 3.1).
+/// They are not valid in a URL, but curl sends them in queries, and other proxies accept them.
+pub fn encode_non_ascii(target: &str) -> Cow<'_, str> {
+    utf8_percent_encode(target, &AsciiSet::EMPTY).into()
 }
 
 /// Normalises a path without query: decodes unreserved characters once, removes dot segments (RFC

@@ -395,6 +395,7 @@ impl ParsedRequest {
             .map_err(|_| invalid(format!("{method:?} is not a valid method")))?;
 
         let (authority, target) = split_url(&request.url);
+        let target = path::encode_non_ascii(target);
         if target.len() > limits.target_bytes_max {
             let text = format!(
                 "the path and the query may have at most {} bytes",
@@ -429,7 +430,7 @@ impl ParsedRequest {
 
         let (path, query) = match target.split_once('?') {
             Some((path, query)) => (path, Some(query.to_owned())),
-            None => (target, None),
+            None => (&*target, None),
         };
         let path = if path.is_empty() { "/" } else { path };
         let arrival = simulated_arrival(&request.url, authority);

@@ -35,7 +35,7 @@ impl<'a> Flow<'a> {
             return Err(ErrorResponse::headers_too_many().into());
         }
 
-        authority::encode_non_ascii(&mut head.uri)?;
+        authority::encode_url(&mut head.uri)?;
         let host = authority::read(head, limits.target_bytes_max, &self.connection.host)?;
         let trust = Trust {
             addresses: self.connection.trusted,

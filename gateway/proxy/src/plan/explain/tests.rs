@@ -37,6 +37,14 @@ fn explain_url(plan: &Plan, url: &str) -> Explanation {
 }
 
 #[test]
+fn utf8_in_a_path_is_encoded_as_in_a_real_request() {
+    let route = r#"{"match":[{"path":{"prefix":"/caf%C3%A9"}}],"respond":{"status":200}}"#;
+    let plan = plan(&[("cafe", route)]);
+    let explanation = explain_url(&plan, "http://a.example/caf\u{e9}");
+    assert_eq!(explanation.route, Some(Name::new("cafe").unwrap()));
+}
+
+#[test]
 fn candidates_are_ordered_and_explained() {
     let plan = plan(&[
         (
