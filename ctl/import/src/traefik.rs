@@ -11,6 +11,7 @@ mod redirect;
 mod repeats;
 mod rule;
 mod sources;
+mod unread;
 mod variables;
 
 use model::Kind;
@@ -46,55 +47,6 @@ const MISSING_ADVICE: &str = "Name its file too: `gwctl import traefik FILE FILE
 /// The key of a synthetic field. An object from labels gets it if it uses a variable that is not
 /// set. The value is the name of that variable.
 const UNSET_VARIABLE_KEY: &str = "unset variable";
-/// Options whose loss is reported as a change, not as breaking, because most applications work
-/// without them. This includes the options nested in them.
-const HARMLESS_OPTIONS: [&str; 20] = [
-    "addvaryheader",
-    "ciphersuites",
-    "cookie",
-    "curvepreferences",
-    "encodings",
-    "excludedcontenttypes",
-    "featurepolicy",
-    "forceslash",
-    "forcestsheader",
-    "hostsproxyheaders",
-    "http2",
-    "http3",
-    "minresponsebodybytes",
-    "minversion",
-    "observability",
-    "realm",
-    "responseforwarding",
-    "rulesyntax",
-    "snistrict",
-    "trustforwardheader",
-];
-/// The beginnings of further options whose loss lets no request past a protection.
-const UNRESTRICTIVE_OPTIONS: [&str; 22] = [
-    "accesscontrol",
-    "addauthcookies",
-    "alpnprotocols",
-    "authsigninurl",
-    "caoptional",
-    "disablesessiontickets",
-    "headerfield",
-    "isdevelopment",
-    "maxbodysize",
-    "maxresponsebody",
-    "maxversion",
-    "memrequestbodybytes",
-    "memresponsebodybytes",
-    "preferserverciphersuites",
-    "preservelocationheader",
-    "publickey",
-    "redis",
-    "rejectstatuscode",
-    "retryexpression",
-    "ssl",
-    "stsincludesubdomains",
-    "stspreload",
-];
 /// The key of a synthetic field. An object gets it if a different object has the same name.
 const CONFLICT_KEY: &str = "defined twice";
 
@@ -245,54 +197,7 @@ fn texts(node: &Node, key: &str) -> Vec<String> {
     parts.filter(|text| !text.is_empty()).collect()
 }
 
-/// Returns the effect of losing the option with this path from a protection.
-fn effect_of_loss(path: &str) -> Effect {
-    let is_harmless = |name: &str| HARMLESS_OPTIONS.contains(&name) || name.starts_with("domains");
-    let is_unrestrictive = |name: &str| {
-        UNRESTRICTIVE_OPTIONS
-            .iter()
-            .any(|start| name.starts_with(*start))
-    };
-    if path.split('.').any(is_harmless) {
-        Effect::Changed
-    } else if path.split('.').any(is_unrestrictive) {
-        Effect::Breaking
-    } else {
-        Effect::Closed
-    }
-}
-
 impl<'t> Traefik<'t> {
-    /// Reports each option of an object that was not read. An unknown option counts as breaking.
-    fn report_unread(&mut self, subject: &str, object: &Node, ignored: &[&str], rule: &Rule) {
-        for (path, option) in object.unread(ignored) {
-            let effect = match effect_of_loss(&path) {
-                Effect::Closed => Effect::Breaking,
-                effect => effect,
-            };
-            let text = format!("an option of {subject} is left out: `{path}`");
-            self.output.report(effect, &option.position, &text, rule);
-        }
-    }
-
-    /// Like [`Self::report_unread`], for an object that can restrict access. An unknown option
-    /// closes the rule.
-    fn check_protection(&mut self, subject: &str, object: &Node, rule: &mut Rule) {
-        for (path, option) in object.unread(&[]) {
-            let text = format!("an option of {subject} is left out: `{path}`");
-            match effect_of_loss(&path) {
-                Effect::Closed => {
-                    let advice = "If you don't need it, remove it and import again";
-                    rule.close(
-                        &option.position,
-                        format!("{text}. It may restrict access. {advice}"),
-                    );
-                }
-                effect => self.output.report(effect, &option.position, &text, rule),
-            }
-        }
-    }
-
     /// Returns the object of the section `http` with this qualified name. Closes the rule if the
     /// object is missing or uses a variable that is not set.
     fn find_or_close(&self, kind: &str, name: &str, rule: &mut Rule) -> Option<&'t Node> {

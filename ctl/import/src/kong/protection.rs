@@ -1,7 +1,7 @@
 //! Closes the routes of a protection that is not translated completely.
 //!
 //! A *protection* is a plugin that refuses requests, or that overwrites what a client could forge.
-//! Each field that its translation has not read closes the route, unless it is known to be harmless.
+//! Each field that its translation has not read closes the route, unless it is known as harmless.
 
 use crate::{node::Node, rule::Rule};
 

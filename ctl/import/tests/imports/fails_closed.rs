@@ -94,7 +94,8 @@ fn kong(plugins: &str, rest: &str) -> Imported {
 
 fn kong_route(fields: &str, rest: &str) -> Imported {
     let text = format!(
-        "services: [{{url: 'http://s', routes: [{{name: a, {fields}}}, {{name: rest, paths: [/]}}]}}]\n{rest}"
+        "services: [{{url: 'http://s', routes: [{{name: a, {fields}}}, \
+         {{name: rest, paths: [/]}}]}}]\n{rest}"
     );
     let options = Options {
         issuer: Some("https://idp.example".to_owned()),
