@@ -191,6 +191,11 @@ impl Kong<'_> {
     fn change_query(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
         let removed = entries(config, "remove", "querystring");
         let added = pairs(config, "add", "querystring");
+        if added.iter().any(|(_, value)| value.contains("$(")) {
+            let text = "a template in a change of the query: use the policy `transform`";
+            return rule.close(position, text);
+        }
+
         let mut query = json!({"remove": removed, "set": {}});
         for (name, value) in &added {
             let key = literal(name);
@@ -209,8 +214,7 @@ impl Kong<'_> {
         let has_other_changes = ["append", "rename", "replace"]
             .iter()
             .any(|verb| !pairs(config, verb, "querystring").is_empty());
-        let has_template = added.iter().any(|(_, value)| value.contains("$("));
-        if has_other_changes || has_template {
+        if has_other_changes {
             rule.close(
                 position,
                 "this change of the query: use the policy `transform`",
