@@ -1,11 +1,12 @@
 """Operations of real programs that work directly, but fail through a node. There must be none.
 
 The programs are nginx and Tomcat as HTTP/2 targets, SeaweedFS (S3) with boto3 and rclone, Temporal,
-Socket.IO, etcd, Prometheus and Subversion. `tests/bench/programs` has their operations. The node has
-default settings, except for `raw_path` and `--underscores-in-headers`. So gRPC clients reach it over
-TLS.
+Socket.IO, etcd, Prometheus, Subversion and gunicorn. `tests/bench/programs` has their operations. The
+node has default settings, except for `raw_path` and `--underscores-in-headers`. So gRPC clients reach
+it over TLS.
 
-The first run downloads the programs, and needs micromamba. A smoke run has only nginx and etcd.
+The first run downloads the programs, and needs micromamba. A smoke run has only nginx, etcd and
+gunicorn.
 """
 import contextlib
 import functools
@@ -18,7 +19,7 @@ from typing import NamedTuple
 from harness.nodes import create_certificate, start_node, upstream
 from harness.processes import check, enter, free_port
 from harness.report import print_heading, print_row, show
-from programs import LIBRARIES, Endpoint, etcd, prometheus, subversion, web_servers
+from programs import LIBRARIES, Endpoint, etcd, gunicorn, prometheus, subversion, web_servers
 
 POLICIES = {"waf": {"type": "waf", "shadow": False}, "cache": {"type": "cache"}}
 
@@ -94,8 +95,10 @@ def prepare(options):
     return (enter(open_table()),)
 
 
-def start_gateway(port, *policies, tls=False, **upstream_fields):
+def start_gateway(port, *policies, tls=False, tls_to_program=None, **upstream_fields):
     """Starts a node that forwards all requests to `port`, and returns its endpoint."""
+    if tls_to_program:
+        upstream_fields["tls"] = tls_to_program
     tls_port = free_port()
     node = start_node("--underscores-in-headers", "on", *(("--proxy-tls", f"127.0.0.1:{tls_port}") if tls else ()))
     node.apply(policies={name: POLICIES[name] for name in policies},
@@ -184,4 +187,10 @@ def svn(options, table):
         table.compare(", ".join(["Subversion", *policies]), subversion.OPERATIONS, server, node)
 
 
-PARTS = [nginx, tomcat, s3, temporal, socket_io, etcd_grpc, promtool, svn]
+def gunicorn_tls(options, table):
+    server = gunicorn.start()
+    node = start_gateway(server.port, tls_to_program={"ca": server.ca.read_text(), "sni": "localhost"})
+    table.compare("gunicorn", gunicorn.OPERATIONS, server, node)
+
+
+PARTS = [nginx, tomcat, s3, temporal, socket_io, etcd_grpc, promtool, svn, gunicorn_tls]
