@@ -28,6 +28,7 @@ use crate::{
     client::{
         Destination,
         caller::Caller,
+        failover::Failover,
         obtain::{self, Obtained},
     },
     connection::{
@@ -46,6 +47,7 @@ pub(crate) async fn attempt(
     to: Destination<'_>,
     caller: &Caller<'_>,
     timeouts: Timeouts,
+    failover: &Failover,
     request: Box<Request<RequestBody>>,
     fresh: bool,
 ) -> AttemptResult {
@@ -65,19 +67,12 @@ pub(crate) async fn attempt(
     let websocket_accept = websocket_accept_value(upstream.transport.protocols, &request)?;
 
     // The total timeout may expire before this attempt's timeout.
-    let queue_ends_at = limits.ends_at.into_iter().chain(timeouts.ends_at).min();
-    let may_use_http2 = match upstream.transport.protocols {
-        Protocols::Http1 => false,
-        Protocols::Http2 => true,
-        // Servers support connection-based authentication (NTLM, Negotiate) only over HTTP/1.1.
-        Protocols::Both => !is_upgrade(&request) && !has_login,
-    };
-    let sharing =
-        may_use_http2.then(|| Sharing::from_request(&request, upstream.connections.is_some()));
+    let queue_end = limits.ends_at.into_iter().chain(timeouts.ends_at).min();
+    let sharing = http2_sharing(to, &request, has_login);
     let descriptor = reserve_descriptor(to, caller, sharing)?;
 
     let obtained = if let Some(sharing) = sharing {
-        let obtaining = obtain::http2(to, &pool, reservation, sharing, fresh, queue_ends_at);
+        let obtaining = obtain::http2(to, failover, &pool, reservation, sharing, fresh, queue_end);
         client
             .deadlines
             .until(limits.ends_at, Box::pin(obtaining))
@@ -85,7 +80,14 @@ pub(crate) async fn attempt(
     } else if !fresh && let Some(idle) = pool.take(reservation.as_deref()) {
         Some(Ok(Obtained::idle(idle)))
     } else {
-        let obtaining = Box::pin(obtain::http1(to, &pool, reservation, fresh, queue_ends_at));
+        let obtaining = Box::pin(obtain::http1(
+            to,
+            failover,
+            &pool,
+            reservation,
+            fresh,
+            queue_end,
+        ));
         client.deadlines.until(limits.ends_at, obtaining).await
     };
 
@@ -96,9 +98,12 @@ pub(crate) async fn attempt(
         )),
         Some(Err(reason)) => Err(FailedAttempt::no_connection(reason, request)),
         Some(Ok(Obtained {
-            connection: TargetConnection::Http1(connection),
+            connection: TargetConnection::Http1(mut connection),
             reused,
         })) => {
+            if !caller.keeps_connection {
+                connection.idle_ms_max = 0;
+            }
             caller.add_attempt();
             let exchange = Exchange::new(
                 connection,
@@ -126,6 +131,7 @@ pub(crate) async fn attempt(
                         to,
                         caller,
                         limits,
+                        failover,
                         slot,
                         request,
                         websocket_accept,
@@ -146,11 +152,26 @@ pub(crate) async fn attempt(
             {
                 // IIS responds like this when it wants connection-based authentication.
                 caller.begin_login(target.state.id);
-                return Box::pin(attempt(to, caller, timeouts, request, fresh)).await;
+                return Box::pin(attempt(to, caller, timeouts, failover, request, fresh)).await;
             }
             Err(failed)
         }
     }
+}
+
+/// Returns how the request may share an HTTP/2 connection, or `None` if it needs HTTP/1.1.
+fn http2_sharing(
+    to: Destination<'_>,
+    request: &Request<RequestBody>,
+    has_login: bool,
+) -> Option<Sharing> {
+    let may_use_http2 = match to.upstream.transport.protocols {
+        Protocols::Http1 => false,
+        Protocols::Http2 => true,
+        // Servers support connection-based authentication (NTLM, Negotiate) only over HTTP/1.1.
+        Protocols::Both => !is_upgrade(request) && !has_login,
+    };
+    may_use_http2.then(|| Sharing::from_request(request, to.upstream.connections.is_some()))
 }
 
 fn is_upgrade(request: &Request<RequestBody>) -> bool {

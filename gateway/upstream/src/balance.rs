@@ -71,6 +71,11 @@ impl<'u> Choice<'u> {
         }
     }
 
+    /// Returns the affinity of the request.
+    pub(crate) fn affinity(&self) -> Affinity {
+        self.affinity
+    }
+
     /// Prefers the endpoint at this index while it is available, even over the sticky cookie's
     /// endpoint.
     pub(crate) fn prefer(&mut self, login: Option<usize>) {
@@ -92,6 +97,14 @@ impl<'u> Choice<'u> {
             _ => self.choose()?,
         };
         Some(self.take(index))
+    }
+
+    /// Returns the endpoint at this index, or else the next one.
+    pub(crate) fn take_or_pick(&mut self, index: Option<usize>) -> Option<PickedEndpoint<'u>> {
+        match index {
+            Some(index) => Some(self.take(index)),
+            None => self.pick(),
+        }
     }
 
     /// Returns the index of another available endpoint that was not tried.

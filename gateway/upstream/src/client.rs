@@ -2,6 +2,7 @@
 
 pub mod caller;
 pub(crate) mod connect;
+pub(crate) mod failover;
 pub mod metrics;
 pub(crate) mod obtain;
 

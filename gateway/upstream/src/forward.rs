@@ -41,7 +41,7 @@ use crate::{
         timeouts::Timeouts,
     },
     balance::Choice,
-    client::{Client, Destination, caller::Caller},
+    client::{Client, Destination, caller::Caller, failover::Failover},
     compiled::{CompiledUpstream, state::InFlight, stats::UpstreamStats, token},
     endpoint::Endpoint,
     retry::{self, ClientMethod, FailureKind, SavedBody},
@@ -167,6 +167,7 @@ pub async fn forward(
         is_grpc_client,
         repeat,
         saved_body,
+        failover: Failover::new(Choice::new(upstream, &request).affinity()),
         current_target: Cell::new(None),
         retries: Cell::new(0),
     };
@@ -210,6 +211,8 @@ struct Forwarding<'a> {
     repeat: Repeat,
     /// A copy of the request body for further attempts.
     saved_body: Option<SavedBody>,
+    /// Finds another target if a connection takes long.
+    failover: Failover,
     /// The target of the current attempt; with hedging, of the oldest attempt in progress.
     current_target: Cell<Option<&'a Endpoint>>,
     /// The number of attempts after the first one.
@@ -225,11 +228,15 @@ struct NextTarget<'a> {
 }
 
 impl<'a> NextTarget<'a> {
-    /// Picks a target. `suspect_targets` are the ids of targets whose idle connections may be
-    /// broken.
-    fn pick(choice: &mut Choice<'a>, suspect_targets: &[u64]) -> Result<Self, ErrorResponse> {
+    /// Picks a target, or takes the endpoint at the index `found`. `suspect_targets` are the ids of
+    /// targets whose idle connections may be broken.
+    fn pick(
+        choice: &mut Choice<'a>,
+        found: Option<usize>,
+        suspect_targets: &[u64],
+    ) -> Result<Self, ErrorResponse> {
         let picked = choice
-            .pick()
+            .take_or_pick(found)
             .ok_or_else(|| ErrorResponse::unavailable(Reason::NoTarget))?;
         let fresh = picked.was_tried && suspect_targets.contains(&picked.endpoint.state.id);
         Ok(Self {
@@ -263,12 +270,16 @@ impl<'a> Forwarding<'a> {
         let mut suspect_targets = SmallVec::<[u64; 4]>::new();
 
         loop {
+            let can_move = self.has_retries_left()
+                && self.upstream.retry.allows_failure(FailureKind::Connect)
+                && !choice.is_bound();
+            let found = self.failover.begin_attempt(can_move);
             let next = match same_target.take() {
                 Some(endpoint) => NextTarget {
                     endpoint,
                     fresh: true,
                 },
-                None => NextTarget::pick(&mut choice, &suspect_targets)?,
+                None => NextTarget::pick(&mut choice, found, &suspect_targets)?,
             };
             let mut target = next.endpoint;
             record.begin_attempt(&target.label, request.headers_mut());
@@ -400,7 +411,7 @@ impl<'a> Forwarding<'a> {
             return None;
         }
         let has_time_left = self.has_time_for(Duration::ZERO);
-        if !self.has_retries_left() || !has_time_left {
+        if !self.has_retries_left() || !has_time_left || self.failover.has_expired() {
             return None;
         }
         if !self.can_resend(failed) || !self.upstream.retry.allows_failure(failed.kind) {

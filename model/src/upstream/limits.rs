@@ -17,7 +17,7 @@ pub struct Limits {
     #[schemars(range(max = 1_000_000))]
     pub connections: u32,
     /// The maximum number of requests that wait for a connection when `connections` is reached.
-    /// Each waits for at most `timeout.connect`.
+    /// Each waits for at most `timeout.response`, or for `timeout.connect` if you change that.
     #[schemars(range(max = 1_000_000))]
     pub pending: u32,
 }

@@ -11,7 +11,9 @@ use crate::duration::format;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Timeout {
-    /// For opening a connection, or for a free one if `limits.connections` is reached.
+    /// For opening a connection, or for a free one if `limits.connections` is reached. After the
+    /// default of 1s, a request only moves to another target that accepts a connection. Otherwise
+    /// it waits for up to `response`. Any other value is a fixed limit.
     #[serde(with = "crate::duration::Text")]
     #[schemars(extend("x-minimum" = "1ms", "x-maximum" = "1h"))]
     pub connect: Duration,
@@ -62,9 +64,22 @@ pub struct Timeout {
 }
 
 impl Timeout {
+    const CONNECT_DEFAULT: Duration = Duration::from_secs(1);
     const KEEP_ALIVE_DEFAULT: Duration = Duration::from_secs(30);
     const RESPONSE_DEFAULT: Duration = Duration::from_secs(60);
     const IDLE_DEFAULT: Duration = Duration::from_secs(300);
+
+    /// Returns the longest wait for a connection. A target without TLS lets a request wait in its
+    /// backlog for `response`, so the default grants that time to any busy target.
+    ///
+    /// Stored configs contain the default, so a configured 1s can't be told from it.
+    pub fn connect_max(&self) -> Duration {
+        if self.connect == Self::CONNECT_DEFAULT {
+            self.connect.max(self.response_or_default())
+        } else {
+            self.connect
+        }
+    }
 
     /// Returns `response`, or its default.
     pub fn response_or_default(&self) -> Duration {
@@ -84,7 +99,7 @@ impl Timeout {
 impl Default for Timeout {
     fn default() -> Self {
         Self {
-            connect: Duration::from_secs(1),
+            connect: Self::CONNECT_DEFAULT,
             response: None,
             attempt: Duration::ZERO,
             idle: None,

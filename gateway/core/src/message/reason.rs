@@ -196,7 +196,7 @@ reasons! {
     /// The target refused or reset the connection, or can't be reached.
     /// Next: Check that the target runs, its port, and firewalls.
     ConnectRefused "connect_refused" "bad_gateway" Unreachable,
-    /// There was no connection within `timeout.connect`.
+    /// The target did not accept a connection in time.
     /// Next: Check firewalls and the load of the target.
     ConnectTimeout "connect_timeout" "bad_gateway" Unreachable,
     /// The target's certificate is not trusted, has expired, or has another name.

@@ -12,6 +12,7 @@ mod access_log;
 mod any_of;
 mod availability;
 mod bounds;
+mod busy_targets;
 mod cache;
 mod canary;
 mod cancelled;

@@ -15,7 +15,12 @@ use super::{
     timeouts::{AttemptLimits, next_check},
 };
 use crate::{
-    client::{Destination, caller::Caller},
+    client::{
+        Destination,
+        caller::Caller,
+        connect,
+        failover::{ConnectWait, Failover, Step},
+    },
     connection::{http2, http2_pool::StreamSlot, http2_stream::SentRequest, raw_body::RawBody},
     retry::FailureKind,
 };
@@ -26,6 +31,7 @@ pub(crate) async fn open_websocket(
     to: Destination<'_>,
     caller: &Caller<'_>,
     limits: AttemptLimits,
+    failover: &Failover,
     slot: StreamSlot,
     request: Box<Request<RequestBody>>,
     accept: HeaderValue,
@@ -35,16 +41,20 @@ pub(crate) async fn open_websocket(
         upstream,
         target,
     } = to;
-    let connect_ends_at = next_check(upstream.spec.timeout.connect, limits.ends_at);
+    let reservation = upstream
+        .transport
+        .reservation(request.headers(), caller.connection, None);
+    let wait = ConnectWait::begin(to, failover, |other| {
+        connect::accepts(other, reservation.clone())
+    });
 
     // The target must announce support for WebSockets first (RFC 8441, section 3). Its settings are
     // the first frame.
-    let waiting = slot.supports_websockets();
-    let is_supported = client
-        .deadlines
-        .until(Some(connect_ends_at), pin!(waiting))
-        .await;
-    match is_supported {
+    let settings = Box::pin(slot.supports_websockets());
+    // Other connections don't show that the target is alive, because they don't wait for settings.
+    let waiting = Box::pin(wait.finish(Step::FirstAnswer, settings));
+    let is_supported = client.deadlines.until(limits.ends_at, waiting).await;
+    match is_supported.flatten() {
         Some(Some(true)) => {}
         Some(Some(false)) => {
             return Err(FailedAttempt::final_failure(

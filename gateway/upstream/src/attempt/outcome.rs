@@ -94,6 +94,16 @@ pub(crate) fn count_timeout(to: Destination<'_>, waited: Duration) {
     }
 }
 
+/// Counts an attempt that got no connection within `waited`.
+pub(crate) fn count_connect_timeout(to: Destination<'_>, waited: Duration) {
+    let rule = &to.upstream.spec.health.passive;
+    if health::is_connect_timeout_counted(&to.target.state, rule, waited) {
+        count_failure(to, FailureKind::Connect);
+    } else {
+        record_failure(to, None);
+    }
+}
+
 /// Counts a failed attempt. With a `reason`, it counts against the target, which may eject it.
 pub(crate) fn record_failure(to: Destination<'_>, reason: Option<&str>) {
     let Destination {

@@ -34,6 +34,8 @@ pub struct Caller<'a> {
     gets_interim_responses: bool,
     /// True if the response goes to the client, so that the client's logins at targets apply.
     is_client: bool,
+    /// True if an HTTP/1.1 connection may serve further requests after the response.
+    pub(crate) keeps_connection: bool,
     /// The route for which the attempts count in the traffic statistics.
     pub(crate) route: RouteLabel,
     /// Set if a policy must know whether the request reaches a target.
@@ -51,6 +53,7 @@ impl<'a> Caller<'a> {
             address,
             gets_interim_responses,
             is_client: true,
+            keeps_connection: true,
             route: RouteLabel::default(),
             delivery: None,
         }
@@ -63,8 +66,17 @@ impl<'a> Caller<'a> {
             address: connection.peer.ip(),
             gets_interim_responses: false,
             is_client: false,
+            keeps_connection: true,
             route: RouteLabel::default(),
             delivery: None,
+        }
+    }
+
+    /// A health check. It closes its connection, or each check would leave one more in the pool.
+    pub(crate) fn health_check(http_client: &'a Client) -> Self {
+        Self {
+            keeps_connection: false,
+            ..Self::gateway(&http_client.own_connection)
         }
     }
 

@@ -10,10 +10,7 @@ use gateway_core::{
         http2::Transport,
         reason::Reason,
     },
-    support::{
-        socket::{KEEPALIVE, Socket},
-        timer,
-    },
+    support::socket::{KEEPALIVE, Socket},
 };
 use panics::Operation;
 use rustix::io::Errno;
@@ -25,7 +22,10 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-use super::{Client, Destination};
+use super::{
+    Client, Destination,
+    failover::{ConnectWait, Failover, Step},
+};
 use crate::{
     connection::{
         breaker::ConnectionPermit,
@@ -38,7 +38,8 @@ use crate::{
         proxy_header,
         transport::{self, Protocols, Sni},
     },
-    endpoint::outcomes::ConnectFailure,
+    endpoint::{health, outcomes::ConnectFailure},
+    retry::FailureKind,
 };
 
 /// How long a target may take to read the end of an HTTP/2 connection.
@@ -53,7 +54,7 @@ pub(crate) enum ConnectError {
     /// The gateway itself lacks file descriptors, ports or memory.
     #[error("the gateway can't open another connection: {0}")]
     Exhausted(io::Error),
-    /// The connection or its handshakes took longer than `timeout.connect`.
+    /// The connection or its handshakes took too long, or another target was faster.
     #[error("it did not accept the connection in time")]
     Timeout,
     /// The target's certificate is not valid for it.
@@ -175,56 +176,94 @@ impl ConnectError {
     }
 }
 
-/// Opens a connection to this target within `timeout.connect`, for requests with this reservation.
-/// The connection holds `permit` until it is closed. Failures are logged and counted here.
+/// Opens a connection to this target, for requests with this reservation. The connection holds
+/// `permit` until it is closed. Failures are logged and counted here.
 pub(crate) async fn connect(
     to: Destination<'_>,
+    failover: &Failover,
     pool: &Pool,
     reservation: Option<Box<Reservation>>,
     permit: Option<Rc<ConnectionPermit>>,
     offer: Offer,
 ) -> Result<TargetConnection, Reason> {
-    // Boxed, because this future is large and connections are opened rarely.
-    let connecting = Box::pin(try_connect(to, pool, reservation, permit, offer));
-    let connection = with_connect_timeout(to, pool, connecting).await?;
+    let reserved = reservation.clone();
+    let wait = ConnectWait::begin(to, failover, |other| accepts(other, reserved.clone()));
+    // Boxed, because these futures are large and connections are opened rarely.
+    let opened = wait.finish(Step::FirstAnswer, Box::pin(open_tcp(to))).await;
+    let stream = or_report(to, pool, opened)?;
+
+    let handshakes = Box::pin(handshake(to, stream, pool, reservation, permit, offer));
+    let connected = wait.finish(Step::Handshake, handshakes).await;
+    let connection = or_report(to, pool, connected)?;
+    to.target.state.outcomes.record_connection();
     to.client.counts.connections.add(1);
     Ok(connection)
 }
 
-/// Opens a TCP connection to this target within `timeout.connect`, and sends nothing on it.
-/// Failures are logged and counted here.
-pub(crate) async fn connect_tcp(to: Destination<'_>, pool: &Pool) -> Result<TcpStream, Reason> {
-    let stream = with_connect_timeout(to, pool, Box::pin(open_tcp(to))).await?;
+/// True if the target completes a connection with this reservation, which is then closed. The
+/// caller must limit the time.
+pub(crate) async fn accepts(to: Destination<'_>, reservation: Option<Box<Reservation>>) -> bool {
+    let Ok(stream) = open_tcp(to).await else {
+        return false;
+    };
+    let pool = to.pool();
+    let handshakes = Box::pin(handshake(to, stream, &pool, reservation, None, Offer::All));
+    let has_accepted = handshakes.await.is_ok();
+    if has_accepted {
+        to.target.state.outcomes.record_connection();
+    }
+    has_accepted
+}
+
+/// Opens a TCP connection to this target, and sends nothing on it. Failures are logged and counted
+/// here.
+pub(crate) async fn connect_tcp(
+    to: Destination<'_>,
+    failover: &Failover,
+    pool: &Pool,
+) -> Result<TcpStream, Reason> {
+    let wait = ConnectWait::begin(to, failover, |other| {
+        open_tcp(other).map(|opened| opened.is_ok())
+    });
+    let opened = wait.finish(Step::FirstAnswer, Box::pin(open_tcp(to))).await;
+    let stream = or_report(to, pool, opened)?;
+    to.target.state.outcomes.record_connection();
     to.client.counts.connections.add(1);
     Ok(stream)
 }
 
 /// Like [`connect_tcp`], but also does the TLS handshake if the upstream uses TLS.
-pub(crate) async fn connect_raw(to: Destination<'_>) -> Result<Io, Reason> {
-    let connecting = async {
-        let stream = Socket::new(open_tcp(to).await?);
-        let Some(tls) = &to.upstream.transport.tls else {
-            return Ok(Io::Tcp(stream));
-        };
+pub(crate) async fn connect_raw(to: Destination<'_>, failover: &Failover) -> Result<Io, Reason> {
+    let wait = ConnectWait::begin(to, failover, |other| {
+        Box::pin(open_raw(other)).map(|opened| opened.is_ok())
+    });
+    let opened = wait.finish(Step::FirstAnswer, Box::pin(open_raw(to))).await;
+    or_report(to, &to.pool(), opened)
+}
 
-        let name = match &tls.sni {
-            Sni::Name(name) => Some(name.clone()),
-            // There is no request whose host could be used.
-            Sni::Target | Sni::Host => transport::server_name(&to.target.authority),
-        };
-        // This connection does not carry HTTP, so it offers no protocol.
-        let mut config = (*tls.config).clone();
-        config.alpn_protocols.clear();
-
-        let connector = TlsConnector::from(Arc::new(config));
-        let name = name.ok_or(ConnectError::NoServerName)?;
-        let stream = connector
-            .connect(name, stream)
-            .await
-            .map_err(ConnectError::from_handshake)?;
-        Ok(Io::Layered(Box::new(stream)))
+/// Opens a connection that does not carry HTTP, without a time limit.
+async fn open_raw(to: Destination<'_>) -> Result<Io, ConnectError> {
+    let stream = Socket::new(open_tcp(to).await?);
+    let Some(tls) = &to.upstream.transport.tls else {
+        return Ok(Io::Tcp(stream));
     };
-    with_connect_timeout(to, &to.pool(), Box::pin(connecting)).await
+
+    let name = match &tls.sni {
+        Sni::Name(name) => Some(name.clone()),
+        // There is no request whose host could be used.
+        Sni::Target | Sni::Host => transport::server_name(&to.target.authority),
+    };
+    // This connection does not carry HTTP, so it offers no protocol.
+    let mut config = (*tls.config).clone();
+    config.alpn_protocols.clear();
+
+    let connector = TlsConnector::from(Arc::new(config));
+    let name = name.ok_or(ConnectError::NoServerName)?;
+    let stream = connector
+        .connect(name, stream)
+        .await
+        .map_err(ConnectError::from_handshake)?;
+    Ok(Io::Layered(Box::new(stream)))
 }
 
 /// True if the target's host neither accepts nor refuses a connection within `timeout.connect`.
@@ -243,31 +282,31 @@ pub(crate) async fn is_unreachable(to: Destination<'_>) -> bool {
     }
 }
 
-/// Waits for a connection for at most `timeout.connect`, and reports a failure.
-async fn with_connect_timeout<T>(
+/// Returns the result of a step of a connection, or reports its failure. `None` is a timeout.
+fn or_report<T>(
     to: Destination<'_>,
     pool: &Pool,
-    mut connecting: impl Future<Output = Result<T, ConnectError>> + Unpin,
+    result: Option<Result<T, ConnectError>>,
 ) -> Result<T, Reason> {
-    let deadlines = &to.client.deadlines;
-    let ends_at = timer::after(to.upstream.spec.timeout.connect);
-    // If the target stays silent, it may have moved. So its name is resolved again while the wait
-    // continues.
-    let mut connected = deadlines
-        .until(Some(to.upstream.silent_at(ends_at)), &mut connecting)
-        .await;
-    if connected.is_none() {
-        to.upstream.suspect_address(to.target);
-        connected = deadlines.until(Some(ends_at), &mut connecting).await;
-    }
-
-    let error = match connected {
-        Some(Ok(connection)) => return Ok(connection),
+    let error = match result {
+        Some(Ok(value)) => return Ok(value),
         Some(Err(error)) => error,
         None => ConnectError::Timeout,
     };
     report(to, pool, &error);
     Err(error.reason())
+}
+
+/// Shows operators that a target is silent while a request still waits for it. Most clients leave
+/// before that wait ends. The target may only be busy, so it is not ejected.
+pub(super) fn report_silence(to: Destination<'_>) {
+    let state = &to.target.state;
+    let failure = Arc::new(ConnectError::Timeout.to_failure());
+    state.outcomes.connect_failure.store(Some(failure));
+    if to.upstream.failures.has_failure(FailureKind::Connect) {
+        let rule = &to.upstream.spec.health.passive;
+        health::record_failure(state, rule, FailureKind::Connect.description(), || false);
+    }
 }
 
 /// Counts and logs an error. If an operator must act, it is logged as a warning, but not more often
@@ -297,9 +336,10 @@ pub(crate) fn report(to: Destination<'_>, pool: &Pool, error: &ConnectError) {
     }
 }
 
-/// Opens a connection and does its handshakes, without a time limit.
-async fn try_connect(
+/// Does the handshakes of a new connection, without a time limit.
+async fn handshake(
     to: Destination<'_>,
+    mut stream: TcpStream,
     pool: &Pool,
     reservation: Option<Box<Reservation>>,
     permit: Option<Rc<ConnectionPermit>>,
@@ -308,7 +348,6 @@ async fn try_connect(
     let Destination {
         upstream, target, ..
     } = to;
-    let mut stream = open_tcp(to).await?;
     let addresses = reservation
         .as_ref()
         .and_then(|reservation| reservation.client);

@@ -10,6 +10,7 @@ use gateway_core::{
 use super::{
     Destination,
     connect::{Offer, connect},
+    failover::Failover,
 };
 use crate::connection::{
     breaker::{ConnectionPermit, Connections, WaitingGuard},
@@ -56,6 +57,7 @@ impl Obtained {
 /// `fresh`, it never uses an idle connection.
 pub(crate) async fn http1(
     to: Destination<'_>,
+    failover: &Failover,
     pool: &Pool,
     reservation: Option<Box<Reservation>>,
     fresh: bool,
@@ -75,7 +77,7 @@ pub(crate) async fn http1(
             }
         }
     };
-    let connection = connect(to, pool, reservation, permit, Offer::Http1).await?;
+    let connection = connect(to, failover, pool, reservation, permit, Offer::Http1).await?;
     Ok(Obtained::opened(connection))
 }
 
@@ -84,6 +86,7 @@ pub(crate) async fn http1(
 /// HTTP/1.1 connection. If the upstream limits connections, waits for a permit until `ends_at`.
 pub(crate) async fn http2(
     to: Destination<'_>,
+    failover: &Failover,
     pool: &Pool,
     reservation: Option<Box<Reservation>>,
     sharing: Sharing,
@@ -93,6 +96,7 @@ pub(crate) async fn http2(
     let connections = &pool.http2;
     let reserved = reservation.as_deref();
     let streams_max = to.upstream.transport.http2.streams_max as usize;
+    let gives_up_at = timer::after(to.upstream.spec.timeout.connect_max());
     loop {
         if let Some(slot) = connections.take_free(reserved, sharing) {
             return Ok(Obtained::stream(slot, fresh));
@@ -107,7 +111,7 @@ pub(crate) async fn http2(
         // HTTP/1.1 connections can't be shared, so there is no use in waiting for another
         // request's.
         if connections.speaks_http1.get() {
-            let connection = open(to, pool, reservation, sharing, ends_at).await?;
+            let connection = open(to, failover, pool, reservation, sharing, ends_at).await?;
             return Ok(Obtained::opened(connection));
         }
 
@@ -116,14 +120,18 @@ pub(crate) async fn http2(
             Sharing::Grpc => connections.find_pending(reserved, Some(sharing), streams_max),
             Sharing::AtLimit | Sharing::Never => None,
         };
-        match pending {
-            Some(opening) => opening.wait().await?,
-            None => break,
+        let Some(opening) = pending else {
+            break;
+        };
+        match opening.wait().await {
+            // The request that opened the connection may only have left for another target.
+            Err(Reason::ConnectTimeout) if failover.stays() && timer::now() < gives_up_at => {}
+            waited => waited?,
         }
     }
 
     let guard = connections.begin_opening(reserved, sharing);
-    let opened = open(to, pool, reservation.clone(), sharing, ends_at).await;
+    let opened = open(to, failover, pool, reservation.clone(), sharing, ends_at).await;
     // If only this request has timed out, don't fail the other waiting requests.
     let is_late = ends_at.is_some_and(|ends_at| timer::now() >= ends_at);
     let shared_failure = match &opened {
@@ -160,13 +168,14 @@ fn may_spread(to: Destination<'_>, open_count: usize) -> bool {
 /// Opens a connection. An HTTP/2 connection can also be used by other requests.
 async fn open(
     to: Destination<'_>,
+    failover: &Failover,
     pool: &Pool,
     reservation: Option<Box<Reservation>>,
     sharing: Sharing,
     ends_at: Option<CoarseInstant>,
 ) -> Result<TargetConnection, Reason> {
     let permit = permit(to, pool, ends_at).await?;
-    let connection = connect(to, pool, reservation, permit, Offer::All).await?;
+    let connection = connect(to, failover, pool, reservation, permit, Offer::All).await?;
     pool.http2.add(&connection, sharing);
     Ok(connection)
 }
@@ -245,7 +254,7 @@ async fn acquire(
         }
     };
 
-    let connect_ends_at = timer::after(spec.timeout.connect);
+    let connect_ends_at = timer::after(spec.timeout.connect_max());
     let until = ends_at.map_or(connect_ends_at, |ends_at| ends_at.min(connect_ends_at));
     let acquired = to.client.deadlines.until(Some(until), pin!(waiting)).await;
     acquired.flatten().ok_or(Reason::Overflow)

@@ -201,13 +201,6 @@ impl Pool {
         Some(idle.remove(index).connection)
     }
 
-    /// Closes all idle connections except authenticated ones.
-    pub(crate) fn clear(&self) {
-        self.idle
-            .borrow_mut()
-            .retain(|entry| entry.connection.has_login());
-    }
-
     /// Closes the idle connections that are broken, too old or useless.
     fn sweep(&self, now_ms: u64) {
         self.idle_limit.expire(now_ms);
@@ -426,7 +419,6 @@ mod tests {
         let (recent, _target) = connection(Some(login.clone()));
         pool.put(recent);
         pools.sweep(timer::now());
-        pool.clear();
 
         let kept = pool.take(Some(&login)).unwrap();
         pool.put(kept);

@@ -47,13 +47,27 @@ pub(crate) fn may_eject(endpoints: &[Endpoint], rule: &Passive) -> bool {
 /// another request in the second half of the wait. Otherwise a few long polls that time out
 /// together would eject a healthy target.
 pub(crate) fn is_timeout_counted(target: &TargetState, rule: &Passive, waited: Duration) -> bool {
-    // These rules are meant to eject a target that still serves some requests.
-    if rule.rate.percent > 0 || !rule.slow.is_zero() {
+    if counts_every_timeout(rule) {
         return true;
     }
     let succeeded_ms = target.outcomes.request_succeeded_ms.load(Relaxed);
     let silence = Duration::from_millis(timer::now().as_millis().saturating_sub(succeeded_ms));
     succeeded_ms == 0 || silence >= waited / 2
+}
+
+/// True if it counts against the target that a connection was not ready after `waited`. It does not
+/// if the target is only busy: it has completed another connection or a request meanwhile.
+pub(crate) fn is_connect_timeout_counted(
+    target: &TargetState,
+    rule: &Passive,
+    waited: Duration,
+) -> bool {
+    counts_every_timeout(rule) || !target.outcomes.was_alive_within(waited)
+}
+
+/// True for rules that are meant to eject a target that still serves some requests.
+fn counts_every_timeout(rule: &Passive) -> bool {
+    rule.rate.percent > 0 || !rule.slow.is_zero()
 }
 
 /// Records a successful request.
@@ -230,6 +244,17 @@ mod tests {
 
         rule.rate.percent = 50;
         assert!(is_timeout_counted(&target, &rule, waited));
+    }
+
+    #[test]
+    fn a_connect_timeout_does_not_count_while_the_target_accepts_other_connections() {
+        let rule = Passive::default();
+        let target = TargetState::new();
+        let waited = Duration::from_secs(1);
+        assert!(is_connect_timeout_counted(&target, &rule, waited));
+
+        target.outcomes.record_connection();
+        assert!(!is_connect_timeout_counted(&target, &rule, waited));
     }
 
     #[test]

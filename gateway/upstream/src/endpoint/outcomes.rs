@@ -1,6 +1,9 @@
 //! When a target last worked and failed, so that `gwctl doctor` can find the cause of an outage.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::{
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
 
 use arc_swap::ArcSwapOption;
 use gateway_core::{message::reason::Reason, support::timer};
@@ -15,6 +18,8 @@ pub(crate) struct Outcomes {
     pub(crate) request_succeeded_ms: AtomicU64,
     pub(crate) request_failed_ms: AtomicU64,
     pub(crate) check_passed_ms: AtomicU64,
+    /// When the target last completed a connection, with its TLS handshake.
+    pub(crate) connected_ms: AtomicU64,
     /// The first failure of a request or health check since the target last worked.
     pub(crate) failing_since_ms: AtomicU64,
     /// Why the last failed connection has failed.
@@ -39,6 +44,23 @@ impl Outcomes {
             self.request_succeeded_ms.store(now_ms, Relaxed);
             self.failing_since_ms.store(0, Relaxed);
         }
+    }
+
+    /// Records a new connection.
+    pub(crate) fn record_connection(&self) {
+        let now_ms = timer::now().as_millis();
+        // Read before writing, to avoid invalidating the cache line on other cores.
+        if self.connected_ms.load(Relaxed) < now_ms {
+            self.connected_ms.store(now_ms, Relaxed);
+        }
+    }
+
+    /// True if the target has completed a connection or a request within this time, or just before.
+    pub(crate) fn was_alive_within(&self, time: Duration) -> bool {
+        let succeeded_ms = self.request_succeeded_ms.load(Relaxed);
+        let alive_ms = succeeded_ms.max(self.connected_ms.load(Relaxed));
+        let silence_ms = timer::now().as_millis().saturating_sub(alive_ms);
+        alive_ms != 0 && silence_ms <= timer::millis(time).saturating_add(PRECISION_MS)
     }
 
     /// Records a failed request.

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use gateway_core::{client::upload::RequestBody, support::timer};
+use gateway_core::{client::upload::RequestBody, message::reason::Reason, support::timer};
 use http::{Request, StatusCode};
 use http_body::Body;
 
@@ -104,6 +104,7 @@ impl<'a> Forwarding<'a> {
             self.destination(target),
             caller,
             self.timeouts,
+            &self.failover,
             request,
             next.fresh,
         )
@@ -144,7 +145,14 @@ impl<'a> Forwarding<'a> {
                 if failed.kind.is_target_fault() && !was_stale_connection {
                     load.record_failure();
                     let to = self.destination(target);
+                    let is_timeout = matches!(
+                        failed.error.reason,
+                        Reason::ConnectTimeout | Reason::RequestTimeout
+                    );
                     match failed.kind {
+                        FailureKind::Connect if is_timeout => {
+                            outcome::count_connect_timeout(to, counted.sent_at.elapsed());
+                        }
                         FailureKind::Timeout => {
                             outcome::count_timeout(to, counted.measure_latency())
                         }

@@ -16,9 +16,9 @@ use model::Name;
 use tokio::net::TcpStream;
 
 use crate::{
-    attempt::outcome::count_failure,
+    attempt::outcome::{count_connect_timeout, count_failure},
     balance::{Choice, Load},
-    client::{Client, Destination, connect, obtain},
+    client::{Client, Destination, connect, failover::Failover, obtain},
     compiled::{CompiledUpstream, affinity::Affinity},
     connection::{breaker::ConnectionPermit, proxy_header},
     endpoint::health,
@@ -72,10 +72,14 @@ pub async fn open(
         .as_ref()
         .map(|rules| rules.read(&HeaderMap::new(), None, address));
     let mut choice = Choice::with_affinity(&upstream, affinity.unwrap_or_default());
+    let failover = Failover::new(choice.affinity());
 
     let mut retries = 0;
     loop {
-        let target = choice.pick().ok_or(Reason::NoTarget)?.endpoint;
+        let has_retries_left = retries < upstream.spec.retry.attempts;
+        let can_move = has_retries_left && upstream.retry.allows_failure(FailureKind::Connect);
+        let found = failover.begin_attempt(can_move);
+        let target = choice.take_or_pick(found).ok_or(Reason::NoTarget)?.endpoint;
         stats.attempts.add(1);
         record.attempts += 1;
         record.target = Some(target.label.clone());
@@ -86,7 +90,7 @@ pub async fn open(
             upstream: &upstream,
             target,
         };
-        let connected = attempt(to).await;
+        let connected = attempt(to, &failover).await;
         record.took = Some(began.elapsed());
 
         let reason = match connected {
@@ -103,8 +107,12 @@ pub async fn open(
         };
 
         let kind = FailureKind::from_reason(reason);
-        count_failure(to, kind);
-        if retries >= upstream.spec.retry.attempts || !upstream.retry.allows_failure(kind) {
+        if reason == Reason::ConnectTimeout {
+            count_connect_timeout(to, began.elapsed());
+        } else {
+            count_failure(to, kind);
+        }
+        if !has_retries_left || !upstream.retry.allows_failure(kind) || failover.has_expired() {
             return Err(reason);
         }
         client.counts.retries.add(1);
@@ -128,26 +136,28 @@ pub async fn open_for_gateway(
     upstream: &CompiledUpstream,
 ) -> Result<Io, Reason> {
     let mut choice = Choice::with_affinity(upstream, Affinity::default());
+    let failover = Failover::default();
     loop {
-        let target = choice.pick().ok_or(Reason::NoTarget)?.endpoint;
+        let found = failover.begin_attempt(true);
+        let target = choice.take_or_pick(found).ok_or(Reason::NoTarget)?.endpoint;
         let to = Destination {
             client,
             upstream,
             target,
         };
-        match connect::connect_raw(to).await {
-            Err(_) if choice.has_untried() => {}
+        match connect::connect_raw(to, &failover).await {
+            Err(_) if choice.has_untried() && !failover.has_expired() => {}
             connected => return connected,
         }
     }
 }
 
 /// Connects to one target. The caller adds the PROXY header.
-async fn attempt(to: Destination<'_>) -> Result<TargetStream, Reason> {
+async fn attempt(to: Destination<'_>, failover: &Failover) -> Result<TargetStream, Reason> {
     let pool = to.pool();
     let mut load = Load::begin(&to.upstream.spec.balance, to.target);
     let permit = obtain::permit(to, &pool, None).await?;
-    match connect::connect_tcp(to, &pool).await {
+    match connect::connect_tcp(to, failover, &pool).await {
         Ok(stream) => {
             load.record_response();
             Ok(TargetStream {

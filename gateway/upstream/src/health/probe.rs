@@ -1,9 +1,9 @@
 //! One health check of one target: the request, and the evaluation of the response.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, sync::atomic::Ordering::Relaxed};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use gateway_core::client::upload::RequestBody;
+use gateway_core::{client::upload::RequestBody, support::timer};
 use http::{HeaderMap, HeaderValue, Request, Response, header};
 use http_body_util::{BodyExt, Limited};
 use model::upstream::{Active, GrpcCheck, HttpCheck, Protocol};
@@ -14,6 +14,7 @@ use crate::{
         Destination,
         caller::Caller,
         connect::{Offer, connect},
+        failover::Failover,
     },
     connection::raw_body::RawBody,
     retry::FailureKind,
@@ -46,9 +47,13 @@ pub(super) type CheckFailure = Cow<'static, str>;
 
 /// Checks the target. Returns `None` if the result is inconclusive.
 pub(super) async fn run(to: Destination<'_>, active: &Active) -> Option<Result<(), CheckFailure>> {
+    let began_ms = timer::now().as_millis();
+    let succeeded_ms = &to.target.state.outcomes.request_succeeded_ms;
     let failure = match tokio::time::timeout(active.time_limit(), check(to, active)).await {
         Ok(Ok(())) => return Some(Ok(())),
         Ok(Err(failure)) => failure?,
+        // The check waits behind requests that the target serves, so the target is only busy.
+        Err(_) if succeeded_ms.load(Relaxed) > began_ms => return Some(Ok(())),
         Err(_) => {
             let timeout = model::duration::format(active.time_limit());
             format!("there was no response within {timeout}").into()
@@ -60,17 +65,19 @@ pub(super) async fn run(to: Destination<'_>, active: &Active) -> Option<Result<(
 
 /// Runs the configured kind of check. The error is `None` if the target is not responsible for it.
 async fn check(to: Destination<'_>, active: &Active) -> Result<(), Option<CheckFailure>> {
+    // This deadline only ends the wait at `limits.connections`, and then skips the check.
+    let timeouts = Timeouts::default().with_client_deadline(Some(active.time_limit() / 2));
     if let Some(check) = &active.http {
         let mut request = http_request(check);
         add_headers(request.headers_mut(), to, &check.host);
-        check_response(to, request, async |response| {
+        check_response(to, timeouts, request, async |response| {
             check_status(check, response.status().as_u16())
         })
         .await
     } else if let Some(check) = &active.grpc {
         let mut request = grpc_request(check);
         add_headers(request.headers_mut(), to, "");
-        check_response(to, request, check_grpc_response).await
+        check_response(to, timeouts, request, check_grpc_response).await
     } else {
         check_connection(to).await
     }
@@ -86,9 +93,10 @@ pub(super) async fn responds(to: Destination<'_>, host: &str) -> bool {
         upstream_headers.add_to(request.headers_mut(), &to.target.authority);
     }
 
-    let caller = Caller::gateway(&to.client.own_connection);
+    let caller = Caller::health_check(to.client);
+    let failover = Failover::default();
     let fresh = true;
-    match attempt(to, &caller, Timeouts::default(), request, fresh).await {
+    match attempt(to, &caller, Timeouts::default(), &failover, request, fresh).await {
         Ok(answer) => !matches!(answer.response.status().as_u16(), 502..=504),
         // A gRPC server may reset a request that is no call.
         Err(failed) if failed.kind == FailureKind::Reset => {
@@ -105,26 +113,26 @@ fn target_failure(kind: FailureKind) -> Option<CheckFailure> {
 
 async fn check_response(
     to: Destination<'_>,
+    timeouts: Timeouts,
     request: Box<Request<RequestBody>>,
     evaluate: impl AsyncFnOnce(Response<RawBody>) -> Result<(), CheckFailure>,
 ) -> Result<(), Option<CheckFailure>> {
-    let caller = Caller::gateway(&to.client.own_connection);
+    let caller = Caller::health_check(to.client);
+    let failover = Failover::default();
     // Each check uses a new connection, because it must also find out whether the target accepts
     // one.
     let fresh = true;
-    let attempted = attempt(to, &caller, Timeouts::default(), request, fresh).await;
+    let attempted = attempt(to, &caller, timeouts, &failover, request, fresh).await;
     let answer = attempted.map_err(|failed| target_failure(failed.kind))?;
-    let evaluated = evaluate(answer.response).await;
-    // Close the idle connections, or each check would leave one more in the pool.
-    to.pool().clear();
-    evaluated.map_err(Some)
+    evaluate(answer.response).await.map_err(Some)
 }
 
 async fn check_connection(to: Destination<'_>) -> Result<(), Option<CheckFailure>> {
     let pool = to.pool();
     let transport = &to.upstream.transport;
     let reservation = transport.reservation(&HeaderMap::new(), &to.client.own_connection, None);
-    connect(to, &pool, reservation, None, Offer::All)
+    let failover = Failover::default();
+    connect(to, &failover, &pool, reservation, None, Offer::All)
         .await
         .map(drop)
         .map_err(|reason| target_failure(FailureKind::from_reason(reason)))
