@@ -6,7 +6,7 @@ mod spec;
 
 use std::{sync::Arc, time::Duration};
 
-use expression::Value;
+use expression::{Template, Value};
 use http::{HeaderName, HeaderValue, Response, StatusCode, Uri, header};
 use http_body::Body;
 use http_body_util::{BodyExt, Limited};
@@ -54,6 +54,8 @@ struct Service {
     uri: Uri,
     /// The request headers to send to the service. `None` sends all.
     send: Option<Vec<HeaderName>>,
+    /// The headers to set in the request to the service.
+    headers: Vec<(HeaderName, Template)>,
     /// The service's response headers to copy to the forwarded request.
     take: Arc<[HeaderName]>,
     /// The service's response headers to copy to the client's response.
@@ -106,6 +108,7 @@ impl Policy for ForwardAuthPolicy {
     fn declare(&self) -> Declaration {
         let Service {
             send,
+            headers: service_headers,
             take,
             client_headers,
             ..
@@ -119,6 +122,11 @@ impl Policy for ForwardAuthPolicy {
         declaration.identity_headers.extend(take.iter().cloned());
         Declaration {
             reads,
+            variables: service_headers
+                .iter()
+                .flat_map(|(_, template)| template.names())
+                .cloned()
+                .collect(),
             credentials: credentials
                 .into_iter()
                 .map(CredentialSource::Header)
@@ -141,19 +149,21 @@ impl Policy for ForwardAuthPolicy {
         let readings = auth_request::readings(exchange)?;
 
         // Ambiguous requests skip the cache, whose key covers only the literal method and path.
+        let decisions = policy.decisions.as_ref().filter(|_| readings.len() == 1);
         let mut digest = None;
-        if let Some(decisions) = &policy.decisions
-            && readings.len() == 1
-        {
-            digest = decisions.digest(exchange);
-            if let Some(approval) = digest.and_then(|digest| decisions.get(&digest)) {
-                return policy.accept(exchange, &approval);
-            }
-        }
-
         let mut calls = Vec::new();
         for (method, path) in readings {
-            let mut request = policy.service.auth_request(exchange, &method, path)?;
+            let values = policy.service.header_values(exchange, &method, &path)?;
+            if let Some(decisions) = decisions {
+                digest = decisions.digest(exchange, &values);
+                if let Some(approval) = digest.and_then(|digest| decisions.get(&digest)) {
+                    return policy.accept(exchange, &approval);
+                }
+            }
+
+            let mut request = policy
+                .service
+                .auth_request(exchange, &method, &path, values)?;
             let timeout = policy.service.timeout;
             if timeout > spec::timeout_default() {
                 // The upstream must not cancel a timeout that the user has raised.

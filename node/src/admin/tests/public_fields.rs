@@ -19,8 +19,8 @@ const PUBLIC: &str = "action address addresses[] after after[] aliases[] allow[]
                       listeners[].hostname port registered[] namespaces[] owns[] targets[]";
 
 /// The ends of the paths of fields of which viewers see nothing. All others need an `x-text`.
-const CREDENTIALS: &str =
-    "add.* exact headers.* parameters.* query.* refusal.body regex respond.body set.* sink.path";
+const CREDENTIALS: &str = "add.* exact headers.* parameters.* query.* refusal.body regex \
+                           respond.body service_headers.* set.* sink.path";
 
 /// Returns the path of each field that takes a text, and an object with a marker in this field.
 fn examples(schema: &Value, components: &Value) -> Vec<(String, Value)> {

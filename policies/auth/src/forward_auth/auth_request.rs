@@ -1,10 +1,12 @@
 //! Builds the subrequest to the auth service.
 
 use bytes::Bytes;
+use expression::COST_ON_WORKER;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Version, header};
 use model::Code;
 use policy::{
     Exchange, Reason, Refusal,
+    facts::{MessageFacts, RequestView},
     message::{
         X_REQUEST_ID,
         forwarded::{self, X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PROTO},
@@ -93,12 +95,13 @@ fn insert_text(headers: &mut HeaderMap, name: HeaderName, text: impl TryInto<Hea
 
 impl Service {
     /// Builds the request to the service for a [reading](readings). It has the client's headers,
-    /// and the method, host and path in `X-Forwarded-*`.
+    /// the method, host and path in `X-Forwarded-*`, and `service_headers` with these `values`.
     pub(super) fn auth_request(
         &self,
         exchange: &Exchange<'_>,
         method: &Method,
-        path: String,
+        path: &str,
+        values: Vec<HeaderValue>,
     ) -> Result<Request<Bytes>, Refusal> {
         let mut request = Request::new(Bytes::new());
         *request.uri_mut() = self.uri.clone();
@@ -111,7 +114,7 @@ impl Service {
 
         let uri = match exchange.query_with_credentials() {
             Some(query) => format!("{path}?{query}"),
-            None => path,
+            None => path.to_owned(),
         };
         let scheme = exchange.arrival.scheme(exchange.headers).as_str();
         insert_text(headers, X_FORWARDED_METHOD, method.as_str());
@@ -133,7 +136,47 @@ impl Service {
                 headers.remove(X_FORWARDED_FOR);
             }
         }
+
+        for ((name, _), value) in self.headers.iter().zip(values) {
+            remove_spellings(headers, std::slice::from_ref(name));
+            if !value.is_empty() {
+                headers.insert(name.clone(), value);
+            }
+        }
         Ok(request)
+    }
+
+    /// Returns the values of `service_headers` for a [reading](readings), in their order.
+    ///
+    /// # Errors
+    /// If an expression fails. Without the header, the service might accept more requests.
+    pub(super) fn header_values(
+        &self,
+        exchange: &Exchange<'_>,
+        method: &Method,
+        path: &str,
+    ) -> Result<Vec<HeaderValue>, Refusal> {
+        let mut values = Vec::new();
+        if self.headers.is_empty() {
+            return Ok(values);
+        }
+
+        let query = exchange.query_with_credentials();
+        let facts = MessageFacts::head(RequestView {
+            method,
+            path,
+            query: query.as_deref(),
+            ..exchange.view()
+        });
+        for (_, template) in &self.headers {
+            let text = template.render(&facts, COST_ON_WORKER).ok();
+            let Some(value) = text.and_then(|text| HeaderValue::try_from(text).ok()) else {
+                let text = "The request lacks something that the gateway needs to check it.";
+                return Err(Refusal::new(Code::Invalid, Reason::Invalid, text));
+            };
+            values.push(value);
+        }
+        Ok(values)
     }
 
     /// Returns the headers of a client's request that the service gets.

@@ -59,8 +59,13 @@ impl Decisions {
     }
 
     /// Returns the cache key of a request, or `None` if it has none of the key's headers: the
-    /// service must then have decided on something else.
-    pub(super) fn digest(&self, exchange: &Exchange<'_>) -> Option<RequestDigest> {
+    /// service must then have decided on something else. The service may also decide by
+    /// `service_values`, the values of `service_headers`.
+    pub(super) fn digest(
+        &self,
+        exchange: &Exchange<'_>,
+        service_values: &[HeaderValue],
+    ) -> Option<RequestDigest> {
         let mut context = Context::new(&SHA256);
         let mut has_header = false;
         // The length prefix keeps the values unambiguous.
@@ -73,6 +78,9 @@ impl Decisions {
         let scheme = exchange.arrival.scheme(exchange.headers);
         add(scheme.as_str().as_bytes());
         add(exchange.host.as_bytes());
+        for value in service_values {
+            add(value.as_bytes());
+        }
 
         let headers = exchange.headers_with_credentials();
         for part in &self.by {

@@ -1,8 +1,9 @@
 //! The config of `forward-auth` policies.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
-use http::{HeaderName, Uri};
+use expression::{Scope, Template};
+use http::{HeaderName, HeaderValue, Uri, header};
 use model::Name;
 use policy::{Review, Violations, message::changes};
 use schemars::JsonSchema;
@@ -31,6 +32,11 @@ pub(crate) struct Spec {
     /// `take`, and always `Authorization` and `Cookie`.
     #[schemars(length(max = HEADERS_MAX), extend("x-text" = "plain"))]
     send: Option<Vec<String>>,
+    /// Headers to set in the request to the service, also `Host`. The values may have expressions
+    /// about `request` in braces. An empty value removes the header.
+    #[serde(default)]
+    #[schemars(extend("maxProperties" = 64, "x-text" = "template", "x-level" = 3))]
+    service_headers: BTreeMap<String, String>,
     /// Headers to copy from the service's response to the forwarded request. Expressions see them
     /// as `claims`, such as `claims['x-auth-request-user']`. The same headers of the client are
     /// removed, also with other separators, such as `x_user`.
@@ -138,6 +144,7 @@ impl Spec {
             .send
             .as_ref()
             .map(|send| header_names("send", send, violations));
+        let headers = compile_service_headers(&self.service_headers, violations);
         let take = header_names("take", &self.take, violations);
         let client_headers = header_names("client_headers", &self.client_headers, violations);
         let cache = self
@@ -148,6 +155,7 @@ impl Spec {
             upstream: self.upstream,
             uri: uri?,
             send,
+            headers,
             take: take.into(),
             client_headers,
             timeout: self.timeout,
@@ -165,6 +173,33 @@ fn header_names(path: &str, names: &[String], violations: &mut Violations) -> Ve
         }
     }
     headers
+}
+
+/// Compiles `service_headers`. Invalid headers are reported.
+fn compile_service_headers(
+    headers: &BTreeMap<String, String>,
+    violations: &mut Violations,
+) -> Vec<(HeaderName, Template)> {
+    let scope = Scope::new().request();
+    let mut compiled = Vec::new();
+    for (name, text) in headers {
+        let path = format!("service_headers.{name}");
+        let template = violations.compile_template(&path, text, &scope);
+        if let Some(literal) = template.as_ref().and_then(Template::as_literal)
+            && HeaderValue::from_str(literal).is_err()
+        {
+            let message = format!("{literal:?} is not a valid header value");
+            violations.add(path.clone(), message);
+        }
+
+        let name = if name.eq_ignore_ascii_case("host") {
+            Some(header::HOST)
+        } else {
+            changes::header_name(name, path, violations)
+        };
+        compiled.extend(name.zip(template));
+    }
+    compiled
 }
 
 impl CacheSpec {

@@ -134,7 +134,7 @@ fn an_acceptance_counts_for_equal_requests_only() {
                     .unwrap();
             }
             exchange.query = query.map(Into::into);
-            digest = policy.decisions.as_ref().unwrap().digest(exchange);
+            digest = policy.decisions.as_ref().unwrap().digest(exchange, &[]);
         };
         run_in(&plan, &any, prepare, |_| ()).unwrap();
         digest
@@ -166,6 +166,10 @@ fn violations_name_their_fields() {
         (
             r#""path": "x", "take": ["x-a", "a b", "host"]"#,
             &["path", "take[1]", "take[2]"][..],
+        ),
+        (
+            r#""service_headers": {"host": "a", "te": "b", "x-a": "{claims.a}"}"#,
+            &["service_headers.te", "service_headers.x-a"],
         ),
         (r#""timeout": "2m""#, &["timeout"]),
         (r#""hide": true"#, &["hide"]),
