@@ -9,9 +9,7 @@ use model::HostPattern;
 use serde_json::{Value, json};
 
 use super::{
-    Nginx, Scope, names, reply, rewrite,
-    syntax::{Directive, named},
-    variable::is_passive,
+    Nginx, Scope, directives, names, reply, rewrite, syntax::Directive, variable::is_passive,
 };
 use crate::{
     Effect, host,
@@ -20,6 +18,9 @@ use crate::{
     rule::{Condition, Rule},
     text::literal,
 };
+
+/// The methods that an unanchored regex may name.
+const USUAL_METHODS: &str = "GET HEAD POST PUT PATCH DELETE OPTIONS TRACE TRACK CONNECT PURGE";
 
 /// The effect of an `if` on the rule that contains it.
 pub(super) enum Branch {
@@ -82,14 +83,28 @@ impl<'n> Nginx<'n> {
         scope: &Scope<'n>,
     ) -> BranchRules {
         let mut branches = BranchRules::default();
-        for block in named(scope.local_block(), "if") {
+        // nginx never reaches an `if` after a `return`.
+        let before_return = scope
+            .local_block()
+            .iter()
+            .take_while(|directive| directive.name != "return");
+        let mut may_be_skipped = false;
+        for block in before_return {
+            may_be_skipped |= can_end_script(block);
+            if block.name != "if" {
+                continue;
+            }
+
             block.mark_read();
             let body = &block.block;
             let is_passive_block = body
                 .iter()
                 .all(|directive| is_passive(directive) || self.is_passive_set(directive));
             let only_logs = body.iter().all(|directive| directive.name.contains("log"));
-            if !is_passive_block {
+            if may_be_skipped && block.all("return").any(reply::is_success) {
+                // Requests that skip the `if` must pass the access checks.
+                close_for_if(block, &condition_text(block), rule);
+            } else if !is_passive_block {
                 self.translate_if(block, rule, path, &scope.within(body), &mut branches);
             } else if !only_logs {
                 let text = "this `if` is left out, with its changes to responses. For CORS, use \
@@ -164,6 +179,14 @@ impl<'n> Nginx<'n> {
             }
             _ => close_for_if(block, &text, rule),
         }
+    }
+}
+
+/// True if nginx may skip the `if` blocks after this directive, and still serve the request.
+fn can_end_script(directive: &Directive) -> bool {
+    match directive.name.as_str() {
+        "rewrite" => rewrite::parse_redirect(directive).is_none(),
+        name => name == "break",
     }
 }
 
@@ -315,7 +338,11 @@ pub(super) fn parse(text: &str, path: &Path) -> Option<Branch> {
                 .map(str::to_owned);
             condition.methods = methods.collect();
             let is_word = |method: &String| method.bytes().all(|byte| byte.is_ascii_uppercase());
-            if !condition.methods.iter().all(is_word) {
+            // Without anchors, a word can be a part of other methods: `^P` matches `POST`.
+            let is_anchored = !is_regex || (value.starts_with('^') && value.ends_with('$'));
+            let is_whole =
+                |method: &String| is_anchored || directives::is_listed(USUAL_METHODS, method);
+            if !condition.methods.iter().all(is_word) || !condition.methods.iter().all(is_whole) {
                 return None;
             }
         }
@@ -355,9 +382,8 @@ impl Comparison<'_> {
             }
         };
 
-        // Give up unless the value is a valid regex.
-        Regex::new(value, Extent::Part).ok()?;
         if self.is_regex {
+            Regex::new(value, Extent::Part).ok()?;
             let regex = literal(&format!("{flags}{value}"));
             Some(format!("!{actual}.matches({regex})"))
         } else {

@@ -120,6 +120,11 @@ pub(super) fn parse_reply(reply: &Directive) -> Option<(u16, String)> {
     }
 }
 
+/// True if a `return` has a status of 2xx.
+pub(super) fn is_success(reply: &Directive) -> bool {
+    parse_reply(reply).is_some_and(|(status, _)| status < 300)
+}
+
 /// True if a `return` or `rewrite` only redirects to the same URL with HTTPS.
 pub(super) fn is_to_https(reply: &Directive) -> bool {
     let Some((_, url)) = parse_reply(reply) else {

@@ -9,6 +9,7 @@ mod faithful;
 mod gateway_rules;
 mod listeners;
 mod nginx_order;
+mod nginx_protections;
 mod nginx_sites;
 mod raw_paths;
 mod traefik_setups;

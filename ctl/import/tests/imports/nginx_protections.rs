@@ -1,0 +1,76 @@
+//! An import of nginx translates a protection, or closes the route.
+//!
+//! `cargo xtask bench import_protections` compares generated configs with the real nginx.
+
+use gateway_proxy::Plan;
+use import::{Effect, Imported, Options};
+use serde_json::{Value, json};
+
+use crate::{config, route};
+
+const APP: &str = "proxy_pass http://app;";
+
+fn nginx(text: &str) -> Imported {
+    import::nginx("n", text, &|_: &str| Vec::new(), &Options::default()).unwrap()
+}
+
+/// Imports a server for `a.example`.
+fn site(text: &str) -> Imported {
+    nginx(&format!("server {{ server_name a.example; {text} }}"))
+}
+
+/// Returns the route for a path.
+fn get(imported: &Imported, path: &str) -> Value {
+    let plan = Plan::new(policies_standard::standard())
+        .install(&config(&imported.document, &[]))
+        .unwrap();
+    let name = route(&plan, "GET", &format!("http://a.example{path}")).unwrap();
+    imported.value["routes"][name.as_str()].clone()
+}
+
+/// Returns the first policy of this type on the route for a path, or null.
+fn policy(imported: &Imported, path: &str, kind: &str) -> Value {
+    let route = get(imported, path);
+    let names = route["policies"].as_array().into_iter().flatten();
+    names
+        .map(|name| imported.value["policies"][name.as_str().unwrap()].clone())
+        .find(|policy| policy["type"] == kind)
+        .unwrap_or_default()
+}
+
+/// Asserts that the route for a path is closed, and that the report has this reason.
+#[track_caller]
+fn assert_closed(imported: &Imported, path: &str, reason: &str) {
+    let document = &imported.document;
+    assert_eq!(get(imported, path)["respond"]["status"], 501, "{document}");
+    let is_reported = imported
+        .findings
+        .iter()
+        .any(|finding| finding.effect == Effect::Closed && finding.text.contains(reason));
+    assert!(is_reported, "{reason}\n{document}");
+}
+
+#[test]
+fn a_text_in_a_comparison_need_not_be_a_regex() {
+    let imported = site(&format!(
+        r#"location / {{ if ($http_x_t != "a(b") {{ return 403; }} {APP} }}"#
+    ));
+    assert_eq!(
+        policy(&imported, "/", "authorize")["deny"],
+        json!([{"when": "request.headers[?'x-t'].orValue('') != 'a(b'"}])
+    );
+}
+
+#[test]
+fn an_if_that_would_admit_more_requests_closes_the_route() {
+    for script in [
+        "if ($request_method ~ ^P) { return 405; }",
+        "rewrite ^/(.*)$ /v1/$1 break; if ($http_a = b) { return 200; }",
+    ] {
+        let imported = site(&format!("location / {{ {script} {APP} }}"));
+        assert_closed(&imported, "/", "`if (");
+    }
+
+    let unreachable = site("location / { return 403; if ($http_a = b) { return 200; } }");
+    assert_eq!(unreachable.value["routes"].as_object().unwrap().len(), 1);
+}
