@@ -29,6 +29,10 @@ const UNMARKED: &str = "listen server_name underscores_in_headers ignore_invalid
 const FORWARDING: &str = "proxy_* grpc_* allow deny auth_* limit_req limit_conn try_files \
     stub_status mirror more_set_input_headers more_clear_input_headers";
 
+/// Directives that nginx never runs for a request that it answers by `return`.
+pub(super) const AFTER_RETURN: &str = "proxy_* auth_* access_by_lua* content_by_lua* js_content \
+    echo* perl more_set_input_headers more_clear_input_headers";
+
 /// Pairs of a directive and the parameters that its translation leaves out.
 pub(super) const IGNORED_PARAMETERS: [(&str, &str); 4] = [
     ("proxy_next_upstream", "invalid_header denied"),
@@ -94,8 +98,18 @@ const UNSUPPORTED: &[Unsupported] = &[
     },
     Unsupported {
         effect: Closed,
-        names: "ssl_crl",
+        names: "ssl_crl ssl_ocsp",
         advice: "Upload the list with `gwctl certificate set NAME --client-crl FILE`",
+    },
+    Unsupported {
+        effect: Closed,
+        names: "ssl_verify_client ssl_certificate_by_lua* ssl_client_hello_by_lua*",
+        advice: "Use the policy `client-certificate`",
+    },
+    Unsupported {
+        effect: Closed,
+        names: "ssl_reject_handshake",
+        advice: "Remove the route if no client may reach it",
     },
     Unsupported {
         effect: Closed,
@@ -104,7 +118,7 @@ const UNSUPPORTED: &[Unsupported] = &[
     },
     Unsupported {
         effect: Closed,
-        names: "auth_jwt",
+        names: "auth_jwt auth_jwt_enabled auth_jwt_require",
         advice: "Use the policy `jwt`",
     },
     Unsupported {
@@ -147,11 +161,6 @@ const UNSUPPORTED: &[Unsupported] = &[
         effect: Breaking,
         names: "grpc_ssl_verify grpc_ssl_name proxy_ssl_crl grpc_ssl_crl",
         advice: "See `tls` of the upstream",
-    },
-    Unsupported {
-        effect: Breaking,
-        names: "ssl_verify_client",
-        advice: "Use the policy `client-certificate`",
     },
     Unsupported {
         effect: Breaking,

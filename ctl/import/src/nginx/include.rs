@@ -1,6 +1,9 @@
 //! Files that a config includes, and the output of `nginx -T`, which contains all of them.
 
-use super::syntax::{self, Directive};
+use super::{
+    directives::is_listed,
+    syntax::{self, Directive},
+};
 use crate::{Error, output::Output};
 
 /// A file that an nginx config refers to.
@@ -23,8 +26,12 @@ const DEPTH_MAX: usize = 10;
 /// The maximum total number of directives in all files.
 const DIRECTIVES_MAX: usize = 500_000;
 
-/// A placeholder directive for a missing file that probably contains no access checks.
+/// A placeholder directive for a glob that matches no file. The files may be on another machine.
 pub(super) const MISSING: &str = "missing include";
+
+/// Files that come with nginx or certbot, and have no settings that are relevant to Phalanx.
+const STOCK_FILES: &str = "mime.types fastcgi_params scgi_params uwsgi_params fastcgi.conf \
+    fastcgi-php.conf snakeoil.conf options-ssl-nginx.conf";
 
 /// Debian's default `proxy_params`, in case the file is missing.
 const PROXY_PARAMS: &str = "proxy_set_header Host $http_host;";
@@ -53,13 +60,22 @@ fn find_in_dump(dump: &[(&str, String)], directory: &str, pattern: &str) -> Vec<
     } else {
         format!("{directory}/{pattern}")
     };
-    dump.iter()
+    let mut files: Vec<IncludedFile> = dump
+        .iter()
         .filter(|(name, _)| matches(&absolute, name))
         .map(|(name, text)| IncludedFile {
             name: (*name).to_owned(),
             text: text.clone(),
         })
-        .collect()
+        .collect();
+    // A dump has all files, so nothing is missing if a glob matches none.
+    if files.is_empty() && pattern.contains('*') {
+        files.push(IncludedFile {
+            name: absolute,
+            text: String::new(),
+        });
+    }
+    files
 }
 
 /// Splits the output of `nginx -T` into the name and text of each file. Returns nothing for other
@@ -109,11 +125,8 @@ fn expand(
         let included = files(pattern);
         if included.is_empty() && pattern.ends_with("proxy_params") {
             expanded.extend(syntax::parse("proxy_params", PROXY_PARAMS)?);
-        } else if included.is_empty() && !is_harmless(pattern) {
-            // A glob may match nothing, and TLS snippets rarely restrict access. Any other missing
-            // file stays an `include`, which closes the routes of its block.
-            let is_probably_safe = pattern.contains('*') || file_name(pattern).contains("ssl");
-            if is_probably_safe {
+        } else if included.is_empty() && !is_listed(STOCK_FILES, file_name(pattern)) {
+            if pattern.contains('*') {
                 MISSING.clone_into(&mut directive.name);
             }
             expanded.push(directive);
@@ -131,21 +144,15 @@ fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-/// True for files that usually contain only settings that are irrelevant to Phalanx.
-fn is_harmless(path: &str) -> bool {
-    let name = file_name(path);
-    name == "mime.types" || name.ends_with("_params") || name.starts_with("fastcgi")
-}
-
 /// Describes a [`MISSING`] directive.
-pub(super) fn describe_missing(include: &Directive) -> String {
+fn describe_missing(include: &Directive) -> String {
     format!(
         "no file fits `{}`. If there are some, import the output of `nginx -T`",
         include.first()
     )
 }
 
-/// Reports the missing files that don't cause a route to be closed.
+/// Reports the globs that match no file.
 pub(super) fn report_missing(directives: &[Directive], output: &mut Output) {
     for directive in directives {
         if directive.name == MISSING {

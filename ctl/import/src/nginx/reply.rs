@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Nginx, Scope, rewrite, syntax::Directive, value};
+use super::{Nginx, Scope, directives, rewrite, syntax::Directive, value};
 use crate::{
     Effect,
     address::{Address, split_port},
@@ -164,6 +164,9 @@ impl Nginx<'_> {
             status = 403;
         }
 
+        if is_success(reply) {
+            self.close_for_unsupported(rule, scope, directives::AFTER_RETURN);
+        }
         self.report_for_reply(status, rule, scope);
         let uses_decoded_path =
             (reply.name == "rewrite" && content.contains('$')) || content.contains("$uri");

@@ -23,8 +23,14 @@ fn is_neutral(directive: &Directive) -> bool {
         "include" => false,
         // `on` becomes a policy of the whole server.
         "ssl_verify_client" => matches!(directive.first(), "on" | "off"),
-        _ => matches!(directive.first(), "off" | "default"),
+        "proxy_redirect" => matches!(directive.first(), "off" | "default"),
+        _ => directive.first() == "off",
     }
+}
+
+/// True if the directive needs a translation, and no inner block overrides it.
+fn is_in_effect(directive: &Directive, scope: &Scope<'_>) -> bool {
+    !is_neutral(directive) && scope.all(&directive.name).contains(&directive)
 }
 
 /// True if the directive makes a subrequest or an internal redirect to this path prefix.
@@ -81,31 +87,65 @@ impl Nginx<'_> {
         self.report(effect, directive, &format!("{text}{advice}"), rule);
     }
 
+    /// Closes the rule for each directive without a translation that may restrict access or change
+    /// the request. `exempt` lists the directives that the caller handles, or that have no effect.
+    pub(super) fn close_for_unsupported(&self, rule: &mut Rule, scope: &Scope<'_>, exempt: &str) {
+        for directive in scope.blocks().flatten() {
+            if directives::is_listed(exempt, &directive.name) {
+                continue;
+            }
+            let Some(text) = self.describe_blocker(directive, scope) else {
+                continue;
+            };
+
+            // A route can have several locations, which inherit the same directives.
+            let is_known = rule
+                .problems
+                .iter()
+                .any(|problem| problem.position == directive.position && problem.text == text);
+            if !is_known {
+                rule.close(&directive.position, text);
+            }
+        }
+    }
+
+    /// Returns the reason why a directive closes the routes in its scope, if it does.
+    fn describe_blocker(&self, directive: &Directive, scope: &Scope<'_>) -> Option<String> {
+        let name = directive.name.as_str();
+        match directives::look_up(name) {
+            // In `http`, a glob stands for further sites, and often matches nothing.
+            _ if name == include::MISSING && self.http.contains(directive) => None,
+            _ if name == include::MISSING || name == "include" => Some(format!(
+                "the file `{}` is missing. Import the output of `nginx -T`",
+                directive.first()
+            )),
+            Handling::Unsupported(Effect::Closed, advice) if is_in_effect(directive, scope) => {
+                Some(format!("`{name}` has no equivalent. {advice}"))
+            }
+            Handling::Unknown if !is_neutral(directive) => Some(format!(
+                "`{name}` is not known, and might decide who may send requests. If it does not, \
+                 remove it and import again"
+            )),
+            _ => None,
+        }
+    }
+
     /// Reports each directive that is neither translated nor harmless. Closes the rule if the
     /// directive may restrict access or change the request.
     pub(super) fn report_unsupported(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
+        self.close_for_unsupported(rule, scope, "");
         for directive in scope.blocks().flatten() {
             let name = directive.name.as_str();
             let handling = directives::look_up(name);
             if handling != Handling::Accepted {
                 directive.mark_read();
             }
-            match handling {
-                Handling::Accepted => {}
-                Handling::Unsupported(effect, advice) => {
-                    // `scope.all` omits a directive that an inner block overrides.
-                    if is_neutral(directive) || !scope.all(name).contains(&directive) {
-                        continue;
-                    }
-                    if effect == Effect::Closed {
-                        let text = format!("`{name}` has no equivalent. {advice}");
-                        rule.close(&directive.position, text);
-                    } else {
-                        let text = format!("`{name}` is left out. {advice}");
-                        self.report(effect, directive, &text, rule);
-                    }
-                }
-                Handling::Unknown => self.report_unknown(directive, rule),
+            if let Handling::Unsupported(effect, advice) = handling
+                && effect != Effect::Closed
+                && is_in_effect(directive, scope)
+            {
+                let text = format!("`{name}` is left out. {advice}");
+                self.report(effect, directive, &text, rule);
             }
         }
 
@@ -113,31 +153,6 @@ impl Nginx<'_> {
             self.report_error_page(page, rule);
         }
         self.report_ignored_parameters(rule, scope);
-    }
-
-    /// Handles a directive that is in none of the lists, such as the `include` of a missing file.
-    fn report_unknown(&mut self, directive: &Directive, rule: &mut Rule) {
-        match directive.name.as_str() {
-            include::MISSING => {
-                let text = include::describe_missing(directive);
-                self.report(Effect::Changed, directive, &text, rule);
-            }
-            _ if is_neutral(directive) => {}
-            // Missing includes in `http` are reported only once, and rarely contain access checks.
-            "include" if self.http.contains(directive) => {}
-            "include" => {
-                let file = directive.first();
-                let text = format!("the file `{file}` is missing. Import the output of `nginx -T`");
-                rule.close(&directive.position, text);
-            }
-            name => {
-                let text = format!(
-                    "`{name}` is not known, and might decide who may send requests. If it does \
-                     not, remove it and import again"
-                );
-                rule.close(&directive.position, text);
-            }
-        }
     }
 
     fn report_ignored_parameters(&mut self, rule: &Rule, scope: &Scope<'_>) {

@@ -74,3 +74,37 @@ fn an_if_that_would_admit_more_requests_closes_the_route() {
     let unreachable = site("location / { return 403; if ($http_a = b) { return 200; } }");
     assert_eq!(unreachable.value["routes"].as_object().unwrap().len(), 1);
 }
+
+#[test]
+fn a_protection_without_a_translation_closes_the_route() {
+    for (line, reason) in [
+        ("auth_jwt_enabled on;", "`auth_jwt_enabled`"),
+        ("auth_ldap default;", "`auth_ldap`"),
+        ("ssl_verify_client optional;", "`ssl_verify_client`"),
+        ("ssl_ocsp on;", "`ssl_ocsp`"),
+        ("ssl_reject_handshake on;", "`ssl_reject_handshake`"),
+        ("include ssl-clients.conf;", "`ssl-clients.conf`"),
+        ("include auth_params;", "`auth_params`"),
+    ] {
+        let location = format!("location / {{ {APP} }}");
+        assert_closed(&site(&format!("{line} {location}")), "/", reason);
+        let in_http = nginx(&format!("{line} server {{ {location} }}"));
+        assert_closed(&in_http, "/", reason);
+    }
+
+    let reply = |line: &str| site(&format!("{line} location / {{ return 200 secret; }}"));
+    assert_closed(&reply("modsecurity on;"), "/", "`modsecurity`");
+    // nginx checks access only after `return`.
+    assert_eq!(reply("auth_jwt api;").closed, 0);
+}
+
+#[test]
+fn a_glob_without_files_closes_a_server_unless_a_dump_proves_it_empty() {
+    let server = format!("server {{ include auth/*.conf; location / {{ {APP} }} }}");
+    assert_closed(&nginx(&server), "/", "`auth/*.conf`");
+    let dump = format!("# configuration file /etc/nginx/nginx.conf:\n{server}");
+    assert_eq!(nginx(&dump).closed, 0);
+
+    let sites = format!("include conf.d/*.conf; server {{ location / {{ {APP} }} }}");
+    assert_eq!(nginx(&sites).closed, 0);
+}
