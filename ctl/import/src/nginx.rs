@@ -13,6 +13,7 @@ mod proxy;
 mod reply;
 mod rewrite;
 mod scope;
+mod search;
 mod server;
 mod syntax;
 mod unsupported;

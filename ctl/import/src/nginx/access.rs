@@ -20,7 +20,6 @@ impl<'n> Nginx<'n> {
     /// Translates rules for addresses and credentials.
     pub(super) fn translate_access(&mut self, rule: &mut Rule, scope: &Scope<'n>) {
         self.translate_allow_deny(rule, scope);
-        self.translate_limit_except(rule, scope);
 
         let realm = scope.enabled("auth_basic");
         if scope.text("satisfy") == "any"
@@ -58,16 +57,18 @@ impl<'n> Nginx<'n> {
     }
 
     /// Translates `limit_except`, which usually denies all other methods.
-    fn translate_limit_except(&self, rule: &mut Rule, scope: &Scope<'_>) {
+    pub(super) fn translate_limit_except(&self, rule: &mut Rule, scope: &Scope<'_>) {
         for limit in named(scope.local_block(), "limit_except") {
             limit.mark_read();
             let denies_all =
                 |directive: &Directive| directive.name == "deny" && directive.first() == "all";
             if !matches!(&limit.block[..], [only] if denies_all(only)) {
-                rule.close(
-                    &limit.position,
-                    "`limit_except` with other checks: use another route for these methods",
-                );
+                let text = "`limit_except` with other checks: use another route for these methods";
+                if limit.block.iter().any(is_address_rule) {
+                    rule.close_without_fallback(&limit.position, text);
+                } else {
+                    rule.close(&limit.position, text);
+                }
                 continue;
             }
 

@@ -1,15 +1,19 @@
 //! Locations, in the order in which nginx tries them.
 //!
-//! nginx first looks for an exact location, and then remembers the longest matching prefix. Unless
-//! that prefix has `^~`, the first matching regex beats it. This module flattens that search,
-//! including nested locations, into one list of rules in which the first match wins.
+//! This module flattens the [search](super::search) of nginx, including nested locations, into one
+//! list of rules in which the first match wins. It closes a rule for which no order is right.
 
 use std::cmp::Reverse;
 
 use serde_json::json;
 
-use super::{Nginx, Scope, directives, syntax::Directive};
+use super::{
+    Nginx, Scope, directives,
+    search::{self, Kind, Step, parse_location},
+    syntax::Directive,
+};
 use crate::{
+    Effect,
     path::Path,
     pattern,
     rule::{Condition, Rule, Treatment},
@@ -37,25 +41,22 @@ enum Class {
 }
 
 /// A rule of a location.
-struct RankedRule {
+struct RankedRule<'n> {
     rank: Rank,
     rule: Rule,
     /// The prefix of the location or of its parent. Empty if there is none.
     prefix: String,
-    /// The prefix of the parent location. Empty if there is none.
-    parent: String,
+    /// The location with its parents. Empty for a redirect that nginx sends by itself.
+    chain: Vec<Step<'n>>,
+    /// See [`LocationPaths::missed`].
+    missed: Option<String>,
 }
 
-/// How a location compares the path.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    Exact,
-    Prefix,
-    /// A `^~` prefix, which takes precedence over regexes.
-    Final,
-    Regex {
-        ignores_case: bool,
-    },
+/// The paths of a location.
+struct LocationPaths {
+    matched: Path,
+    /// An expression for all requests of the location, if `matched` may lack some of them.
+    missed: Option<String>,
 }
 
 /// True if the rule matches all paths and has no other conditions.
@@ -67,28 +68,6 @@ pub(super) fn matches_all_paths(rule: &Rule) -> bool {
         path.trim_end_matches('/').is_empty()
             && condition.equals_except_path(&Condition::new(Path::ANY))
     })
-}
-
-/// Parses the modifier and pattern of a location. Returns `None` for a named location.
-fn parse_location(location: &Directive) -> Option<(Kind, String)> {
-    let text = location.arguments.join(" ");
-    let modifiers = [
-        ("~*", Kind::Regex { ignores_case: true }),
-        (
-            "~",
-            Kind::Regex {
-                ignores_case: false,
-            },
-        ),
-        ("=", Kind::Exact),
-        ("^~", Kind::Final),
-    ];
-    for (modifier, kind) in modifiers {
-        if let Some(pattern) = text.strip_prefix(modifier) {
-            return Some((kind, pattern.trim_start().to_owned()));
-        }
-    }
-    text.starts_with('/').then_some((Kind::Prefix, text))
 }
 
 impl<'n> Nginx<'n> {
@@ -122,60 +101,79 @@ impl<'n> Nginx<'n> {
             ..base.clone()
         };
         let mut ranked = Vec::new();
-        self.collect_locations(server, "", &base, scope, &mut ranked);
-        close_ambiguous_prefixes(&mut ranked);
+        self.collect_locations(server, &[], &base, scope, &mut ranked);
+        promote_shadowed_prefixes(&mut ranked);
         ranked.sort_by_key(|location| location.rank);
+        close_misplaced(&mut ranked);
+        refuse_missed_requests(&mut ranked);
         rules.extend(ranked.into_iter().map(|location| location.rule));
         rules
     }
 
-    /// Adds the rules of all locations in a block, recursively. `parent` is the prefix of the
-    /// enclosing location, or empty at server level.
+    /// Adds the rules of all locations in a block, recursively. `parents` is the chain of the block,
+    /// which is empty for a server.
     fn collect_locations(
         &mut self,
         block: &'n Directive,
-        parent: &str,
+        parents: &[Step<'n>],
         base: &Rule,
         scope: &Scope<'n>,
-        ranked: &mut Vec<RankedRule>,
+        ranked: &mut Vec<RankedRule<'n>>,
     ) {
-        for location in block.all("location") {
-            let Some((kind, pattern_text)) = parse_location(location) else {
-                continue;
-            };
-            let Some(mut rule) = self.begin_rule(location, kind, &pattern_text, base) else {
+        let parent = parents
+            .iter()
+            .rfind(|step| matches!(step.kind, Kind::Prefix | Kind::Final))
+            .map_or("", |step| step.pattern.as_str());
+        for step in search::steps(block) {
+            let location = step.location;
+            let Some(mut rule) = self.begin_rule(location, step.kind, &step.pattern, base) else {
                 continue;
             };
 
-            let (class, prefix) = match kind {
+            let (class, prefix) = match step.kind {
                 Kind::Exact => (Class::Exact, parent),
-                Kind::Final => (Class::Final, pattern_text.as_str()),
+                Kind::Final => (Class::Final, step.pattern.as_str()),
                 Kind::Regex { .. } if parent.is_empty() => (Class::Regex, ""),
                 Kind::Regex { .. } => (Class::Final, parent),
-                Kind::Prefix => (Class::Prefix, pattern_text.as_str()),
+                Kind::Prefix => (Class::Prefix, step.pattern.as_str()),
             };
-            let path = translate_pattern(kind, &pattern_text, parent, &mut rule);
-            let location_scope = scope.within(&location.block);
-            let branches = self.translate_conditions(&mut rule, &path, &location_scope);
-            rule.conditions = vec![Condition::new(path.clone())];
-            let mut rules = branches.before;
-            let location_scope =
-                self.translate_body(location, &path, &mut rule, location_scope, &mut rules);
+            let LocationPaths { matched, missed } = self.translate_paths(&step, parent, &mut rule);
+            rule.conditions = vec![Condition::new(matched.clone())];
 
-            if let Path::Start(start) = &path {
+            let mut location_scope = scope.within(&location.block);
+            let mut rules = Vec::new();
+            let mut other_hosts = Vec::new();
+            // Nested locations inherit `internal`, and nginx checks it before all other directives.
+            if location_scope.one("internal").is_some() {
+                self.translate_internal(location, &mut rule, &location_scope);
+            } else {
+                // For the other methods, nginx runs no `if`, `rewrite` or `return` of the location.
+                self.translate_limit_except(&mut rule, &location_scope);
+                let branches = self.translate_conditions(&mut rule, &matched, &location_scope);
+                rules = branches.before;
+                other_hosts = branches.other_hosts;
+                location_scope =
+                    self.translate_body(location, &matched, &mut rule, location_scope, &mut rules);
+            }
+
+            let mut chain = parents.to_vec();
+            chain.push(step.clone());
+            // Nested locations take precedence over their parent.
+            if let Path::Start(start) = &matched {
                 if is_proxied(location) {
                     self.add_slash_redirect(block, start, &rule, ranked);
                 }
-                // Nested locations take precedence over their parent.
-                self.collect_locations(location, &pattern_text, base, &location_scope, ranked);
-            } else if let Some(nested) = find_wider_child(location, &path) {
+                self.collect_locations(location, &chain, base, &location_scope, ranked);
+            } else if let Some(nested) = find_wider_child(location, &matched) {
                 let text = "this location is within a regular expression. Move it to the server";
-                rule.close(&nested.position, text);
+                for open in rules.iter_mut().chain([&mut rule]) {
+                    open.close(&nested.position, text);
+                }
             } else {
-                self.collect_locations(location, parent, base, &location_scope, ranked);
+                self.collect_locations(location, &chain, base, &location_scope, ranked);
             }
 
-            for rule in rules.into_iter().chain([rule]).chain(branches.other_hosts) {
+            for rule in rules.into_iter().chain([rule]).chain(other_hosts) {
                 let rank = Rank {
                     class,
                     prefix_len: Reverse(prefix.len()),
@@ -185,9 +183,53 @@ impl<'n> Nginx<'n> {
                     rank,
                     rule,
                     prefix: prefix.to_owned(),
-                    parent: parent.to_owned(),
+                    chain: chain.clone(),
+                    missed: missed.clone(),
                 });
             }
+        }
+    }
+
+    /// Returns the paths of a location within the prefix `parent`. A route can't match both a
+    /// prefix and a regex, so a nested regex may get more or fewer requests than in nginx. These
+    /// requests are refused.
+    fn translate_paths(&mut self, step: &Step<'_>, parent: &str, rule: &mut Rule) -> LocationPaths {
+        let matched = translate_pattern(step.kind, &step.pattern, rule);
+        let is_confined = matches!(step.kind, Kind::Regex { .. }) && !matches!(parent, "" | "/");
+        if !is_confined || !matched.is_regex() || matched.start().starts_with(parent) {
+            return LocationPaths {
+                matched,
+                missed: None,
+            };
+        }
+
+        let is_below = format!("request.path.startsWith({})", text::literal(parent));
+        if let Some(paths) = prepend_prefix(&matched, parent, &is_below) {
+            if paths.missed.is_some() {
+                let text = "requests get 403 if this expression matches only together with the \
+                            prefix of the outer location. To avoid that, begin it with `^` and \
+                            that prefix";
+                self.report(Effect::Changed, step.location, text, rule);
+            }
+            return paths;
+        }
+
+        rule.refused.push(format!("!{is_below}"));
+        let text = "requests get 403 if they match this expression, but not the outer location. To \
+                    avoid that, begin it with `^` and the prefix of that location";
+        self.report(Effect::Changed, step.location, text, rule);
+        LocationPaths {
+            matched,
+            missed: None,
+        }
+    }
+
+    /// Translates a location that clients can't reach.
+    fn translate_internal(&mut self, location: &Directive, rule: &mut Rule, scope: &Scope<'_>) {
+        rule.is_synthetic = true;
+        rule.treatment.answer("respond", json!({"status": 404}));
+        if location.has_child("internal") {
+            self.report_internal(location, rule, scope);
         }
     }
 
@@ -246,9 +288,7 @@ impl<'n> Nginx<'n> {
 
         self.translate_content(location, rule, &scope);
         extra_rules.extend(self.translate_rewrites(rule, &blank_rule, path, &scope));
-        if scope.find_local("internal").is_none() {
-            self.report_unread(&location.block, rule);
-        }
+        self.report_unread(&location.block, rule);
         scope
     }
 
@@ -258,7 +298,7 @@ impl<'n> Nginx<'n> {
         block: &Directive,
         start: &str,
         rule: &Rule,
-        ranked: &mut Vec<RankedRule>,
+        ranked: &mut Vec<RankedRule<'n>>,
     ) {
         let path = start.trim_end_matches('/');
         let has_same_path = |location: &Directive| {
@@ -295,62 +335,71 @@ impl<'n> Nginx<'n> {
             rank,
             rule: redirect,
             prefix: String::new(),
-            parent: String::new(),
+            chain: Vec::new(),
+            missed: None,
         });
     }
 }
 
-/// The prefix of a [`Class::Final`] location.
-struct FinalPrefix {
-    prefix: String,
-    /// True if the prefix equals the parent's prefix, as for a nested regex.
-    is_nested: bool,
-}
-
-impl FinalPrefix {
-    /// True if this location would wrongly take the requests of a longer `prefix`, which is nested
-    /// in the prefix `parent`.
-    fn shadows(&self, prefix: &str, parent: &str) -> bool {
-        let is_longer = prefix.len() > self.prefix.len() && prefix.starts_with(&self.prefix);
-        // A regex takes precedence over the prefixes in the same location.
-        let is_sibling_regex = self.is_nested && parent.starts_with(&self.prefix);
-        is_longer && !is_sibling_regex
+/// Moves each prefix before the [`Class::Final`] locations that would wrongly take its requests.
+fn promote_shadowed_prefixes(ranked: &mut [RankedRule<'_>]) {
+    for index in 0..ranked.len() {
+        let location = &ranked[index];
+        let shadows = |other: &RankedRule<'_>| {
+            other.rank.class == Class::Final
+                && location.prefix.starts_with(&other.prefix)
+                && search::beats(&location.chain, &other.chain)
+        };
+        if location.rank.class == Class::Prefix && ranked.iter().any(shadows) {
+            // Within one class, the longer prefix comes first.
+            ranked[index].rank.class = Class::Final;
+        }
     }
 }
 
-/// Closes ambiguous prefixes below a [`Class::Final`] location. Such a prefix beats that location,
-/// but loses to the server's regexes. No linear order can express both, so the prefix is closed if
-/// the server has regex locations.
-fn close_ambiguous_prefixes(ranked: &mut [RankedRule]) {
-    let has_regex = ranked
-        .iter()
-        .any(|location| location.rank.class == Class::Regex);
-    let finals: Vec<FinalPrefix> = ranked
-        .iter()
-        .filter(|location| location.rank.class == Class::Final)
-        .map(|location| FinalPrefix {
-            prefix: location.prefix.clone(),
-            is_nested: location.prefix == location.parent,
-        })
-        .collect();
-    let has_nested = finals.iter().any(|prefix| prefix.is_nested);
-
-    for location in ranked {
-        let is_shadowed = location.rank.class == Class::Prefix
-            && finals
-                .iter()
-                .any(|outer| outer.shadows(&location.prefix, &location.parent));
-        if !is_shadowed {
-            continue;
+/// Closes each rule that may take requests for which nginx prefers a later rule. For example, a
+/// prefix beats a shorter one with `^~`, but loses to regexes. No linear order can express both.
+fn close_misplaced(ranked: &mut [RankedRule<'_>]) {
+    for index in 0..ranked.len() {
+        let location = &ranked[index];
+        let is_preferred = |later: &&RankedRule<'_>| {
+            search::beats(&later.chain, &location.chain) && may_overlap(&later.rule, &location.rule)
+        };
+        let is_open_location = !location.chain.is_empty() && location.rule.problems.is_empty();
+        if is_open_location && let Some(winner) = ranked[index + 1..].iter().find(is_preferred) {
+            let text = format!(
+                "the location at {} wins against this one, but other locations prevent that \
+                 order. Move this location to the server, add `^~` to a prefix, and import again",
+                winner.rule.position
+            );
+            ranked[index].rule.close_itself(text);
         }
+    }
+}
 
-        // Within one class, the longer prefix comes first.
-        location.rank.class = Class::Final;
-        let may_lose_to_regex = has_regex || (has_nested && !location.parent.is_empty());
-        if may_lose_to_regex {
-            let text = "a shorter location has `^~` or regular expressions of its own, and other \
-                        expressions win against this one. Add `^~` here, and import again";
-            location.rule.close_itself(text);
+fn may_overlap(left: &Rule, right: &Rule) -> bool {
+    left.conditions.iter().any(|condition| {
+        let mut others = right.conditions.iter();
+        others.any(|other| condition.may_overlap(other))
+    })
+}
+
+/// Makes the locations that lose against a nested regex refuse the requests that its rule misses.
+fn refuse_missed_requests(ranked: &mut [RankedRule<'_>]) {
+    for index in 0..ranked.len() {
+        let Some(missed) = ranked[index].missed.clone() else {
+            continue;
+        };
+        let chain = ranked[index].chain.clone();
+        let parent = Condition::new(Path::Start(ranked[index].prefix.clone()));
+        for loser in ranked.iter_mut() {
+            let mut conditions = loser.rule.conditions.iter();
+            let may_get_them = conditions.any(|condition| condition.may_overlap(&parent))
+                && !loser.chain.is_empty()
+                && search::beats(&chain, &loser.chain);
+            if may_get_them && !loser.rule.refused.contains(&missed) {
+                loser.rule.refused.push(missed.clone());
+            }
         }
     }
 }
@@ -411,7 +460,7 @@ fn match_spellings(path: &str) -> String {
 }
 
 /// Translates the pattern of a location. Closes the rule if the pattern has no equivalent.
-fn translate_pattern(kind: Kind, text: &str, parent: &str, rule: &mut Rule) -> Path {
+fn translate_pattern(kind: Kind, text: &str, rule: &mut Rule) -> Path {
     let Kind::Regex { ignores_case } = kind else {
         if !rule.check_path(text) {
             let suffix = if kind == Kind::Exact { "" } else { ".*" };
@@ -433,19 +482,33 @@ fn translate_pattern(kind: Kind, text: &str, parent: &str, rule: &mut Rule) -> P
         full_match = pattern::without_look_around(text)
             .and_then(|wider| pattern::to_full_match(&wider, ignores_case));
     }
-    let Some(full_match) = full_match else {
-        return Path::ANY;
+    full_match.map_or(Path::ANY, Path::Regex)
+}
+
+/// Restricts a regex without `^` to the paths below `parent`: `\.php$` within `/app/` becomes
+/// `/app/.*\.php`. Returns `None` for other regexes. `is_below` is the expression for `parent`.
+fn prepend_prefix(path: &Path, parent: &str, is_below: &str) -> Option<LocationPaths> {
+    let full_match = path.to_regex();
+    let unanchored = full_match.trim_start_matches("(?i)").strip_prefix(".*")?;
+    let start = pattern::literal_start(unanchored).to_ascii_lowercase();
+    let (head, gap) = match parent.strip_suffix('/') {
+        // The expression may match the last slash of the prefix.
+        Some(head) if start.starts_with('/') => (head, "(?:/.*)?"),
+        _ => (parent, ".*"),
     };
 
-    // A nested regex without `^` only sees paths below its parent, so prepend the parent's prefix:
-    // `\.php$` within `/app/` becomes `/app/.*\.php`.
-    let is_unanchored = full_match.trim_start_matches("(?i)").starts_with(".*");
-    Path::Regex(match parent.strip_suffix('/') {
-        _ if !is_unanchored || parent.is_empty() => full_match,
-        // The expression may match the last slash of the prefix.
-        Some(parent) if text.starts_with('/') && !text.contains('|') => {
-            regex::escape(parent) + &full_match.replacen(".*", "(?:/.*)?", 1)
-        }
-        _ => regex::escape(parent) + &full_match,
+    // The new regex misses a match that begins within the prefix, such as that of `/app/admin`.
+    let prefix = parent.to_ascii_lowercase();
+    let can_begin_in_prefix = head.char_indices().any(|(offset, _)| {
+        let rest = &prefix[offset..];
+        rest.starts_with(&start) || start.starts_with(rest)
+    });
+    let missed = path
+        .to_expression()
+        .filter(|_| can_begin_in_prefix)
+        .map(|matches| format!("{is_below} && {matches}"));
+    Some(LocationPaths {
+        matched: Path::Regex(regex::escape(head) + &full_match.replacen(".*", gap, 1)),
+        missed,
     })
 }

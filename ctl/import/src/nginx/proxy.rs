@@ -1,7 +1,5 @@
 //! Translates the action of a location, such as `proxy_pass`.
 
-use serde_json::json;
-
 use super::{Nginx, Scope, reply, rewrite, syntax::Directive};
 use crate::{
     Effect,
@@ -92,12 +90,6 @@ impl<'n> Nginx<'n> {
         rule: &mut Rule,
         scope: &Scope<'n>,
     ) {
-        if scope.find_local("internal").is_some() {
-            // An `internal` location is not reachable by clients.
-            rule.is_synthetic = true;
-            rule.treatment.answer("respond", json!({"status": 404}));
-            return self.report_internal(location, rule, scope);
-        }
         if let Some(reply) = scope.find_local("return") {
             return self.translate_reply(reply, rule, scope);
         }
@@ -188,11 +180,9 @@ impl<'n> Nginx<'n> {
              {WEB_SERVER_ADVICE}"
         );
         self.report(Effect::Breaking, try_files.mark_read(), &text, rule);
-        self.translate_content(
-            named_location,
-            rule,
-            &scope.server().within(&named_location.block),
-        );
+        let named_scope = scope.server().within(&named_location.block);
+        self.translate_limit_except(rule, &named_scope);
+        self.translate_content(named_location, rule, &named_scope);
         self.report_unread(&named_location.mark_read().block, rule);
 
         // Both locations inherit the checks of the server.

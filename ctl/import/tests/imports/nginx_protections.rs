@@ -108,3 +108,59 @@ fn a_glob_without_files_closes_a_server_unless_a_dump_proves_it_empty() {
     let sites = format!("include conf.d/*.conf; server {{ location / {{ {APP} }} }}");
     assert_eq!(nginx(&sites).closed, 0);
 }
+
+#[test]
+fn internal_and_limit_except_come_before_other_directives() {
+    let internal = site(&format!(
+        "location /a/ {{ internal; rewrite ^ /b redirect; location /a/b/ {{ {APP} }} }}"
+    ));
+    for path in ["/a/x", "/a/b/x"] {
+        assert_eq!(get(&internal, path)["respond"]["status"], 404, "{path}");
+    }
+
+    let limited = site("location / { limit_except POST { deny all; } return 204; }");
+    assert_eq!(
+        policy(&limited, "/", "authorize")["deny"],
+        json!([{"when": "!(request.method in ['POST'])"}])
+    );
+}
+
+#[test]
+fn a_nested_location_takes_no_requests_of_a_stricter_one() {
+    // `^~` only stops the regexes of its own block.
+    let imported = site(&format!(
+        r"location /a/ {{ {APP} location ^~ /a/b/ {{ {APP} }} }} location ~ \.php$ {{ deny all; }}"
+    ));
+    assert_closed(&imported, "/a/b/x.php", "wins against this one");
+
+    // nginx never enters `/` for these paths.
+    let imported = site(&format!(
+        "location / {{ location /a/b/ {{ {APP} }} }} location /a/ {{ deny all; }}"
+    ));
+    assert_closed(&imported, "/a/b/x", "wins against this one");
+
+    let imported = site(&format!(
+        "location /a/ {{ location ~ ^/(a|b)/x {{ {APP} }} }} location /b/ {{ deny all; }}"
+    ));
+    assert_eq!(
+        policy(&imported, "/b/x", "authorize")["deny"],
+        json!([{"when": "!request.path.startsWith('/a/')"}])
+    );
+}
+
+#[test]
+fn a_nested_regex_also_protects_paths_that_it_matches_within_the_prefix() {
+    let nested = |regex: &str| {
+        site(&format!(
+            "location /api/ {{ {APP} location ~ {regex} {{ deny all; }} }}"
+        ))
+    };
+    assert_eq!(get(&nested("/(x|y)$"), "/api/x")["respond"]["status"], 403);
+
+    let refusal = policy(&nested("/api/admin"), "/api/admin", "authorize");
+    assert!(refusal["deny"].to_string().contains("/api/admin"));
+    assert_eq!(
+        policy(&nested(r"\.php$"), "/api/x", "authorize"),
+        Value::Null
+    );
+}

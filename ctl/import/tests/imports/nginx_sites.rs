@@ -251,10 +251,6 @@ fn findings_name_their_route_and_directive() {
         ("proxy_cache c;", "`Cache-Status`"),
         ("location /a { return 444; }", "444"),
         (
-            "location /a { limit_except GET { deny all; } return 204; }",
-            "`limit_except`",
-        ),
-        (
             "location /a { return 200; }",
             "400 instead of the response of `return`",
         ),
