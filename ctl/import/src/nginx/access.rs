@@ -200,11 +200,43 @@ impl<'n> Nginx<'n> {
         }
     }
 
-    /// Translates rate limits and body size limits.
-    pub(super) fn translate_limits(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
-        self.translate_body_limit(rule, scope);
+    /// Translates rate limits and body size limits. `first` is the scope of the location that a
+    /// request matches, and `last` that of the location that forwards it.
+    pub(super) fn translate_limits(
+        &mut self,
+        rule: &mut Rule,
+        first: &Scope<'n>,
+        last: &Scope<'n>,
+    ) {
+        // nginx checks `Content-Length` only in the first location.
+        last.all("client_max_body_size");
+        if let Some(pass_body) = last.one("proxy_pass_request_body")
+            && pass_body.first() == "off"
+        {
+            let text = "`proxy_pass_request_body off` dropped bodies. Here they get 413";
+            self.report(Effect::Changed, pass_body, text, rule);
+            // The policy does not accept a limit of 0.
+            let policy = json!({"type": "body-limit", "max": "1B"});
+            self.output
+                .attach(rule, "no-body", policy, &pass_body.position);
+        } else {
+            self.translate_body_limit(rule, first);
+        }
 
-        for limit in [scope.all("limit_req"), scope.all("limit_conn")].concat() {
+        // For each kind of limit, only the first location that has one counts.
+        for name in ["limit_req", "limit_conn"] {
+            let scope = if first.one(name).is_some() {
+                first
+            } else {
+                last
+            };
+            self.attach_limits(name, rule, scope);
+        }
+    }
+
+    /// Translates each `limit_req` or each `limit_conn`.
+    fn attach_limits(&mut self, name: &str, rule: &mut Rule, scope: &Scope<'_>) {
+        for limit in scope.all(name) {
             match self.translate_limit(limit, rule, scope) {
                 Some(policy) => {
                     let zone = limit.option("zone").unwrap_or(limit.first());

@@ -16,7 +16,7 @@ const READ: &str = "server location listen server_name upstream map set if retur
                     proxy_connect_timeout proxy_read_timeout grpc_connect_timeout \
                     grpc_read_timeout proxy_next_upstream proxy_next_upstream_tries \
                     proxy_ssl_name proxy_ssl_verify set_real_ip_from underscores_in_headers \
-                    ignore_invalid_headers";
+                    ignore_invalid_headers proxy_pass_request_body";
 
 /// Translating a directive marks it as read. These directives of [`READ`] are not reported even
 /// without that mark: they are read for the whole server, or only adjust another directive.
@@ -88,7 +88,7 @@ const UNSUPPORTED: &[Unsupported] = &[
     },
     Unsupported {
         effect: Closed,
-        names: "proxy_set_body proxy_pass_request_*",
+        names: "proxy_set_body proxy_pass_request_headers",
         advice: "Use the policy `transform`",
     },
     Unsupported {

@@ -94,19 +94,37 @@ impl<'n> Nginx<'n> {
             return self.translate_reply(reply, rule, scope);
         }
 
-        self.translate_access(rule, scope);
-        // `deny all` has already set the response.
-        if !rule.treatment.action.is_empty() {
+        if !self.translate_checks(rule, scope) {
             return;
         }
+        let Some(fallback) = self.follow_try_files(rule, scope) else {
+            self.translate_limits(rule, scope, scope);
+            self.translate_response_changes(rule, scope);
+            return self.translate_handler(location, rule, scope);
+        };
 
-        self.report_unsupported(rule, scope);
-        if self.translate_try_files(rule, scope) {
-            return;
+        // A request must pass the checks of both locations.
+        let fallback_scope = scope.server().within(&fallback.block);
+        self.translate_limit_except(rule, &fallback_scope);
+        if self.translate_checks(rule, &fallback_scope) {
+            self.translate_limits(rule, scope, &fallback_scope);
+            self.translate_response_changes(rule, &fallback_scope);
+            self.translate_handler(fallback, rule, &fallback_scope);
         }
-        self.translate_limits(rule, scope);
-        self.translate_response_changes(rule, scope);
-        self.translate_handler(location, rule, scope);
+        self.report_unread(&fallback.block, rule);
+
+        // Both locations inherit the checks of the server.
+        text::remove_repeats(&mut rule.treatment.policies);
+    }
+
+    /// Translates the access checks of a location. Returns false if `deny all` refuses all requests.
+    fn translate_checks(&mut self, rule: &mut Rule, scope: &Scope<'n>) -> bool {
+        self.translate_access(rule, scope);
+        if !rule.treatment.action.is_empty() {
+            return false;
+        }
+        self.report_unsupported(rule, scope);
+        true
     }
 
     /// Translates the directive that produces the response. Only proxying over HTTP and gRPC has an
@@ -119,6 +137,11 @@ impl<'n> Nginx<'n> {
             WEB_SERVER_ADVICE
         };
         if let Some(pass) = find_local("proxy_pass").or_else(|| find_local("grpc_pass")) {
+            // Without the file, nginx refuses the request, or gives it to another location.
+            if let Some(files) = find_local("try_files") {
+                let text = format!("nginx looks for files first. {advice}");
+                rule.close(&files.position, text);
+            }
             self.translate_cache(rule, scope);
             self.translate_pass(pass, rule, scope);
         } else if let Some(pass) = OTHER_PROTOCOLS.iter().find_map(|name| find_local(name)) {
@@ -144,25 +167,15 @@ impl<'n> Nginx<'n> {
         }
     }
 
-    /// Translates `try_files … @name` as that location, if it only forwards. Returns false if not,
-    /// or if the old gateway can serve the files.
-    fn translate_try_files(&mut self, rule: &mut Rule, scope: &Scope<'n>) -> bool {
-        // Look without marking it as read, so that it is reported if nothing translates it.
-        let Some(try_files) = scope
-            .local_block()
-            .iter()
-            .find(|directive| directive.name == "try_files")
-        else {
-            return false;
-        };
-        let fallback = try_files
+    /// Returns the location of `try_files … @name` if it only forwards, and reports that the files
+    /// are left out. Returns `None` if the old gateway can serve them.
+    fn follow_try_files(&mut self, rule: &Rule, scope: &Scope<'n>) -> Option<&'n Directive> {
+        let try_files = scope.find_local("try_files")?;
+        let name = try_files
             .arguments
             .last()
-            .filter(|name| name.starts_with('@'));
-        let Some(named_location) = fallback.and_then(|name| find_named_location(name, scope))
-        else {
-            return false;
-        };
+            .filter(|name| name.starts_with('@'))?;
+        let named_location = find_named_location(name, scope)?;
 
         let has_logic = ["try_files", "if", "rewrite", "return", "internal"]
             .into_iter()
@@ -172,22 +185,15 @@ impl<'n> Nginx<'n> {
             || scope.find_local("proxy_pass").is_some()
             || self.output.options.old_gateway.is_some()
         {
-            return false;
+            return None;
         }
 
         let text = format!(
             "`try_files` is left out, so the target gets the requests for files. \
              {WEB_SERVER_ADVICE}"
         );
-        self.report(Effect::Breaking, try_files.mark_read(), &text, rule);
-        let named_scope = scope.server().within(&named_location.block);
-        self.translate_limit_except(rule, &named_scope);
-        self.translate_content(named_location, rule, &named_scope);
-        self.report_unread(&named_location.mark_read().block, rule);
-
-        // Both locations inherit the checks of the server.
-        text::remove_repeats(&mut rule.treatment.policies);
-        true
+        self.report(Effect::Breaking, try_files, &text, rule);
+        Some(named_location.mark_read())
     }
 
     /// Translates `proxy_pass` and similar directives.

@@ -201,7 +201,7 @@ impl Nginx<'_> {
                 "add_header" | "more_set_headers" => {
                     self.report_lost_header(directive, argument, &text, rule)
                 }
-                "set" | "try_files" | "rewrite" | "set_real_ip_from" => {
+                "set" | "rewrite" | "set_real_ip_from" => {
                     self.report(Effect::Breaking, directive, &text, rule);
                 }
                 _ => self.report(Effect::Changed, directive, &text, rule),

@@ -164,3 +164,28 @@ fn a_nested_regex_also_protects_paths_that_it_matches_within_the_prefix() {
         Value::Null
     );
 }
+
+#[test]
+fn try_files_keeps_the_limits_of_the_first_location() {
+    let imported = site(&format!(
+        "location /upload {{ client_max_body_size 8G; try_files /dev/null @api; }}
+         location @api {{ client_max_body_size 100k; {APP} }}"
+    ));
+    assert_eq!(policy(&imported, "/upload", "body-limit")["max"], "8GiB");
+
+    let imported = nginx(&format!(
+        "limit_req_zone $binary_remote_addr zone=z:1m rate=1r/s;
+         server {{ location / {{ limit_req zone=z; try_files $uri @app; }} location @app {{ {APP} }} }}"
+    ));
+    assert_eq!(policy(&imported, "/", "rate-limit")["by"], "address");
+}
+
+#[test]
+fn try_files_before_proxy_pass_closes_the_route() {
+    for fallback in ["=403", "/login"] {
+        let imported = site(&format!(
+            "location / {{ try_files $uri {fallback}; {APP} }}"
+        ));
+        assert_closed(&imported, "/", "files first");
+    }
+}

@@ -379,11 +379,6 @@ fn a_limit_by_server_name_has_one_counter_for_each_server() {
 fn a_directive_that_no_code_reads_is_reported_unless_it_has_no_effect() {
     for (line, part, want) in [
         (
-            "location /a { try_files $uri /b; proxy_pass http://b; }",
-            "`try_files`",
-            Some(Effect::Breaking),
-        ),
-        (
             "location /a { set $args a; proxy_pass http://b; }",
             "`set $args`",
             Some(Effect::Breaking),
