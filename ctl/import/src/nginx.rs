@@ -1,6 +1,7 @@
 //! Translates configs of nginx.
 
 mod access;
+mod auth_request;
 mod cache;
 mod condition;
 mod directives;

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{
-    Nginx, Scope, reply,
+    Nginx, Scope, auth_request,
     syntax::{Directive, named},
     upstream::parse_duration_ms,
 };
@@ -22,9 +22,10 @@ impl<'n> Nginx<'n> {
         self.translate_allow_deny(rule, scope);
 
         let realm = scope.enabled("auth_basic");
-        if scope.text("satisfy") == "any"
-            && (realm.is_some() || scope.one("auth_request").is_some())
-        {
+        let request = scope.enabled("auth_request");
+        let has_address_rules = scope.blocks().flatten().any(is_address_rule);
+        let checks = [has_address_rules, realm.is_some(), request.is_some()];
+        if scope.text("satisfy") == "any" && checks.into_iter().filter(|is_on| *is_on).count() > 1 {
             let text = "`satisfy any` accepts an address or a login. Use two routes, or a policy \
                         `authorize` with both";
             let position = scope.position_or("satisfy", &rule.position);
@@ -35,7 +36,7 @@ impl<'n> Nginx<'n> {
             self.translate_auth_basic(realm, rule, scope);
         }
 
-        if let Some(request) = scope.enabled("auth_request") {
+        if let Some(request) = request {
             self.translate_auth_request(request, rule, scope);
         }
     }
@@ -136,46 +137,6 @@ impl<'n> Nginx<'n> {
             put(&mut policy, "deny", denied);
             self.output.attach(rule, "ip", policy, position);
         }
-    }
-
-    /// Translates `auth_request` to a policy that calls the same auth service.
-    fn translate_auth_request(&mut self, request: &Directive, rule: &mut Rule, scope: &Scope<'n>) {
-        let path = request.first();
-        let Some(location) = find_longest_prefix(path, scope) else {
-            let text = format!("the location `{path}` for `auth_request` is missing");
-            return rule.close(&request.position, text);
-        };
-        let Some(pass) = location.all("proxy_pass").last() else {
-            let text =
-                format!("the location `{path}` for `auth_request` has no target in `proxy_pass`");
-            return rule.close(&request.position, text);
-        };
-
-        let auth_scope = scope.within(&location.block);
-        let url = auth_scope.expand_constants(pass.first());
-        let before_variables = url.split('$').next().unwrap_or_default();
-        let Some(address) = reply::parse_address(before_variables) else {
-            return rule.close(
-                &pass.position,
-                format!("the address `{url}` has variables. Use the policy `forward-auth`"),
-            );
-        };
-
-        let upstream = self.ensure_upstream(&address, pass, rule, &auth_scope);
-        let path = if address.path.is_empty() {
-            path
-        } else {
-            &address.path
-        };
-        let mut policy = json!({"type": "forward-auth", "upstream": upstream, "path": path});
-        add_auth_headers(&mut policy, scope);
-        self.output
-            .attach(rule, "forward-auth", policy, &request.position);
-
-        let text = "the service for `auth_request` gets other headers: `X-Forwarded-Uri`, \
-                    `X-Forwarded-Method` and the like. Its redirects reach clients, but \
-                    `error_page 401` is left out";
-        self.report(Effect::Changed, request, text, rule);
     }
 
     /// Translates `client_max_body_size`. Its default is a limit too.
@@ -355,6 +316,9 @@ impl<'n> Nginx<'n> {
 
         for header in [scope.all("more_set_headers"), scope.all("add_header")].concat() {
             let is_added = header.name == "add_header";
+            if is_added && auth_request::find_client_header(header, scope).is_some() {
+                continue;
+            }
             if is_added && !header.has("always") {
                 let text = "`add_header` without `always` now applies to error responses too";
                 self.report(Effect::Changed, header, text, rule);
@@ -416,45 +380,6 @@ impl<'n> Nginx<'n> {
 
 fn is_address_rule(directive: &Directive) -> bool {
     matches!(directive.name.as_str(), "allow" | "deny")
-}
-
-/// Returns the location with the longest prefix of `path`.
-fn find_longest_prefix<'n>(path: &str, scope: &Scope<'n>) -> Option<&'n Directive> {
-    let (location, _) = scope
-        .blocks()
-        .flat_map(|block| named(block, "location"))
-        .filter_map(|location| Some((location, location.arguments.last()?)))
-        .filter(|(_, prefix)| path.starts_with(prefix.as_str()))
-        .max_by_key(|(_, prefix)| prefix.len())?;
-    Some(location)
-}
-
-/// Adds the headers of the auth service's response to a policy `forward-auth`, as in
-/// `auth_request_set $user $upstream_http_x_user`.
-fn add_auth_headers(policy: &mut Value, scope: &Scope<'_>) {
-    let mut for_target = Vec::new();
-    let mut for_client = Vec::new();
-    for set in scope.all("auth_request_set") {
-        let [variable, value, ..] = &set.arguments[..] else {
-            continue;
-        };
-        let Some(header) = value.strip_prefix("$upstream_http_") else {
-            continue;
-        };
-
-        let header = header.replace('_', "-");
-        let is_forwarded = scope
-            .all("proxy_set_header")
-            .iter()
-            .any(|directive| directive.arguments.get(1) == Some(variable));
-        if is_forwarded {
-            for_target.push(header);
-        } else {
-            for_client.push(header);
-        }
-    }
-    put(policy, "take", for_target);
-    put(policy, "client_headers", for_client);
 }
 
 /// Returns the `limit_req_zone` or `limit_conn_zone` of a limit.

@@ -197,6 +197,20 @@ fn condition_text(block: &Directive) -> String {
     text.strip_suffix(')').unwrap_or(text).trim().to_owned()
 }
 
+/// True if an `if` compares `$uri` with something that this path matches.
+pub(super) fn matches_uri(block: &Directive, path: &str) -> bool {
+    let text = condition_text(block);
+    if !text.starts_with("$uri ") && !text.starts_with("$document_uri ") {
+        return false;
+    }
+    let Some(Branch::Route { conditions, .. }) = parse(&text, &Path::ANY) else {
+        return false;
+    };
+    conditions
+        .iter()
+        .any(|condition| condition.path.matches(path))
+}
+
 /// Returns the `return` or `rewrite` of a block that does nothing else, for all of its requests.
 fn find_plain_reply<'n>(scope: &Scope<'n>) -> Option<&'n Directive> {
     let reply = scope

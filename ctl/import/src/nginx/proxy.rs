@@ -1,6 +1,6 @@
 //! Translates the action of a location, such as `proxy_pass`.
 
-use super::{Nginx, Scope, reply, rewrite, syntax::Directive};
+use super::{Nginx, Scope, auth_request, reply, rewrite, syntax::Directive};
 use crate::{
     Effect,
     address::Address,
@@ -32,7 +32,7 @@ const CLIENT_HOSTS: [&str; 4] = [
 ];
 
 /// True if the gateway gives a request header this value without any config.
-fn is_default(name: &str, value: &str) -> bool {
+pub(super) fn is_default(name: &str, value: &str) -> bool {
     match name {
         "x-forwarded-for" => value == "$proxy_add_x_forwarded_for",
         "x-forwarded-proto" => value == "$scheme",
@@ -70,7 +70,7 @@ pub(super) fn has_own_path(scope: &Scope<'_>) -> bool {
 }
 
 /// Explains why the URL of a `proxy_pass` can't become a target.
-fn describe_unusable_url(url: &str) -> String {
+pub(super) fn describe_unusable_url(url: &str) -> String {
     let reason = if url.contains("unix:") {
         "is a local socket"
     } else if url.contains('$') {
@@ -289,7 +289,7 @@ impl<'n> Nginx<'n> {
                 set_host(header, &value, address, rule);
                 continue;
             }
-            if is_default(&name, &value) || is_from_auth_service(&name, &value, scope) {
+            if is_default(&name, &value) || auth_request::find_source(header, scope).is_some() {
                 continue;
             }
 
@@ -359,13 +359,4 @@ fn set_host(header: &Directive, value: &str, address: &Address, rule: &mut Rule)
     } else {
         Some(value.to_ascii_lowercase())
     };
-}
-
-/// True if the policy `forward-auth` sets this header.
-fn is_from_auth_service(name: &str, value: &str, scope: &Scope<'_>) -> bool {
-    let source = format!("$upstream_http_{}", name.replace('-', "_"));
-    scope
-        .all("auth_request_set")
-        .iter()
-        .any(|set| set.arguments == [value, source.as_str()])
 }

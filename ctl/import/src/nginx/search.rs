@@ -5,6 +5,7 @@
 //! an exact location or a regex within it has matched.
 
 use super::syntax::Directive;
+use crate::{path::Path, pattern};
 
 /// How a location compares the path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,6 +67,40 @@ pub(super) fn steps(block: &Directive) -> Vec<Step<'_>> {
     steps
 }
 
+/// Returns the chain of the location that nginx chooses for a path, or an empty chain. A regex with
+/// unsupported syntax may be chosen although it does not match.
+pub(super) fn find<'n>(block: &'n Directive, path: &str) -> Vec<Step<'n>> {
+    let (regexes, others): (Vec<Step<'n>>, Vec<Step<'n>>) = steps(block)
+        .into_iter()
+        .filter(|step| match step.kind {
+            Kind::Exact => step.pattern == path,
+            Kind::Prefix | Kind::Final => path.starts_with(&step.pattern),
+            Kind::Regex { ignores_case } => may_match(&step.pattern, ignores_case, path),
+        })
+        .partition(|step| matches!(step.kind, Kind::Regex { .. }));
+    let enter = |step: Step<'n>| {
+        let mut chain = find(step.location, path);
+        chain.insert(0, step);
+        chain
+    };
+
+    let longest = others
+        .into_iter()
+        .max_by_key(|step| (step.kind == Kind::Exact, step.pattern.len()));
+    let chain = longest.map(enter).unwrap_or_default();
+    match regexes.into_iter().next() {
+        Some(regex) if !skips_regexes(&chain) => enter(regex),
+        _ => chain,
+    }
+}
+
+/// False if a regex of nginx does not match the path. False positives are possible.
+pub(super) fn may_match(regex: &str, ignores_case: bool, path: &str) -> bool {
+    pattern::without_look_around(regex)
+        .and_then(|wider| pattern::to_full_match(&wider, ignores_case))
+        .is_none_or(|full_match| Path::Regex(full_match).matches(path))
+}
+
 /// True if nginx prefers `chain` to `other` for a path that matches both.
 pub(super) fn beats(chain: &[Step<'_>], other: &[Step<'_>]) -> bool {
     let shared = chain
@@ -73,7 +108,7 @@ pub(super) fn beats(chain: &[Step<'_>], other: &[Step<'_>]) -> bool {
         .zip(other)
         .take_while(|(left, right)| left.index == right.index)
         .count();
-    let (Some(own), Some(rival)) = (chain.get(shared), other.get(shared)) else {
+    let Some((own, rival)) = chain.get(shared).zip(other.get(shared)) else {
         // A nested location beats its parent.
         return chain.len() > other.len();
     };

@@ -30,7 +30,8 @@ pub(super) fn translate(value: &str) -> Option<String> {
     Some(text + &escape_braces(rest))
 }
 
-fn escape_braces(text: &str) -> String {
+/// Escapes the braces in a text of a template.
+pub(super) fn escape_braces(text: &str) -> String {
     text.replace('{', "{{").replace('}', "}}")
 }
 

@@ -189,3 +189,131 @@ fn try_files_before_proxy_pass_closes_the_route() {
         assert_closed(&imported, "/", "files first");
     }
 }
+
+/// Imports a site whose paths need the subrequest `/sso/check`.
+fn protected(more: &str) -> Imported {
+    site(&format!(
+        "location / {{ set $role admin; auth_request /sso/check; {APP} }} {more}"
+    ))
+}
+
+#[test]
+fn the_auth_service_gets_the_path_that_nginx_sent() {
+    for (locations, path) in [
+        ("location /sso/ { proxy_pass http://auth/; }", "/check"),
+        ("location /sso/ { proxy_pass http://auth; }", "/sso/check"),
+        (
+            "location /sso/ { proxy_pass http://auth/v1/$role$is_args$args; }",
+            "/v1/admin",
+        ),
+        (
+            "location = /sso/check { proxy_pass http://auth/a?b=c; }",
+            "/a?b=c",
+        ),
+        (
+            "location /sso/ { location /sso/c { proxy_pass http://auth/C; } }",
+            "/Check",
+        ),
+        (
+            "location /sso/ { proxy_pass http://b/; } location ~ k$ { proxy_pass http://auth; }",
+            "/sso/check",
+        ),
+        (
+            "location = /sso/ { proxy_pass http://b/; } location /s { proxy_pass http://auth; }",
+            "/sso/check",
+        ),
+    ] {
+        let policy = policy(&protected(locations), "/", "forward-auth");
+        assert_eq!(policy["upstream"], "auth", "{locations}");
+        assert_eq!(policy["path"], path, "{locations}");
+    }
+}
+
+#[test]
+fn the_auth_service_gets_the_headers_that_nginx_sent() {
+    for (line, name, value) in [
+        ("", "host", "auth:9100"),
+        ("proxy_set_header Host $host;", "host", "{request.host}"),
+        ("proxy_set_header X-A admin;", "x-a", "admin"),
+        ("proxy_set_header X-A $role;", "x-a", "admin"),
+        ("proxy_set_header X-A '';", "x-a", ""),
+        (
+            "proxy_set_header X-A $uri:$server_port;",
+            "x-a",
+            "/sso/check:80",
+        ),
+        (
+            "proxy_set_header X-A $http_b;",
+            "x-a",
+            "{request.headers[?'b'].orValue('')}",
+        ),
+    ] {
+        let pass = "internal; proxy_pass http://auth:9100;";
+        for more in [
+            format!("location /sso/ {{ {line} {pass} }}"),
+            format!("{line} location /sso/ {{ {pass} }}"),
+        ] {
+            let policy = policy(&protected(&more), "/", "forward-auth");
+            assert_eq!(policy["service_headers"][name], value, "{more}");
+        }
+    }
+}
+
+#[test]
+fn a_subrequest_that_the_policy_cannot_send_closes_the_route() {
+    for (line, reason) in [
+        ("proxy_method POST;", "`proxy_method`"),
+        ("proxy_set_body a;", "`proxy_set_body`"),
+        ("proxy_set_header X-A $geo;", "`$geo`"),
+        (
+            "proxy_set_header X-A a; proxy_set_header X-A b;",
+            "two values",
+        ),
+        ("rewrite ^ /other break;", "`rewrite`"),
+        ("if ($http_a) { return 403; }", "`if`"),
+        ("set $args a=b;", "`set`"),
+        ("include more.conf;", "`more.conf`"),
+    ] {
+        let location = format!("location /sso/ {{ internal; {line} proxy_pass http://auth; }}");
+        assert_closed(&protected(&location), "/", reason);
+    }
+
+    let with_path = protected("location /sso/ { proxy_pass http://auth/a$request_uri; }");
+    assert_closed(&with_path, "/", "has variables");
+    let rewritten = protected("rewrite ^/sso/ /b; location /sso/ { proxy_pass http://auth; }");
+    assert_closed(&rewritten, "/", "applies to the subrequest");
+}
+
+#[test]
+fn the_usual_setup_of_an_auth_service_is_translated() {
+    let imported = site(&format!(
+        "auth_request_set $user $upstream_http_x_auth_request_user;
+         auth_request_set $token $upstream_http_x_token;
+         auth_request_set $session $upstream_http_set_cookie;
+         proxy_set_header X-User $user;
+         location / {{ auth_request /sso/check; add_header Set-Cookie $session; {APP} }}
+         location /public {{ {APP} }}
+         location /sso {{
+             proxy_pass http://auth/sso;
+             proxy_pass_request_body off;
+             proxy_set_header Content-Length '';
+             proxy_set_header X-Original-URL $scheme://$http_host$request_uri;
+             proxy_set_header X-Forwarded-For $remote_addr;
+         }}"
+    ));
+    assert_eq!(imported.closed, 0);
+
+    let auth = policy(&imported, "/", "forward-auth");
+    assert_eq!(auth["take"], json!(["x-auth-request-user"]));
+    assert_eq!(
+        auth["headers"],
+        json!({"x-user": "{claims['x-auth-request-user']}"})
+    );
+    // Clients get only the headers of `add_header`.
+    assert_eq!(auth["client_headers"], json!(["set-cookie"]));
+    // Without a subrequest, nginx removes the header.
+    assert_eq!(
+        get(&imported, "/public")["request"]["headers"]["remove"],
+        json!(["x-user"])
+    );
+}
