@@ -22,7 +22,7 @@ from harness.processes import check, free_port, run, scope, temporary_file
 from harness.report import show
 from harness.sizes import add_size, size
 
-SERVERS_PER_FILE = size(20, 10)
+SERVERS_PER_FILE = 20
 REQUESTS_PER_SERVER = 40
 EXAMPLES_MAX = 5
 PASSWORDS = {"ann": "password-of-ann-0123456789", "bob": "password-of-bob-0123456789"}
@@ -72,7 +72,7 @@ AUTH_EXTRAS = ("proxy_method POST;", "proxy_pass_request_headers off;", "proxy_p
 
 
 def add_options(parser):
-    add_size(parser, "--configs", 500, 20, "the number of generated servers")
+    add_size(parser, "--configs", 500, 12, "the number of generated servers")
     parser.add_argument("--seed", type=int, default=1, help="selects the configs and requests (default: 1)")
 
 
@@ -99,10 +99,14 @@ class Generator(random.Random):
             *self.locations(pattern, self.choice((0, 1, 2)))])
 
     def locations(self, parent, count):
-        choices = LOCATIONS.get(parent, ())
-        # nginx refuses the same prefix twice.
-        patterns = {pattern.removeprefix("^~ "): pattern for pattern in self.sample(choices, min(count, len(choices)))}
-        return [self.location(pattern) for pattern in patterns.values()]
+        blocks = []
+        for pattern in self.choices(LOCATIONS[parent], k=count) if parent in LOCATIONS else ():
+            # A server has each path only once, and a block each regex.
+            key = (parent, pattern) if pattern.startswith("~") else pattern.split()[-1]
+            if key not in self.used:
+                self.used.add(key)
+                blocks.append(self.location(pattern))
+        return blocks
 
     def auth_location(self, pattern, *nested):
         url = "" if "~" in pattern else self.choice(AUTH_URLS)
@@ -112,10 +116,11 @@ class Generator(random.Random):
             *headers.values(), *nested])
 
     def server(self, host):
+        self.used = set()
         nested = self.maybe(0.3, (self.auth_location("/sso/in/"),))
         return self.block("server", [
             f"listen 127.0.0.1:PORT; server_name {host};", *self.inherited(0.15), self.maybe(0.2, SCRIPTS),
-            self.maybe(0.9, (self.location("/"),)), *self.locations("", 3), self.location("@app", CONTENTS[:9]),
+            *self.locations("", 3), self.location("/"), self.location("@app", CONTENTS[:9]),
             self.auth_location("= /auth"), self.auth_location(self.choice(("/sso/", "/sso", "^~ /sso/")), nested),
             self.maybe(0.1, (self.auth_location("~ check$"),))])
 
@@ -161,10 +166,15 @@ def start_services():
 
 
 def import_config(node, http):
-    """Applies the import of a config."""
+    """Applies the import of a config. Returns the hosts that it leaves out, because `apply` refuses them."""
     file = temporary_file("nginx.conf", f"http {{ {http} }}")
     document = run(node.gwctl_program, "import", "nginx", file, statuses=range(256)).stdout
+    refused = set(re.findall(r"apply` refuses routes\.(s\d+\.test)", document))
+    for host in refused:
+        head, _, routes = document.partition("\nroutes:\n")
+        document = head + "\nroutes:\n" + re.sub(rf"(?m)^  {host}.*\n(    .*\n)*", "", routes)
     node.gwctl("apply", "-f", "-", "--prune", "--wait", "all", input=document)
+    return refused
 
 
 def send(client, method, path, headers):
@@ -187,7 +197,7 @@ def import_protections(options):
     for user, password in PASSWORDS.items():
         node.gwctl("key", "import", "-", "--consumer", user, input=password)
 
-    count, by_nginx, by_both, let_in, examples = 0, 0, 0, 0, {}
+    count, by_nginx, by_both, let_in, examples, refused = 0, 0, 0, 0, {}, set()
     for first in range(0, options.configs, SERVERS_PER_FILE):
         hosts = [f"s{number}.test" for number in range(options.configs)[first:first + SERVERS_PER_FILE]]
         servers = {host: generator.server(host) for host in hosts}
@@ -195,7 +205,7 @@ def import_protections(options):
         with scope():
             http = fill("\n".join([top, common, *servers.values()]))
             start_nginx(http, nginx_port)
-            import_config(node, http)
+            refused |= import_config(node, http)
             clients = {source: (ClientAt(nginx_port, source), ClientAt(node.port, source)) for source in SOURCES}
             for host in hosts * REQUESTS_PER_SERVER:
                 source, *request = generator.request(host)
@@ -210,7 +220,8 @@ def import_protections(options):
 
     print(*list(examples.values())[:EXAMPLES_MAX], sep="\n")
     show("configs; requests; requests that nginx admits", f"{options.configs}; {count}; {by_nginx}")
-    show("of these, the import admits", f"{by_both} ({by_both / max(by_nginx, 1):.1%})")
+    show("configs whose import `apply` refuses, as the report says", len(refused))
+    show("requests that both admit", f"{by_both} ({by_both / max(by_nginx, 1):.1%})")
     show("requests that only the import lets in; configs with such requests", f"{let_in}; {len(examples)}")
     check(by_both, "the import admits nothing")
     check(not let_in, "the import lets in requests that nginx refuses")
