@@ -161,7 +161,10 @@ def start_services():
             60% 1; * 0;
         }}
         server {{ listen 127.0.0.1:{target}; add_header X-Seen-User $http_x_user; return 204; }}
-        server {{ listen 127.0.0.1:{auth}; add_header X-User ann; if ($admits) {{ return 204; }} return 401; }}""", auth)
+        server {{
+            listen 127.0.0.1:{auth}; add_header X-User ann; add_header X-From-Auth 1 always;
+            if ($admits) {{ return 204; }} return 401;
+        }}""", auth)
     return {"TARGET": f"http://127.0.0.1:{target}", "AUTH": f"http://127.0.0.1:{auth}"}
 
 
@@ -177,10 +180,13 @@ def import_config(node, http):
     return refused
 
 
-def send(client, method, path, headers):
-    """Returns whether the request is admitted, and whether its forged identity reaches the target."""
-    response = client.send_request(path, headers, method=method)
-    return response.status < 300, response.getheader("x-seen-user") == "forged"
+def send(nginx, node, method, path, headers):
+    """Returns for both gateways whether they admit a request, and whether the target gets a forged identity."""
+    responses = [client.send_request(path, headers, method=method) for client in (nginx, node)]
+    # Some locations forward to the auth service. Its own 401 is no refusal by nginx.
+    is_for_auth = bool(responses[0].getheader("x-from-auth"))
+    return [(response.status < 300 or is_for_auth and bool(response.getheader("x-from-auth")),
+             response.getheader("x-seen-user") == "forged") for response in responses]
 
 
 def import_protections(options):
@@ -209,7 +215,7 @@ def import_protections(options):
             clients = {source: (ClientAt(nginx_port, source), ClientAt(node.port, source)) for source in SOURCES}
             for host in hosts * REQUESTS_PER_SERVER:
                 source, *request = generator.request(host)
-                (was_admitted, was_forged), (is_admitted, is_forged) = (send(one, *request) for one in clients[source])
+                (was_admitted, was_forged), (is_admitted, is_forged) = send(*clients[source], *request)
                 count += 1
                 by_nginx += was_admitted
                 by_both += was_admitted and is_admitted
