@@ -175,6 +175,12 @@ impl<'n> Nginx<'n> {
                 }
                 self.translate_reply(reply, &mut branch, if_scope);
                 self.report_unread(&block.block, &branch);
+                if status >= 400 {
+                    // nginx ignores the case of a parameter's name. A rule in `deny` does so too,
+                    // but a match of a route does not.
+                    let by_query = branch.conditions.iter().filter(|one| !one.query.is_empty());
+                    rule.refused.extend(by_query.map(Condition::to_expression));
+                }
                 branches.before.push(branch);
             }
             _ => close_for_if(block, &text, rule),

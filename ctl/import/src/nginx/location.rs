@@ -110,8 +110,8 @@ impl<'n> Nginx<'n> {
         rules
     }
 
-    /// Adds the rules of all locations in a block, recursively. `parents` is the chain of the block,
-    /// which is empty for a server.
+    /// Adds the rules of all locations in a block, recursively. `parents` is the chain of the
+    /// block, which is empty for a server.
     fn collect_locations(
         &mut self,
         block: &'n Directive,

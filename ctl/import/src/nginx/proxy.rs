@@ -117,7 +117,7 @@ impl<'n> Nginx<'n> {
         text::remove_repeats(&mut rule.treatment.policies);
     }
 
-    /// Translates the access checks of a location. Returns false if `deny all` refuses all requests.
+    /// Translates the access checks of a location. Returns false if `deny all` has answered.
     fn translate_checks(&mut self, rule: &mut Rule, scope: &Scope<'n>) -> bool {
         self.translate_access(rule, scope);
         if !rule.treatment.action.is_empty() {

@@ -175,7 +175,8 @@ fn try_files_keeps_the_limits_of_the_first_location() {
 
     let imported = nginx(&format!(
         "limit_req_zone $binary_remote_addr zone=z:1m rate=1r/s;
-         server {{ location / {{ limit_req zone=z; try_files $uri @app; }} location @app {{ {APP} }} }}"
+         server {{ location / {{ limit_req zone=z; try_files $uri @app; }}
+         location @app {{ {APP} }} }}"
     ));
     assert_eq!(policy(&imported, "/", "rate-limit")["by"], "address");
 }
@@ -315,5 +316,16 @@ fn the_usual_setup_of_an_auth_service_is_translated() {
     assert_eq!(
         get(&imported, "/public")["request"]["headers"]["remove"],
         json!(["x-user"])
+    );
+}
+
+#[test]
+fn a_refusal_by_a_parameter_covers_all_spellings_of_its_name() {
+    let imported = site("location / { if ($arg_debug = 1) { return 403; } return 200; }");
+    let refusal = policy(&imported, "/", "authorize");
+    assert!(
+        refusal["deny"]
+            .to_string()
+            .contains("request.query[?'debug']")
     );
 }
