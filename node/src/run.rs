@@ -283,14 +283,12 @@ impl Runner {
         let settings = &self.node.settings;
         let started_at = Instant::now();
         self.floating.handed_over().await;
-        let used_grace = started_at.elapsed().saturating_sub(HANDOVER_ALLOWANCE);
+        let grace = remaining_grace(settings.grace, started_at.elapsed());
         tokio::time::sleep(settings.shutdown_delay).await;
 
         let gateway = self.node.gateway.lock().take();
         if let Some(gateway) = gateway {
-            gateway
-                .drain(settings.grace.saturating_sub(used_grace))
-                .await;
+            gateway.drain(grace).await;
         }
     }
 
@@ -305,6 +303,25 @@ impl Runner {
         let delivered = self.audit_delivered.borrow().clone();
         if let Err(error) = audit_log::commit(&member.consensus, delivered).await {
             tracing::debug!(%error, "the next leader repeats the last audit records");
+        }
+    }
+}
+
+/// Returns the part of `grace` that is left after a handover of floating IPs that took this long.
+fn remaining_grace(grace: Duration, handover: Duration) -> Duration {
+    grace.saturating_sub(handover.saturating_sub(HANDOVER_ALLOWANCE))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_long_handover_counts_towards_grace() {
+        let grace = Duration::from_secs(10);
+        for (handover_s, remaining_s) in [(0, 10), (4, 10), (8, 7), (13, 2), (60, 0)] {
+            let remaining = remaining_grace(grace, Duration::from_secs(handover_s));
+            assert_eq!(remaining.as_secs(), remaining_s, "{handover_s}");
         }
     }
 }

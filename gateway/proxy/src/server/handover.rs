@@ -21,9 +21,9 @@ struct TrackedConnection {
 }
 
 impl TrackedConnection {
-    fn apply(&self, step: &HandoverStep) {
+    fn apply(&self, step: &HandoverStep, idle_max: Duration) {
         let connection = &self.connection;
-        let is_idle = connection.is_idle_for(IDLE_MAX);
+        let is_idle = connection.is_idle_for(idle_max);
         match step {
             // An idle connection would count as a long request, and postpone the handover.
             HandoverStep::Notify if is_idle && !self.is_new => connection.finish(),
@@ -82,7 +82,7 @@ impl LocalConnections {
             timer::refresh();
             for tracked in self.tracked.borrow().values() {
                 if let Some(step) = steps.get(&tracked.local) {
-                    tracked.apply(step);
+                    tracked.apply(step, IDLE_MAX);
                 }
             }
 
@@ -93,6 +93,42 @@ impl LocalConnections {
                 () = tokio::time::sleep(timer::TICK), if is_leaving => {}
                 else => std::future::pending().await,
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::task::JoinSet;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_first_step_closes_only_idle_connections_from_before_the_handover() {
+        let address = IpAddr::from([192, 0, 2, 1]);
+        let mut tasks = JoinSet::new();
+        for (step, is_new, has_request, is_closed) in [
+            (HandoverStep::Notify, false, false, true),
+            (HandoverStep::Notify, false, true, false),
+            (HandoverStep::Notify, true, false, false),
+            (HandoverStep::Drain, true, false, true),
+            (HandoverStep::Drain, true, true, false),
+        ] {
+            let connection = Rc::new(Connection::new((address, 1).into(), false, 0, false));
+            if has_request {
+                connection.begin_exchange();
+            }
+            let tracked = TrackedConnection {
+                local: address,
+                connection: connection.clone(),
+                task: tasks.spawn(std::future::pending::<()>()),
+                is_new,
+            };
+
+            tracked.apply(&step, Duration::ZERO);
+            let case = format!("{step:?}, new: {is_new}, request: {has_request}");
+            assert_eq!(connection.is_finishing(), is_closed, "{case}");
+            assert!(connection.is_ending_soon(), "{case}");
         }
     }
 }
