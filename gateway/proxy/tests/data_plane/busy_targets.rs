@@ -99,6 +99,23 @@ async fn a_target_that_drops_packets_is_left_for_a_healthy_one_and_ejected() {
 }
 
 #[tokio::test]
+async fn a_healthy_target_is_found_behind_many_that_drop_packets() {
+    let origin = Origin::with_body("healthy").await;
+    let mut holes = Vec::new();
+    let mut addresses = Vec::new();
+    for _ in 0..4 {
+        let (dead, filler) = black_hole().await;
+        addresses.push(dead.local_addr().unwrap());
+        holes.push((dead, filler));
+    }
+    addresses.push(origin.address);
+
+    let gateway = start(&addresses, json!({}));
+    assert_eq!(send(&gateway).await.response().await.body, "healthy");
+    drop(holes);
+}
+
+#[tokio::test]
 async fn the_last_target_gets_the_response_timeout_once() {
     let (dead, _filler) = black_hole().await;
     let upstream = json!({"timeout": {"response": "1200ms"}});

@@ -13,8 +13,6 @@ use gateway_core::support::timer::{self, CoarseInstant};
 use super::{Destination, connect};
 use crate::{balance::Choice, compiled::affinity::Affinity};
 
-/// The maximum number of probes that run at the same time for one connection.
-const PROBES_MAX: usize = 3;
 /// After this many periods of `timeout.connect`, a silent target is shown as failing.
 const SILENT_PERIODS: u32 = 3;
 
@@ -165,8 +163,7 @@ where
 
             let period_ends_at = Some(timer::after(upstream.spec.timeout.connect));
             loop {
-                if probes.len() < PROBES_MAX
-                    && self.should_probe(step)
+                if self.should_probe(step)
                     && let Some(index) = others.next_untried()
                 {
                     let other = Destination {
