@@ -116,6 +116,24 @@ async fn a_healthy_target_is_found_behind_many_that_drop_packets() {
 }
 
 #[tokio::test]
+async fn requests_stop_waiting_for_a_target_that_answers_nobody() {
+    let (dead, _filler) = black_hole().await;
+    let upstream = json!({"retry": {"attempts": 0}});
+    let gateway = start(&[dead.local_addr().unwrap()], upstream);
+    let _patient = send(&gateway).await;
+
+    for _ in 0..15 {
+        let mut client = send(&gateway).await;
+        let answered = tokio::time::timeout(Duration::from_secs(3), client.response()).await;
+        if let Ok(response) = answered {
+            assert_eq!(response.status, 502);
+            return;
+        }
+    }
+    panic!("each request still waits for the target");
+}
+
+#[tokio::test]
 async fn the_last_target_gets_the_response_timeout_once() {
     let (dead, _filler) = black_hole().await;
     let upstream = json!({"timeout": {"response": "1200ms"}});

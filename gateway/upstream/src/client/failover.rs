@@ -4,6 +4,9 @@
 //! connect to other targets. The request moves only to a target that has accepted its probe, and
 //! stays there. A probe is closed at once, because an unused connection can block a worker of the
 //! target.
+//!
+//! Waiting requests hold connections, and the statistics can't see them. So while one request has
+//! had no answer from a target for a long time, further requests don't wait for that target.
 
 use std::{cell::Cell, future::poll_fn, sync::atomic::Ordering::Relaxed, task::Poll};
 
@@ -15,6 +18,9 @@ use crate::{balance::Choice, compiled::affinity::Affinity};
 
 /// After this many periods of `timeout.connect`, a silent target is shown as failing.
 const SILENT_PERIODS: u32 = 3;
+/// After this many periods without any answer, a target counts as dead. If it is only busy, its
+/// backlog is full and does not move, so it could hardly serve a further request in time.
+const DEAD_PERIODS: u32 = 10;
 
 /// When an attempt leaves its target for another one that accepts a connection.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -127,7 +133,8 @@ where
         if let Some(output) = deadlines.until(Some(slow_at), &mut future).await {
             return Some(output);
         }
-        if timeout.connect_max() == timeout.connect {
+        let is_dead = step == Step::FirstAnswer && self.to.target.state.outcomes.is_dead();
+        if is_dead || timeout.connect_max() == timeout.connect {
             return None;
         }
 
@@ -156,10 +163,7 @@ where
             if self.is_silent() && (upstream.has_left_dns(target) || target.is_held()) {
                 return;
             }
-            let waited = timer::now().since(self.began_at);
-            if period == SILENT_PERIODS && !target.state.outcomes.was_alive_within(waited) {
-                connect::report_silence(self.to);
-            }
+            self.record_silence(step, period);
 
             let period_ends_at = Some(timer::after(upstream.spec.timeout.connect));
             loop {
@@ -170,8 +174,11 @@ where
                         target: others.take(index).endpoint,
                         ..self.to
                     };
-                    let probing = (self.probe)(other);
-                    probes.push(probing.map(move |has_accepted| has_accepted.then_some(index)));
+                    // The requests that wait for such a target already show when it is back.
+                    if !other.target.state.outcomes.is_unanswering() {
+                        let probing = (self.probe)(other);
+                        probes.push(probing.map(move |has_accepted| has_accepted.then_some(index)));
+                    }
                 }
 
                 let next_result = poll_fn(|cx| match probes.poll_next_unpin(cx) {
@@ -188,9 +195,27 @@ where
             }
 
             upstream.suspect_address(target);
-            if probes.is_empty() {
+            if probes.is_empty() && others.next_untried().is_none() {
                 // A target that has refused its probe may have restarted by now.
                 others = self.other_targets();
+            }
+        }
+    }
+
+    /// Tells operators and other requests if the target has shown no sign of life in this wait.
+    fn record_silence(&self, step: Step, period: u32) {
+        let outcomes = &self.to.target.state.outcomes;
+        let now = timer::now();
+        if period < SILENT_PERIODS || outcomes.was_alive_within(now.since(self.began_at)) {
+            return;
+        }
+        if period == SILENT_PERIODS {
+            connect::report_silence(self.to);
+        }
+        if step == Step::FirstAnswer {
+            outcomes.unanswering_ms.store(now.as_millis(), Relaxed);
+            if period >= DEAD_PERIODS {
+                outcomes.dead_ms.store(now.as_millis(), Relaxed);
             }
         }
     }

@@ -10,6 +10,8 @@ use gateway_core::{message::reason::Reason, support::timer};
 
 /// The precision of the time of the last success. Workers share the value, and rarely write it.
 const PRECISION_MS: u64 = 250;
+/// How long the finding of a waiting request is valid. The request renews it each second.
+const FINDING_LIFETIME: Duration = Duration::from_secs(2);
 
 /// The recent outcomes of a target. Times are in milliseconds of [`timer::now`], and 0 means
 /// never.
@@ -20,6 +22,10 @@ pub(crate) struct Outcomes {
     pub(crate) check_passed_ms: AtomicU64,
     /// When the target last completed a connection, with its TLS handshake.
     pub(crate) connected_ms: AtomicU64,
+    /// When a waiting request last found that the target has answered no SYN for a few seconds.
+    pub(crate) unanswering_ms: AtomicU64,
+    /// Like `unanswering_ms`, but after so long that the target counts as dead.
+    pub(crate) dead_ms: AtomicU64,
     /// The first failure of a request or health check since the target last worked.
     pub(crate) failing_since_ms: AtomicU64,
     /// Why the last failed connection has failed.
@@ -63,6 +69,22 @@ impl Outcomes {
         alive_ms != 0 && silence_ms <= timer::millis(time).saturating_add(PRECISION_MS)
     }
 
+    /// True while a request waits for the target, which has answered no SYN for a few seconds.
+    pub(crate) fn is_unanswering(&self) -> bool {
+        self.is_finding_valid(self.unanswering_ms.load(Relaxed))
+    }
+
+    /// True while a request waits for the target, which has answered no SYN for a long time.
+    pub(crate) fn is_dead(&self) -> bool {
+        self.is_finding_valid(self.dead_ms.load(Relaxed))
+    }
+
+    /// True if a finding of this time is recent, and the target has shown no sign of life since.
+    fn is_finding_valid(&self, found_ms: u64) -> bool {
+        let age = Duration::from_millis(timer::now().as_millis().saturating_sub(found_ms));
+        found_ms != 0 && age < FINDING_LIFETIME && !self.was_alive_within(age)
+    }
+
     /// Records a failed request.
     pub(crate) fn record_failure(&self) {
         self.request_failed_ms
@@ -90,5 +112,23 @@ impl Outcomes {
         let _ = self
             .failing_since_ms
             .compare_exchange(0, now_ms, Relaxed, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_target_is_dead_only_until_it_accepts_a_connection() {
+        timer::refresh();
+        let outcomes = Outcomes::default();
+        assert!(!outcomes.is_dead());
+
+        outcomes.dead_ms.store(timer::now().as_millis(), Relaxed);
+        assert!(outcomes.is_dead());
+
+        outcomes.record_connection();
+        assert!(!outcomes.is_dead());
     }
 }
