@@ -138,6 +138,7 @@ impl<'n> Nginx<'n> {
                 Kind::Prefix => (Class::Prefix, step.pattern.as_str()),
             };
             let LocationPaths { matched, missed } = self.translate_paths(&step, parent, &mut rule);
+            let matched = prefer_first_match(&step, matched);
             rule.conditions = vec![Condition::new(matched.clone())];
 
             let mut location_scope = scope.within(&location.block);
@@ -483,6 +484,30 @@ fn translate_pattern(kind: Kind, text: &str, rule: &mut Rule) -> Path {
             .and_then(|wider| pattern::to_full_match(&wider, ignores_case));
     }
     full_match.map_or(Path::ANY, Path::Regex)
+}
+
+/// Makes the leading `.*` of a regex without `^` lazy if the location uses its groups. nginx takes
+/// the first match: `/a/(.*)` captures `x/a/y` from `/a/x/a/y`, and not `y`.
+fn prefer_first_match(step: &Step<'_>, matched: Path) -> Path {
+    let has_group_number = |argument: &String| {
+        let mut variables = argument.split('$').skip(1);
+        variables.any(|name| name.starts_with(|char: char| char.is_ascii_digit()))
+    };
+    let uses_group = |directive: &Directive| directive.arguments.iter().any(has_group_number);
+    let source = step.pattern.as_str();
+    let is_greedy = source.starts_with(".*") && !source.starts_with(".*?");
+    let needs_first_match = matches!(step.kind, Kind::Regex { .. })
+        && !source.starts_with('^')
+        && !is_greedy
+        && step.location.block.iter().any(uses_group);
+    match matched {
+        Path::Regex(regex) if needs_first_match => {
+            let lazy = regex.replacen(".*", ".*?", 1);
+            // The gap after the prefix of an outer location is optional.
+            Path::Regex(lazy.replacen("(?:/.*?)?", "(?:/.*?)??", 1))
+        }
+        other => other,
+    }
 }
 
 /// Restricts a regex without `^` to the paths below `parent`: `\.php$` within `/app/` becomes

@@ -493,3 +493,21 @@ fn a_header_variable_reads_both_spellings_if_nginx_does() {
         );
     }
 }
+
+#[test]
+fn groups_of_a_location_come_from_the_first_match() {
+    for (source, path, want) in [
+        ("/a/(.*)", "/a/x/a/y", "x/a/y"),
+        ("/a/(?<rest>.*)", "/b/a/x/a/y", "x/a/y"),
+        ("(.*)/y", "/a/x/y", "/a/x"),
+        (".*/a/(.*)", "/a/x/a/y", "y"),
+    ] {
+        let imported = site(&format!(
+            "location ~ {source} {{ proxy_pass http://b/$1; }}"
+        ));
+        let route = get(&imported, &format!("a.example{path}"));
+        let pattern = route["match"][0]["path"]["regex"].as_str().unwrap();
+        let whole = regex::Regex::new(&format!("^(?:{pattern})$")).unwrap();
+        assert_eq!(&whole.captures(path).unwrap()[1], want, "{source}");
+    }
+}
