@@ -162,7 +162,7 @@ impl<'n> Nginx<'n> {
             // Nested locations take precedence over their parent.
             if let Path::Start(start) = &matched {
                 if is_proxied(location) {
-                    self.add_slash_redirect(block, start, &rule, ranked);
+                    self.add_slash_redirect(block, start, &rule, &location_scope, ranked);
                 }
                 self.collect_locations(location, &chain, base, &location_scope, ranked);
             } else if let Some(nested) = find_wider_child(location, &matched) {
@@ -293,12 +293,14 @@ impl<'n> Nginx<'n> {
         scope
     }
 
-    /// nginx redirects `/a` to `/a/` if a location `/a/` forwards requests.
+    /// nginx redirects `/a` to `/a/` if a location `/a/` forwards requests. If that location is
+    /// `internal`, `/a` gets 404 instead.
     fn add_slash_redirect(
         &self,
         block: &Directive,
         start: &str,
         rule: &Rule,
+        scope: &Scope<'_>,
         ranked: &mut Vec<RankedRule<'n>>,
     ) {
         let path = start.trim_end_matches('/');
@@ -323,9 +325,12 @@ impl<'n> Nginx<'n> {
             https_redirect: rule.treatment.https_redirect,
             ..Treatment::default()
         };
-        redirect
-            .treatment
-            .answer("redirect", json!({"status": 301, "path": {"full": start}}));
+        if scope.one("internal").is_some() {
+            redirect.treatment.answer("respond", json!({"status": 404}));
+        } else {
+            let action = json!({"status": 301, "path": {"full": start}});
+            redirect.treatment.answer("redirect", action);
+        }
 
         let rank = Rank {
             class: Class::Exact,

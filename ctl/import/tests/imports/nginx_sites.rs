@@ -511,3 +511,9 @@ fn groups_of_a_location_come_from_the_first_match() {
         assert_eq!(&whole.captures(path).unwrap()[1], want, "{source}");
     }
 }
+
+#[test]
+fn an_internal_location_does_not_redirect_to_its_slash() {
+    let imported = site("location /auth/ { internal; proxy_pass http://auth/; }");
+    assert_eq!(get(&imported, "a.example/auth")["respond"]["status"], 404);
+}
