@@ -33,8 +33,9 @@ pub(super) const MISSING: &str = "missing include";
 const STOCK_FILES: &str = "mime.types fastcgi_params scgi_params uwsgi_params fastcgi.conf \
     fastcgi-php.conf snakeoil.conf options-ssl-nginx.conf";
 
-/// Debian's default `proxy_params`, in case the file is missing.
-const PROXY_PARAMS: &str = "proxy_set_header Host $http_host;";
+/// Debian's default `proxy_params`, in case the file is missing. Its other headers need no config.
+const PROXY_PARAMS: &str =
+    "proxy_set_header Host $http_host; proxy_set_header X-Real-IP $remote_addr;";
 
 /// Parses a config and expands its includes. An `include` of a missing file is left in place.
 pub(super) fn read(file: &str, text: &str, files: &Files<'_>) -> Result<Vec<Directive>, Error> {

@@ -517,3 +517,12 @@ fn an_internal_location_does_not_redirect_to_its_slash() {
     let imported = site("location /auth/ { internal; proxy_pass http://auth/; }");
     assert_eq!(get(&imported, "a.example/auth")["respond"]["status"], 404);
 }
+
+#[test]
+fn a_missing_proxy_params_sets_the_headers_of_debian() {
+    let route = get(&site("include proxy_params;"), "a.example/");
+    assert_eq!(
+        route["request"],
+        json!({"headers": {"set": {"x-real-ip": "{request.address}"}}})
+    );
+}
