@@ -112,7 +112,17 @@ impl Nginx<'_> {
         }
 
         upstream["timeout"] = timeouts(pass.name.trim_end_matches("_pass"), scope);
-        put(&mut upstream, "retry", retry(scope));
+        // nginx tries each target once, but a retry of Phalanx can go to the same target.
+        let has_one_target = upstream["targets"][1].is_null();
+        put(&mut upstream, "retry", retry(scope, has_one_target));
+        if let Some(next_upstream) = scope.one("proxy_next_upstream")
+            && next_upstream.has("non_idempotent")
+            && has_one_target
+        {
+            let text = "`non_idempotent` is left out, because the only target would get a POST \
+                        twice. If its name has several addresses, set `retry.methods`";
+            self.report(Effect::Changed, next_upstream, text, rule);
+        }
 
         let position = pool.map_or(&pass.position, |pool| &pool.position);
         let has_letters = address
@@ -259,7 +269,7 @@ fn hash_key(variable: &str) -> Option<Value> {
 }
 
 /// Translates `proxy_next_upstream`.
-fn retry(scope: &Scope<'_>) -> Option<Value> {
+fn retry(scope: &Scope<'_>, has_one_target: bool) -> Option<Value> {
     let next_upstream = scope.one("proxy_next_upstream")?;
     if next_upstream.has("off") {
         return Some(json!({"attempts": 0}));
@@ -281,7 +291,7 @@ fn retry(scope: &Scope<'_>) -> Option<Value> {
     }
 
     let mut retry = json!({"on": triggers});
-    if next_upstream.has("non_idempotent") {
+    if next_upstream.has("non_idempotent") && !has_one_target {
         retry["methods"] = json!([
             "GET", "HEAD", "PUT", "DELETE", "OPTIONS", "TRACE", "POST", "PATCH"
         ]);

@@ -526,3 +526,16 @@ fn a_missing_proxy_params_sets_the_headers_of_debian() {
         json!({"headers": {"set": {"x-real-ip": "{request.address}"}}})
     );
 }
+
+#[test]
+fn a_post_is_retried_only_if_there_is_another_target() {
+    for (servers, is_retried) in [("server a;", false), ("server a; server b;", true)] {
+        let imported = nginx(&format!(
+            "upstream app {{ {servers} }} \
+             server {{ proxy_next_upstream http_503 non_idempotent; {APP} }}"
+        ));
+        let retry = &imported.value["upstreams"]["app"]["retry"];
+        assert_eq!(retry["methods"].is_array(), is_retried);
+        assert_eq!(effect(&imported, "`non_idempotent`").is_none(), is_retried);
+    }
+}
