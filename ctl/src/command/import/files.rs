@@ -16,17 +16,32 @@ const NGINX_CONFIG_DIRS: [&str; 4] = [
 ];
 
 /// Returns the name and content of each file that an `include` matches. `config` is the main file.
-/// Only the last component of the pattern may contain `*`.
+/// Only the last component of the pattern may contain `*`. A glob that certainly matches nothing
+/// yields one empty file.
 pub(super) fn read_included(config: &str, pattern: &str) -> Vec<IncludedFile> {
     let base = Path::new(config).parent().unwrap_or(Path::new(""));
-    let pattern = base.join(pattern);
-    let files = read_matching(&pattern, base);
-    if files.is_empty()
-        && let Some(pattern) = path_in_copy(&pattern, base)
-    {
-        return read_matching(&pattern, base);
+    let path = base.join(pattern);
+    let files = read_matching(&path, base);
+    if !files.is_empty() {
+        return files;
     }
-    files
+
+    let local_path = match path_in_copy(&path, base) {
+        Some(copied) => copied,
+        None if Path::new(pattern).is_relative() => path,
+        None => return files,
+    };
+    // If the config came with the subdirectory of a glob, then nothing is missing.
+    let is_empty_glob = pattern.contains('*')
+        && local_path.parent() != Some(base)
+        && list_matching(&local_path).is_some_and(|paths| paths.is_empty());
+    if is_empty_glob {
+        return vec![IncludedFile {
+            name: pattern.to_owned(),
+            text: String::new(),
+        }];
+    }
+    read_matching(&local_path, base)
 }
 
 /// Maps a path below a usual config directory to the copy in `base`.
@@ -116,6 +131,9 @@ mod tests {
         assert_eq!(texts("conf.d/*.conf"), ["a", "b", "x"]);
         assert_eq!(texts("/etc/nginx/conf.d/a.conf"), ["a"]);
         assert_eq!(texts("missing.conf"), [""; 0]);
+        assert_eq!(texts("/etc/nginx/sites/*.extra"), [""]);
+        assert_eq!(texts("missing/*.conf"), [""; 0]);
+        assert_eq!(texts("*.extra"), [""; 0]);
         assert_eq!(texts("/dev/zero"), [""; 0]);
     }
 }
