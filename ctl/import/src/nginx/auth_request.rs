@@ -254,7 +254,8 @@ impl<'n> Nginx<'n> {
                 self.output
                     .attach(rule, "forward-auth", policy, &request.position);
                 let text = "the service for `auth_request` also gets `X-Forwarded-Uri`, \
-                            `X-Forwarded-Method` and the like, and its redirects reach clients";
+                            `X-Forwarded-Method` and the like. Clients get its responses with 3xx \
+                            and 4xx, including their headers and bodies";
                 self.report(Effect::Changed, request, text, rule);
             }
             Err(Obstacle { directive, reason }) => {

@@ -236,7 +236,14 @@ impl Nginx<'_> {
         // A new status, a named location or a URL replaces the response, and not only its body.
         let replaces_response =
             |word: &String| word.starts_with(['=', '@']) || word.contains("://");
-        if page.arguments.iter().any(replaces_response) {
+        let is_forward_auth = |policy: &String| self.output.has_policy(policy, "forward-auth");
+        let is_login = page.has("401") && rule.treatment.policies.iter().any(is_forward_auth);
+        if is_login {
+            let text = "`error_page` is left out, so clients get 401 instead of the login page. \
+                        Set `path` of the policy `forward-auth` to an endpoint that redirects to \
+                        that page, such as the service's endpoint for Traefik";
+            self.report(Effect::Breaking, page, text, rule);
+        } else if page.arguments.iter().any(replaces_response) {
             let text = "`error_page` is left out, so clients get the error instead of another \
                         response. Let the target handle the error";
             self.report(Effect::Breaking, page, text, rule);

@@ -539,3 +539,12 @@ fn a_post_is_retried_only_if_there_is_another_target() {
         assert_eq!(effect(&imported, "`non_idempotent`").is_none(), is_retried);
     }
 }
+
+#[test]
+fn a_lost_login_page_has_its_own_advice() {
+    let imported = site(
+        "auth_request /auth; error_page 401 /login; \
+         location = /auth { internal; proxy_pass http://auth; }",
+    );
+    assert_eq!(effect(&imported, "login page"), Some(Effect::Breaking));
+}
