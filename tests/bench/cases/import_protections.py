@@ -8,7 +8,8 @@ The auth service decides by a hash of the method, path, query, Host and headers 
 soon decides differently if the node sends it anything else than nginx.
 
 It is a failure if the node answers with 2xx and nginx doesn't, or if a forged identity reaches the
-target only through the node. The share of admitted requests shows an import that closes too much.
+target only through the node, or if `apply` refuses the import. The share of admitted requests shows
+an import that closes too much.
 """
 import base64
 import random
@@ -22,7 +23,7 @@ from harness.processes import check, free_port, run, scope, temporary_file
 from harness.report import show
 from harness.sizes import add_size, size
 
-SERVERS_PER_FILE = 20
+SERVERS_PER_FILE = 10
 REQUESTS_PER_SERVER = 40
 EXAMPLES_MAX = 5
 PASSWORDS = {"ann": "password-of-ann-0123456789", "bob": "password-of-bob-0123456789"}
@@ -169,15 +170,9 @@ def start_services():
 
 
 def import_config(node, http):
-    """Applies the import of a config. Returns the hosts that it leaves out, because `apply` refuses them."""
     file = temporary_file("nginx.conf", f"http {{ {http} }}")
     document = run(node.gwctl_program, "import", "nginx", file, statuses=range(256)).stdout
-    refused = set(re.findall(r"apply` refuses routes\.(s\d+\.test)", document))
-    for host in refused:
-        head, _, routes = document.partition("\nroutes:\n")
-        document = head + "\nroutes:\n" + re.sub(rf"(?m)^  {host}.*\n(    .*\n)*", "", routes)
     node.gwctl("apply", "-f", "-", "--prune", "--wait", "all", input=document)
-    return refused
 
 
 def send(nginx, node, method, path, headers):
@@ -203,7 +198,7 @@ def import_protections(options):
     for user, password in PASSWORDS.items():
         node.gwctl("key", "import", "-", "--consumer", user, input=password)
 
-    count, by_nginx, by_both, let_in, examples, refused = 0, 0, 0, 0, {}, set()
+    count, by_nginx, by_both, let_in, examples = 0, 0, 0, 0, {}
     for first in range(0, options.configs, SERVERS_PER_FILE):
         hosts = [f"s{number}.test" for number in range(options.configs)[first:first + SERVERS_PER_FILE]]
         servers = {host: generator.server(host) for host in hosts}
@@ -211,7 +206,7 @@ def import_protections(options):
         with scope():
             http = fill("\n".join([top, common, *servers.values()]))
             start_nginx(http, nginx_port)
-            refused |= import_config(node, http)
+            import_config(node, http)
             clients = {source: (ClientAt(nginx_port, source), ClientAt(node.port, source)) for source in SOURCES}
             for host in hosts * REQUESTS_PER_SERVER:
                 source, *request = generator.request(host)
@@ -226,7 +221,6 @@ def import_protections(options):
 
     print(*list(examples.values())[:EXAMPLES_MAX], sep="\n")
     show("configs; requests; requests that nginx admits", f"{options.configs}; {count}; {by_nginx}")
-    show("configs whose import `apply` refuses, as the report says", len(refused))
     show("requests that both admit", f"{by_both} ({by_both / max(by_nginx, 1):.1%})")
     show("requests that only the import lets in; configs with such requests", f"{let_in}; {len(examples)}")
     check(by_both, "the import admits nothing")
