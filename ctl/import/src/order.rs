@@ -13,7 +13,10 @@ mod boundary;
 mod literals;
 mod regexes;
 
-use std::{cmp::Ordering, collections::HashSet};
+use std::{
+    cmp::Ordering,
+    collections::{HashMap, HashSet},
+};
 
 use model::HostPattern;
 
@@ -48,7 +51,7 @@ pub(crate) fn settle(mut rules: Vec<Rule>, output: &mut Output) -> Vec<Rule> {
     rules.retain(|rule| !rule.conditions.is_empty());
     rules.sort_by_key(|rule| rule.rank);
     regexes::pad(&mut rules);
-    merge(rules)
+    remove_repeats(merge(rules), output)
 }
 
 /// Removes the placeholders whose requests no later route would take.
@@ -110,6 +113,56 @@ fn merge(rules: Vec<Rule>) -> Vec<Rule> {
 fn can_merge(left: &Rule, right: &Rule) -> bool {
     let has_same_origin = left.name == right.name && left.position == right.position;
     has_same_origin && left.hosts == right.hosts && left.has_same_handling(right)
+}
+
+/// Removes each match that an earlier rule has for the same host, and handles alike. Such rules are
+/// in no conflict, but Phalanx refuses two routes with the same match.
+fn remove_repeats(rules: Vec<Rule>, output: &mut Output) -> Vec<Rule> {
+    let mut unique: Vec<Rule> = Vec::new();
+    // The index in `unique` of the first rule for each host and match.
+    let mut owners: HashMap<(String, String), usize> = HashMap::new();
+    for mut rule in rules {
+        let mut parts = Vec::new();
+        for condition in std::mem::take(&mut rule.conditions) {
+            let matching = condition.to_json().to_string();
+            let is_repeat = |host: &str| {
+                let owner = owners.get(&(host.to_owned(), matching.clone()));
+                owner.is_some_and(|&index| unique[index].has_same_handling(&rule))
+            };
+            if !rule.patterns().any(is_repeat) {
+                rule.conditions.push(condition);
+                continue;
+            }
+
+            let mut part = synthetic_copy(&rule);
+            part.hosts.retain(|host| !is_repeat(host));
+            part.conditions = vec![condition];
+            if !part.hosts.is_empty() {
+                parts.push(part);
+            }
+        }
+
+        if !rule.conditions.is_empty() {
+            parts.insert(0, rule);
+        } else if let Some(first) = parts.first_mut() {
+            first.is_synthetic = rule.is_synthetic;
+        } else if !rule.is_synthetic {
+            let text = "the route is not needed, because another one does the same";
+            output.report(Effect::Changed, &rule.position, text, &rule);
+        }
+
+        for part in parts {
+            for condition in &part.conditions {
+                let matching = condition.to_json().to_string();
+                for host in part.patterns() {
+                    let key = (host.to_owned(), matching.clone());
+                    owners.entry(key).or_insert(unique.len());
+                }
+            }
+            unique.push(part);
+        }
+    }
+    unique
 }
 
 /// Returns the pairwise intersections of the host patterns of both rules. The ordering is

@@ -329,3 +329,13 @@ fn a_refusal_by_a_parameter_covers_all_spellings_of_its_name() {
             .contains("request.query[?'debug']")
     );
 }
+
+#[test]
+fn locations_that_do_the_same_get_no_equal_matches() {
+    for locations in [
+        format!("location /a {{ {APP} }} location /a/ {{ {APP} }}"),
+        format!(r"location ~ \.php$ {{ {APP} }} location / {{ location ~ \.php$ {{ {APP} }} }}"),
+    ] {
+        assert_eq!(get(&site(&locations), "/a/x.php")["upstream"], "app");
+    }
+}
