@@ -302,7 +302,17 @@ impl Conflict {
             && inside == below
             && winner.equals_except_path(&loser)
         {
-            // Phalanx sees the same prefix in both, so the loser keeps only the exact path.
+            // Phalanx sees the same prefix in both, so the loser keeps only the exact path on the
+            // hosts of the winner.
+            let mut for_other_hosts = synthetic_copy(&rules[self.loser]);
+            for_other_hosts.conditions = vec![loser.clone()];
+            for_other_hosts
+                .hosts
+                .retain(|host| !rules[self.winner].hosts.contains(host));
+            if !for_other_hosts.hosts.is_empty() {
+                rules.push(for_other_hosts);
+            }
+
             let exact = Condition {
                 path: Path::Exact(below.clone()),
                 ..loser.clone()

@@ -410,3 +410,12 @@ fn the_oldest_of_equal_http_routes_wins() {
     let imported = import::gateway_api("g", &text, &Options::default()).unwrap();
     assert_eq!(matched_route(&imported, "/")["upstream"], "old");
 }
+
+#[test]
+fn a_protected_prefix_stays_on_the_hosts_that_no_other_route_takes() {
+    let imported = kong_route(
+        "hosts: [a.example, b.example], paths: [/a], plugins: [{name: key-auth}]",
+        "routes: [{name: b, hosts: [b.example], paths: [/a/]}]",
+    );
+    assert!(matched_route(&imported, "/a/x")["policies"].is_array());
+}
