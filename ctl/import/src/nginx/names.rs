@@ -2,7 +2,7 @@
 
 use regex_syntax::hir::{Hir, HirKind};
 
-use crate::host;
+use crate::{host, pattern, text::literal};
 
 /// The maximum number of hosts that one regex may stand for.
 const HOSTS_MAX: usize = 64;
@@ -34,6 +34,19 @@ pub(super) fn hosts(name: &str, domains: &[String]) -> Option<Vec<String>> {
         .iter()
         .all(|name| name == host::ANY || host::is_valid(name))
         .then_some(hosts)
+}
+
+/// Returns an expression that is true for at least the hosts of a name. Returns `None` if these
+/// hosts are unknown.
+pub(super) fn to_expression(name: &str) -> Option<String> {
+    let regex = match (name.strip_prefix('~'), name.strip_prefix('.')) {
+        (Some(regex), _) => pattern::without_look_around(regex)?,
+        _ if name.contains('$') => return None,
+        (_, Some(domain)) => format!(r"(^|\.){}$", regex::escape(domain)),
+        _ => format!("^{}$", regex::escape(name).replace(r"\*", ".+")),
+    };
+    let regex = literal(&format!("(?i){regex}"));
+    Some(format!("request.host.matches({regex})"))
 }
 
 /// Lists the texts that a regex for hosts matches. `*` stands for a repetition or an open end.

@@ -106,6 +106,40 @@ fn is_covered(host: &str, server: &Directive, servers: &[&Directive]) -> bool {
         .any(|name| HostPattern::new(&format!("*{}", name.trim_start_matches('*'))).contains(host))
 }
 
+/// Makes a server for all hosts refuse the hosts of other servers that `hosts` may lack, because
+/// their names are regexes or have variables. The other servers may have further checks.
+fn refuse_foreign_hosts(server: &Directive, http: &[Directive], base: &mut Rule) {
+    // nginx prefers the plain names and leading wildcards of the server.
+    let is_inexact = |name: &&String| name.contains(['~', '$']) || name.ends_with('*');
+    let own_hosts: Vec<String> = server_names(server)
+        .filter(|name| !is_inexact(name))
+        .filter_map(|name| names::to_expression(name))
+        .collect();
+
+    let server_listeners = listeners(server);
+    for other in named(http, "server") {
+        let shares_port = server_listeners
+            .iter()
+            .any(|listener| has_port(other, listener.port));
+        if std::ptr::eq(other, server) || !shares_port {
+            continue;
+        }
+
+        for name in server_names(other).filter(is_inexact) {
+            if let Some(expression) = names::to_expression(name) {
+                let parts = [std::slice::from_ref(&expression), own_hosts.as_slice()].concat();
+                base.refused.push(parts.join(" && !"));
+            } else {
+                let text = format!(
+                    "the server for all hosts would take the requests for `server_name {name}`. \
+                     List these hosts, and import again"
+                );
+                base.close_without_fallback(&other.position, text);
+            }
+        }
+    }
+}
+
 /// Replaces `$server_name` with the server's first name, or with `$host` if the two are always
 /// equal. An `if` compares the two, so it always gets the name. Without a literal name the variable
 /// stays, and is reported where it is used.
@@ -448,6 +482,9 @@ impl<'n> Nginx<'n> {
         let mut base = Rule::new(&name, &server.node.position);
         base.parents.push(server.origin());
         base.hosts.clone_from(&server.hosts);
+        if server.hosts.is_empty() && !server.is_internal && forwards(server.node) {
+            refuse_foreign_hosts(server.node, self.http, &mut base);
+        }
 
         let others: Vec<&Server<'n>> = servers
             .iter()

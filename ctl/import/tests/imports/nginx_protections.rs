@@ -339,3 +339,21 @@ fn locations_that_do_the_same_get_no_equal_matches() {
         assert_eq!(get(&site(&locations), "/a/x.php")["upstream"], "app");
     }
 }
+
+#[test]
+fn the_default_server_refuses_the_hosts_of_a_server_that_is_left_out() {
+    let beside = |name: &str| {
+        nginx(&format!(
+            "server {{ listen 80 default_server; server_name www; location / {{ {APP} }} }}
+             server {{ server_name {name}; allow 10.0.0.1; deny all; location / {{ {APP} }} }}"
+        ))
+    };
+    for (name, regex) in [("~^a[0-9]$", "'(?i)^a[0-9]$'"), ("a.*", r"r'(?i)^a\..+$'")] {
+        let when = format!("request.host.matches({regex}) && !request.host.matches('(?i)^www$')");
+        assert_eq!(
+            policy(&beside(name), "/", "authorize")["deny"],
+            json!([{"when": when}])
+        );
+    }
+    assert_closed(&beside("$hostname"), "/", "`server_name $hostname`");
+}
