@@ -432,10 +432,18 @@ impl Comparison<'_> {
     /// Translates a comparison of a header or query parameter.
     fn value_conditions(self, path: &Path) -> Option<Vec<Condition>> {
         let Self { value, flags, .. } = self;
+        // nginx compares a parameter in its encoded form. The decoded one can have line breaks.
+        let is_parameter = self.variable.starts_with("arg_");
+        let plus = if self.is_regex { r"\+" } else { "+" };
+        if is_parameter && (value.contains('%') || value.contains(plus)) {
+            return None;
+        }
+        let dot_flag = if is_parameter { "(?s)" } else { "" };
+
         let (matcher, matches_empty) = if self.is_regex {
             let regex = Regex::new(value, Extent::Part).ok()?;
             (
-                json!({"regex": format!("{flags}.*(?:{value}).*")}),
+                json!({"regex": format!("{flags}{dot_flag}.*(?:{value}).*")}),
                 regex.is_match(""),
             )
         } else {

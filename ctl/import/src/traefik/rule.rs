@@ -279,7 +279,10 @@ fn translate_matcher(name: &str, arguments: &[String]) -> Result<Vec<Alternative
         }
         "header" | "headers" | "headerregexp" | "headersregexp" | "query" | "queryregexp" => {
             let (key, value) = key_and_value(arguments).ok_or_else(|| format!("`{name}`"))?;
-            let matcher = if name.ends_with("regexp") {
+            let matcher = if name == "queryregexp" {
+                // A decoded parameter can have line breaks.
+                json!({"regex": format!("(?s:.*)(?:{value})(?s:.*)")})
+            } else if name.ends_with("regexp") {
                 json!({"regex": format!(".*(?:{value}).*")})
             } else {
                 json!({"exact": value})

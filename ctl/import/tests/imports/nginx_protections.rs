@@ -65,6 +65,8 @@ fn a_text_in_a_comparison_need_not_be_a_regex() {
 fn an_if_that_would_admit_more_requests_closes_the_route() {
     for script in [
         "if ($request_method ~ ^P) { return 405; }",
+        "if ($arg_q ~ %27) { return 403; }",
+        "if ($arg_q = a+b) { return 403; }",
         "rewrite ^/(.*)$ /v1/$1 break; if ($http_a = b) { return 200; }",
     ] {
         let imported = site(&format!("location / {{ {script} {APP} }}"));
@@ -356,4 +358,12 @@ fn the_default_server_refuses_the_hosts_of_a_server_that_is_left_out() {
         );
     }
     assert_closed(&beside("$hostname"), "/", "`server_name $hostname`");
+}
+
+#[test]
+fn a_line_break_in_a_parameter_avoids_no_refusal() {
+    let imported = site(&format!(
+        "location / {{ if ($arg_q ~ drop) {{ return 403; }} {APP} }}"
+    ));
+    assert_eq!(get(&imported, "/?q=%0Adrop")["respond"]["status"], 403);
 }
