@@ -177,10 +177,15 @@ impl<'k> Kong<'k> {
 
         if let Some(headers) = route.get("headers") {
             for (name, _) in headers.fields() {
-                condition.headers.insert(
-                    name.to_ascii_lowercase(),
-                    translate_header_match(&headers.texts(name)),
-                );
+                let values = headers.texts(name);
+                let matcher = if values.iter().any(|value| value.contains("${")) {
+                    let text = "a value in `headers` has a variable. Replace it before the import";
+                    rule.close(&headers.position, text);
+                    json!({"present": true})
+                } else {
+                    translate_header_match(&values)
+                };
+                condition.headers.insert(name.to_ascii_lowercase(), matcher);
             }
         }
 
@@ -251,13 +256,18 @@ impl<'k> Kong<'k> {
                     service_path,
                     &mut rule,
                 )
-            } else if path::is_normal(kong_path) {
+            } else if path::is_normal(kong_path) && !kong_path.contains("${") {
                 translate_plain_path(kong_path, is_stripped, service_path)
             } else {
-                let text = format!("no request has the path `{kong_path}` after it was normalised");
+                let text = if kong_path.contains("${") {
+                    format!("the path `{kong_path}` has a variable. Replace it before the import")
+                } else {
+                    format!("no request has the path `{kong_path}` after it was normalised")
+                };
                 self.output.skip(&route.position, &rule.name, &text);
-                // A variable has a value in Kong, so this path did get requests.
-                if let Some((start, _)) = kong_path.split_once('$')
+                // A variable has a value in Kong, and Kong decodes paths. So this one got requests.
+                let is_unusual = |char: char| char == '$' || !char.is_ascii_graphic();
+                if let Some((start, _)) = kong_path.split_once(is_unusual)
                     && self.may_be_protected(route, service)
                 {
                     let widened = Condition {

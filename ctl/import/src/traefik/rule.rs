@@ -252,6 +252,11 @@ impl Parser<'_> {
 
 /// Translates a matcher such as `Host(…)`. `name` is in lower case.
 fn translate_matcher(name: &str, arguments: &[String]) -> Result<Vec<Alternative>, String> {
+    let has_template = |text: &&String| text.contains("{{") || text.contains("${");
+    if let Some(text) = arguments.iter().find(has_template) {
+        return Err(format!("the template `{text}`"));
+    }
+
     let mut alternative = Alternative::any();
     match name {
         "host" => {

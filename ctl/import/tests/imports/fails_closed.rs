@@ -305,6 +305,8 @@ fn requests_of_an_unreadable_protected_route_reach_no_other_route() {
     for imported in [
         traefik_router(router, "basicAuth: {users: ['ann:x']}", ""),
         kong_route(expression, ""),
+        kong_route("paths: ['/a/${V}'], plugins: [{name: key-auth}]", ""),
+        kong_route("paths: ['/a/é'], plugins: [{name: key-auth}]", ""),
         kong_route(
             "paths: ['/a/${{ env \"V\" }}'], plugins: [{name: key-auth}]",
             "",
@@ -418,4 +420,14 @@ fn a_protected_prefix_stays_on_the_hosts_that_no_other_route_takes() {
         "routes: [{name: b, hosts: [b.example], paths: [/a/]}]",
     );
     assert!(matched_route(&imported, "/a/x")["policies"].is_array());
+}
+
+#[test]
+fn a_variable_in_a_condition_is_not_compared_literally() {
+    let router = r#"rule: 'PathPrefix(`/{{ env "A" }}`)', service: s, middlewares: [m]"#;
+    let imported = traefik_router(router, "basicAuth: {users: ['ann:x']}", "");
+    assert_closed(&imported, "placeholder");
+
+    let imported = kong_route("paths: [/a], headers: {x-key: ['${KEY}']}", "");
+    assert_eq!(imported.value["routes"]["a"]["respond"]["status"], 501);
 }
