@@ -25,7 +25,7 @@ pub(super) struct Priority {
     has_only_exact_hosts: bool,
     headers: usize,
     has_regex: bool,
-    regex_priority: u64,
+    regex_priority: i64,
     path_length: usize,
 }
 
@@ -44,7 +44,8 @@ impl Priority {
             headers: route.entries("headers").count(),
             has_regex,
             regex_priority: if has_regex {
-                route.number("regex_priority").unwrap_or(0)
+                let text = route.text("regex_priority").unwrap_or_default();
+                text.trim_end_matches(".0").parse().unwrap_or(0)
             } else {
                 0
             },

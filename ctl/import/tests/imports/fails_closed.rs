@@ -431,3 +431,12 @@ fn a_variable_in_a_condition_is_not_compared_literally() {
     let imported = kong_route("paths: [/a], headers: {x-key: ['${KEY}']}", "");
     assert_eq!(imported.value["routes"]["a"]["respond"]["status"], 501);
 }
+
+#[test]
+fn a_negative_regex_priority_loses_against_a_protected_route() {
+    let imported = kong_route(
+        "paths: ['~/a.*'], regex_priority: -1",
+        "routes: [{name: b, paths: ['~/a/x'], plugins: [{name: request-termination}]}]",
+    );
+    assert_eq!(matched_route(&imported, "/a/x")["respond"]["status"], 503);
+}
