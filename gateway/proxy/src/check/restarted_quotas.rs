@@ -107,10 +107,10 @@ fn moved_consumers(
         .filter(|op| op.kind() == Kind::Consumer)
         .map(Op::name)
     {
-        let (Some(before), Some(after)) = (
-            old.kinds.config.consumers.get(name),
-            new.kinds.config.consumers.get(name),
-        ) else {
+        let Some(before) = old.kinds.config.consumers.get(name) else {
+            continue;
+        };
+        let Some(after) = new.kinds.config.consumers.get(name) else {
             continue;
         };
 
