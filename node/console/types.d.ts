@@ -275,6 +275,7 @@ export type Explanation = {
   action?: string;
   candidates: Array<Candidate>;
   candidates_left_out: number;
+  drop_reasons?: Record<string, string>;
   dropped_headers?: Array<string>;
   host: string;
   path: string;

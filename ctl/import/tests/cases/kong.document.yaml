@@ -4,8 +4,8 @@
 # - kong.yml:42: the consumer `Acme` is now `acme`, also in the header `X-Consumer-Username`
 # - kong.yml:1: unusual paths and forwarding headers are treated differently: see docs/recipes/migrate.md#encoded-paths-and-headers
 # - kong.yml:10: these options of the plugin `rate-limiting` are left out: `policy` (routes billing, invoices, signed)
-# - kong.yml:12: a path such as `/a` also took `/ab`. Here it takes only `/a` and `/a/…` (route billing)
 # - kong.yml:12: targets no longer get `X-Forwarded-Path`, `X-Forwarded-Prefix` and `X-Kong-Request-Id`. If they need them, set them in `request.headers`, with `request.path` or `request.id` (routes billing, invoices, signed, shop, carts, mutations, mutations-2, reports)
+# - kong.yml:12: a path such as `/a` also took `/ab`. Here it takes only `/a` and `/a/…` (routes signed, billing)
 # - kong.yml:31: a path such as `/a/` did not take `/a`. Here it does (route reports)
 # - kong.yml:39: plugins for logs, metrics and traces are left out. Nodes have Prometheus metrics, an access log, and sinks for OpenTelemetry (routes billing, invoices, signed, shop, carts, mutations, mutations-2, reports)
 # - kong.yml:45: the limit of a consumer replaces the limits of all routes that have one, and of no others
@@ -155,6 +155,10 @@ routes:
     raw_path: true
     request:
       headers:
+        remove:
+          - x-anonymous-consumer
+          - x-credential-identifier
+          - x-credential-username
         set:
           x-consumer-groups: "{caller.groups.join(', ')}"
           x-consumer-username: "{caller.consumer}"
@@ -216,6 +220,10 @@ routes:
       - credentials
     request:
       headers:
+        remove:
+          - x-anonymous-consumer
+          - x-credential-identifier
+          - x-credential-username
         set:
           x-consumer-groups: "{caller.groups.join(', ')}"
           x-consumer-username: "{caller.consumer}"
@@ -277,6 +285,10 @@ routes:
     raw_path: true
     request:
       headers:
+        remove:
+          - x-anonymous-consumer
+          - x-credential-identifier
+          - x-credential-username
         set:
           x-consumer-username: "{caller.consumer}"
           x-forwarded-port: "{request.port}"
@@ -309,6 +321,10 @@ routes:
   #   raw_path: true
   #   request:
   #     headers:
+  #       remove:
+  #         - x-anonymous-consumer
+  #         - x-credential-identifier
+  #         - x-credential-username
   #       set:
   #         x-consumer-groups: "{caller.groups.join(', ')}"
   #         x-consumer-username: "{caller.consumer}"
@@ -324,6 +340,24 @@ routes:
     match:
       - path:
           prefix: /billing/signed
+    policies:
+      - acl
+      - billing-api-limit
+      - credentials
+    respond:
+      body: |
+        Not available yet.
+      status: 501
+  # kong.yml:14
+  # Keeps these paths from a route with fewer checks. `signed` took them before.
+  # Closed: the plugin `hmac-auth` has no equivalent. Use API keys, or let the service check the signatures (kong.yml:17)
+  # When this is solved, replace `respond` by:
+  #   respond:
+  #     status: 404
+  signed-rest:
+    hosts:
+      - api.example
+    match:
       - path:
           regex: "/billing/signed[^/].*"
     policies:
