@@ -124,7 +124,8 @@ impl Nginx<'_> {
         let scope = Scope::new(self.http);
         let proxies = scope.all("set_real_ip_from");
         if let Some(first) = proxies.first() {
-            let text = "set the addresses in `set_real_ip_from` on each node: `trusted_proxies`";
+            let text = "set the addresses in `set_real_ip_from` on each node: `trusted_proxies`. \
+                        The nodes read `X-Forwarded-For`, whatever `real_ip_header` names";
             self.output.report_step(&first.position, text);
         }
 

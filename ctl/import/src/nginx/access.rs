@@ -1,5 +1,6 @@
 //! Access control, authentication, limits and response changes.
 
+use base::cidr::Cidr;
 use serde_json::{Value, json};
 
 use super::{
@@ -131,6 +132,9 @@ impl<'n> Nginx<'n> {
             return;
         }
         if ends_with_deny_all || !denied.is_empty() {
+            let accepted = ends_with_deny_all.then_some(allowed.as_slice());
+            close_if_proxy_passes(rule, scope, accepted, &denied);
+
             let mut policy = json!({"type": "ip"});
             // Without a final `deny all`, nginx also accepts the addresses that no `allow` lists.
             put(&mut policy, "allow", ends_with_deny_all.then_some(allowed));
@@ -380,6 +384,47 @@ impl<'n> Nginx<'n> {
 
 fn is_address_rule(directive: &Directive) -> bool {
     matches!(directive.name.as_str(), "allow" | "deny")
+}
+
+/// Closes the rule if its address ranges may accept a proxy of `set_real_ip_from`. Until the nodes
+/// trust that proxy, all its clients have its address. `allowed` is `None` for all addresses.
+fn close_if_proxy_passes(
+    rule: &mut Rule,
+    scope: &Scope<'_>,
+    allowed: Option<&[&str]>,
+    denied: &[&str],
+) {
+    let any_range = |ranges: &[&str], test: &dyn Fn(Cidr) -> bool| {
+        ranges
+            .iter()
+            .any(|range| range.parse::<Cidr>().is_ok_and(test))
+    };
+    // A host name or a socket may stand for any address.
+    let may_pass = |directive: &&Directive| {
+        directive.first().parse::<Cidr>().ok().is_none_or(|proxy| {
+            let overlaps = |range: Cidr| range.includes(&proxy) || proxy.includes(&range);
+            allowed.is_none_or(|ranges| any_range(ranges, &overlaps))
+                && !any_range(denied, &|range| range.includes(&proxy))
+        })
+    };
+    let mut proxies = scope
+        .blocks()
+        .flat_map(|block| named(block, "set_real_ip_from"));
+    let Some(proxy) = proxies.find(may_pass) else {
+        return;
+    };
+
+    let source = if scope.text("real_ip_header") == "proxy_protocol" {
+        "and `proxy_protocol: any`"
+    } else {
+        "and let the proxies write `X-Forwarded-For`"
+    };
+    let text = format!(
+        "`allow` and `deny` may accept the proxy `{}`, and so all its clients. On each node, set \
+         `trusted_proxies` to the addresses in `set_real_ip_from`, {source}. Then open the route",
+        proxy.first()
+    );
+    rule.close_without_fallback(&proxy.position, text);
 }
 
 /// Returns the `limit_req_zone` or `limit_conn_zone` of a limit.

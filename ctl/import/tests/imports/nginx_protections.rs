@@ -367,3 +367,28 @@ fn a_line_break_in_a_parameter_avoids_no_refusal() {
     ));
     assert_eq!(get(&imported, "/?q=%0Adrop")["respond"]["status"], 403);
 }
+
+#[test]
+fn address_rules_that_may_accept_a_proxy_close_the_route() {
+    let behind = |proxy: &str, rules: &str| {
+        site(&format!(
+            "set_real_ip_from {proxy}; location / {{ {APP} }} location /a {{ {rules} {APP} }}"
+        ))
+    };
+    for (proxy, rules) in [
+        ("10.0.0.1", "allow 10.0.0.0/8; deny all;"),
+        ("10.0.0.0/8", "allow 10.1.0.0/16; deny all;"),
+        ("10.0.0.1", "deny 192.0.2.1;"),
+        ("balancer", "allow 192.0.2.1; deny all;"),
+    ] {
+        let imported = behind(proxy, rules);
+        assert_closed(&imported, "/a", "`trusted_proxies`");
+        assert_eq!(get(&imported, "/")["upstream"], "app");
+    }
+    for rules in ["allow 192.0.2.1; deny all;", "deny 10.0.0.0/8;"] {
+        assert_eq!(behind("10.0.0.1", rules).closed, 0, "{rules}");
+    }
+
+    let imported = behind("10.0.0.1", "real_ip_header proxy_protocol; deny 192.0.2.1;");
+    assert_closed(&imported, "/a", "`proxy_protocol: any`");
+}
