@@ -92,7 +92,15 @@ fn is_shadowed(host: &str, server: &Directive, servers: &[&Directive]) -> bool {
                 .any(|listener| has_port(other, listener.port))
         })
         .flat_map(server_names)
-        .any(|name| host::is_valid(name) && HostPattern::new(name).contains(host))
+        .filter(|name| !is_inexact(name))
+        .filter_map(|name| names::hosts(name, &[]))
+        .flatten()
+        .any(|name| HostPattern::new(&name).contains(host))
+}
+
+/// True for a regex, a wildcard at the end, or a name with a variable.
+fn is_inexact(name: &str) -> bool {
+    name.contains(['~', '$']) || name.ends_with('*')
 }
 
 /// True if a wildcard of another server covers `host`.
@@ -106,18 +114,50 @@ fn is_covered(host: &str, server: &Directive, servers: &[&Directive]) -> bool {
         .any(|name| HostPattern::new(&format!("*{}", name.trim_start_matches('*'))).contains(host))
 }
 
-/// Makes a server for all hosts refuse the hosts of other servers that `hosts` may lack, because
-/// their names are regexes or have variables. The other servers may have further checks.
+/// Makes a server refuse the hosts that only the wildcard for one of its regexes matches. nginx
+/// gives them to other servers, which may have further checks.
+fn refuse_added_hosts(server: &Directive, http: &[Directive], domains: &[String], base: &mut Rule) {
+    let is_widened = |name: &String| {
+        let hosts = names::hosts(name, domains).unwrap_or_default();
+        name.starts_with('~') && hosts.iter().any(|host| host.starts_with('*'))
+    };
+    let servers: Vec<&Directive> = named(http, "server").collect();
+    let gets_unknown_hosts = listeners(server)
+        .iter()
+        .filter_map(|listener| default_server(&servers, listener.port))
+        .all(|default| std::ptr::eq(default, server));
+    if gets_unknown_hosts || !server_names(server).any(is_widened) {
+        return;
+    }
+
+    let own_hosts: Vec<String> = server_names(server)
+        .filter(|name| names::hosts(name, domains).is_some())
+        .filter_map(|name| names::to_expression(name))
+        .collect();
+    if !own_hosts.is_empty() {
+        base.refused.push(format!("!({})", own_hosts.join(" || ")));
+    }
+}
+
+/// Makes a server refuse the hosts that nginx gives to the inexact names of other servers, which
+/// may have further checks. All such names win against a server for all hosts. Wildcards at the end
+/// and earlier regexes win against a regex.
 fn refuse_foreign_hosts(server: &Directive, http: &[Directive], base: &mut Rule) {
+    let takes_all = base.hosts.is_empty() && forwards(server);
+    if !takes_all && !server_names(server).any(|name| name.starts_with('~')) {
+        return;
+    }
+
     // nginx prefers the plain names and leading wildcards of the server.
-    let is_inexact = |name: &&String| name.contains(['~', '$']) || name.ends_with('*');
     let own_hosts: Vec<String> = server_names(server)
         .filter(|name| !is_inexact(name))
         .filter_map(|name| names::to_expression(name))
         .collect();
 
     let server_listeners = listeners(server);
+    let mut is_earlier = true;
     for other in named(http, "server") {
+        is_earlier &= !std::ptr::eq(other, server);
         let shares_port = server_listeners
             .iter()
             .any(|listener| has_port(other, listener.port));
@@ -125,14 +165,30 @@ fn refuse_foreign_hosts(server: &Directive, http: &[Directive], base: &mut Rule)
             continue;
         }
 
-        for name in server_names(other).filter(is_inexact) {
+        for name in server_names(other).filter(|name| is_inexact(name)) {
+            let wins = if name.starts_with('~') {
+                is_earlier
+            } else {
+                name.ends_with('*')
+            };
+            let overlaps = |host: &String| {
+                base.patterns()
+                    .any(|own| HostPattern::new(own).overlaps(host))
+            };
+            let may_overlap =
+                names::hosts(name, &[]).is_none_or(|hosts| hosts.iter().any(overlaps));
+            let is_foreign = takes_all || (wins && may_overlap);
+            if !is_foreign {
+                continue;
+            }
+
             if let Some(expression) = names::to_expression(name) {
                 let parts = [std::slice::from_ref(&expression), own_hosts.as_slice()].concat();
                 base.refused.push(parts.join(" && !"));
             } else {
                 let text = format!(
-                    "the server for all hosts would take the requests for `server_name {name}`. \
-                     List these hosts, and import again"
+                    "another server would take the requests for `server_name {name}`. List \
+                     these hosts, and import again"
                 );
                 base.close_without_fallback(&other.position, text);
             }
@@ -482,7 +538,9 @@ impl<'n> Nginx<'n> {
         let mut base = Rule::new(&name, &server.node.position);
         base.parents.push(server.origin());
         base.hosts.clone_from(&server.hosts);
-        if server.hosts.is_empty() && !server.is_internal && forwards(server.node) {
+        if !server.is_internal {
+            let domains = &self.output.options.domains;
+            refuse_added_hosts(server.node, self.http, domains, &mut base);
             refuse_foreign_hosts(server.node, self.http, &mut base);
         }
 

@@ -392,3 +392,31 @@ fn address_rules_that_may_accept_a_proxy_close_the_route() {
     let imported = behind("10.0.0.1", "real_ip_header proxy_protocol; deny 192.0.2.1;");
     assert_closed(&imported, "/a", "`proxy_protocol: any`");
 }
+
+#[test]
+fn a_regex_for_hosts_takes_no_hosts_of_a_stricter_server() {
+    let after = |strict: &str, open: &str| {
+        nginx(&format!(
+            "server {{ server_name {strict}; location / {{ deny all; }} }}
+             server {{ server_name {open}; location / {{ {APP} }} }}"
+        ))
+    };
+    // The first server is the default.
+    let widened = after("b.test", r"~^[a-z]+\.example$");
+    assert_eq!(
+        policy(&widened, "/", "authorize")["deny"],
+        json!([{"when": r"!(request.host.matches(r'(?i)^[a-z]+\.example$'))"}])
+    );
+
+    let later = after(r"~^[a-z]+\.example$", r"~^(a|www)\.example$");
+    assert_eq!(
+        policy(&later, "/", "authorize")["deny"],
+        json!([{"when": r"request.host.matches(r'(?i)^[a-z]+\.example$')"}])
+    );
+
+    let shadowed = after(".example", r"~^(a|www)\.example$");
+    assert_eq!(get(&shadowed, "/")["respond"]["status"], 403);
+
+    let unrelated = after(r"~^[a-z]+\.test$", r"~^(a|www)\.example$");
+    assert_eq!(policy(&unrelated, "/", "authorize"), Value::Null);
+}
