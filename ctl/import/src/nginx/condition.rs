@@ -9,7 +9,9 @@ use model::HostPattern;
 use serde_json::{Value, json};
 
 use super::{
-    Nginx, Scope, directives, names, reply, rewrite, syntax::Directive, variable::is_passive,
+    Nginx, Scope, directives, names, reply, rewrite,
+    syntax::{Directive, named},
+    variable::is_passive,
 };
 use crate::{
     Effect, host,
@@ -21,6 +23,19 @@ use crate::{
 
 /// The methods that an unanchored regex may name.
 const USUAL_METHODS: &str = "GET HEAD POST PUT PATCH DELETE OPTIONS TRACE TRACK CONNECT PURGE";
+/// The headers that the nodes remove or replace unless a trusted proxy sends them, as nginx spells
+/// them in variables.
+const PROXY_HEADERS: &str = "forwarded x_forwarded* *_forwarded_for *client_ip *clientip \
+    x_real_ip x_request_id cf_connecting_ip* x_appengine_user_ip x_envoy_external_address \
+    x_nf_client_connection_ip x_phalanx_* x_consumer* x_auth_* x_authenticated_* x_authentik_* \
+    x_client_cert* client_cert* cf_access_* remote_* x_remote_* x_webauth_* x_amzn_oidc_* \
+    x_goog_authenticated_user_* x_goog_iap_* x_ms_client_principal* ssl_client* x_ssl_cert* \
+    x_ssl_client* x_tls_client* x_arr_clientcert* x_original_url x_rewrite_url";
+/// The usual credentials among [`PROXY_HEADERS`], which every client may send.
+const CREDENTIAL_HEADERS: &str = "x_auth_token x_auth_key x_auth_secret x_auth_password \
+    x_consumer_key cf_access_client_id cf_access_client_secret";
+/// The maximum number of hyphens in a header whose spellings are listed. Each doubles the list.
+const HYPHENS_MAX: usize = 3;
 
 /// The effect of an `if` on the rule that contains it.
 pub(super) enum Branch {
@@ -125,6 +140,9 @@ impl<'n> Nginx<'n> {
         branches: &mut BranchRules,
     ) {
         let text = condition_text(block);
+        if let Some(reason) = describe_hidden_input(block, &text, self.http) {
+            return rule.close_without_fallback(&block.position, reason);
+        }
         let Some(reply) = find_plain_reply(if_scope) else {
             return close_for_if(block, &text, rule);
         };
@@ -161,7 +179,16 @@ impl<'n> Nginx<'n> {
                 self.report_unread(&block.block, rule);
                 rule.refused.push(expression);
             }
-            Some(Branch::Route { conditions, host }) => {
+            Some(Branch::Route {
+                mut conditions,
+                host,
+            }) => {
+                let reads_underscores = if_scope.is_on("underscores_in_headers")
+                    || if_scope.text("ignore_invalid_headers") == "off";
+                if status >= 400 && reads_underscores && !add_spellings(&mut conditions) {
+                    return close_for_if(block, &text, rule);
+                }
+
                 let mut branch = branch_rule(block, conditions, rule);
                 if let Some(host) = host {
                     // Skip hosts that this server never receives.
@@ -186,6 +213,59 @@ impl<'n> Nginx<'n> {
             _ => close_for_if(block, &text, rule),
         }
     }
+}
+
+/// Returns the reason for closing the rule if an `if` depends on something that neither the route
+/// nor the old gateway behind it would see: the client's address, or a header that is removed.
+fn describe_hidden_input(block: &Directive, text: &str, http: &[Directive]) -> Option<String> {
+    let variable = text.split(' ').next()?.to_ascii_lowercase();
+    let is_geo = named(http, "geo").any(|geo| geo.has(&variable));
+    if is_geo || variable == "$remote_addr" {
+        return Some(format!(
+            "`if ({variable}…` has no equivalent. Use the policy `ip`. Behind a proxy, set \
+             `trusted_proxies` on each node first"
+        ));
+    }
+
+    let header = variable.strip_prefix("$http_")?;
+    let refuses = block
+        .all("return")
+        .filter_map(reply::parse_reply)
+        .any(|(status, _)| status >= 400);
+    let is_removed = directives::is_listed(PROXY_HEADERS, header)
+        && !directives::is_listed(CREDENTIAL_HEADERS, header);
+    (refuses && is_removed).then(|| {
+        format!(
+            "`if ({variable}…` refuses by a header that the nodes remove or replace. Name its \
+             sender in `trusted_proxies` or `trusted_identity_proxies`, and write a policy `ip` or \
+             `authorize`"
+        )
+    })
+}
+
+/// Repeats the first condition for each spelling of its header with `_`, because `$http_a_b` reads
+/// both `a-b` and `a_b`. Returns false if there are too many spellings.
+fn add_spellings(conditions: &mut Vec<Condition>) -> bool {
+    let Some(first) = conditions.first().cloned() else {
+        return true;
+    };
+    for (name, matcher) in &first.headers {
+        if name.matches('-').count() > HYPHENS_MAX {
+            return false;
+        }
+        let mut spellings = vec![name.clone()];
+        for (offset, _) in name.match_indices('-') {
+            for mut spelling in spellings.clone() {
+                spelling.replace_range(offset..=offset, "_");
+                spellings.push(spelling);
+            }
+        }
+        conditions.extend(spellings.into_iter().skip(1).map(|spelling| Condition {
+            headers: [(spelling, matcher.clone())].into(),
+            ..first.clone()
+        }));
+    }
+    true
 }
 
 /// True if nginx may skip the `if` blocks after this directive, and still serve the request.

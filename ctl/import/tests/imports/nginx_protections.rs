@@ -420,3 +420,53 @@ fn a_regex_for_hosts_takes_no_hosts_of_a_stricter_server() {
     let unrelated = after(r"~^[a-z]+\.test$", r"~^(a|www)\.example$");
     assert_eq!(policy(&unrelated, "/", "authorize"), Value::Null);
 }
+
+#[test]
+fn a_refusal_by_a_header_that_the_nodes_remove_closes_the_route() {
+    let with = |name: &str, reply: &str| {
+        site(&format!(
+            "location / {{ if ($http_{name} = a) {{ return {reply}; }} {APP} }}"
+        ))
+    };
+    for name in [
+        "x_forwarded_for",
+        "X_Forwarded_Proto",
+        "cf_connecting_ip",
+        "x_auth_user",
+    ] {
+        assert_closed(&with(name, "403"), "/", "remove or replace");
+    }
+    assert_eq!(with("x_auth_token", "403").closed, 0);
+    assert_eq!(
+        with("x_forwarded_proto", "302 https://b.example/").closed,
+        0
+    );
+}
+
+#[test]
+fn a_refusal_by_a_header_covers_the_spellings_that_nginx_reads() {
+    let imported = site(&format!(
+        "underscores_in_headers on; location / {{ if ($http_x_a_b = c) {{ return 403; }} {APP} }}"
+    ));
+    assert_eq!(get(&imported, "/")["upstream"], "app");
+    let routes = imported.value["routes"].to_string();
+    for name in ["x-a-b", "x_a-b", "x-a_b", "x_a_b"] {
+        assert!(routes.contains(&format!(r#""{name}":"#)), "{name}");
+    }
+}
+
+#[test]
+fn an_if_on_the_address_does_not_forward_to_the_old_gateway() {
+    let options = Options {
+        old_gateway: Some("http://old".to_owned()),
+        ..Options::default()
+    };
+    for variable in ["$remote_addr", "$banned"] {
+        let text = format!(
+            "geo $banned {{ default 0; }}
+             server {{ location / {{ if ({variable} ~ ^1) {{ return 403; }} {APP} }} }}"
+        );
+        let imported = import::nginx("n", &text, &|_: &str| Vec::new(), &options).unwrap();
+        assert_closed(&imported, "/", "`trusted_proxies`");
+    }
+}
