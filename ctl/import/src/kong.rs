@@ -122,6 +122,7 @@ impl Kong<'_> {
 
         // A stable sort, because Kong prefers the oldest of equal routes.
         rules.sort_by(|(left, _), (right, _)| right.cmp(left));
+        route::close_for_lost_ports(&mut rules);
         rules.into_iter().map(|(_, rule)| rule).collect()
     }
 

@@ -26,6 +26,8 @@ pub(crate) struct Rule {
     pub(crate) rank: usize,
     /// Host patterns. Empty for all hosts.
     pub(crate) hosts: Vec<String>,
+    /// The hosts that the old route took only with a port, such as `a.example:8443`.
+    pub(crate) hosts_with_port: Vec<String>,
     /// A request must match at least one condition.
     pub(crate) conditions: Vec<Condition>,
     pub(crate) treatment: Treatment,

@@ -53,10 +53,15 @@ pub(super) struct Plugin<'k> {
 }
 
 impl<'k> Plugin<'k> {
-    /// Returns `None` for a plugin that is disabled or has no name.
+    /// Returns `None` for a plugin that is disabled, has no name, or runs only for TCP and UDP.
     fn new(node: &'k Node) -> Option<Self> {
         let name = node.text("name")?;
-        if node.flag("enabled") == Some(false) {
+        let protocols = node.texts("protocols");
+        let is_stream = |protocol: &String| {
+            matches!(protocol.as_str(), "tcp" | "tls" | "udp" | "tls_passthrough")
+        };
+        let is_for_streams = !protocols.is_empty() && protocols.iter().all(is_stream);
+        if node.flag("enabled") == Some(false) || is_for_streams {
             return None;
         }
         Some(Self {
@@ -93,6 +98,16 @@ impl<'k> Plugin<'k> {
     fn covers(&self, route: &Node, service: Option<&Node>) -> bool {
         self.route.is_none_or(|owner| owner.is(Some(route)))
             && self.service.is_none_or(|owner| owner.is(service))
+    }
+
+    /// True if `protocols` of the plugin lacks a protocol of the route.
+    fn lacks_protocol(&self, route: &Node) -> bool {
+        let own = self.node.texts("protocols");
+        let mut needed = route.texts("protocols");
+        if needed.is_empty() {
+            needed = vec!["http".to_owned(), "https".to_owned()];
+        }
+        !own.is_empty() && !needed.iter().all(|protocol| own.contains(protocol))
     }
 
     /// A sort key. From most to least specific: route and service, route, service, global.
@@ -182,6 +197,22 @@ impl<'k> Kong<'k> {
         let mut auth_plugins = AuthPlugins::default();
         for plugin in chosen.into_values() {
             self.record_use(plugin.node, rule);
+            let is_overridden = |other: &Plugin<'_>| {
+                other.name == plugin.name
+                    && other.specificity() < plugin.specificity()
+                    && other.applies_to(route, service)
+            };
+            if plugin.lacks_protocol(route)
+                && !is_telemetry(plugin.name)
+                && self.plugins.iter().any(is_overridden)
+            {
+                let text = format!(
+                    "the plugin `{}` overrides another one, perhaps only for its `protocols`. Give \
+                     it all protocols of the route or remove it, and import again",
+                    plugin.name
+                );
+                rule.close(&plugin.node.position, text);
+            }
             if plugin.name == "acl" && !has_consumers && denies_groups(&plugin.config()) {
                 let text = "`deny` of `acl` needs a consumer, and no imported plugin identifies \
                             one. Add a policy that does, and a policy `authorize`";

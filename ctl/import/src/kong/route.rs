@@ -4,6 +4,7 @@
 //! path is the path of the service followed by the request path. With `strip_path`, which is the
 //! default, Kong first removes the part of the request path that the route matched.
 
+use model::HostPattern;
 use serde_json::{Value, json};
 
 use super::{Kong, upstream};
@@ -171,6 +172,11 @@ impl<'k> Kong<'k> {
             .map(|host| host::normalize(host))
             .filter(|host| host::is_valid(host))
             .collect();
+        rule.hosts_with_port = hosts
+            .iter()
+            .filter(|name| name.contains(':') && !hosts.contains(&host::normalize(name)))
+            .cloned()
+            .collect();
         if rule.hosts.len() < hosts.len() {
             let text = "only the first label of a host can be a wildcard. Name the other hosts";
             rule.close(&route.position, text);
@@ -295,6 +301,51 @@ impl<'k> Kong<'k> {
         }
         rules
     }
+}
+
+/// Closes each rule that takes requests of a stricter one, because `hosts` have lost their ports.
+/// The rules must be in the order in which Kong tries them.
+pub(super) fn close_for_lost_ports(rules: &mut [(Priority, Rule)]) {
+    for index in 0..rules.len() {
+        let (priority, rule) = &rules[index];
+        let loses_requests = |(later_priority, later): &&(Priority, Rule)| {
+            // Among equal routes, Kong may prefer the one with a port.
+            let differs = has_own_port(rule, later)
+                || (has_own_port(later, rule) && priority == later_priority);
+            let overlaps =
+                |own: &Condition| later.conditions.iter().any(|one| one.may_overlap(own));
+            differs && may_be_stricter(later, rule) && rule.conditions.iter().any(overlaps)
+        };
+        if let Some((_, stricter)) = rules[index + 1..].iter().find(loses_requests) {
+            let text = format!(
+                "`hosts` have no ports here, so this route would take requests of `{}` without its \
+                 checks. Give the two routes different hosts, and import again",
+                stricter.name
+            );
+            let position = rule.position.clone();
+            rules[index].1.close_without_fallback(&position, text);
+        }
+    }
+}
+
+/// True if `rule` has a host of `other`, with a port that `other` does not name.
+fn has_own_port(rule: &Rule, other: &Rule) -> bool {
+    rule.hosts_with_port.iter().any(|name| {
+        let bare = host::normalize(name);
+        !other.hosts_with_port.contains(name)
+            && other
+                .patterns()
+                .any(|pattern| HostPattern::new(pattern).overlaps(&bare))
+    })
+}
+
+/// True if `rule` may refuse a request that `other` forwards, or remove one of its headers.
+fn may_be_stricter(rule: &Rule, other: &Rule) -> bool {
+    let is_shared = |policy: &String| other.treatment.policies.contains(policy);
+    let has_further_check = !rule.problems.is_empty()
+        || rule.treatment.request != other.treatment.request
+        || !rule.treatment.policies.iter().all(is_shared);
+    other.treatment.forwards() && (has_further_check || rule.treatment.responds_directly())
 }
 
 /// Returns a condition for at least the paths that begin with this text.

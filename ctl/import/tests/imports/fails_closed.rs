@@ -440,3 +440,39 @@ fn a_negative_regex_priority_loses_against_a_protected_route() {
     );
     assert_eq!(matched_route(&imported, "/a/x")["respond"]["status"], 503);
 }
+
+#[test]
+fn a_kong_host_without_its_port_takes_no_requests_of_a_protected_route() {
+    let beside = |open: &str, other: &str, plugins: &str| {
+        let text = format!(
+            "services: [{{url: 'http://s', routes: [{{name: open, hosts: ['{open}']}}, \
+             {{name: other, hosts: ['{other}'], plugins: [{plugins}]}}]}}]"
+        );
+        import::kong("k", &text, &Options::default()).unwrap()
+    };
+    let key = "{name: key-auth}";
+    assert_closed(&beside("a.example", "a.example:8443", key), "no ports");
+    assert_closed(&beside("a.example:8443", "a.example", key), "no ports");
+    assert_eq!(beside("a.example:8443", "b.example", key).closed, 0);
+    assert_eq!(beside("a.example:8443", "a.example", "").closed, 0);
+}
+
+#[test]
+fn a_kong_plugin_for_other_protocols_overrides_no_protection() {
+    let with = |protocols: &str| {
+        kong(
+            &format!(
+                "{{name: ip-restriction, protocols: [{protocols}], config: {{deny: [192.0.2.1]}}}}"
+            ),
+            "plugins: [{name: ip-restriction, config: {allow: [10.0.0.0/8]}}]",
+        )
+    };
+    let for_streams = with("tcp, tls");
+    assert_eq!(for_streams.closed, 0);
+    let policies = for_streams.value["policies"].to_string();
+    assert!(policies.contains("10.0.0.0/8") && !policies.contains("192.0.2.1"));
+
+    assert_closed(&with("grpc"), "`protocols`");
+    assert_closed(&with("https"), "`protocols`");
+    assert_eq!(with("http, https").closed, 0);
+}
