@@ -127,7 +127,7 @@ fn remove_repeats(rules: Vec<Rule>, output: &mut Output) -> Vec<Rule> {
             let matching = condition.to_json().to_string();
             let is_repeat = |host: &str| {
                 let owner = owners.get(&(host.to_owned(), matching.clone()));
-                owner.is_some_and(|&index| unique[index].has_same_handling(&rule))
+                owner.is_some_and(|&index| are_interchangeable(&unique[index], &rule))
             };
             if !rule.patterns().any(is_repeat) {
                 rule.conditions.push(condition);
@@ -163,6 +163,15 @@ fn remove_repeats(rules: Vec<Rule>, output: &mut Output) -> Vec<Rule> {
         }
     }
     unique
+}
+
+/// True if either rule can serve a match that both have. Copies of one old route can differ in
+/// their refusals, but each copy has those that its own matches need.
+fn are_interchangeable(left: &Rule, right: &Rule) -> bool {
+    let are_copies = left.rank == right.rank
+        && left.problems == right.problems
+        && left.treatment == right.treatment;
+    are_copies || left.has_same_handling(right)
 }
 
 /// Returns the pairwise intersections of the host patterns of both rules. The ordering is

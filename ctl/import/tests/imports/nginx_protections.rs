@@ -470,3 +470,18 @@ fn an_if_on_the_address_does_not_forward_to_the_old_gateway() {
         assert_closed(&imported, "/", "`trusted_proxies`");
     }
 }
+
+#[test]
+fn copies_of_a_route_with_different_refusals_do_not_repeat_a_match() {
+    let red = "if ($http_x_team = red) { return 200; }";
+    let imported = site(&format!(
+        "location / {{ {red} {APP} }}
+         location /a {{ {red} deny 10.0.0.2; {APP} }}
+         location /a/ {{
+             deny 10.0.0.1; {APP}
+             location /a/b/ {{ limit_except POST {{ deny all; }} {APP} }}
+         }}"
+    ));
+    // This checks the document as `apply` does.
+    config(&imported.document, &[]);
+}
