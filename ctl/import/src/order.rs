@@ -166,7 +166,7 @@ fn remove_repeats(rules: Vec<Rule>, output: &mut Output) -> Vec<Rule> {
 }
 
 /// True if either rule can serve a match that both have. Copies of one old route can differ in
-/// their refusals, but each copy has those that its own matches need.
+/// their refusals, but each copy has the refusals that its own matches need.
 fn are_interchangeable(left: &Rule, right: &Rule) -> bool {
     let are_copies = left.rank == right.rank
         && left.problems == right.problems

@@ -20,7 +20,7 @@ const PROTECTIONS: [&str; 11] = [
     "request-transformer-advanced",
 ];
 
-/// The fields beside `config` that don't restrict requests, or that are checked separately. The
+/// The fields outside `config` that don't restrict requests, or that are checked separately. The
 /// policies run for all protocols, so the loss of `protocols` only makes them stricter.
 const PLUGIN_FIELDS: [&str; 16] = [
     "_comment",

@@ -53,7 +53,7 @@ struct Subrequest<'n> {
 }
 
 impl<'n> Subrequest<'n> {
-    /// Finds the location of the subrequest. `scope` is that of the protected location.
+    /// Finds the location of the subrequest. `scope` belongs to the protected location.
     fn find(
         request: &'n Directive,
         http: &'n [Directive],
