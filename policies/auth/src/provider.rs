@@ -304,7 +304,10 @@ impl Provider {
         let Some(permit) = waiting.try_acquire(client, 1) else {
             return Refresh::Unavailable;
         };
-        self.request_fetch(interval);
+        // The running fetch may have ended by now. A needless second one would use up the interval.
+        if !state.is_running {
+            self.request_fetch(interval);
+        }
         Refresh::Wait(async move {
             let _permit = permit;
             let finished = receiver.wait_for(|current| current.finished > state.finished);
