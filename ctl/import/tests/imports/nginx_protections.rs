@@ -436,6 +436,7 @@ fn a_refusal_by_a_header_that_the_nodes_remove_closes_the_route() {
     ] {
         assert_closed(&with(name, "403"), "/", "remove or replace");
     }
+    assert_closed(&with("transfer_encoding", "411"), "/", "hop-by-hop");
     assert_eq!(with("x_auth_token", "403").closed, 0);
     assert_eq!(
         with("x_forwarded_proto", "302 https://b.example/").closed,
