@@ -222,8 +222,7 @@ impl<'n> Nginx<'n> {
 /// nor the old gateway behind it would see: the client's address, or a header that is removed.
 fn describe_hidden_input(block: &Directive, text: &str, http: &[Directive]) -> Option<String> {
     let variable = text.split(' ').next()?.to_ascii_lowercase();
-    let is_geo = named(http, "geo").any(|geo| geo.has(&variable));
-    if is_geo || variable == "$remote_addr" {
+    if depends_on_address(&variable, http) {
         return Some(format!(
             "`if ({variable}…` has no equivalent. Use the policy `ip`. Behind a proxy, set \
              `trusted_proxies` on each node first"
@@ -251,6 +250,43 @@ fn describe_hidden_input(block: &Directive, text: &str, http: &[Directive]) -> O
              `authorize`"
         )
     })
+}
+
+/// True if a variable has the client's address, or derives from it by `geo`, `map` or `set`.
+fn depends_on_address(variable: &str, http: &[Directive]) -> bool {
+    let mut variables = vec![variable.to_owned()];
+    let mut checked = 0;
+    while let Some(name) = variables.get(checked).cloned() {
+        if name.ends_with("remote_addr") || named(http, "geo").any(|geo| geo.has(&name)) {
+            return true;
+        }
+        add_sources(&name, http, &mut variables);
+        checked += 1;
+    }
+    false
+}
+
+/// Adds the variables from which a `map` or `set` at any depth of `block` computes `variable`.
+fn add_sources(variable: &str, block: &[Directive], variables: &mut Vec<String>) {
+    for directive in block {
+        let source = match (directive.name.as_str(), directive.arguments.as_slice()) {
+            ("map", [source, target]) | ("set", [target, source])
+                if target.eq_ignore_ascii_case(variable) =>
+            {
+                source.to_ascii_lowercase()
+            }
+            _ => String::new(),
+        };
+        for rest in source.split('$').skip(1) {
+            let is_in_name = |char: &char| char.is_ascii_alphanumeric() || *char == '_';
+            let letters = rest.trim_start_matches('{').chars().take_while(is_in_name);
+            let name = format!("${}", String::from_iter(letters));
+            if !variables.contains(&name) {
+                variables.push(name);
+            }
+        }
+        add_sources(variable, &directive.block, variables);
+    }
 }
 
 /// Repeats the first condition for each spelling of its header with `_`, because `$http_a_b` reads

@@ -462,10 +462,11 @@ fn an_if_on_the_address_does_not_forward_to_the_old_gateway() {
         old_gateway: Some("http://old".to_owned()),
         ..Options::default()
     };
-    for variable in ["$remote_addr", "$banned"] {
+    for variable in ["$remote_addr", "$banned", "$mapped", "$copy"] {
         let text = format!(
             "geo $banned {{ default 0; }}
-             server {{ location / {{ if ({variable} ~ ^1) {{ return 403; }} {APP} }} }}"
+             map $host$remote_addr $mapped {{ default 0; }}
+             server {{ set $copy $copy$mapped; location / {{ if ({variable} ~ ^1) {{ return 403; }} {APP} }} }}"
         );
         let imported = import::nginx("n", &text, &|_: &str| Vec::new(), &options).unwrap();
         assert_closed(&imported, "/", "`trusted_proxies`");
