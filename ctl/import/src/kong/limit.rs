@@ -4,7 +4,7 @@ use model::Kind;
 use serde_json::{Map, Value, json};
 
 use super::{Kong, identity, plugin::Plugin};
-use crate::{SourcePosition, field::put, node::Node, rule::Rule};
+use crate::{Effect, SourcePosition, field::put, node::Node, rule::Rule};
 
 /// The periods of `rate-limiting` with their lengths.
 const PERIODS: [(&str, &str); 4] = [
@@ -133,5 +133,9 @@ impl Kong<'_> {
             put(&mut policy, field, ranges);
         }
         self.output.attach(rule, "ip", policy, position);
+
+        let text = "if Kong has `trusted_ips`, set `trusted_proxies` on each node first. Otherwise \
+                    `ip-restriction` checks the load balancer, and may admit everybody";
+        self.output.report(Effect::Changed, position, text, rule);
     }
 }

@@ -476,3 +476,10 @@ fn a_kong_plugin_for_other_protocols_overrides_no_protection() {
     assert_closed(&with("https"), "`protocols`");
     assert_eq!(with("http, https").closed, 0);
 }
+
+#[test]
+fn the_report_says_that_an_ip_restriction_needs_the_trusted_proxies() {
+    let imported = kong("{name: ip-restriction, config: {allow: [10.0.0.0/8]}}", "");
+    let document = &imported.document;
+    assert!(document.contains("`trusted_proxies`"), "{document}");
+}
