@@ -45,8 +45,8 @@ use crate::{
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The judge needs three whole slices, so no phase or step ends before them.
 const JUDGED_MIN_S: u64 = 3 * SLICE.as_secs();
-/// The maximum time for which a phase or step waits for these slices. A clock may have been set
-/// back.
+/// The maximum time for which a phase or step waits for these slices, or for waiting requests. A
+/// clock may have been set back.
 const OVERTIME_MAX: Duration = Duration::from_secs(30);
 
 /// This node's state of all rollouts.
@@ -168,10 +168,13 @@ pub(crate) async fn status(member: &Member) -> (Option<OpenChange>, Vec<CanarySt
     )
 }
 
-/// True if a phase or step has lasted for `duration`, and the slices from `from_s` to `now_s` were
-/// enough to judge it.
-fn is_over(began: Instant, duration: Duration, from_s: u64, now_s: u64) -> bool {
-    let is_judged = now_s >= from_s.saturating_add(JUDGED_MIN_S);
+/// True if the slices from `from_s` to `now_s` are enough to judge a phase or step.
+fn has_enough_slices(from_s: u64, now_s: u64) -> bool {
+    now_s >= from_s.saturating_add(JUDGED_MIN_S)
+}
+
+/// True if a phase or step has lasted for `duration`. It lasts longer until it can be judged.
+fn is_over(began: Instant, duration: Duration, is_judged: bool) -> bool {
     let limit = if is_judged {
         duration
     } else {
@@ -226,10 +229,11 @@ mod tests {
     async fn a_short_phase_lasts_until_three_whole_slices_were_judged() {
         let began = Instant::now();
         let duration = Duration::from_secs(10);
-        assert!(!is_over(began, duration, 3, 12));
+        assert!(has_enough_slices(3, 12) && !has_enough_slices(3, 11));
+        assert!(!is_over(began, duration, true));
         tokio::time::advance(duration).await;
-        assert!(is_over(began, duration, 3, 12) && !is_over(began, duration, 3, 11));
+        assert!(is_over(began, duration, true) && !is_over(began, duration, false));
         tokio::time::advance(OVERTIME_MAX).await;
-        assert!(is_over(began, duration, u64::MAX, 0));
+        assert!(is_over(began, duration, false));
     }
 }

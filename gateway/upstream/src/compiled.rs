@@ -13,7 +13,7 @@ pub mod token;
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
 
 use base::{clock::Timestamp, hash_secret::HashSecret};
-use gateway_core::{message::oauth::TokenSource, outside::Connector};
+use gateway_core::{message::oauth::TokenSource, outside::Connector, support::timer};
 use model::{Drains, Leases, Name, NamedSecret, Objects, Violation, upstream::Condition};
 use rustls::sign::CertifiedKey;
 
@@ -194,6 +194,15 @@ impl CompiledUpstream {
             names,
             services,
         })
+    }
+
+    /// True while a request waits for a target that has answered no connection attempt for a few
+    /// seconds. The statistics count such a request only when it ends.
+    pub fn has_silent_target(&self) -> bool {
+        // The caller may be on a thread whose coarse time stands still.
+        timer::refresh();
+        let mut targets = self.endpoints.all().iter();
+        targets.any(|target| target.state.outcomes.is_unanswering())
     }
 
     /// True if the upstream uses any of these client certificates.

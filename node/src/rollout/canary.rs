@@ -17,8 +17,8 @@ use tokio::time::Instant;
 use traffic::{Doubt, Harm, Measurement, Variant};
 
 use super::{
-    Finding, counts, explain, fallback::find_obstacle_to_abort, is_over, measurements::Reports,
-    without_single_client_harm,
+    Finding, counts, explain, fallback::find_obstacle_to_abort, has_enough_slices, is_over,
+    measurements::Reports, without_single_client_harm,
 };
 use crate::{blame::describe_symptom, cluster::member::Member, doctor::percent, node::Node};
 
@@ -94,7 +94,8 @@ impl StepWatches {
         let mut findings = BTreeMap::new();
         for (route, StepWatch { progress, began }) in &self.0 {
             let measurement = reports.step(route, progress);
-            let is_due = is_over(*began, progress.spec.every, measurement.from_s, now_s);
+            let is_judged = has_enough_slices(measurement.from_s, now_s);
+            let is_due = is_over(*began, progress.spec.every, is_judged);
             let note = match judge(progress, &measurement, is_due, now_s) {
                 Decision::Hold(note) => note,
                 Decision::Move { next, .. } if next.failure.is_none() && is_promotion_blocked => {

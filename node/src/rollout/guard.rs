@@ -27,7 +27,7 @@ use traffic::{Doubt, Harm, Measurement};
 use super::{
     Finding, counts, explain,
     fallback::find_obstacle_to_revert,
-    is_over,
+    has_enough_slices, is_over,
     measurements::{LISTED_MAX, Phase, Reports, Rows},
     without_single_client_harm,
 };
@@ -221,7 +221,9 @@ impl PhaseWatch {
             .flat_map(Rows::values)
             .map(|(_, measurement)| measurement.from_s)
             .max();
-        let is_over = is_over(self.began_at, duration, from_s.unwrap_or_default(), now_s);
+        let is_judged =
+            has_enough_slices(from_s.unwrap_or_default(), now_s) && !reports.has_waiting_requests();
+        let is_over = is_over(self.began_at, duration, is_judged);
 
         // The latest traffic is always judged, and the totals (`None`) at the end of the phase.
         let times_s: &[Option<u64>] = if is_over {

@@ -3,8 +3,13 @@
 //! A guarded change is measured for each *phase* (on one node, then on all) and *row* (a group of
 //! routes). A canary is measured for each *step* of its traffic share.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
+use gateway_proxy::Gateway;
 use model::{
     Config, Name, NodeId, Objects, Revision, Route,
     rollout::{Canaries, CanaryProgress, NO_ROUTE, Verdict},
@@ -165,6 +170,16 @@ impl LocalMeasurements {
         Some((*phase, measured))
     }
 
+    /// Returns the upstreams that the routes of the measured phase call in this config.
+    fn guarded_upstreams(&self, config: &Config) -> BTreeSet<Name> {
+        let names = self.guard.iter().flat_map(|(_, rows)| routes(rows));
+        names
+            .filter_map(|name| config.routes.get(name))
+            .flat_map(|route| route.spec.calls())
+            .map(|call| call.upstream.clone())
+            .collect()
+    }
+
     /// Returns the current step of each running canary with its traffic, by route.
     fn read_steps(&self, history: &History) -> BTreeMap<Name, (CanaryProgress, Measurement)> {
         let mut measured = BTreeMap::new();
@@ -191,6 +206,9 @@ pub(super) struct NodeReport {
     pub(super) serves: Option<Revision>,
     /// Why the node has given up as the first node of a revision.
     pub(super) fault: Option<(Revision, String)>,
+    /// True if requests of the guarded routes wait for a target that does not answer.
+    #[serde(default)]
+    has_waiting_requests: bool,
     guard: Option<(Phase, Rows)>,
     steps: BTreeMap<Name, (CanaryProgress, Measurement)>,
     /// Only the leader has these.
@@ -214,10 +232,18 @@ pub(super) async fn respond(
         .consensus
         .unconfirmed()
         .map(|open| open.change.revision);
+    let plan = node.with_gateway(Gateway::plan).ok();
 
     let reading = node.traffic.run_blocking(move |traffic| {
-        let serves = open.filter(|revision| includes(&rollouts.served.borrow(), *revision));
+        let served = rollouts.served.borrow().clone();
+        let serves = open.filter(|revision| includes(&served, *revision));
         let local = rollouts.local.lock();
+        let upstreams = local.measurements.guarded_upstreams(&served);
+        let has_waiting_requests = upstreams
+            .iter()
+            .filter_map(|name| plan.as_ref()?.upstream(name))
+            .any(|upstream| upstream.has_silent_target());
+
         let mut history = traffic.history();
         history.flush();
 
@@ -225,6 +251,7 @@ pub(super) async fn respond(
             process,
             serves,
             fault: local.fault.clone(),
+            has_waiting_requests,
             guard: local.measurements.read_guard(&history),
             steps: local.measurements.read_steps(&history),
             findings: is_leader.then(|| local.findings.clone()),
@@ -247,6 +274,13 @@ impl Reports {
             nodes: answers,
             has_silent_nodes: !silent.is_empty(),
         }
+    }
+
+    /// True if some requests of the guarded routes will only be counted much later.
+    pub(super) fn has_waiting_requests(&self) -> bool {
+        self.nodes
+            .values()
+            .any(|report| report.has_waiting_requests)
     }
 
     /// Returns the leader's findings, if the leader has answered.

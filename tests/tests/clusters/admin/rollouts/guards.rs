@@ -1,11 +1,14 @@
 //! A guard reverts a change that harms the traffic, and keeps other changes.
 
-use std::time::Instant;
+use std::{
+    net::{TcpListener, TcpStream},
+    time::Instant,
+};
 
 use phalanx_tests::{gwctl::formed, http, until_true};
 use serde_json::{Value, json};
 
-use super::{NEW, OLD, Shop, expect_verdict, rollouts};
+use super::{NEW, OLD, Shop, expect_verdict, rollouts, traffic::fetch};
 
 #[test]
 #[ignore = "waits for long timers: run `cargo xtask test`"]
@@ -59,6 +62,26 @@ fn changes_that_break_a_route_are_reverted() {
             "{revert}"
         );
     }
+}
+
+#[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
+fn a_short_guard_waits_for_requests_to_a_target_that_drops_all_packets() {
+    // Linux drops each SYN once one connection fills the backlog.
+    let black_hole = TcpListener::bind("127.0.0.1:0").unwrap();
+    rustix::net::listen(&black_hole, 0).unwrap();
+    let address = black_hole.local_addr().unwrap();
+    let _filler = TcpStream::connect(address).unwrap();
+
+    let shop = Shop::form_single();
+    let traffic = shop.send(10, fetch);
+    traffic.wait_for_responses(40);
+    let admin = shop.cluster.admin(0);
+    let targets = json!({"targets": [{"address": address.to_string()}]});
+    let changed = admin.must("PUT", "/v1/upstreams/v1?guard=10s", &targets);
+
+    let revision = changed["revision"].as_u64().unwrap();
+    expect_verdict(admin, revision, "reverted", Some("errors"));
 }
 
 #[test]
