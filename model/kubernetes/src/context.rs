@@ -11,10 +11,9 @@ use serde_json::Value;
 
 pub use self::gaps::Gaps;
 use crate::{
-    key::{CORE_GROUP, GATEWAY_GROUP, ObjectKey, ResourceKind},
+    key::{CORE_GROUP, ObjectKey, ResourceKind},
     names,
     objects::{Body, Object, Objects},
-    spec::{GrantSpec, Reference},
     status::Fault,
 };
 
@@ -137,7 +136,8 @@ impl<'c> Context<'c> {
         }
         for (_, object) in self.list(ResourceKind::ReferenceGrant, &to.namespace) {
             if let Body::Grant(grant) = &object.body
-                && grant_allows(grant, from, to)
+                && grant.allows_from(from.kind.kind(), &from.namespace)
+                && grant.allows_to(CORE_GROUP, to.kind.kind(), &to.name)
             {
                 return Ok(());
             }
@@ -200,22 +200,6 @@ impl<'c> Context<'c> {
         self.trace.checks.push((ops, result.clone()));
         result
     }
-}
-
-fn grant_allows(grant: &GrantSpec, from: &ObjectKey, to: &ObjectKey) -> bool {
-    let has_source = grant.from.iter().any(|entry| {
-        has_kind(entry, GATEWAY_GROUP, from.kind)
-            && entry.namespace.as_ref() == Some(&from.namespace)
-    });
-    let has_target = grant.to.iter().any(|entry| {
-        has_kind(entry, CORE_GROUP, to.kind) && (entry.name.is_empty() || entry.name == to.name)
-    });
-    has_source && has_target
-}
-
-fn has_kind(entry: &Reference, group: &str, kind: ResourceKind) -> bool {
-    entry.group.as_deref().unwrap_or_default() == group
-        && entry.kind.as_deref() == Some(kind.kind())
 }
 
 fn describe(violations: &[Violation]) -> String {

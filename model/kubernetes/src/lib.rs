@@ -2,13 +2,15 @@
 //! has no async runtime, no clock and no IO.
 //!
 //! The controller fills [`Objects`], and calls [`Translator::translate`]. `gwctl import` works with
-//! incomplete manifests, so it uses only [`rule`] and [`hostname`].
+//! incomplete manifests, so it uses only [`rule`], [`hostname`], [`AllowedRoutes`] and
+//! [`GrantSpec`].
 //!
 //! | module | contents |
 //! |---|---|
 //! | `translator` | runs the steps whose inputs have changed, and collects their results |
 //! | `route`, `rule` | translates a route, and one of its rules |
 //! | `attachment` | attaches a route to listeners |
+//! | `permission` | evaluates `allowedRoutes` and ReferenceGrants |
 //! | `backend`, `tls_policy` | resolves Services and objects from gwctl; BackendTLSPolicies |
 //! | `gateway`, `listener`, `certificate` | GatewayClasses and Gateways; listeners; their Secrets |
 //! | `context` | records the inputs of a step, and checks generated objects |
@@ -28,6 +30,7 @@ mod key;
 mod listener;
 mod names;
 mod objects;
+mod permission;
 mod regex_budget;
 mod route;
 pub mod rule;
@@ -39,6 +42,6 @@ mod translator;
 pub use context::{Checker, Gaps, Generated};
 pub use key::{GATEWAY_GROUP, ObjectKey, ResourceKind};
 pub use objects::Objects;
-pub use spec::Reference;
+pub use spec::{AllowedRoutes, GrantSpec, Reference};
 pub use status::Status;
 pub use translator::{Translation, Translator};

@@ -8,12 +8,9 @@ use crate::{
     hostname,
     key::{GATEWAY_GROUP, ObjectKey, ResourceKind},
     objects::Body,
-    spec::{GatewaySpec, ListenerSpec, Reference, Selector, has_entries},
+    spec::{GatewaySpec, ListenerSpec, Reference, has_entries},
     status::{Fault, condition},
 };
-
-/// The label that Kubernetes gives to each namespace.
-const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 
 /// A listener of a Gateway. It opens no port: its requests arrive at a [`NodeListener`], which all
 /// Gateways share.
@@ -46,10 +43,10 @@ impl Listener {
     ) -> Self {
         let supported = supported_kinds(spec);
         let requested = &spec.allowed_routes.kinds;
-        // An empty list allows all supported kinds.
-        let kinds = supported.iter().copied().filter(|kind| {
-            requested.is_empty() || requested.iter().any(|entry| names_kind(entry, *kind))
-        });
+        let kinds = supported
+            .iter()
+            .copied()
+            .filter(|kind| spec.allowed_routes.admits_kind(kind.kind()));
         let served_by = node_listener(spec, ports);
 
         Self {
@@ -83,14 +80,15 @@ impl Listener {
             return false;
         }
 
-        let namespaces = &self.spec.allowed_routes.namespaces;
-        let from = namespaces.from.as_deref().unwrap_or("Same");
-        match (from, &namespaces.selector) {
-            ("All", _) => true,
-            ("Same", _) => route.namespace == self.gateway.namespace,
-            ("Selector", Some(selector)) => selects(context, selector, &route.namespace),
-            _ => false,
+        let allowed = &self.spec.allowed_routes;
+        let mut labels = None;
+        if allowed.needs_labels() {
+            let key = ObjectKey::from_parts(ResourceKind::Namespace, "", &route.namespace);
+            if let Some(Body::Labels(found)) = context.get(&key).map(|object| &object.body) {
+                labels = Some(found);
+            }
         }
+        allowed.admits_namespace(&self.gateway.namespace, &route.namespace, labels)
     }
 
     /// Returns the listener's entry in the status of its Gateway.
@@ -204,40 +202,4 @@ fn node_listener(spec: &ListenerSpec, ports: GatewayPorts) -> Result<NodeListene
         ));
     }
     Ok(listener)
-}
-
-/// True if a label selector selects a namespace. If the Namespace object is missing, only its name
-/// label is known, and every condition on another label fails, even a negative one.
-fn selects(context: &mut Context<'_>, selector: &Selector, namespace: &str) -> bool {
-    let namespace_key = ObjectKey::from_parts(ResourceKind::Namespace, "", namespace);
-    let object = context.get(&namespace_key);
-    let label = |key: &str| match object.map(|object| &object.body) {
-        _ if key == NAME_LABEL => Some(namespace),
-        Some(Body::Labels(labels)) => labels.get(key).map(String::as_str),
-        _ => None,
-    };
-
-    let has_labels = selector
-        .match_labels
-        .iter()
-        .all(|(key, value)| label(key) == Some(value.as_str()));
-    if !has_labels {
-        return false;
-    }
-
-    selector.match_expressions.iter().all(|expression| {
-        let value = label(&expression.key);
-        let is_known = object.is_some() || value.is_some();
-        let is_listed = expression
-            .values
-            .iter()
-            .any(|listed| Some(listed.as_str()) == value);
-        match expression.operator.as_str() {
-            "In" => is_listed,
-            "Exists" => value.is_some(),
-            "NotIn" => is_known && !is_listed,
-            "DoesNotExist" => is_known && value.is_none(),
-            _ => false,
-        }
-    })
 }

@@ -12,7 +12,7 @@ use crate::key::{ObjectKey, ResourceKind};
 #[serde(default, rename_all = "camelCase")]
 pub struct Reference {
     /// The API group. Its default depends on the field that has the reference.
-    pub(crate) group: Option<String>,
+    pub group: Option<String>,
     /// The kind. Its default also depends on the field.
     pub kind: Option<String>,
     /// By default, the namespace of the object that has the reference.
@@ -89,9 +89,10 @@ pub(crate) struct ListenerTls {
     pub(crate) options: Value,
 }
 
+/// The field `allowedRoutes` of a listener.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub(crate) struct AllowedRoutes {
+pub struct AllowedRoutes {
     pub(crate) namespaces: AllowedNamespaces,
     pub(crate) kinds: Vec<Reference>,
 }
@@ -127,9 +128,10 @@ pub(crate) struct RouteSpec {
     pub(crate) rules: Option<Vec<Value>>,
 }
 
+/// The `spec` of a ReferenceGrant.
 #[derive(Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub(crate) struct GrantSpec {
+pub struct GrantSpec {
     pub(crate) from: Vec<Reference>,
     pub(crate) to: Vec<Reference>,
 }
