@@ -4,6 +4,7 @@
 mod attached;
 mod fields;
 mod listeners;
+mod permissions;
 mod rules;
 mod tcp;
 
@@ -188,6 +189,7 @@ impl<'m> Manifests<'m> {
             rule.hosts.clone_from(hosts);
 
             Translator {
+                objects: &self.objects,
                 output: &mut self.output,
                 route,
                 node,

@@ -85,7 +85,7 @@ Examples:
     #[command(before_help = "\
 Examples:
   gwctl import gateway-api routes.yaml
-  kubectl get gateways,httproutes -A -o yaml | gwctl import gateway-api -")]
+  kubectl get gateways,httproutes,referencegrants,ns -A -o yaml | gwctl import gateway-api -")]
     GatewayApi {
         #[command(flatten)]
         common: CommonOptions,

@@ -1,17 +1,22 @@
 //! Translates the other objects that affect a route: gateways, listeners and attached policies.
 
-use super::{Manifests, name, namespace, refers_to, spec_list};
+use super::{
+    Manifests, name, namespace,
+    permissions::{missing_certificate_grant, missing_namespace},
+    refers_to, spec_list,
+};
 use crate::{Effect, node::Node, rule::Rule};
 
 impl Manifests<'_> {
     /// Reports the setup that gateways need besides routes.
     pub(super) fn report_gateways(&mut self) {
         for gateway in self.gateways() {
-            let secrets = spec_list(gateway, "listeners")
-                .iter()
-                .filter_map(|listener| listener.get("tls"))
-                .flat_map(|tls| tls.list("certificateRefs"));
-            for secret in secrets {
+            for secret in spec_list(gateway, "listeners").iter().flat_map(secrets) {
+                if let Some(text) = missing_certificate_grant(&self.objects, gateway, secret) {
+                    self.output.report_step(&secret.position, text);
+                    continue;
+                }
+
                 let name = secret.text("name").unwrap_or_default();
                 let text = format!(
                     "store the certificate in the secret `{name}` with `gwctl certificate add`"
@@ -23,7 +28,8 @@ impl Manifests<'_> {
     }
 
     /// Closes a rule, so that it serves no requests, if an attached policy or client certificate
-    /// validation applies to it. `rule_node` is the rule's entry in the manifest `route`.
+    /// validation applies to it, or if the file lacks a permission that its listeners need.
+    /// `rule_node` is the rule's entry in the manifest `route`.
     pub(super) fn check_attached(
         &mut self,
         route: &Node,
@@ -45,6 +51,14 @@ impl Manifests<'_> {
                         ones with a policy `ip`";
             self.output
                 .report(Effect::Breaking, &route.position, text, rule);
+        }
+
+        for gateway in &gateways {
+            for listener in spec_list(gateway, "listeners") {
+                if listeners.iter().any(|used| std::ptr::eq(*used, listener)) {
+                    self.check_permissions(route, gateway, listener, rule);
+                }
+            }
         }
 
         let gateway_validations = gateways
@@ -82,6 +96,24 @@ impl Manifests<'_> {
         }
     }
 
+    /// Closes the rule unless the file shows that a listener serves the route. A listener needs at
+    /// least one certificate that it may use.
+    fn check_permissions(&self, route: &Node, gateway: &Node, listener: &Node, rule: &mut Rule) {
+        if let Some(text) = missing_namespace(&self.objects, route, listener) {
+            rule.close(&listener.position, text);
+        }
+
+        let missing_grants: Vec<String> = secrets(listener)
+            .iter()
+            .filter_map(|secret| missing_certificate_grant(&self.objects, gateway, secret))
+            .collect();
+        if missing_grants.len() == secrets(listener).len() {
+            for text in missing_grants {
+                rule.close(&listener.position, text);
+            }
+        }
+    }
+
     /// Closes the rule if a policy targets the route, a gateway or a backend. Each implementation
     /// has its own kinds of policies, so any object with a target counts.
     fn check_policies(&self, route: &Node, backends: &[Node], owners: &[&Node], rule: &mut Rule) {
@@ -113,6 +145,14 @@ impl Manifests<'_> {
                 rule.close(&policy.position, text);
             }
         }
+    }
+}
+
+/// Returns the `certificateRefs` of a listener.
+fn secrets(listener: &Node) -> &[Node] {
+    match listener.get("tls") {
+        Some(tls) => tls.list("certificateRefs"),
+        None => &[],
     }
 }
 

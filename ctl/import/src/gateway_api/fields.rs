@@ -2,6 +2,8 @@
 //!
 //! Only the fields that are named here are passed on. All others stay unread, and so are reported.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 
 use crate::node::Node;
@@ -28,9 +30,12 @@ fn known_fields(key: &str) -> &'static str {
         "method" => "type service method",
         "headers" | "queryParams" | "set" | "add" => "type name value",
         "backendRefs" => "group kind namespace name port weight filters",
-        "parentRefs" | "backendRef" | "extensionRef" => {
-            "group kind namespace name port sectionName"
-        }
+        "parentRefs" | "backendRef" | "extensionRef" | "certificateRefs" | "kinds" | "from"
+        | "to" => "group kind namespace name port sectionName",
+        "allowedRoutes" => "namespaces kinds",
+        "namespaces" => "from selector",
+        "selector" => "matchLabels matchExpressions",
+        "matchExpressions" => "key operator values",
         "timeouts" => "request backendRequest",
         "retry" => "attempts codes backoff",
         "filters" => {
@@ -64,9 +69,10 @@ pub(super) fn to_json(key: &str, node: &Node) -> Value {
         };
         object[field] = match field {
             "allowCredentials" => json!(node.is_on(field)),
-            "matches" | "filters" | "backendRefs" | "headers" | "queryParams" | "set" | "add"
-            | "remove" | "codes" | "allowOrigins" | "allowMethods" | "allowHeaders"
-            | "exposeHeaders" => node
+            "matchLabels" => json!(to_labels(value)),
+            "kinds" | "matchExpressions" | "values" | "matches" | "filters" | "backendRefs"
+            | "headers" | "queryParams" | "set" | "add" | "remove" | "codes" | "allowOrigins"
+            | "allowMethods" | "allowHeaders" | "exposeHeaders" => node
                 .list(field)
                 .iter()
                 .map(|item| to_json(field, item))
@@ -75,4 +81,16 @@ pub(super) fn to_json(key: &str, node: &Node) -> Value {
         };
     }
     object
+}
+
+/// Converts a map of labels.
+pub(super) fn to_labels(node: &Node) -> BTreeMap<String, String> {
+    node.fields()
+        .map(|(key, value)| {
+            (
+                key.to_owned(),
+                value.as_text().unwrap_or_default().to_owned(),
+            )
+        })
+        .collect()
 }

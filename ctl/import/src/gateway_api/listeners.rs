@@ -8,7 +8,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use kubernetes::Reference;
 
-use super::{Manifests, fields::to_json, hosts, name, refers_to, spec_list};
+use super::{
+    Manifests, fields::to_json, hosts, name, permissions::listener_refusal, refers_to, spec_list,
+};
 use crate::{
     listener::{INTERNAL, Listener as ListenAddress, Reach, how_to_keep_port, is_internal},
     node::Node,
@@ -28,6 +30,10 @@ struct Attachment<'m> {
 
 fn is_http(listener: &Node) -> bool {
     matches!(listener.text("protocol"), Some("HTTP" | "HTTPS"))
+}
+
+fn is_http_route(route: &Node) -> bool {
+    matches!(route.text("kind"), Some("HTTPRoute" | "GRPCRoute"))
 }
 
 /// True if an entry of `parentRefs` selects a listener of its gateway.
@@ -116,15 +122,18 @@ fn addresses_with_hostname(attachments: &[&Attachment<'_>], listener: &Node) -> 
 
 impl<'m> Manifests<'m> {
     /// Returns the most public listeners to which a route is attached. Reports the route and
-    /// returns `None` if it may be internal.
+    /// returns `None` if it may be internal, or if its gateways don't admit it.
     pub(super) fn select_listeners(&mut self, route: &Node, spec: &Node) -> Option<Vec<&'m Node>> {
-        let is_http_route = matches!(route.text("kind"), Some("HTTPRoute" | "GRPCRoute"));
-        let can_serve_route = |listener: &Node| {
-            is_http(listener) == is_http_route && hosts(spec, &[listener]).is_some()
+        let attachments = match self.attachments(route, spec) {
+            Ok(attachments) => attachments,
+            Err(text) => {
+                self.output.skip(&route.position, name(route), &text);
+                return None;
+            }
         };
 
+        let can_serve_route = |listener: &Node| hosts(spec, &[listener]).is_some();
         let http_addresses = self.http_addresses();
-        let attachments = self.attachments(route, spec);
         let usable: Vec<&Attachment<'m>> = attachments
             .iter()
             .filter(|attachment| can_serve_route(attachment.listener))
@@ -163,7 +172,7 @@ impl<'m> Manifests<'m> {
         let rule = Rule::new(name(route), &route.position);
         self.output
             .report_reach(&route_addresses, &http_addresses, &rule);
-        if is_http_route {
+        if is_http_route(route) {
             self.output
                 .add_site(route_addresses, &route.position, Some(rule.origin()));
         }
@@ -184,16 +193,38 @@ impl<'m> Manifests<'m> {
         addresses
     }
 
-    /// Returns every address of every listener that the route's `parentRefs` select.
-    fn attachments(&self, route: &Node, spec: &Node) -> Vec<Attachment<'m>> {
+    /// Returns every address of every listener that the route's `parentRefs` select, and that
+    /// admits the route. Fails if the file has gateways of the route, and none admits it.
+    fn attachments(&self, route: &Node, spec: &Node) -> Result<Vec<Attachment<'m>>, String> {
         let mut attachments = Vec::new();
+        let mut refusal = None;
         for gateway in self.gateways() {
+            let parents: Vec<&Node> = spec
+                .list("parentRefs")
+                .iter()
+                .filter(|parent| refers_to(parent, route, gateway))
+                .collect();
+            if !parents.is_empty() && refusal.is_none() {
+                refusal = Some(format!(
+                    "no listener of the gateway `{}` fits the route's kind, `sectionName` and \
+                     `port`. Correct `parentRefs`, or add the listener",
+                    name(gateway)
+                ));
+            }
+
             for listener in spec_list(gateway, "listeners") {
-                let is_selected = spec
-                    .list("parentRefs")
-                    .iter()
-                    .any(|parent| refers_to(parent, route, gateway) && selects(parent, listener));
-                if !is_selected {
+                let Some(parent) = parents.iter().find(|parent| selects(parent, listener)) else {
+                    continue;
+                };
+                if is_http(listener) != is_http_route(route) {
+                    continue;
+                }
+                if let Some(reason) = listener_refusal(&self.objects, route, parent, listener) {
+                    refusal = Some(format!(
+                        "the listener `{}` of the gateway `{}` {reason}",
+                        listener.text("name").unwrap_or_default(),
+                        name(gateway)
+                    ));
                     continue;
                 }
                 for address in listen_addresses(gateway, listener) {
@@ -201,6 +232,10 @@ impl<'m> Manifests<'m> {
                 }
             }
         }
-        attachments
+
+        match refusal {
+            Some(refusal) if attachments.is_empty() => Err(refusal),
+            _ => Ok(attachments),
+        }
     }
 }

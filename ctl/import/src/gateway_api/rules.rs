@@ -4,7 +4,7 @@ use kubernetes::{Reference, ResourceKind, rule::References};
 use model::{Kind, Name};
 use serde_json::{Value, from_value, json};
 
-use super::{fields::to_json, namespace};
+use super::{fields::to_json, namespace, permissions::missing_grant};
 use crate::{
     node::Node,
     output::Output,
@@ -14,6 +14,8 @@ use crate::{
 
 /// Translates `node`, which is a rule of `route`, to `rule`.
 pub(super) struct Translator<'t> {
+    /// All objects in the file, with their kinds.
+    pub(super) objects: &'t [(&'t str, &'t Node)],
     pub(super) output: &'t mut Output,
     pub(super) route: &'t Node,
     pub(super) node: &'t Node,
@@ -65,6 +67,9 @@ impl References for Translator<'_> {
                 position,
                 format!("the backend is a `{kind}`. Name its servers in `targets`"),
             );
+        }
+        if let Some(text) = missing_grant(self.objects, self.route, backend, "Service") {
+            self.rule.close(position, text);
         }
 
         let namespace = backend

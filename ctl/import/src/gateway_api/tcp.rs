@@ -31,6 +31,7 @@ impl<'m> Manifests<'m> {
         let mut rule = Rule::new(name(route), &route.position);
         self.check_attached(route, node, &listeners, &mut rule);
         let mut translator = Translator {
+            objects: &self.objects,
             output: &mut self.output,
             route,
             node,
