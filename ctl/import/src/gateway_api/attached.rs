@@ -117,27 +117,41 @@ impl Manifests<'_> {
     /// Closes the rule if a policy targets the route, a gateway or a backend. Each implementation
     /// has its own kinds of policies, so any object with a target counts.
     fn check_policies(&self, route: &Node, backends: &[Node], owners: &[&Node], rule: &mut Rule) {
+        let parents = spec_list(route, "parentRefs");
+        // The gateway behind a ListenerSet is not looked up, so it may be any.
+        let has_listener_set = parents
+            .iter()
+            .any(|parent| matches!(parent.text("kind"), Some("ListenerSet" | "XListenerSet")));
+        let has_unknown_gateway = parents.iter().any(|parent| {
+            !self
+                .gateways()
+                .iter()
+                .any(|gateway| refers_to(parent, route, gateway))
+        });
+
         for (kind, policy) in &self.objects {
-            let Some(spec) = policy.get("spec") else {
-                continue;
-            };
             let applies = |target: &Node| match target.text("kind") {
+                Some("Gateway") if has_listener_set => true,
                 // The file may lack the gateway, so compare the references.
-                Some("Gateway" | "ListenerSet") => spec_list(route, "parentRefs")
+                Some("Gateway" | "ListenerSet" | "XListenerSet") => parents
                     .iter()
                     .any(|parent| is_same_object(parent, route, target, policy)),
-                Some("Service") => backends
+                Some("Service" | "ServiceImport") => backends
                     .iter()
                     .any(|backend| backend.text("name") == target.text("name")),
                 Some("GatewayClass" | "Namespace") => true,
                 _ => refers_to(target, policy, route),
             };
-            let mut targets = spec.list("targetRefs").iter().chain(spec.list("targetRef"));
-            let is_selected = spec
-                .list("targetSelectors")
+            let targets: Vec<&Node> = spec_list(policy, "targetRefs")
                 .iter()
-                .any(|selector| owners.iter().any(|owner| may_select(selector, owner)));
-            if is_selected || targets.any(applies) {
+                .chain(spec_list(policy, "targetRef"))
+                .collect();
+            let is_selected = spec_list(policy, "targetSelectors").iter().any(|selector| {
+                (has_unknown_gateway && selector.text("kind") == Some("Gateway"))
+                    || owners.iter().any(|owner| may_select(selector, owner))
+            });
+            let is_implied = targets.is_empty() && applies_without_target(policy, route);
+            if is_selected || is_implied || targets.into_iter().any(applies) {
                 let text = format!(
                     "the {kind} `{}` is not imported. Use a policy, or `tls` of the upstream",
                     name(policy)
@@ -145,6 +159,29 @@ impl Manifests<'_> {
                 rule.close(&policy.position, text);
             }
         }
+    }
+}
+
+/// True if a policy without a target may apply to a route: a global plugin of Kong, or a policy of
+/// Istio for the whole mesh, or for pods in the namespace of the route, a gateway or a backend.
+fn applies_without_target(policy: &Node, route: &Node) -> bool {
+    match policy.text("kind") {
+        Some("KongClusterPlugin") => policy
+            .at(&["metadata", "labels"])
+            .is_some_and(|labels| labels.is_on("global")),
+        Some("AuthorizationPolicy" | "RequestAuthentication") => {
+            let Some(scope) = namespace(policy) else {
+                return true;
+            };
+            let backends = spec_list(route, "rules")
+                .iter()
+                .flat_map(|rule| rule.list("backendRefs"));
+            let mut references = spec_list(route, "parentRefs").iter().chain(backends);
+            scope == "istio-system"
+                || namespace(route).is_none_or(|actual| actual == scope)
+                || references.any(|reference| reference.text("namespace") == Some(scope))
+        }
+        _ => false,
     }
 }
 

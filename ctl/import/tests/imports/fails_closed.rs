@@ -393,6 +393,19 @@ fn policies_of_the_gateway_api_close_the_route_however_they_are_attached() {
             "labels: {a: b}",
             policy("targetSelectors: [{kind: HTTPRoute, matchLabels: {a: b}}]"),
         ),
+        (
+            "",
+            policy("targetSelectors: [{kind: Gateway, matchLabels: {a: b}}]"),
+        ),
+        ("", policy("targetRef: {kind: ServiceImport, name: a}")),
+        (
+            "",
+            "kind: AuthorizationPolicy, metadata: {name: p}, spec: {}".to_owned(),
+        ),
+        (
+            "",
+            "kind: KongClusterPlugin, metadata: {name: p, labels: {global: 'true'}}".to_owned(),
+        ),
         (annotation, String::new()),
         (
             "",
@@ -403,6 +416,15 @@ fn policies_of_the_gateway_api_close_the_route_however_they_are_attached() {
         let imported = import::gateway_api("g", &text, &Options::default()).unwrap();
         assert_closed(&imported, "`p`");
     }
+}
+
+#[test]
+fn a_policy_of_a_gateway_closes_the_routes_of_a_listener_set() {
+    let text = http_route("a", "").replace("{name: g}", "{kind: ListenerSet, name: s}")
+        + "---\n{kind: SecurityPolicy, metadata: {name: p}, \
+           spec: {targetRef: {kind: Gateway, name: g}}}";
+    let imported = import::gateway_api("g", &text, &Options::default()).unwrap();
+    assert_closed(&imported, "`p`");
 }
 
 #[test]
