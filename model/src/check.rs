@@ -44,7 +44,7 @@ pub use self::references::{outside_references, upstreams_only_for_sinks};
 pub use self::regexes::{RegexBudget, exceeds_regex_budget};
 pub use self::roles::{NeedsAdmin, operator_edit, target_change};
 pub use self::target_host::{NamedTarget, target_without_host};
-pub use self::text::{PROTECTED_HEADERS, is_dns_name, regex_error};
+pub use self::text::{PROTECTED_HEADERS, is_dns_name, is_hop_by_hop, regex_error};
 pub use crate::violation::VIOLATIONS_MAX;
 use crate::{
     Change, Config, Kind, Name, Op, PolicyCatalog, Violation, file_set,

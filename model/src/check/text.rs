@@ -160,7 +160,7 @@ pub(super) fn check_header_is_changeable(text: &str) -> Result<(), String> {
 
 /// True for a hop-by-hop header (RFC 9110, section 7.6.1) that the gateway removes before it looks
 /// for a route. In contrast, [`PROTECTED_HEADERS`] lists the headers that a config can't change.
-pub(super) fn is_hop_by_hop(name: &str) -> bool {
+pub fn is_hop_by_hop(name: &str) -> bool {
     const REMOVED: [&str; 8] = [
         "connection",
         "expect",

@@ -34,9 +34,6 @@ const PROXY_HEADERS: &str = "forwarded x_forwarded* *_forwarded_for *client_ip *
 /// The usual credentials among [`PROXY_HEADERS`], which every client may send.
 const CREDENTIAL_HEADERS: &str = "x_auth_token x_auth_key x_auth_secret x_auth_password \
     x_consumer_key cf_access_client_id cf_access_client_secret";
-/// The hop-by-hop headers that the nodes remove before they look for a route.
-const HOP_HEADERS: &str = "connection expect keep_alive proxy_authenticate proxy_authorization \
-    proxy_connection te transfer_encoding";
 /// The maximum number of hyphens in a header whose spellings are listed. Each doubles the list.
 const HYPHENS_MAX: usize = 3;
 
@@ -234,7 +231,7 @@ fn describe_hidden_input(block: &Directive, text: &str, http: &[Directive]) -> O
         .all("return")
         .filter_map(reply::parse_reply)
         .any(|(status, _)| status >= 400);
-    if refuses && directives::is_listed(HOP_HEADERS, header) {
+    if refuses && model::check::is_hop_by_hop(&header.replace('_', "-")) {
         return Some(format!(
             "`if ({variable}…` refuses by a hop-by-hop header, which no route can see. Remove the \
              `if`, and import again"

@@ -2,6 +2,7 @@
 //!
 //! `cargo xtask bench import_protections` compares generated configs with the real nginx.
 
+use gateway_core::message::headers::{is_credential_header, is_protected};
 use gateway_proxy::Plan;
 use import::{Effect, Imported, Options};
 use serde_json::{Value, json};
@@ -442,6 +443,27 @@ fn a_refusal_by_a_header_that_the_nodes_remove_closes_the_route() {
         with("x_forwarded_proto", "302 https://b.example/").closed,
         0
     );
+}
+
+/// The importer can't depend on the data plane, so it has its own list of protected headers.
+#[test]
+fn the_importer_knows_each_protected_header_of_the_gateway() {
+    let source = include_str!("../../../../gateway/core/src/message/headers/protected.rs");
+    let names: Vec<String> = source
+        .split('"')
+        // A listed name may be a prefix.
+        .flat_map(|text| [text.to_owned(), format!("{text}x")])
+        .filter(|name| is_protected(name) && !is_credential_header(name))
+        .collect();
+    assert!(names.len() > 50, "the lists have moved");
+
+    for name in names {
+        let variable = name.replace('-', "_");
+        let imported = site(&format!(
+            "location / {{ if ($http_{variable} = a) {{ return 403; }} {APP} }}"
+        ));
+        assert!(imported.document.contains("remove or replace"), "{name}");
+    }
 }
 
 #[test]
