@@ -323,36 +323,6 @@ impl Kong<'_> {
         }
     }
 
-    /// Approximates Kong's long list of bot names by the few words that nearly all of them contain.
-    pub(super) fn translate_bot_detection(
-        &mut self,
-        position: &SourcePosition,
-        config: &Node,
-        rule: &mut Rule,
-    ) {
-        let agent = "request.headers[?'user-agent'].orValue('')";
-        let denied = [config.texts("deny"), config.texts("blacklist")].concat();
-        let patterns = std::iter::once("(?i)bot|crawl|spider|slurp".to_owned()).chain(denied);
-
-        let allowed = [config.texts("allow"), config.texts("whitelist")].concat();
-        let exemptions: String = allowed
-            .iter()
-            .map(|text| format!(" && !{agent}.matches({})", literal(text)))
-            .collect();
-
-        let mut deny = Vec::new();
-        for pattern in patterns {
-            let condition = format!("{agent}.matches({}){exemptions}", literal(&pattern));
-            deny.push(json!({"when": condition}));
-        }
-        let policy = json!({"type": "authorize", "deny": deny});
-        self.output.attach(rule, "no-bots", policy, position);
-
-        let text = "bots are recognised by the words bot, crawl, spider and slurp in \
-                    `User-Agent`, and not by a list";
-        self.output.report(Effect::Changed, position, text, rule);
-    }
-
     /// Translates the plugin `request-termination` into a fixed response, with Kong's defaults.
     pub(super) fn translate_termination(&mut self, config: &Node, rule: &mut Rule) {
         let status = config.number("status_code").unwrap_or(503);

@@ -311,7 +311,6 @@ impl<'k> Kong<'k> {
             "response-transformer" | "response-transformer-advanced" => {
                 self.change_response(position, &config, rule)
             }
-            "bot-detection" => self.translate_bot_detection(position, &config, rule),
             "request-termination" => self.translate_termination(&config, rule),
             "redirect" => self.translate_redirect(position, &config, rule),
             "grpc-web" => {
@@ -381,6 +380,9 @@ fn advice(name: &str) -> &'static str {
         }
         "pre-function" | "post-function" | "opa" => {
             ". Use expressions, or the policy `forward-auth`"
+        }
+        "bot-detection" => {
+            ". Use the policy `authorize`, with a `deny` rule for the `User-Agent` of each bot"
         }
         "request-validator" => ". Use the policy `validate`",
         "canary" => ". Use several `upstreams` with weights",

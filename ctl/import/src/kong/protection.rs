@@ -6,10 +6,9 @@
 use crate::{node::Node, rule::Rule};
 
 /// The protections that have a translation. Plugins without one always close the route.
-const PROTECTIONS: [&str; 11] = [
+const PROTECTIONS: [&str; 10] = [
     "acl",
     "basic-auth",
-    "bot-detection",
     "ip-restriction",
     "jwt",
     "key-auth",

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::{config, route};
 
 /// The protections of Kong, with the defaults that `deck gateway dump` writes.
-const KONG_PROTECTIONS: [(&str, &str); 10] = [
+const KONG_PROTECTIONS: [(&str, &str); 9] = [
     (
         "key-auth",
         "anonymous: null, hide_credentials: false, key_in_body: false, key_in_header: true, \
@@ -48,7 +48,6 @@ const KONG_PROTECTIONS: [(&str, &str); 10] = [
         "request-size-limiting",
         "allowed_payload_size: 1, require_content_length: false",
     ),
-    ("bot-detection", "allow: [], deny: []"),
     (
         "request-transformer",
         "http_method: null, remove: {headers: [x-role], body: []}",
@@ -224,6 +223,7 @@ fn known_fields_of_kong_without_an_equivalent_close_the_route() {
             "add: {querystring: ['a:$(headers.b)']}",
             "query",
         ),
+        ("bot-detection", "", "`User-Agent`"),
         ("auth-log", "", "`auth-log`"),
     ] {
         assert_closed(
