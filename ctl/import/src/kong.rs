@@ -3,6 +3,7 @@
 mod auth;
 mod change;
 mod consumer;
+mod consumer_plugin;
 mod jwt;
 mod limit;
 mod plugin;
@@ -13,7 +14,7 @@ mod upstream;
 
 use std::collections::HashMap;
 
-use self::plugin::Plugin;
+use self::plugin::{Plugin, ScopeKey};
 use crate::{
     Error, Imported, Options,
     node::Node,
@@ -35,6 +36,10 @@ struct Kong<'k> {
     upstreams: HashMap<usize, String>,
     /// The policy names for each rate limiting plugin, keyed by `identity`.
     limits: HashMap<usize, Vec<String>>,
+    /// The name of the policy that holds the limits of consumers in each scope.
+    consumer_limits: HashMap<ScopeKey, String>,
+    /// The routes on which a plugin identifies consumers, each with its service.
+    authenticated_routes: Vec<(&'k Node, Option<&'k Node>)>,
     /// The name of each consumer, keyed by `identity`.
     consumers: HashMap<usize, String>,
     /// The rules that use a service, route, upstream or plugin, keyed by `identity`.
@@ -62,6 +67,8 @@ pub fn kong(file: &str, text: &str, options: &Options) -> Result<Imported, Error
         output: Output::new(file, options),
         upstreams: HashMap::new(),
         limits: HashMap::new(),
+        consumer_limits: HashMap::new(),
+        authenticated_routes: Vec::new(),
         consumers: HashMap::new(),
         dependents: HashMap::new(),
     };

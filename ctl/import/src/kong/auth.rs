@@ -1,12 +1,12 @@
-//! Translates Kong's authentication and ACL plugins, and the plugins of consumers.
+//! Translates Kong's authentication and ACL plugins.
 //!
 //! In Kong, a request must pass every authentication plugin of its route. If a plugin names an
 //! *anonymous consumer*, requests that fail the plugin continue as that consumer.
 
 use model::Kind;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::{Kong, identity, is_named, plugin::Plugin, reference};
+use super::{Kong, consumer_plugin::blocks_consumer, is_named, reference};
 use crate::{Effect, SourcePosition, node::Node, rule::Rule};
 
 /// The headers that Kong overwrites after authentication, and that nodes don't remove by default.
@@ -43,11 +43,6 @@ impl AuthPlugins {
         }
         self.position.get_or_insert_with(|| config.position.clone());
     }
-}
-
-/// True if a plugin of a consumer rejects that consumer's requests on all routes.
-fn blocks_consumer(plugin: &Plugin<'_>) -> bool {
-    plugin.name == "request-termination" && plugin.scope().is_none()
 }
 
 impl Kong<'_> {
@@ -228,80 +223,5 @@ impl Kong<'_> {
                 .set
                 .insert("x-consumer-groups".to_owned(), groups);
         }
-    }
-
-    /// Applies the plugins of consumers. A plugin without an equivalent disables the consumer.
-    pub(super) fn apply_consumer_plugins(&mut self) {
-        for plugin in self.plugins.clone() {
-            let Some(consumer) = plugin.consumer() else {
-                continue;
-            };
-            let position = &plugin.node.position;
-            let node = self
-                .root
-                .list("consumers")
-                .iter()
-                .find(|node| plugin.is_for(node));
-            let name = node.and_then(|node| self.consumers.get(&identity(node)));
-            let Some(name) = name.cloned() else {
-                let text = format!(
-                    "the plugin `{}` for `{consumer}` is left out. Use a group",
-                    plugin.name
-                );
-                self.output.findings.add(Effect::Breaking, position, text);
-                continue;
-            };
-
-            let config = plugin.config();
-            // Limits per month or year are quotas, which the policy `rate-limit` can't express.
-            let is_rate_limit = plugin.name == "rate-limiting"
-                && config.get("month").or(config.get("year")).is_none();
-            if let Some(limits) = self.limit_fields(&config)
-                && is_rate_limit
-                && !self.limits.is_empty()
-            {
-                self.override_limits(&name, &limits, position);
-                continue;
-            }
-
-            self.output.edit(Kind::Consumer, &name, |consumer| {
-                consumer["disabled"] = json!(true)
-            });
-            // Disabling the consumer is an exact translation only if Kong blocks the consumer too.
-            if !blocks_consumer(&plugin) {
-                let text = format!(
-                    "the consumer {name} is disabled, because its plugin `{}` has no equivalent. \
-                     Use a group with its own limits",
-                    plugin.name
-                );
-                self.output.findings.add(Effect::Breaking, position, text);
-            }
-        }
-    }
-
-    /// Gives a consumer a group that replaces the limits of all policies `rate-limit`.
-    fn override_limits(&mut self, consumer: &str, limits: &Value, position: &SourcePosition) {
-        let text = "the limit of a consumer replaces the limits of all routes that have one, and \
-                    of no others";
-        self.output.report_change(position, text);
-
-        let policies: Value = self
-            .limits
-            .values()
-            .flatten()
-            .filter(|policy| self.output.has_policy(policy, "rate-limit"))
-            .map(|policy| (policy.clone(), limits.clone()))
-            .collect();
-        let group = self.output.add(
-            Kind::Group,
-            &format!("{consumer}-limits"),
-            json!({"policies": policies}),
-            vec![position.to_string()],
-        );
-        self.output.edit(Kind::Consumer, consumer, |consumer| {
-            // Prepend the group, because the first group with a limit wins.
-            let groups = consumer["groups"].as_array().cloned().unwrap_or_default();
-            consumer["groups"] = std::iter::once(json!(group)).chain(groups).collect();
-        });
     }
 }

@@ -37,6 +37,12 @@ impl<'k> Kong<'k> {
         has("basicauth_credentials") && has("keyauth_credentials")
     }
 
+    /// True if a consumer has a credential for the plugin `jwt`.
+    pub(super) fn has_jwt_secrets(&self) -> bool {
+        let mut consumers = self.root.list("consumers").iter();
+        consumers.any(|consumer| !self.credentials(consumer, "jwt_secrets").is_empty())
+    }
+
     pub(super) fn import_consumers(&mut self) {
         let root = self.root;
         for consumer in root.list("consumers") {

@@ -18,6 +18,12 @@ const DEFAULT_REFUSAL_STATUS: u64 = 429;
 /// Kong's default for `allowed_payload_size`.
 const DEFAULT_PAYLOAD_SIZE: u64 = 128;
 
+/// Returns the field `refusal` for a config of `rate-limiting`, or `None` for the default.
+pub(super) fn refusal(config: &Node) -> Option<Value> {
+    let status = config.number("error_code")?;
+    (status != DEFAULT_REFUSAL_STATUS).then(|| json!({"status": status}))
+}
+
 impl Kong<'_> {
     /// Returns the fields that define the limits of a `rate-limit` policy, or `None` if the config
     /// sets no limit.
@@ -89,11 +95,7 @@ impl Kong<'_> {
             if config.is_on("hide_client_headers") {
                 policy["headers"] = json!(false);
             }
-            if let Some(status) = config.number("error_code")
-                && status != DEFAULT_REFUSAL_STATUS
-            {
-                policy["refusal"] = json!({"status": status});
-            }
+            put(&mut policy, "refusal", refusal(config));
             let name = format!("{}-{suffix}", plugin.scope().unwrap_or("all"));
             let comments = vec![position.to_string()];
             names.push(self.output.add(Kind::Policy, &name, policy, comments));

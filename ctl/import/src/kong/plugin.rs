@@ -4,8 +4,11 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use super::{Kong, NAME_FIELDS, auth::AuthPlugins, is_named, protection, reference};
+use super::{Kong, NAME_FIELDS, auth::AuthPlugins, identity, is_named, protection, reference};
 use crate::{Effect, node::Node, rule::Rule};
+
+/// The `identity` of the route and of the service to which a plugin is restricted.
+pub(super) type ScopeKey = (Option<usize>, Option<usize>);
 
 /// The object that a plugin is attached to.
 #[derive(Debug, Clone, Copy)]
@@ -79,6 +82,14 @@ impl<'k> Plugin<'k> {
         self.route.or(self.service)?.name()
     }
 
+    /// Returns a key that plugins with the same scope share. The plugin must cover the route.
+    pub(super) fn scope_key(&self, route: &Node, service: Option<&Node>) -> ScopeKey {
+        (
+            self.route.map(|_| identity(route)),
+            self.service.and(service).map(identity),
+        )
+    }
+
     /// True if the plugin runs only for this consumer.
     pub(super) fn is_for(&self, consumer: &Node) -> bool {
         self.consumer.is_some_and(|owner| owner.is(Some(consumer)))
@@ -89,13 +100,26 @@ impl<'k> Plugin<'k> {
         self.consumer?.name()
     }
 
+    /// The name of the consumer group for which the plugin runs.
+    pub(super) fn consumer_group(&self) -> Option<&'k str> {
+        Some(self.consumer_group?.name().unwrap_or_default())
+    }
+
+    /// True if this plugin of a consumer runs instead of `other` for all its requests to the route.
+    pub(super) fn replaces(&self, other: &Self, route: &Node, service: Option<&Node>) -> bool {
+        // Kong prefers a plugin for both a route and a service to one for only a consumer.
+        let is_outranked =
+            other.specificity() == (true, true) && self.specificity() == (false, false);
+        self.covers(route, service) && !self.lacks_protocol(route) && !is_outranked
+    }
+
     /// True if the plugin runs for all consumers of this route.
-    fn applies_to(&self, route: &Node, service: Option<&Node>) -> bool {
+    pub(super) fn applies_to(&self, route: &Node, service: Option<&Node>) -> bool {
         self.consumer.is_none() && self.consumer_group.is_none() && self.covers(route, service)
     }
 
     /// True if the plugin runs on this route, at least for some consumers.
-    fn covers(&self, route: &Node, service: Option<&Node>) -> bool {
+    pub(super) fn covers(&self, route: &Node, service: Option<&Node>) -> bool {
         self.route.is_none_or(|owner| owner.is(Some(route)))
             && self.service.is_none_or(|owner| owner.is(service))
     }
@@ -194,6 +218,9 @@ impl<'k> Kong<'k> {
         let has_consumers = ["key-auth", "basic-auth", "jwt"]
             .into_iter()
             .any(|name| chosen.contains_key(name));
+        // The callers of an identity provider (`--issuer`) have no consumer and no groups.
+        let knows_consumers =
+            has_consumers && (!chosen.contains_key("jwt") || self.has_jwt_secrets());
         let mut auth_plugins = AuthPlugins::default();
         for plugin in chosen.into_values() {
             self.record_use(plugin.node, rule);
@@ -213,7 +240,7 @@ impl<'k> Kong<'k> {
                 );
                 rule.close(&plugin.node.position, text);
             }
-            if plugin.name == "acl" && !has_consumers && denies_groups(&plugin.config()) {
+            if plugin.name == "acl" && !knows_consumers && denies_groups(&plugin.config()) {
                 let text = "`deny` of `acl` needs a consumer, and no imported plugin identifies \
                             one. Add a policy that does, and a policy `authorize`";
                 rule.close(&plugin.node.position, text);
@@ -230,26 +257,9 @@ impl<'k> Kong<'k> {
         self.require_credentials(auth_plugins, rule);
 
         if has_consumers {
-            self.check_group_plugins(route, service, rule);
+            self.prepare_consumer_plugins(route, service, knows_consumers, rule);
         }
         self.check_filter_chains(route, service, rule);
-    }
-
-    /// Closes the rule if a plugin of a consumer group runs on its route.
-    fn check_group_plugins(&self, route: &Node, service: Option<&Node>, rule: &mut Rule) {
-        for plugin in &self.plugins {
-            if let Some(group) = plugin.consumer_group
-                && plugin.covers(route, service)
-                && !is_telemetry(plugin.name)
-            {
-                let text = format!(
-                    "the plugin `{}` of the consumer group `{}` is not translated. Use a group",
-                    plugin.name,
-                    group.name().unwrap_or_default()
-                );
-                rule.close(&plugin.node.position, text);
-            }
-        }
     }
 
     /// Closes the rule if WebAssembly filters run on its route.
@@ -344,7 +354,7 @@ fn denies_groups(config: &Node) -> bool {
 }
 
 /// True for plugins that change neither requests nor responses.
-fn is_telemetry(name: &str) -> bool {
+pub(super) fn is_telemetry(name: &str) -> bool {
     matches!(
         name,
         "file-log"

@@ -57,29 +57,35 @@ pub(super) fn check_fields(name: &str, plugin: &Node, rule: &mut Rule) {
         return;
     }
 
-    let mut lost = plugin.unread(&PLUGIN_FIELDS);
-    if let Some(config) = plugin.get("config") {
-        for (path, value) in config.unread(&[]) {
-            if !is_harmless(name, &path, value) {
-                lost.push((format!("config.{path}"), value));
-            }
-        }
-        for limit in LIMITS {
-            if let Some(value) = config.get(limit)
-                && config.number(limit).is_none()
-            {
-                lost.push((format!("config.{limit}"), value));
-            }
-        }
-    }
-
-    for (path, value) in lost {
+    for (path, value) in lost_fields(name, plugin) {
         let text = format!(
             "`{path}` of the plugin `{name}` is not translated, and may restrict access. If you \
              don't need it, remove it and import again"
         );
         rule.close(&value.position, text);
     }
+}
+
+/// Returns the fields of a protection that its translation has left out, each with its path.
+pub(super) fn lost_fields<'n>(name: &str, plugin: &'n Node) -> Vec<(String, &'n Node)> {
+    let mut lost = plugin.unread(&PLUGIN_FIELDS);
+    let Some(config) = plugin.get("config") else {
+        return lost;
+    };
+
+    for (path, value) in config.unread(&[]) {
+        if !is_harmless(name, &path, value) {
+            lost.push((format!("config.{path}"), value));
+        }
+    }
+    for limit in LIMITS {
+        if let Some(value) = config.get(limit)
+            && config.number(limit).is_none()
+        {
+            lost.push((format!("config.{limit}"), value));
+        }
+    }
+    lost
 }
 
 /// True if no further request passes when this option of a plugin is left out.

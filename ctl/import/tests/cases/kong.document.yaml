@@ -9,7 +9,7 @@
 # - kong.yml:31: a path such as `/a/` did not take `/a`. Here it does (route reports)
 # - kong.yml:39: plugins for logs, metrics and traces are left out. Nodes have Prometheus metrics, an access log, and sinks for OpenTelemetry (routes billing, invoices, signed, shop, carts, mutations, mutations-2, reports)
 # - kong.yml:40: if Kong has `trusted_ips`, set `trusted_proxies` on each node first. Otherwise `ip-restriction` checks the load balancer, and may admit everybody (routes shop, carts, mutations, mutations-2)
-# - kong.yml:45: the limit of a consumer replaces the limits of all routes that have one, and of no others
+# - kong.yml:45: a consumer's own limit counts all its requests together. Quotas, and limits that also cover other routes, still apply to the consumer
 # - kong.yml:1: keys and certificates (2) are not part of the document: write them to a script with `--credentials FILE`, and run it after `gwctl apply`
 # - kong.yml:47: access tokens need an audience, which Kong does not check: import again with `--audience NAME`. Until then, all tokens are refused
 version: 1
@@ -59,6 +59,15 @@ policies:
       - groups:
           - partners
     type: authorize
+  # kong.yml:45
+  # Limits only the consumers whose groups override this policy.
+  all-consumer-limits:
+    by: consumer
+    headers: false
+    limit:
+      per: 1s
+      requests: 1000000000
+    type: rate-limit
   # kong.yml:10
   billing-api-limit:
     by: consumer
@@ -126,10 +135,16 @@ groups:
   # kong.yml:45
   acme-limits:
     policies:
-      billing-api-limit:
+      all-consumer-limits:
+        headers: true
         limit:
           per: 1m
           requests: 1000
+      billing-api-limit:
+        headers: false
+        limit:
+          per: 1s
+          requests: 1000000000
   partners: {}
 
 consumers:
@@ -153,6 +168,7 @@ routes:
       - acl
       - billing-api-limit
       - credentials
+      - all-consumer-limits
     raw_path: true
     request:
       headers:
@@ -219,6 +235,7 @@ routes:
       - acl
       - billing-api-limit
       - credentials
+      - all-consumer-limits
     request:
       headers:
         remove:
@@ -283,6 +300,7 @@ routes:
           prefix: /reports
     policies:
       - jwt-robot
+      - all-consumer-limits
     raw_path: true
     request:
       headers:
@@ -345,6 +363,7 @@ routes:
       - acl
       - billing-api-limit
       - credentials
+      - all-consumer-limits
     respond:
       body: |
         Not available yet.
@@ -365,6 +384,7 @@ routes:
       - acl
       - billing-api-limit
       - credentials
+      - all-consumer-limits
     respond:
       body: |
         Not available yet.

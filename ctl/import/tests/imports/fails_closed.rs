@@ -505,3 +505,77 @@ fn the_report_says_that_an_ip_restriction_needs_the_trusted_proxies() {
     let document = &imported.document;
     assert!(document.contains("`trusted_proxies`"), "{document}");
 }
+
+/// Imports the routes `a` and `rest` with API keys, and the consumer `ann` with this plugin.
+fn kong_consumer(plugin: &str, global_plugins: &str) -> Imported {
+    let rest = format!(
+        "plugins: [{global_plugins} {{name: key-auth}}]
+consumers: [{{username: ann, plugins: [{{{plugin}}}]}}]"
+    );
+    kong("", &rest)
+}
+
+#[test]
+fn the_limit_of_a_kong_consumer_holds_on_routes_without_a_limit() {
+    let imported = kong_consumer("name: rate-limiting, config: {minute: 5}", "");
+    for path in ["/a/x", "/b"] {
+        let route = matched_route(&imported, path);
+        assert_eq!(
+            route["policies"],
+            json!(["credentials", "all-consumer-limits"])
+        );
+    }
+    assert_eq!(
+        imported.value["groups"]["ann-limits"]["policies"]["all-consumer-limits"]["limit"],
+        json!({"requests": 5, "per": "1m"})
+    );
+}
+
+#[test]
+fn the_limit_of_a_kong_consumer_lifts_only_the_limits_that_it_replaces() {
+    for (own_scope, other_scope, is_lifted) in [
+        ("", "", true),
+        ("", "route: a,", true),
+        ("route: a,", "route: a,", true),
+        ("route: a,", "", false),
+        ("protocols: [grpc],", "", false),
+    ] {
+        let imported = kong_consumer(
+            &format!("name: rate-limiting, {own_scope} config: {{minute: 500}}"),
+            &format!("{{name: rate-limiting, {other_scope} config: {{minute: 5}}}},"),
+        );
+        config(&imported.document, &[]);
+        let overrides = &imported.value["groups"]["ann-limits"]["policies"];
+        assert_eq!(
+            overrides["all-limit"].is_object() || overrides["a-limit"].is_object(),
+            is_lifted,
+            "{own_scope} {other_scope}"
+        );
+    }
+}
+
+#[test]
+fn an_untranslated_plugin_of_a_kong_consumer_disables_it_or_closes_the_route() {
+    for plugin in [
+        "name: rate-limiting, config: {second: 5, minute: $LIMIT}",
+        "name: rate-limiting, config: {second: 5, month: 9}",
+        "name: rate-limiting, config: {second: 5, limit_by: service}",
+        "name: rate-limiting, config: {second: 5, odd: 1}",
+        "name: ip-restriction, config: {allow: [10.0.0.0/8]}",
+    ] {
+        let imported = kong_consumer(plugin, "");
+        assert_eq!(
+            imported.value["consumers"]["ann"]["disabled"], true,
+            "{plugin}"
+        );
+    }
+
+    let unknown = "{name: key-auth}, {name: request-termination, consumer: bob}";
+    assert_closed(&kong(unknown, ""), "`bob`");
+
+    // The tokens of an identity provider name no consumer.
+    let banned = "consumers: [{username: ann, plugins: [{name: request-termination}]}]";
+    assert_closed(&kong("{name: jwt}", banned), "`ann`");
+    let acl = "{name: jwt}, {name: acl, config: {deny: [a]}}";
+    assert_closed(&kong(acl, ""), "`deny` of `acl`");
+}
