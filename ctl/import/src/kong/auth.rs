@@ -148,6 +148,16 @@ impl Kong<'_> {
             return rule.close(&position, text);
         };
 
+        let counts_by_consumer = |name: &String| {
+            let policy = self.output.get(Kind::Policy, name);
+            policy.is_some_and(|policy| policy["by"] == "consumer")
+        };
+        if allows_anonymous && rule.treatment.policies.iter().any(counts_by_consumer) {
+            let text = "`rate-limiting` counts all anonymous requests together, but here each \
+                        address has its own limit. If that is enough, open the route";
+            rule.close(&position, text);
+        }
+
         // Passwords and API keys both become API keys. If the route accepts only one kind, restrict
         // it to the group of consumers who had that kind.
         if self.has_passwords_and_keys()

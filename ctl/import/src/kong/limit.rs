@@ -76,6 +76,8 @@ impl Kong<'_> {
 
         let by = match config.text("limit_by").unwrap_or("consumer") {
             "consumer" => json!("consumer"),
+            // A token is no key, so its caller would get a new limit at each address.
+            "credential" if self.has_jwt_secrets() => json!("consumer"),
             "credential" => json!("key"),
             "ip" => json!("address"),
             "header" => json!({"header": config.text("header_name").unwrap_or_default()}),

@@ -579,3 +579,20 @@ fn an_untranslated_plugin_of_a_kong_consumer_disables_it_or_closes_the_route() {
     let acl = "{name: jwt}, {name: acl, config: {deny: [a]}}";
     assert_closed(&kong(acl, ""), "`deny` of `acl`");
 }
+
+#[test]
+fn further_addresses_do_not_multiply_a_limit_of_kong() {
+    let anonymous = "{name: key-auth, config: {anonymous: ann}}, \
+                     {name: rate-limiting, config: {minute: 5}}";
+    assert_closed(
+        &kong(anonymous, "consumers: [{username: ann}]"),
+        "anonymous requests",
+    );
+
+    let tokens = kong(
+        "{name: jwt}, {name: rate-limiting, config: {minute: 5, limit_by: credential}}",
+        "consumers: [{username: ann, jwt_secrets: [
+           {key: i, secret: abcdefghijklmnopqrstuvwxyz0123456789}]}]",
+    );
+    assert_eq!(tokens.value["policies"]["a-limit"]["by"], "consumer");
+}
