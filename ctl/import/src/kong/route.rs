@@ -70,13 +70,11 @@ fn is_regex(path: &str, expects_tilde: bool) -> bool {
     }
 }
 
-/// True if a route lists only TLS protocols. The opposite case needs no condition, because Kong
-/// also accepts HTTPS on routes for HTTP.
+/// True if a route lists no plaintext protocol. The opposite case needs no condition, because
+/// Kong also accepts HTTPS on routes for HTTP.
 fn requires_tls(protocols: &[String]) -> bool {
-    let has_protocol = |wanted: &str| protocols.iter().any(|protocol| protocol == wanted);
-    let accepts_tls = has_protocol("https") || has_protocol("grpcs");
-    let accepts_plaintext = has_protocol("http") || has_protocol("grpc");
-    accepts_tls && !accepts_plaintext
+    let is_plaintext = |protocol: &String| matches!(protocol.as_str(), "http" | "grpc" | "ws");
+    !protocols.is_empty() && !protocols.iter().any(is_plaintext)
 }
 
 impl<'k> Kong<'k> {

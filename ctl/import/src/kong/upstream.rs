@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::{Kong, identity, is_named, reference};
 use crate::{
+    Effect,
     address::{self, Address, RETRIES_MAX, TIMEOUT_MS_MAX},
     field::put,
     node::Node,
@@ -57,6 +58,16 @@ fn address(service: &Node) -> Option<Address> {
     Address::parse(&format!("{protocol}://{}:{port}", service.text("host")?))
 }
 
+/// True if Kong may verify the certificate of a service. Without `tls_verify`, a setting of Kong's
+/// nodes decides, and CA certificates suggest that it is on.
+fn verifies_certificate(service: &Node) -> bool {
+    if service.get("tls_verify").is_some() {
+        service.flag("tls_verify") != Some(false)
+    } else {
+        !service.list("ca_certificates").is_empty()
+    }
+}
+
 impl<'k> Kong<'k> {
     /// Adds the upstream for a service unless it exists, and returns its name. If the address is
     /// invalid, closes the rule and returns a placeholder.
@@ -64,6 +75,9 @@ impl<'k> Kong<'k> {
         self.record_use(service, rule);
         if let Some(pool) = address(service).and_then(|address| self.find_pool(&address.host)) {
             self.record_use(pool, rule);
+        }
+        if address(service).is_some_and(|address| address::is_tls(&address.scheme)) {
+            self.check_verification(service, rule);
         }
         if let Some(name) = self.upstreams.get(&identity(service)) {
             return name.clone();
@@ -76,8 +90,8 @@ impl<'k> Kong<'k> {
             return "unknown".to_owned();
         };
 
-        let verifies_certificate = address::is_tls(&address.scheme) && service.is_on("tls_verify");
-        let mut upstream = address.upstream(verifies_certificate);
+        let is_verified = address::is_tls(&address.scheme) && verifies_certificate(service);
+        let mut upstream = address.upstream(is_verified);
         if let Some(pool) = self.find_pool(&address.host) {
             self.translate_pool(pool, &mut upstream);
         }
@@ -104,6 +118,38 @@ impl<'k> Kong<'k> {
         let name = self.output.add(Kind::Upstream, name, upstream, comments);
         self.upstreams.insert(identity(service), name.clone());
         name
+    }
+
+    /// Closes the rule if the upstream would trust a certificate that the service refuses.
+    fn check_verification(&mut self, service: &Node, rule: &mut Rule) {
+        let position = &service.position;
+        if !verifies_certificate(service) {
+            if service.get("tls_verify").is_none() {
+                let text = "the target's certificate is not verified, because the service has no \
+                            `tls_verify`. If Kong verifies by default, remove `tls.verify` from \
+                            the upstream";
+                self.output.report(Effect::Changed, position, text, rule);
+            }
+            return;
+        }
+
+        let authorities = self.root.list("ca_certificates");
+        for id in service.texts("ca_certificates") {
+            let has_certificate =
+                |ca: &Node| is_named(ca, Some(id.as_str())) && ca.text("cert").is_some();
+            if !authorities.iter().any(has_certificate) {
+                let text = format!(
+                    "the CA certificate `{id}` is not in this file. Add it to `tls.ca` of the \
+                     upstream"
+                );
+                rule.close(position, text);
+            }
+        }
+        if service.get("tls_verify_depth").is_some() {
+            let text = "`tls_verify_depth` has no equivalent. If longer certificate chains are \
+                        acceptable, remove it and import again";
+            rule.close(position, text);
+        }
     }
 
     /// Returns the CA certificates that a service refers to, as concatenated PEM.

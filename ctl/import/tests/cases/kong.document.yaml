@@ -6,6 +6,7 @@
 # - kong.yml:10: these options of the plugin `rate-limiting` are left out: `policy` (routes billing, invoices, signed)
 # - kong.yml:12: targets no longer get `X-Forwarded-Path`, `X-Forwarded-Prefix` and `X-Kong-Request-Id`. If they need them, set them in `request.headers`, with `request.path` or `request.id` (routes billing, invoices, signed, shop, carts, mutations, mutations-2, reports)
 # - kong.yml:12: a path such as `/a` also took `/ab`. Here it takes only `/a` and `/a/…` (routes signed, billing)
+# - kong.yml:18: the target's certificate is not verified, because the service has no `tls_verify`. If Kong verifies by default, remove `tls.verify` from the upstream (routes shop, carts, mutations, mutations-2)
 # - kong.yml:31: a path such as `/a/` did not take `/a`. Here it does (route reports)
 # - kong.yml:39: plugins for logs, metrics and traces are left out. Nodes have Prometheus metrics, an access log, and sinks for OpenTelemetry (routes billing, invoices, signed, shop, carts, mutations, mutations-2, reports)
 # - kong.yml:40: if Kong has `trusted_ips`, set `trusted_proxies` on each node first. Otherwise `ip-restriction` checks the load balancer, and may admit everybody (routes shop, carts, mutations, mutations-2)

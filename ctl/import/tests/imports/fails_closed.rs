@@ -596,3 +596,27 @@ fn further_addresses_do_not_multiply_a_limit_of_kong() {
     );
     assert_eq!(tokens.value["policies"]["a-limit"]["by"], "consumer");
 }
+
+#[test]
+fn routes_and_services_of_kong_keep_their_tls() {
+    let with = |fields: &str| {
+        let text = format!(
+            "services: [{{url: 'https://s', {fields}, routes: [{{paths: [/b]}}, {{paths: [/a]}}]}}]"
+        );
+        import::kong("k", &text, &Options::default()).unwrap()
+    };
+    assert_closed(&with("tls_verify: true, ca_certificates: [c]"), "`c`");
+    assert_closed(&with("ca_certificates: [c]"), "`c`");
+    assert_closed(&with("tls_verify: true, tls_verify_depth: 1"), "depth");
+    assert_eq!(with("tls_verify: false, ca_certificates: [c]").closed, 0);
+    let variable = with("tls_verify: $VERIFY");
+    assert!(variable.value["upstreams"]["s"]["tls"]["verify"].is_null());
+
+    for protocol in ["https", "grpcs", "wss", "$PROTOCOL"] {
+        let imported = kong_route(&format!("paths: [/a], protocols: [{protocol}]"), "");
+        assert_eq!(
+            imported.value["routes"]["a"]["https_redirect"], true,
+            "{protocol}"
+        );
+    }
+}
