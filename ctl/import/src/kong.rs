@@ -96,6 +96,18 @@ fn is_named(node: &Node, name: Option<&str>) -> bool {
     name.is_some() && NAME_FIELDS.iter().any(|key| node.text(key) == name)
 }
 
+/// True if Kong or a template replaces the text, as in `${KEY}`, `$KEY` or `{vault://env/key}`.
+fn is_placeholder(text: &str) -> bool {
+    let is_variable_name = |name: &str| {
+        name.chars()
+            .all(|char| matches!(char, 'A'..='Z' | '0'..='9' | '_'))
+    };
+    text.contains("${")
+        || text.starts_with("{vault://")
+        || text.starts_with("{{")
+        || text.strip_prefix('$').is_some_and(is_variable_name)
+}
+
 /// Identifies a node by its memory address. Line numbers are not unique in single-line JSON.
 fn identity(node: &Node) -> usize {
     std::ptr::from_ref(node).addr()

@@ -3,7 +3,7 @@
 use model::Kind;
 use serde_json::json;
 
-use super::{Kong, identity, is_named, reference};
+use super::{Kong, identity, is_named, is_placeholder, reference};
 use crate::{Effect, field::put, node::Node, text};
 
 /// The minimum length of an imported API key.
@@ -137,6 +137,13 @@ impl<'k> Kong<'k> {
             && key.len() == DIGEST_CHARS
             && key.bytes().all(|byte| byte.is_ascii_hexdigit());
         let expires = node.number("ttl").is_some_and(|ttl| ttl > 0);
+        if is_placeholder(key) {
+            let text = format!(
+                "a credential of {consumer} is a variable, and is left out: store its value with \
+                 `gwctl key import - --consumer {consumer}`"
+            );
+            return self.output.report_step(&node.position, text);
+        }
         if is_digest || expires || key.chars().count() < KEY_CHARS_MIN {
             let reason = if is_digest {
                 "only a digest"
@@ -152,11 +159,6 @@ impl<'k> Kong<'k> {
             return self.output.report_step(&node.position, text);
         }
 
-        // A placeholder, such as `${KEY}` or `{vault://env/key}`.
-        if key.starts_with(['$', '{']) {
-            let text = "replace the variables in the document and in the script with credentials";
-            self.output.report_step(&node.position, text);
-        }
         self.output
             .add_credential(&format!("gwctl key import - --consumer {consumer}"), key);
     }

@@ -6,7 +6,7 @@ use rustls_pki_types::{SubjectPublicKeyInfoDer, pem::PemObject};
 use serde_json::{Value, json};
 use x509_parser::{prelude::FromDer, public_key::PublicKey, x509::SubjectPublicKeyInfo};
 
-use super::{Kong, auth::AuthPlugins, identity};
+use super::{Kong, auth::AuthPlugins, identity, is_placeholder};
 use crate::{
     Effect, SourcePosition,
     node::Node,
@@ -114,6 +114,9 @@ impl Kong<'_> {
                 let secret = credential
                     .text("secret")
                     .ok_or("the credential has no `secret`")?;
+                if is_placeholder(secret) {
+                    return Err("the secret is a variable. Replace it before the import".to_owned());
+                }
                 if config.is_on("secret_is_base64") {
                     return Err("secrets in base64: decode it, and use the policy `jwt`".to_owned());
                 }

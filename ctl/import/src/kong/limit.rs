@@ -119,7 +119,12 @@ impl Kong<'_> {
         let unit = match config.text("size_unit").unwrap_or("megabytes") {
             "bytes" => "B",
             "kilobytes" => "KiB",
-            _ => "MiB",
+            "megabytes" => "MiB",
+            unit => {
+                let text =
+                    format!("`size_unit: {unit}` can't be read. Use bytes, kilobytes or megabytes");
+                return rule.close(position, text);
+            }
         };
         let policy = json!({"type": "body-limit", "max": format!("{size}{unit}")});
         self.output.attach(rule, "body-limit", policy, position);

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use super::{Kong, NAME_FIELDS, auth::AuthPlugins, identity, is_named, protection, reference};
+use super::{
+    Kong, NAME_FIELDS, auth::AuthPlugins, identity, is_named, is_placeholder, protection, reference,
+};
 use crate::{Effect, node::Node, rule::Rule};
 
 /// The `identity` of the route and of the service to which a plugin is restricted.
@@ -31,6 +33,12 @@ impl<'k> Owner<'k> {
             Self::Name(name) => is_named(node, Some(name)),
             Self::Node(owner) => std::ptr::eq(owner, node),
         })
+    }
+
+    /// True if the name is a variable that none of these objects has as its name.
+    fn is_unresolved<'n>(self, mut objects: impl Iterator<Item = &'n Node>) -> bool {
+        matches!(self, Self::Name(name) if is_placeholder(name))
+            && !objects.any(|object| self.is(Some(object)))
     }
 
     fn name(self) -> Option<&'k str> {
@@ -260,6 +268,32 @@ impl<'k> Kong<'k> {
             self.prepare_consumer_plugins(route, service, knows_consumers, rule);
         }
         self.check_filter_chains(route, service, rule);
+        self.check_unresolved_scopes(rule);
+    }
+
+    /// Closes the rule if a variable names the route or service of a plugin, which may be this one.
+    fn check_unresolved_scopes(&self, rule: &mut Rule) {
+        let services = self.root.list("services");
+        let routes = services
+            .iter()
+            .flat_map(|service| service.list("routes"))
+            .chain(self.root.list("routes"));
+        for plugin in &self.plugins {
+            let lacks_route = plugin
+                .route
+                .is_some_and(|owner| owner.is_unresolved(routes.clone()));
+            let lacks_service = plugin
+                .service
+                .is_some_and(|owner| owner.is_unresolved(services.iter()));
+            if (lacks_route || lacks_service) && !is_telemetry(plugin.name) {
+                let text = format!(
+                    "the route or service of the plugin `{}` is a variable. Replace it before the \
+                     import",
+                    plugin.name
+                );
+                rule.close(&plugin.node.position, text);
+            }
+        }
     }
 
     /// Closes the rule if WebAssembly filters run on its route.

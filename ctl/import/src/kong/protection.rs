@@ -50,6 +50,14 @@ const LIMITS: [&str; 6] = [
     "allowed_payload_size",
 ];
 
+/// The booleans whose wrong value would weaken a protection. They are lost if they are no boolean.
+const FLAGS: [&str; 4] = [
+    "hide_credentials",
+    "key_in_header",
+    "key_in_query",
+    "secret_is_base64",
+];
+
 /// Closes the rule for each field of the plugin that its translation has left out. Call this after
 /// the translation.
 pub(super) fn check_fields(name: &str, plugin: &Node, rule: &mut Rule) {
@@ -83,6 +91,13 @@ pub(super) fn lost_fields<'n>(name: &str, plugin: &'n Node) -> Vec<(String, &'n 
             && config.number(limit).is_none()
         {
             lost.push((format!("config.{limit}"), value));
+        }
+    }
+    for flag in FLAGS {
+        if let Some(value) = config.get(flag)
+            && config.flag(flag).is_none()
+        {
+            lost.push((format!("config.{flag}"), value));
         }
     }
     lost

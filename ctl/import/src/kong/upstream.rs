@@ -50,12 +50,15 @@ fn timeout(service: &Node, field: &str) -> String {
 
 /// Returns the address of a service.
 fn address(service: &Node) -> Option<Address> {
-    if let Some(url) = service.text("url") {
-        return Address::parse(url);
-    }
-    let protocol = service.text("protocol").unwrap_or("http");
-    let port = service.number("port").unwrap_or(DEFAULT_SERVICE_PORT);
-    Address::parse(&format!("{protocol}://{}:{port}", service.text("host")?))
+    let address = if let Some(url) = service.text("url") {
+        Address::parse(url)
+    } else {
+        let protocol = service.text("protocol").unwrap_or("http");
+        let port = service.number("port").unwrap_or(DEFAULT_SERVICE_PORT);
+        Address::parse(&format!("{protocol}://{}:{port}", service.text("host")?))
+    };
+    // A variable may stand for `https`.
+    address.filter(|address| !address.scheme.contains('$'))
 }
 
 /// True if Kong may verify the certificate of a service. Without `tls_verify`, a setting of Kong's

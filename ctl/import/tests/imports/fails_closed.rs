@@ -620,3 +620,31 @@ fn routes_and_services_of_kong_keep_their_tls() {
         );
     }
 }
+
+#[test]
+fn a_variable_weakens_no_protection_of_kong() {
+    for (plugin, reason) in [
+        ("key-auth, config: {key_in_query: $V}", "key_in_query"),
+        (
+            "request-size-limiting, config: {size_unit: $V}",
+            "size_unit",
+        ),
+        ("key-auth, service: $V", "is a variable"),
+        ("key-auth, route: '${V}'", "is a variable"),
+    ] {
+        let plugins = format!("plugins: [{{name: {plugin}}}]");
+        assert_closed(&kong("", &plugins), reason);
+    }
+
+    let service = "services: [{host: s, protocol: $V, routes: [{paths: [/a]}]}]";
+    let imported = import::kong("k", service, &Options::default()).unwrap();
+    assert_closed(&imported, "variables");
+
+    let imported = kong(
+        "{name: jwt}",
+        "consumers: [{username: ann, keyauth_credentials: [{key: '${KEY_OF_ANN}'}], jwt_secrets: [
+           {key: i, secret: '{vault://env/the-secret-for-the-tokens-of-ann}'}]}]",
+    );
+    assert_closed(&imported, "secret is a variable");
+    assert_eq!(imported.credentials, "");
+}
