@@ -374,7 +374,14 @@ fn translate_origin(text: &str, allows_credentials: bool) -> Value {
         }
         _ => {
             // Kong compares the whole origin, or its whole host if the expression has no scheme.
-            let regex = text.trim_start_matches('^').trim_end_matches('$');
+            let is_host_char = |char: char| char.is_ascii_alphanumeric() || ".-".contains(char);
+            let regex = if text.chars().all(is_host_char) {
+                regex::escape(text)
+            } else {
+                text.trim_start_matches('^')
+                    .trim_end_matches('$')
+                    .to_owned()
+            };
             let has_scheme = text.contains(':');
             if has_scheme {
                 json!({"regex": regex})

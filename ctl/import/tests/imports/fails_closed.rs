@@ -648,3 +648,12 @@ fn a_variable_weakens_no_protection_of_kong() {
     assert_closed(&imported, "secret is a variable");
     assert_eq!(imported.credentials, "");
 }
+
+#[test]
+fn a_dot_in_a_plain_origin_of_kong_matches_only_a_dot() {
+    let imported = kong("{name: cors, config: {origins: [app.a.example]}}", "");
+    assert_eq!(
+        imported.value["policies"]["cors"]["origins"],
+        json!([{"regex": r"https?://(?:app\.a\.example)(:[0-9]+)?"}])
+    );
+}
