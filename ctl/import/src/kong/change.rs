@@ -233,7 +233,9 @@ impl Kong<'_> {
         let hides_fields = ["remove", "replace", "allow"]
             .iter()
             .any(|verb| !entries(config, verb, "json").is_empty());
-        if hides_fields {
+        let replaces_body = config.at(&["replace", "body"]).is_some()
+            || !entries(config, "transform", "functions").is_empty();
+        if hides_fields || replaces_body {
             let text = "the plugin hides fields of responses: use the policy `transform`";
             rule.close(position, text);
         } else if !untranslated.is_empty() || changes_part(config, "json") {

@@ -223,6 +223,16 @@ fn known_fields_of_kong_without_an_equivalent_close_the_route() {
             "add: {querystring: ['a:$(headers.b)']}",
             "query",
         ),
+        (
+            "response-transformer-advanced",
+            "replace: {body: Failed}",
+            "hides",
+        ),
+        (
+            "response-transformer-advanced",
+            "transform: {functions: [f]}",
+            "hides",
+        ),
         ("bot-detection", "", "`User-Agent`"),
         ("auth-log", "", "`auth-log`"),
     ] {
