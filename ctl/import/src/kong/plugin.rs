@@ -296,6 +296,24 @@ impl<'k> Kong<'k> {
         }
     }
 
+    /// Keeps a closed route from forwarding to the old gateway if an `ip-restriction` has no policy
+    /// on the route. The old gateway would check the address of a node.
+    pub(super) fn check_fallback(&self, route: &Node, service: Option<&Node>, rule: &mut Rule) {
+        if rule.problems.is_empty() {
+            return;
+        }
+        for plugin in &self.plugins {
+            if plugin.name == "ip-restriction"
+                && plugin.covers(route, service)
+                && (!plugin.applies_to(route, service) || plugin.node.get("_config").is_some())
+            {
+                let text = "this `ip-restriction` has no policy `ip`, so the old gateway can't \
+                            serve the route either";
+                rule.close_without_fallback(&plugin.node.position, text);
+            }
+        }
+    }
+
     /// Closes the rule if WebAssembly filters run on its route.
     fn check_filter_chains(&self, route: &Node, service: Option<&Node>, rule: &mut Rule) {
         let top_level = self.root.list("filter_chains").iter().filter(|chain| {

@@ -152,7 +152,11 @@ impl<'k> Kong<'k> {
         if rule.treatment.action.is_empty() {
             rule.close(&route.position, "the route has no service in this file");
         }
-        self.build_path_rules(route, service, &rule, &condition)
+        let mut rules = self.build_path_rules(route, service, &rule, &condition);
+        for (_, rule) in &mut rules {
+            self.check_fallback(route, service, rule);
+        }
+        rules
     }
 
     /// Translates all conditions except the path. The hosts are stored in `rule`.

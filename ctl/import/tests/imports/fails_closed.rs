@@ -667,3 +667,18 @@ fn a_dot_in_a_plain_origin_of_kong_matches_only_a_dot() {
         json!([{"regex": r"https?://(?:app\.a\.example)(:[0-9]+)?"}])
     );
 }
+
+#[test]
+fn an_untranslated_ip_restriction_sends_nothing_to_the_old_gateway() {
+    let options = Options {
+        old_gateway: Some("http://10.0.0.5:8080".to_owned()),
+        ..Options::default()
+    };
+    for field in ["_config: office", "consumer: ann", "consumer_group: staff"] {
+        let text = format!(
+            "services: [{{url: 'http://s', routes: [{{paths: [/a]}}]}}]
+plugins: [{{name: hmac-auth}}, {{name: ip-restriction, {field}}}]"
+        );
+        assert_closed(&import::kong("k", &text, &options).unwrap(), "old gateway");
+    }
+}
