@@ -143,8 +143,9 @@ impl Kong<'_> {
         }
         self.output.attach(rule, "ip", policy, position);
 
-        let text = "if Kong has `trusted_ips`, set `trusted_proxies` on each node first. Otherwise \
-                    `ip-restriction` checks the load balancer, and may admit everybody";
+        let text = "if Kong has `trusted_ips`, set `trusted_proxies` on each node before you apply \
+                    this. Otherwise the policy `ip` checks the load balancer's address, and may \
+                    admit everybody";
         self.output.report(Effect::Changed, position, text, rule);
     }
 }

@@ -9,7 +9,7 @@
 # - kong.yml:18: the target's certificate is not verified, because the service has no `tls_verify`. If Kong verifies by default, remove `tls.verify` from the upstream (routes shop, carts, mutations, mutations-2)
 # - kong.yml:31: a path such as `/a/` did not take `/a`. Here it does (route reports)
 # - kong.yml:39: plugins for logs, metrics and traces are left out. Nodes have Prometheus metrics, an access log, and sinks for OpenTelemetry (routes billing, invoices, signed, shop, carts, mutations, mutations-2, reports)
-# - kong.yml:40: if Kong has `trusted_ips`, set `trusted_proxies` on each node first. Otherwise `ip-restriction` checks the load balancer, and may admit everybody (routes shop, carts, mutations, mutations-2)
+# - kong.yml:40: if Kong has `trusted_ips`, set `trusted_proxies` on each node before you apply this. Otherwise the policy `ip` checks the load balancer's address, and may admit everybody (routes shop, carts, mutations, mutations-2)
 # - kong.yml:45: a consumer's own limit counts all its requests together. Quotas, and limits that also cover other routes, still apply to the consumer
 # - kong.yml:1: keys and certificates (2) are not part of the document: write them to a script with `--credentials FILE`, and run it after `gwctl apply`
 # - kong.yml:47: access tokens need an audience, which Kong does not check: import again with `--audience NAME`. Until then, all tokens are refused
