@@ -79,6 +79,8 @@ pub(crate) struct Output {
     /// The lines of the credentials script.
     script: Vec<String>,
     certificates: Vec<certificates::Certificate>,
+    /// True if all certificates get the minimum version TLS 1.3.
+    pub(crate) requires_tls13: bool,
     sites: Vec<ports::Site>,
     /// Objects that the document refers to, but does not define.
     outside: Vec<(Kind, String)>,

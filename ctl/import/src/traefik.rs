@@ -11,6 +11,7 @@ mod redirect;
 mod repeats;
 mod rule;
 mod sources;
+mod tls;
 mod unread;
 mod variables;
 
@@ -76,6 +77,7 @@ pub fn traefik(
         .unwrap_or("the folder");
     let mut output = Output::new(file, options);
     let sources = Sources::read(files, environment, &mut output)?;
+    output.requires_tls13 = tls::requires_tls13(&sources);
 
     let mut traefik = Traefik {
         sources: &sources,
@@ -255,13 +257,7 @@ impl<'t> Traefik<'t> {
             scheme = None;
             base.treatment.https_redirect = true;
         }
-        for tls in &exposure.tls {
-            self.check_tls(name, tls, &mut base);
-        }
-        // The default TLS options also apply to a router without `tls`.
-        if exposure.tls.is_empty() && exposure.scheme != Some("http") {
-            self.check_tls(name, &Node::null(&router.position), &mut base);
-        }
+        self.check_tls(name, router, exposure, &mut base);
 
         let middlewares = self.middleware_names(name, router, exposure, &base);
         let mut rules: Vec<Rule> = Vec::new();
@@ -296,9 +292,7 @@ impl<'t> Traefik<'t> {
     fn placeholders(&mut self, name: &str, router: &Node, exposure: &Exposure<'_>) -> Vec<Rule> {
         // This rule only collects the reasons for which the router would be closed.
         let mut probe = Rule::new(unqualified(name), &router.position);
-        for tls in &exposure.tls {
-            self.check_tls(name, tls, &mut probe);
-        }
+        self.check_tls(name, router, exposure, &mut probe);
         if let Some(service) = router.text("service")
             && !service.ends_with("@internal")
         {
@@ -409,31 +403,6 @@ impl<'t> Traefik<'t> {
             let text = "targets no longer get `X-Forwarded-Server`, the host name of Traefik";
             self.output
                 .report(Effect::Changed, &router.position, text, rule);
-        }
-    }
-
-    /// Closes the rule if its TLS options ask for client certificates, or are missing.
-    fn check_tls(&mut self, router_name: &str, tls: &Node, rule: &mut Rule) {
-        const DEFAULT_OPTIONS: &str = "default@file";
-
-        let name = tls.text("options").filter(|name| *name != "default");
-        let name = qualify(name.unwrap_or(DEFAULT_OPTIONS), router_name);
-        let advice = "For client certificates, use `gwctl certificate set --client-ca` and the \
-                      policy `client-certificate`";
-        let sources = self.sources;
-        match sources.tls.at(&["options", &name]) {
-            Some(options) if options.get("clientauth").is_some() => {
-                rule.close_without_fallback(
-                    &options.position,
-                    format!("the TLS options have `clientAuth`. {advice}"),
-                );
-            }
-            Some(options) => self.check_protection("TLS", options, rule),
-            None if name != DEFAULT_OPTIONS => {
-                let text = format!("the TLS options `{name}` are missing. {MISSING_ADVICE}");
-                rule.close_without_fallback(&tls.position, text);
-            }
-            None => {}
         }
     }
 

@@ -127,6 +127,13 @@ impl Output {
         }
     }
 
+    /// True if the script uploads a certificate.
+    pub(crate) fn has_certificate_files(&self) -> bool {
+        self.certificates
+            .iter()
+            .any(|certificate| !certificate.files.is_empty())
+    }
+
     /// Reports a certificate that is only copied.
     pub(crate) fn report_no_renewal(&mut self, position: &SourcePosition) {
         let text = "nothing renews this certificate in the cluster. Run `gwctl certificate set \
@@ -195,8 +202,13 @@ impl Output {
             .iter()
             .map(|host| format!(" --host {}", text::shell(host)))
             .collect();
-        let add_command = format!("gwctl certificate add {name}");
-        let set_command = format!("gwctl certificate set {name}");
+        let version_option = if self.requires_tls13 {
+            " --min-version 1.3"
+        } else {
+            ""
+        };
+        let add_command = format!("gwctl certificate add {name}{version_option}");
+        let set_command = format!("gwctl certificate set {name}{version_option}");
         let mut commands = Vec::new();
         if !files.is_empty() {
             commands.push(format!("{set_command}{files}"));

@@ -5,11 +5,9 @@ use crate::{Effect, node::Node, rule::Rule};
 
 /// Options whose loss is reported as a change, not as breaking, because most applications work
 /// without them. This includes the options nested in them.
-const HARMLESS_OPTIONS: [&str; 20] = [
+const HARMLESS_OPTIONS: [&str; 16] = [
     "addvaryheader",
-    "ciphersuites",
     "cookie",
-    "curvepreferences",
     "encodings",
     "excludedcontenttypes",
     "featurepolicy",
@@ -19,12 +17,10 @@ const HARMLESS_OPTIONS: [&str; 20] = [
     "http2",
     "http3",
     "minresponsebodybytes",
-    "minversion",
     "observability",
     "realm",
     "responseforwarding",
     "rulesyntax",
-    "snistrict",
     "trustforwardheader",
 ];
 /// The beginnings of further options whose loss lets no request past a protection.
@@ -90,14 +86,15 @@ impl Traefik<'_> {
     }
 
     /// Like [`Self::report_unread`], for an object that can restrict access. An unknown option
-    /// closes the rule.
+    /// closes the rule. The option may check the client's address or handshake, so the old gateway
+    /// is no fallback.
     pub(super) fn check_protection(&mut self, subject: &str, object: &Node, rule: &mut Rule) {
         for (path, option) in object.unread(&[]) {
             let text = format!("an option of {subject} is left out: `{path}`");
             match effect_of_loss(&path) {
                 Effect::Closed => {
                     let advice = "If you don't need it, remove it and import again";
-                    rule.close(
+                    rule.close_without_fallback(
                         &option.position,
                         format!("{text}. It may restrict access. {advice}"),
                     );

@@ -682,3 +682,76 @@ plugins: [{{name: hmac-auth}}, {{name: ip-restriction, {field}}}]"
         assert_closed(&import::kong("k", &text, &options).unwrap(), "old gateway");
     }
 }
+
+/// Imports a router for `a.example` with these fields in `tls`, and with these TLS options.
+fn traefik_tls(tls: &str, options: &str) -> Imported {
+    let fields = format!("rule: 'Host(`a.example`)', service: s, tls: {{{tls}}}");
+    traefik_router(&fields, "", &format!("tls: {{options: {{{options}}}}}"))
+}
+
+#[test]
+fn tls_options_that_refuse_more_than_a_node_close_the_route() {
+    for (options, reason) in [
+        ("minVersion: VersionTLS13", "--min-version 1.3"),
+        ("minVersion: TLS13", "unknown"),
+        (
+            "cipherSuites: [TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384]",
+            "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
+        ),
+        (
+            "curvePreferences: [CurveP521, secp384r1]",
+            "CurveP256, unlike",
+        ),
+    ] {
+        let named = format!("o: {{{options}}}");
+        assert_closed(&traefik_tls("options: o, certResolver: le", &named), reason);
+        assert_closed(&traefik_tls("", &format!("default: {{{options}}}")), reason);
+    }
+}
+
+#[test]
+fn tls_options_that_a_node_meets_leave_the_route_open() {
+    let mut suites = Vec::new();
+    for key in ["ECDSA", "RSA"] {
+        for cipher in [
+            "AES_128_GCM_SHA256",
+            "AES_256_GCM_SHA384",
+            "CHACHA20_POLY1305",
+        ] {
+            suites.push(format!("TLS_ECDHE_{key}_WITH_{cipher}"));
+        }
+    }
+    let options = format!(
+        "default: {{minVersion: VersionTLS12, sniStrict: true, cipherSuites: [{}], \
+         curvePreferences: [X25519, CurveP256, CurveP384]}}",
+        suites.join(", ")
+    );
+    let imported = traefik_tls("certResolver: le", &options);
+    assert_eq!(imported.closed, 0, "{}", imported.document);
+    assert!(!imported.credentials.contains("--default"));
+    assert!(!imported.credentials.contains("--min-version"));
+
+    let options = "default: {minVersion: VersionTLS13, cipherSuites: [TLS_AES_256_GCM_SHA384]}";
+    let imported = traefik_tls("certResolver: le", options);
+    assert_eq!(imported.value["routes"]["a"]["upstream"], "s");
+    assert!(imported.credentials.contains("--min-version 1.3 --acme"));
+}
+
+#[test]
+fn the_default_tls_options_apply_where_traefik_ignores_those_of_a_router() {
+    let with = |rule: &str, other_host: &str| {
+        let text = format!(
+            "http:
+  routers:
+    a: {{rule: '{rule}', service: s, tls: {{options: lax}}}}
+    b: {{rule: 'Host(`{other_host}`) && Path(`/b`)', service: s, tls: {{}}}}
+  services: {{s: {{loadBalancer: {{servers: [{{url: 'http://s'}}]}}}}}}
+tls: {{options: {{lax: {{minVersion: VersionTLS12}}, default: {{clientAuth: {{}}}}}}}}"
+        );
+        import::traefik(&[("t", text.as_str())], &|_| None, &Options::default()).unwrap()
+    };
+    assert_closed(&with("PathPrefix(`/a`)", "b.example"), "`clientAuth`");
+    assert_closed(&with("Host(`a.example`)", "a.example"), "`clientAuth`");
+    let open = with("Host(`a.example`)", "b.example");
+    assert_eq!(matched_route(&open, "/a/x")["upstream"], "s");
+}
