@@ -260,6 +260,12 @@ impl<'t> Traefik<'t> {
         self.check_tls(name, router, exposure, &mut base);
 
         let middlewares = self.middleware_names(name, router, exposure, &base);
+        for entry_point in &exposure.entry_points {
+            if let Some(config) = entry_point.config {
+                self.check_entry_point(config, &mut base);
+            }
+        }
+
         let mut rules: Vec<Rule> = Vec::new();
         for mut alternative in alternatives {
             if exposure.has_certificate_resolver() {
@@ -279,11 +285,6 @@ impl<'t> Traefik<'t> {
 
         for rule in &mut rules {
             self.check_protection("the router", router, rule);
-        }
-        for entry_point in &exposure.entry_points {
-            if let Some(config) = entry_point.config {
-                self.report_unread("the entry point", config, &["asdefault", "tls"], &base);
-            }
         }
         rules
     }

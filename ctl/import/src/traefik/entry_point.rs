@@ -205,6 +205,10 @@ impl<'e> EntryPoint<'e> {
 
     /// True if the entry point redirects all requests to HTTPS.
     fn redirects(&self) -> bool {
+        self.has_https_redirect() && !self.is_secure
+    }
+
+    fn has_https_redirect(&self) -> bool {
         let redirect = self
             .http()
             .and_then(|http| http.at(&["redirections", "entrypoint"]));
@@ -212,7 +216,7 @@ impl<'e> EntryPoint<'e> {
             let is_https = redirect
                 .text("scheme")
                 .is_none_or(|scheme| scheme == "https");
-            redirect.get("to").is_some() && is_https && !self.is_secure
+            redirect.get("to").is_some() && is_https
         })
     }
 
@@ -285,7 +289,7 @@ impl<'e> Exposure<'e> {
     /// Treats the router's unrecognised entry points as public. For configs without a public
     /// router.
     pub(super) fn unrecognised(router: &'e Node, settings: &'e Node) -> Self {
-        let mut entry_points = Vec::new();
+        let mut entry_points: Vec<EntryPoint<'e>> = Vec::new();
         for name in entry_point_names(router, settings) {
             let config = settings.at(&["entrypoints", &name]);
             let tls = router_tls(router).or_else(|| config?.at(&["http", "tls"]));
@@ -295,6 +299,11 @@ impl<'e> Exposure<'e> {
                     config,
                 });
             }
+        }
+
+        // An entry point that redirects passes no request to the router.
+        if !entry_points.iter().all(EntryPoint::has_https_redirect) {
+            entry_points.retain(|entry_point| !entry_point.has_https_redirect());
         }
 
         let scheme = entry_points

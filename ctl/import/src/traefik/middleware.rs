@@ -368,6 +368,11 @@ impl Traefik<'_> {
             );
         }
 
+        if config.is_on("sslforcehost") {
+            let text = "`sslForceHost` has no equivalent. Name the host in the rule of the router";
+            rule.close(&config.position, text);
+        }
+
         let treatment = &mut rule.treatment;
         let custom_headers: [(&str, &mut Headers); 2] = [
             ("customrequestheaders", &mut treatment.request),

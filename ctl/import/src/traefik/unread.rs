@@ -24,13 +24,16 @@ const HARMLESS_OPTIONS: [&str; 16] = [
     "trustforwardheader",
 ];
 /// The beginnings of further options whose loss lets no request past a protection.
-const UNRESTRICTIVE_OPTIONS: [&str; 22] = [
+const UNRESTRICTIVE_OPTIONS: [&str; 31] = [
     "accesscontrol",
     "addauthcookies",
+    "allowacmebypass",
     "alpnprotocols",
     "authsigninurl",
     "caoptional",
     "disablesessiontickets",
+    "encodequerysemicolons",
+    "forwardedheaders",
     "headerfield",
     "isdevelopment",
     "maxbodysize",
@@ -40,14 +43,22 @@ const UNRESTRICTIVE_OPTIONS: [&str; 22] = [
     "memresponsebodybytes",
     "preferserverciphersuites",
     "preservelocationheader",
+    "proxyprotocol",
     "publickey",
     "redis",
     "rejectstatuscode",
     "retryexpression",
-    "ssl",
+    "reuseport",
+    "sanitizepath",
+    "sslhost",
+    "sslproxyheaders",
     "stsincludesubdomains",
     "stspreload",
+    "transport",
+    "udp",
 ];
+/// The default of the setting `head_bytes_max` of a node.
+const HEAD_BYTES_MAX: u64 = 64 * 1024;
 
 /// Returns the effect of losing the option with this path from a protection.
 fn effect_of_loss(path: &str) -> Effect {
@@ -89,7 +100,38 @@ impl Traefik<'_> {
     /// closes the rule. The option may check the client's address or handshake, so the old gateway
     /// is no fallback.
     pub(super) fn check_protection(&mut self, subject: &str, object: &Node, rule: &mut Rule) {
-        for (path, option) in object.unread(&[]) {
+        self.check_unread(subject, object.unread(&[]), rule);
+    }
+
+    /// Closes the rule if an entry point refuses requests that a node would accept.
+    pub(super) fn check_entry_point(&mut self, config: &Node, rule: &mut Rule) {
+        if let Some(target) = config.at(&["http", "redirections", "entrypoint", "to"]) {
+            let text = "`redirections` of the entry point is translated only from HTTP to HTTPS. \
+                        Use a route with `redirect`";
+            rule.close_without_fallback(&target.position, text);
+        }
+        if let Some(characters) = config.at(&["http", "encodedcharacters"])
+            && characters.fields().any(|(name, _)| !characters.is_on(name))
+        {
+            let text = "the entry point refuses `encodedCharacters`. Deny such paths with the \
+                        policy `authorize`";
+            rule.close_without_fallback(&characters.position, text);
+        }
+        if let Some(http) = config.get("http")
+            && let Some(limit) = http.get("maxheaderbytes")
+            && http.number("maxheaderbytes") < Some(HEAD_BYTES_MAX)
+        {
+            let text = "nodes accept larger heads than `maxHeaderBytes`. Lower their setting \
+                        `head_bytes_max`";
+            rule.close_without_fallback(&limit.position, text);
+        }
+
+        let unread = config.unread(&["asdefault", "tls"]);
+        self.check_unread("the entry point", unread, rule);
+    }
+
+    fn check_unread(&mut self, subject: &str, unread: Vec<(String, &Node)>, rule: &mut Rule) {
+        for (path, option) in unread {
             let text = format!("an option of {subject} is left out: `{path}`");
             match effect_of_loss(&path) {
                 Effect::Closed => {

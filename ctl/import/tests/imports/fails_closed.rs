@@ -275,6 +275,11 @@ fn known_fields_of_traefik_without_an_equivalent_close_the_route() {
         ),
         ("m", "ipAllowList: {}", "sourceRange"),
         ("m", "rateLimit: {average: many}", "`average`"),
+        (
+            "m",
+            "headers: {sslHost: b.example, sslForceHost: true}",
+            "`sslForceHost`",
+        ),
         ("m", "", "empty"),
         ("m@kubernetescrd", auth, "not among"),
     ] {
@@ -754,4 +759,31 @@ tls: {{options: {{lax: {{minVersion: VersionTLS12}}, default: {{clientAuth: {{}}
     assert_closed(&with("Host(`a.example`)", "a.example"), "`clientAuth`");
     let open = with("Host(`a.example`)", "b.example");
     assert_eq!(matched_route(&open, "/a/x")["upstream"], "s");
+}
+
+#[test]
+fn an_entry_point_that_refuses_requests_closes_its_routes() {
+    let with = |options: &str| {
+        let settings = format!("entryPoints: {{websecure: {{address: ':443', {options}}}}}");
+        traefik_router("rule: 'PathPrefix(`/a`)', service: s", "", &settings)
+    };
+    for (options, reason) in [
+        ("odd: 1", "`odd`"),
+        (
+            "http: {encodedCharacters: {allowEncodedSlash: false}}",
+            "`encodedCharacters`",
+        ),
+        ("http: {maxHeaderBytes: 8192}", "`maxHeaderBytes`"),
+        (
+            "http: {redirections: {entryPoint: {to: ':444'}}}",
+            "`redirections`",
+        ),
+    ] {
+        assert_closed(&with(options), reason);
+    }
+
+    let usual = "asDefault: true, http3: {advertisedPort: 443}, forwardedHeaders: {insecure: true}, \
+                 transport: {respondingTimeouts: {readTimeout: 1m}}, \
+                 http: {maxHeaderBytes: 1048576, encodedCharacters: {allowEncodedSlash: true}}";
+    assert_eq!(with(usual).closed, 0);
 }

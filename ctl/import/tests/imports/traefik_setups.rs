@@ -141,17 +141,29 @@ tls: {{options: {{mtls: {{clientAuth: {{caFiles: [ca.pem]}}}}}}}}"
 #[test]
 fn an_unrecognised_entry_point_keeps_its_options() {
     let imported = with_entry_points(
-        "main: {address: ':8443', odd: 1, http: {middlewares: [lan@file]}}",
+        "main: {address: ':8443', reusePort: true, http: {middlewares: [lan@file]}}",
         "",
     );
     assert_eq!(imported.value["routes"]["a"]["policies"], json!(["ip"]));
-    assert_eq!(routes_of(&imported, "`odd`"), ["a"]);
+    assert_eq!(routes_of(&imported, "`reuseport`"), ["a"]);
     let two =
         "a: {address: ':1', http: {tls: {}}}, b: {address: ':2', http: {tls: {options: mtls}}}";
     assert_eq!(
         routes_of(&with_entry_points(two, ""), "`clientAuth`"),
         ["a"]
     );
+}
+
+#[test]
+fn an_unrecognised_entry_point_that_redirects_opens_no_plain_http() {
+    let imported = with_entry_points(
+        "a: {address: ':8080', http: {redirections: {entryPoint: {to: b}}}}, \
+         b: {address: ':8443', http: {tls: {}}}",
+        "",
+    );
+    assert_eq!(imported.closed, 0, "{}", imported.document);
+    let route = &imported.value["routes"]["a"];
+    assert!(route["https_redirect"] == true || route["match"][0]["scheme"] == "https");
 }
 
 #[test]
