@@ -21,11 +21,6 @@ use crate::{
     text::{burst, milliseconds},
 };
 
-/// The option that finds the client's address behind proxies, with its replacement.
-const IP_STRATEGY: (&str, &str) = (
-    "ipStrategy",
-    "Name the proxies in the setting `trusted_proxies`",
-);
 /// The middlewares that refuse requests, or that overwrite what a client could forge. Those
 /// without a translation always close the route.
 const PROTECTIONS: [&str; 8] = [
@@ -79,18 +74,6 @@ impl Traefik<'_> {
         rule.close_itself("the router has too many middlewares: does a chain contain itself?");
     }
 
-    /// Reports options of a middleware that have no translation, but that applications rely on.
-    /// `options` has pairs of a name and advice.
-    fn report_options(&mut self, config: &Node, options: &[(&str, &str)], rule: &Rule) {
-        for (name, advice) in options {
-            if let Some(option) = config.get(&name.to_ascii_lowercase()) {
-                let text = format!("`{name}` is left out. {advice}");
-                self.output
-                    .report(Effect::Breaking, &option.position, &text, rule);
-            }
-        }
-    }
-
     /// Adds a policy that limits requests. In Traefik, each router has its own counters.
     fn add_limit(
         &mut self,
@@ -104,7 +87,7 @@ impl Traefik<'_> {
         policy["by"] = source.and_then(limit_key).unwrap_or(default_key);
 
         if let Some(source) = source {
-            self.report_options(source, &[IP_STRATEGY], rule);
+            check_ip_strategy(source, rule);
         }
         if let Some(header) = policy["by"]["header"].as_str()
             && changed_headers(&rule.treatment.request)
@@ -154,7 +137,8 @@ impl Traefik<'_> {
                 else {
                     return;
                 };
-                let policy = rate_limit_policy(config, average);
+                let period_ms = read_period_ms(config, rule).unwrap_or(DEFAULT_PERIOD_MS);
+                let policy = rate_limit_policy(config, average, period_ms);
                 self.add_limit(name, policy, json!("address"), config, rule);
             }
             "inflightreq" => {
@@ -199,16 +183,7 @@ impl Traefik<'_> {
     }
 
     fn translate_allow_list(&mut self, config: &Node, rule: &mut Rule) {
-        // Without the strategy, the policy checks the proxy's address, which the list may allow.
-        if let Some(strategy) = config.get("ipstrategy") {
-            let has_depth = strategy.text("depth").is_some_and(|depth| depth != "0");
-            let has_exclusions = !strategy.list("excludedips").is_empty();
-            if has_depth || has_exclusions {
-                let (option, advice) = IP_STRATEGY;
-                let text = format!("`{option}` has no equivalent. {advice}");
-                rule.close_without_fallback(&strategy.position, text);
-            }
-        }
+        check_ip_strategy(config, rule);
 
         let ranges = texts(config, "sourcerange");
         if ranges.is_empty() {
@@ -310,8 +285,11 @@ impl Traefik<'_> {
         let upstream = self
             .output
             .share(Kind::Upstream, &address.host, upstream, position);
-        let options = [("addAuthCookiesToResponse", "Use `client_headers`")];
-        self.report_options(config, &options, rule);
+        if let Some(option) = config.get("addauthcookiestoresponse") {
+            let text = "`addAuthCookiesToResponse` is left out. Use `client_headers`";
+            self.output
+                .report(Effect::Breaking, &option.position, text, rule);
+        }
         for (name, advice) in [
             (
                 "authResponseHeadersRegex",
@@ -408,6 +386,38 @@ impl Traefik<'_> {
     }
 }
 
+/// Closes the rule if `ipStrategy` finds the client behind proxies. A policy would see the proxy's
+/// address, which a list may allow, and which has a limit of its own.
+fn check_ip_strategy(config: &Node, rule: &mut Rule) {
+    let Some(strategy) = config.get("ipstrategy") else {
+        return;
+    };
+    let has_depth = strategy.text("depth").is_some_and(|depth| depth != "0");
+    let has_exclusions = !strategy.list("excludedips").is_empty();
+    if has_depth || has_exclusions {
+        let text =
+            "`ipStrategy` has no equivalent. Name the proxies in the setting `trusted_proxies`";
+        rule.close_without_fallback(&strategy.position, text);
+    }
+}
+
+/// Returns the `period` of `rateLimit` in milliseconds. Closes the rule if it can't be read.
+fn read_period_ms(config: &Node, rule: &mut Rule) -> Option<u64> {
+    let option = config.get("period")?;
+    let period = option
+        .as_text()
+        .and_then(|period| model::duration::parse(period).ok())
+        .or_else(|| config.number("period").map(Duration::from_secs));
+    let period_ms = period.and_then(|period| u64::try_from(period.as_millis()).ok());
+    if period_ms.is_none() {
+        rule.close(
+            &option.position,
+            "`period` must be a duration such as `90s`",
+        );
+    }
+    period_ms
+}
+
 /// Returns the number in an option. Closes the rule if the option has another value.
 fn read_limit(config: &Node, name: &str, rule: &mut Rule) -> Option<u64> {
     let key = name.to_ascii_lowercase();
@@ -449,14 +459,7 @@ fn limit_key(source: &Node) -> Option<Value> {
 }
 
 /// Translates `rateLimit`, which allows `average` requests in each period.
-fn rate_limit_policy(config: &Node, average: u64) -> Value {
-    let period = config
-        .text("period")
-        .and_then(|period| model::duration::parse(period).ok())
-        .or_else(|| config.number("period").map(Duration::from_secs));
-    let period_ms = period
-        .and_then(|period| u64::try_from(period.as_millis()).ok())
-        .unwrap_or(DEFAULT_PERIOD_MS);
+fn rate_limit_policy(config: &Node, average: u64, period_ms: u64) -> Value {
     let burst = burst(config.number("burst").unwrap_or(1), average, period_ms);
     let limit = json!({"requests": average, "per": milliseconds(period_ms), "burst": burst});
     json!({"type": "rate-limit", "limit": limit})

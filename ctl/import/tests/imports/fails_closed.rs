@@ -280,6 +280,17 @@ fn known_fields_of_traefik_without_an_equivalent_close_the_route() {
             "headers: {sslHost: b.example, sslForceHost: true}",
             "`sslForceHost`",
         ),
+        ("m", "rateLimit: {average: 5, period: 1.5h}", "`period`"),
+        (
+            "m",
+            "rateLimit: {average: 5, sourceCriterion: {ipStrategy: {depth: 1}}}",
+            "ipStrategy",
+        ),
+        (
+            "m",
+            "inFlightReq: {amount: 5, sourceCriterion: {ipStrategy: {ipv6Subnet: 48}}}",
+            "ipv6subnet",
+        ),
         ("m", "", "empty"),
         ("m@kubernetescrd", auth, "not among"),
     ] {
