@@ -246,6 +246,10 @@ impl<'t> Traefik<'t> {
         if let Some((position, text)) = unset_variable(router) {
             base.close(position, text);
         }
+        if let Some(other) = router.get(CONFLICT_KEY) {
+            let text = "two different `routers` have the same name. Rename one";
+            base.close_without_fallback(&other.position, text);
+        }
         exposure.report_listeners(&self.sources.settings, &base, &mut self.output);
         let listeners = entry_point::known_listeners(router, &self.sources.settings);
         self.output

@@ -287,8 +287,8 @@ impl Sources {
     }
 }
 
-/// Adds the objects of a section. If two have the same name, the first stays. Two middlewares or
-/// TLS options with one name close their routers.
+/// Adds the objects of a section. If two have the same name, the first stays. If the second may be
+/// a protection or have one, the routers of both are closed.
 fn merge(section: Option<&Node>, provider: &str, merged: &mut Node, output: &mut Output) {
     for (kind, objects) in section.into_iter().flat_map(Node::fields) {
         for (name, object) in objects.fields() {
@@ -301,11 +301,24 @@ fn merge(section: Option<&Node>, provider: &str, merged: &mut Node, output: &mut
                         "`{name}` in `{kind}` is left out, because {} has the same name",
                         first.position
                     );
+                    let is_protected = object.get("middlewares").is_some()
+                        || object.get("parentrefs").is_some()
+                        || object.at(&["tls", "options"]).is_some();
+                    let marker = Node::scalar(&object.position, &name);
                     match kind {
+                        // The second router may have another rule, whose requests it must keep.
+                        "routers" if is_protected => {
+                            let mut second = format!("second-{name}");
+                            while merged.at(&[kind, &second]).is_some() {
+                                second.insert_str(0, "second-");
+                            }
+                            merged.insert(&[kind, &second], object.clone());
+                            merged.insert(&[kind, &second, CONFLICT_KEY], marker.clone());
+                            merged.insert(&[kind, &name, CONFLICT_KEY], marker);
+                        }
                         "routers" => output.skip(&object.position, unqualified(&name), &text),
                         // Either definition may be the one that protects a router.
-                        "middlewares" | "options" => {
-                            let marker = Node::scalar(&object.position, &name);
+                        _ if is_protected || matches!(kind, "middlewares" | "options") => {
                             merged.insert(&[kind, &name, CONFLICT_KEY], marker);
                         }
                         _ => output

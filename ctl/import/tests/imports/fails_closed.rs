@@ -798,3 +798,14 @@ fn an_entry_point_that_refuses_requests_closes_its_routes() {
                  http: {maxHeaderBytes: 1048576, encodedCharacters: {allowEncodedSlash: true}}";
     assert_eq!(with(usual).closed, 0);
 }
+
+#[test]
+fn a_protected_router_is_not_lost_to_another_with_its_name() {
+    let second =
+        "---\nhttp: {routers: {a: {rule: 'PathPrefix(`/a`)', service: s, middlewares: [m]}}}";
+    for first in ["/a", "/b"] {
+        let fields = format!("rule: 'PathPrefix(`{first}`)', service: s");
+        let imported = traefik_router(&fields, "basicAuth: {users: ['ann:x']}", second);
+        assert_closed(&imported, "same name");
+    }
+}
