@@ -237,6 +237,11 @@ impl Node {
             .is_some_and(|text| text.eq_ignore_ascii_case("false"))
     }
 
+    /// True if the node is `{}`.
+    pub(crate) fn is_empty_map(&self) -> bool {
+        matches!(&self.content, Content::Map(fields) if fields.is_empty())
+    }
+
     /// True if both nodes are equal apart from their positions and the order of their keys.
     pub(crate) fn has_same_value(&self, other: &Self) -> bool {
         match (&self.content, &other.content) {

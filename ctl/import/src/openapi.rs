@@ -1,5 +1,7 @@
 //! Translates OpenAPI documents (3.x and 2.0): a route for each path.
 
+mod access;
+
 use model::{Kind, Name};
 
 use crate::{
@@ -41,9 +43,11 @@ pub fn openapi(
     output.refer(Kind::Upstream, upstream.as_str());
 
     let rules = translate_paths(root, upstream, &mut output);
+    if !rules.iter().any(is_protected) {
+        access::report_unused_schemes(root, &mut output);
+    }
     let rules = order::settle(rules, &mut output);
     output.add_rules(rules, Source::OpenApi);
-    report_security(root, &mut output);
     Ok(output.finish())
 }
 
@@ -57,18 +61,10 @@ fn translate_paths(root: &Node, upstream: &Name, output: &mut Output) -> Vec<Rul
             continue;
         }
 
-        let methods: Vec<&str> = METHODS
+        let unread = ["$ref", access::ANY_METHOD]
             .into_iter()
-            .filter(|method| item.get(method).is_some())
-            .collect();
-        if methods.is_empty() {
-            if item.get("$ref").is_some() {
-                output.skip(
-                    &item.position,
-                    path_key,
-                    "the path is in another file. Combine them before the import",
-                );
-            }
+            .find(|key| item.get(key).is_some());
+        if unread.is_none() && METHODS.iter().all(|method| item.get(method).is_none()) {
             continue;
         }
 
@@ -83,15 +79,42 @@ fn translate_paths(root: &Node, upstream: &Name, output: &mut Output) -> Vec<Rul
             continue;
         }
 
-        for group in group_by_servers(item, &methods, &document_servers, output) {
+        for group in group_methods(root, item, &document_servers, output) {
             let mut rule = draft_rule(item, path_key, template, &group.servers, &group.methods);
+            rule.problems = group.access.problems;
+            rule.treatment = group.access.treatment;
             rule.treatment.forward_to(upstream.as_str());
             rules.push((specificity(template), rule));
         }
+
+        // The operations that are left out may be protected.
+        if let Some(key) = unread {
+            let text = format!("the operations in `{key}` are not read. Write them into the path");
+            output.skip(&item.position, path_key, &text);
+            let servers = own_servers(item, output).unwrap_or_else(|| document_servers.clone());
+            let draft = draft_rule(item, path_key, template, &servers, &[]);
+            for condition in draft.conditions {
+                let hosts = draft.hosts.clone();
+                let rule = Rule::placeholder(&draft.name, &item.position, hosts, condition);
+                rules.push((specificity(template), rule));
+            }
+        }
     }
 
+    // Paths that differ only in a vendor's suffix have the same requests. The stricter one wins.
+    rules.sort_by_key(|(_, rule)| {
+        (
+            rule.is_placeholder,
+            rule.problems.is_empty(),
+            !is_protected(rule),
+        )
+    });
     rules.sort_by(|(left, _), (right, _)| left.cmp(right));
     rules.into_iter().map(|(_, rule)| rule).collect()
+}
+
+fn is_protected(rule: &Rule) -> bool {
+    !rule.problems.is_empty() || !rule.treatment.policies.is_empty()
 }
 
 /// Returns the rule for these methods of a path. `path_key` is the key of the path item, and
@@ -158,40 +181,54 @@ impl Server {
     }
 }
 
-/// The methods of a path that have the same servers.
-struct MethodGroup<'m> {
+/// The methods of a path that have the same servers and the same protection.
+struct MethodGroup {
     servers: Vec<Server>,
-    methods: Vec<&'m str>,
+    /// A rule that only holds the policies and the problems of the methods.
+    access: Rule,
+    methods: Vec<&'static str>,
 }
 
-/// Groups the methods of a path by their servers. An operation overrides the servers of its path,
-/// which overrides the servers of the document (OpenAPI 3.0, Operation Object).
-fn group_by_servers<'m>(
+/// Groups the methods of a path. An operation overrides the servers of its path, which overrides
+/// the servers of the document (OpenAPI 3.0, Operation Object).
+fn group_methods(
+    root: &Node,
     item: &Node,
-    methods: &[&'m str],
     document_servers: &[Server],
     output: &mut Output,
-) -> Vec<MethodGroup<'m>> {
-    let mut groups: Vec<MethodGroup<'m>> = Vec::new();
-    for &method in methods {
-        let owner = item
-            .get(method)
-            .into_iter()
-            .chain([item])
-            .find(|node| !node.list("servers").is_empty());
-        let servers = match owner {
-            Some(node) => read_servers(node, output),
-            None => document_servers.to_vec(),
+) -> Vec<MethodGroup> {
+    let mut groups: Vec<MethodGroup> = Vec::new();
+    for method in METHODS {
+        let Some(operation) = item.get(method) else {
+            continue;
         };
-        match groups.iter_mut().find(|group| group.servers == servers) {
+        let servers = own_servers(operation, output)
+            .or_else(|| own_servers(item, output))
+            .unwrap_or_else(|| document_servers.to_vec());
+        let mut access = Rule::default();
+        access::translate(root, item, operation, &mut access, output);
+
+        let equal_group = groups
+            .iter_mut()
+            .find(|group| group.servers == servers && group.access.has_same_handling(&access));
+        match equal_group {
             Some(group) => group.methods.push(method),
             None => groups.push(MethodGroup {
                 servers,
+                access,
                 methods: vec![method],
             }),
         }
     }
     groups
+}
+
+/// Returns the servers of a path or an operation, or `None` if it inherits them.
+fn own_servers(node: &Node, output: &mut Output) -> Option<Vec<Server>> {
+    if node.list("servers").is_empty() {
+        return None;
+    }
+    Some(read_servers(node, output))
 }
 
 /// Returns the servers of a document, path or operation, and reports invalid URLs. Without a valid
@@ -310,26 +347,6 @@ fn specificity(template: &str) -> Vec<SegmentKind> {
         Some(_) => SegmentKind::Mixed,
     };
     template.split('/').map(kind).collect()
-}
-
-/// Reports which credentials the API expects. The gateway does not check them by itself.
-fn report_security(root: &Node, output: &mut Output) {
-    let schemes = root
-        .at(&["components", "securitySchemes"])
-        .or_else(|| root.get("securityDefinitions"));
-    for (name, scheme) in schemes.into_iter().flat_map(Node::fields) {
-        let policy = match (scheme.text("type"), scheme.text("scheme")) {
-            (Some("apiKey"), _) => "`api-key`",
-            (Some("http"), Some("basic")) | (Some("basic"), _) => "`basic`",
-            (Some("mutualTLS"), _) => "`client-certificate`",
-            _ => "`jwt`",
-        };
-        let text = format!(
-            "the API expects credentials (`{name}`). The upstream still has to check them, unless \
-             you add a policy such as {policy}"
-        );
-        output.report_step(&scheme.position, text);
-    }
 }
 
 #[cfg(test)]

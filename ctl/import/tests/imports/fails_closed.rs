@@ -2,6 +2,7 @@
 
 use gateway_proxy::Plan;
 use import::{Effect, Imported, Options};
+use model::Kind;
 use serde_json::{Value, json};
 
 use crate::{config, route};
@@ -128,8 +129,10 @@ fn traefik(names: &str, middleware: &str) -> Imported {
 }
 
 fn matched_route(imported: &Imported, path: &str) -> Value {
+    // An import of OpenAPI only refers to its upstream.
+    let api = (Kind::Upstream, "api", r#"{"targets":[{"address":"a:80"}]}"#);
     let plan = Plan::new(policies_standard::standard())
-        .install(&config(&imported.document, &[]))
+        .install(&config(&imported.document, &[api]))
         .unwrap();
     let name = route(&plan, "GET", &format!("https://a.example{path}")).unwrap();
     imported.value["routes"][name.as_str()].clone()
@@ -793,7 +796,8 @@ fn an_entry_point_that_refuses_requests_closes_its_routes() {
         assert_closed(&with(options), reason);
     }
 
-    let usual = "asDefault: true, http3: {advertisedPort: 443}, forwardedHeaders: {insecure: true}, \
+    let usual = "asDefault: true, http3: {advertisedPort: 443}, \
+                 forwardedHeaders: {insecure: true}, \
                  transport: {respondingTimeouts: {readTimeout: 1m}}, \
                  http: {maxHeaderBytes: 1048576, encodedCharacters: {allowEncodedSlash: true}}";
     assert_eq!(with(usual).closed, 0);
@@ -808,4 +812,97 @@ fn a_protected_router_is_not_lost_to_another_with_its_name() {
         let imported = traefik_router(&fields, "basicAuth: {users: ['ann:x']}", second);
         assert_closed(&imported, "same name");
     }
+}
+
+/// Imports this path item for `/a/x`, beside an open path that also matches.
+fn openapi(item: &str, rest: &str) -> Imported {
+    let text = format!(
+        "openapi: 3.1.0
+paths:
+  /a/{{id}}: {{get: {{security: []}}}}
+  /a/x: {{{item}}}
+{rest}
+components:
+  securitySchemes:
+    key: {{type: apiKey, in: header, name: X-Key}}
+    token: {{type: apiKey, in: header, name: Authorization}}
+    lambda: {{type: apiKey, in: header, name: X-Key, x-amazon-apigateway-authorizer: {{}}}}
+    login: {{type: oauth2}}"
+    );
+    import::openapi("o", &text, &"api".parse().unwrap(), &Options::default()).unwrap()
+}
+
+#[test]
+fn an_operation_with_an_untranslated_protection_is_closed() {
+    for (item, rest, reason) in [
+        ("get: {}", "security: [{login: [read]}]", "`jwt`"),
+        ("get: {security: [{token: []}]}", "", "`token`"),
+        ("get: {security: [{key: [admin]}]}", "", "`key`"),
+        ("get: {security: [{key: [], login: []}]}", "", "`login`"),
+        (
+            "get: {security: [{lambda: []}]}",
+            "",
+            "apigateway-authorizer",
+        ),
+        ("get: {security: [{odd: []}]}", "", "not defined"),
+        ("get: {security: [key]}", "", "can't be read"),
+        ("get: {}, security: [{login: []}]", "", "`login`"),
+        (
+            "get: {security: []}",
+            "x-kong-plugin-key-auth: {}",
+            "key-auth",
+        ),
+        ("get: {}, x-kong-plugin-acl: {}", "", "x-kong-plugin-acl"),
+        ("get: {x-google-quota: {}}", "", "x-google-quota"),
+        ("get: {x-required-roles: [admin]}", "", "x-required-roles"),
+        (
+            "get: {x-kong-service-defaults: {plugins: [a]}}",
+            "",
+            "defaults",
+        ),
+        ("get: {$ref: b.yaml}", "", "`$ref`"),
+        ("$ref: b.yaml", "", "placeholder"),
+        ("x-amazon-apigateway-any-method: {}", "", "placeholder"),
+        (
+            "get: {}",
+            "  /a/x#lock: {get: {security: [{login: []}]}}",
+            "`login`",
+        ),
+    ] {
+        assert_closed(&openapi(item, rest), reason);
+    }
+}
+
+#[test]
+fn an_operation_without_required_credentials_stays_open() {
+    for operation in [
+        "security: []",
+        "security: [{}]",
+        "security: [{key: []}, {}]",
+        "security: [], x-author: ann, x-kong-name: a, x-kong-plugin-acl: {enabled: false}",
+    ] {
+        let imported = openapi(&format!("get: {{{operation}}}"), "security: [{login: []}]");
+        let route = matched_route(&imported, "/a/x");
+        assert_eq!(route["upstream"], "api", "{operation}");
+        assert!(route["policies"].is_null(), "{operation}");
+    }
+}
+
+#[test]
+fn an_api_key_of_openapi_protects_only_its_operations() {
+    let item = "get: {}, put: {operationId: write, security: []}";
+    let imported = openapi(item, "security: [{key: []}]");
+    assert_eq!(imported.closed, 0);
+    assert_eq!(matched_route(&imported, "/a/x")["policies"], json!(["key"]));
+    assert_eq!(
+        imported.value["policies"]["key"],
+        json!({
+            "type": "api-key",
+            "in": {"header": "X-Key"},
+            "allow": {"groups": ["key"]},
+            "hide": false,
+        })
+    );
+    assert_eq!(imported.value["routes"]["write"]["upstream"], "api");
+    assert!(imported.value["routes"]["write"]["policies"].is_null());
 }
