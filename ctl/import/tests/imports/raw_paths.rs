@@ -212,3 +212,15 @@ fn a_trailing_slash_that_another_route_blocks_is_reported() {
         );
     }
 }
+
+#[test]
+fn a_line_feed_bypasses_no_regex() {
+    let locations = r"location / { proxy_pass http://t; }
+        location ~ ^/public/.*\.php$ { proxy_pass http://public; }
+        location ~ \.php$ { deny all; }";
+    let imported = nginx(locations, &Options::default());
+    for path in ["/a.php%0a", "/public/a%0Ab.php"] {
+        assert_eq!(route_for(&imported, path), None, "{path}");
+    }
+    assert_eq!(upstream_for(&imported, "/a%0Ab"), Some("t"));
+}

@@ -58,6 +58,9 @@ pub enum BadPath {
     /// The path contains `%00`. C programs treat it as the end of the path.
     #[error("the path has %00")]
     Null,
+    /// A raw path has `%0A` at a position where regex engines disagree about it.
+    #[error("the path has %0A at its end, or in a route with a regex")]
+    LineFeed,
     /// A raw path has too many possible readings to check them all.
     #[error("the path mixes too many kinds of escapes and parameters")]
     TooManyReadings,

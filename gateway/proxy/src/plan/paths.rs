@@ -280,6 +280,13 @@ impl Plan {
         };
 
         let raw = RawPath::read(sent)?;
+        // In PCRE, Python and Java, `$` also matches before a final line feed, and `.` matches no
+        // line feed. So a target's regexes may choose another route than ours.
+        let is_regex = matches!(matched.pattern(), PathPattern::Regex(_));
+        if equivalent.ends_with("%0A") || (is_regex && equivalent.contains("%0A")) {
+            return Err(BadPath::LineFeed.into());
+        }
+
         let served = self.choose_spelling(head, matched, reading)?;
         if !Arc::ptr_eq(served.route, matched.route) && !asks_for_raw_path(served.route) {
             return Err(Unrouted::Guarded);
@@ -554,6 +561,8 @@ mod tests {
             ("/plain/a[1]%7B", Ok(("plain", "/plain/a[1]%7B"))),
             ("/admin/a[0]", Ok(("open", "/admin/a[0]"))),
             ("/bucket/a[0]", Ok(("store", "/bucket/a[0]"))),
+            ("/bucket/a%0Ab", Ok(("store", "/bucket/a%0Ab"))),
+            ("/bucket/a%0a", Err(Unrouted::Path(BadPath::LineFeed))),
             // These must not reach the store under another name.
             ("/bucket/../two.txt", Err(Unrouted::Path(BadPath::Dots))),
             ("/bucket/./two.txt", Err(Unrouted::Path(BadPath::Dots))),
