@@ -73,6 +73,7 @@ pub fn nginx(
     let written: Vec<_> = named(&http, "server").map(listen::tcp_listeners).collect();
     for server in http.iter_mut().filter(|block| block.name == "server") {
         listen::keep_most_public(server);
+        rewrite::remove_after_break(server);
         server::replace_own_name(server);
         rewrite::number_groups(server);
     }

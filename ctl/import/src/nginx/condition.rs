@@ -105,7 +105,8 @@ impl<'n> Nginx<'n> {
             .take_while(|directive| directive.name != "return");
         let mut may_be_skipped = false;
         for block in before_return {
-            may_be_skipped |= can_end_script(block);
+            let is_skippable = may_be_skipped;
+            may_be_skipped |= rewrite::can_end_script(block);
             if block.name != "if" {
                 continue;
             }
@@ -116,7 +117,7 @@ impl<'n> Nginx<'n> {
                 .iter()
                 .all(|directive| is_passive(directive) || self.is_passive_set(directive));
             let only_logs = body.iter().all(|directive| directive.name.contains("log"));
-            if may_be_skipped && block.all("return").any(reply::is_success) {
+            if is_skippable && block.all("return").any(reply::is_success) {
                 // Requests that skip the `if` must pass the access checks.
                 close_for_if(block, &condition_text(block), rule);
             } else if !is_passive_block {
@@ -309,14 +310,6 @@ fn add_spellings(conditions: &mut Vec<Condition>) -> bool {
         }));
     }
     true
-}
-
-/// True if nginx may skip the `if` blocks after this directive, and still serve the request.
-fn can_end_script(directive: &Directive) -> bool {
-    match directive.name.as_str() {
-        "rewrite" => rewrite::parse_redirect(directive).is_none(),
-        name => name == "break",
-    }
 }
 
 /// Returns the condition of an `if` without its parentheses.

@@ -91,7 +91,17 @@ impl<'n> Nginx<'n> {
         scope: &Scope<'n>,
     ) {
         if let Some(reply) = scope.find_local("return") {
-            return self.translate_reply(reply, rule, scope);
+            self.translate_reply(reply, rule, scope);
+            // A directive that may skip the `return` closes the rule. The old gateway then needs
+            // the node to check the client's address.
+            let mut earlier = scope
+                .local_block()
+                .iter()
+                .take_while(|directive| directive.name != "return");
+            if earlier.any(rewrite::can_end_script) {
+                self.translate_access(rule, scope);
+            }
+            return;
         }
 
         if !self.translate_checks(rule, scope) {

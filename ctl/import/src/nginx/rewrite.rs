@@ -7,7 +7,7 @@
 //! A `rewrite` that matches all paths of its location changes the rule of that location. A
 //! `rewrite` that matches only some paths becomes an additional rule, which takes precedence.
 
-use super::{Nginx, Scope, proxy, syntax::Directive};
+use super::{Nginx, Scope, directives, proxy, syntax::Directive};
 use crate::{
     path::{self, Path},
     pattern,
@@ -22,12 +22,36 @@ const MATCH_ALL_REGEXES: [&str; 12] = [
 ];
 /// The highest group number that nginx can refer to, as `$9`.
 const GROUP_NUMBER_MAX: usize = 9;
+/// The directives that nginx runs in order, as the *script* of a block.
+const SCRIPT: &str = "break if return rewrite set";
 const ADVICE: &str =
     "this `rewrite` has no equivalent. Use `request.path` or `redirect` of a route";
 
 /// True if the expression of a `rewrite` matches every path.
 pub(super) fn matches_all_paths(rewrite: &Directive) -> bool {
     MATCH_ALL_REGEXES.contains(&rewrite.first())
+}
+
+/// Removes the part of each script that follows a `break`, because nginx never runs it.
+pub(super) fn remove_after_break(directive: &mut Directive) {
+    let mut has_ended = false;
+    directive.block.retain(|child| {
+        let is_unreachable = has_ended && directives::is_listed(SCRIPT, &child.name);
+        has_ended |= child.name == "break";
+        !is_unreachable
+    });
+    for child in &mut directive.block {
+        remove_after_break(child);
+    }
+}
+
+/// True if this directive may make nginx skip the rest of the script, and still serve the request.
+pub(super) fn can_end_script(directive: &Directive) -> bool {
+    match directive.name.as_str() {
+        "rewrite" => parse_redirect(directive).is_none(),
+        "if" => directive.block.iter().any(can_end_script),
+        name => name == "break",
+    }
 }
 
 /// Turns the named groups of each `location` and `rewrite` in a block into numbered ones, so that

@@ -20,6 +20,15 @@ fn site(text: &str) -> Imported {
     nginx(&format!("server {{ server_name a.example; {text} }}"))
 }
 
+/// Imports a config whose closed routes forward to the old gateway, if that is safe.
+fn with_old_gateway(text: &str) -> Imported {
+    let options = Options {
+        old_gateway: Some("http://old".to_owned()),
+        ..Options::default()
+    };
+    import::nginx("n", text, &|_: &str| Vec::new(), &options).unwrap()
+}
+
 /// Returns the route for a path.
 fn get(imported: &Imported, path: &str) -> Value {
     let plan = Plan::new(policies_standard::standard())
@@ -508,4 +517,28 @@ fn copies_of_a_route_with_different_refusals_do_not_repeat_a_match() {
     ));
     // This checks the document as `apply` does.
     config(&imported.document, &[]);
+}
+
+#[test]
+fn break_skips_the_rest_of_the_script() {
+    for locations in [
+        "location / { break; return 200; deny all; }",
+        "location / { break; rewrite ^ /a redirect; deny all; }",
+        "location / { break; if ($request_method = GET) { return 200; } deny all; }",
+        "break; return 200; location / { deny all; }",
+    ] {
+        assert_eq!(
+            get(&site(locations), "/")["respond"]["status"],
+            403,
+            "{locations}"
+        );
+    }
+
+    let in_if = site("location / { if ($http_a = b) { break; return 200; } deny all; }");
+    assert_closed(&in_if, "/", "`if (");
+
+    let skipped = with_old_gateway(&format!(
+        "server {{ location / {{ if ($http_a) {{ break; }} return 403; deny 10.0.0.1; {APP} }} }}"
+    ));
+    assert_eq!(policy(&skipped, "/", "ip")["deny"], json!(["10.0.0.1"]));
 }
