@@ -42,6 +42,18 @@ impl<'n> Nginx<'n> {
         }
     }
 
+    /// True if a location has or inherits a check that may refuse requests.
+    pub(super) fn may_refuse(&self, scope: &Scope<'_>) -> bool {
+        let has_check = ["auth_basic", "auth_request", "internal", "limit_except"]
+            .into_iter()
+            .any(|name| scope.enabled(name).is_some());
+        let denies =
+            find_address_rules(scope).is_some_and(|block| named(block, "deny").next().is_some());
+        let mut probe = Rule::default();
+        self.close_for_unsupported(&mut probe, scope, "");
+        has_check || denies || !probe.problems.is_empty()
+    }
+
     /// Translates `auth_basic`. Only the user names are taken from the htpasswd file.
     fn translate_auth_basic(&mut self, realm: &Directive, rule: &mut Rule, scope: &Scope<'_>) {
         let path = scope.text("auth_basic_user_file");
@@ -90,11 +102,7 @@ impl<'n> Nginx<'n> {
 
     /// Translates `allow` and `deny`. In nginx, the first matching directive wins.
     fn translate_allow_deny(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
-        // `allow` and `deny` are one list: both are inherited only if a block has neither.
-        let Some(block) = scope
-            .blocks()
-            .find(|block| block.iter().any(is_address_rule))
-        else {
+        let Some(block) = find_address_rules(scope) else {
             return;
         };
         let address_rules: Vec<&Directive> = block
@@ -384,6 +392,14 @@ impl<'n> Nginx<'n> {
 
 fn is_address_rule(directive: &Directive) -> bool {
     matches!(directive.name.as_str(), "allow" | "deny")
+}
+
+/// Returns the block whose `allow` and `deny` apply. They are one list: both are inherited only if
+/// a block has neither.
+fn find_address_rules<'n>(scope: &Scope<'n>) -> Option<&'n [Directive]> {
+    scope
+        .blocks()
+        .find(|block| block.iter().any(is_address_rule))
 }
 
 /// Closes the rule if its address ranges may accept a proxy of `set_real_ip_from`. Until the nodes

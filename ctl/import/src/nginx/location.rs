@@ -126,6 +126,13 @@ impl<'n> Nginx<'n> {
             .map_or("", |step| step.pattern.as_str());
         for step in search::steps(block) {
             let location = step.location;
+            let mut location_scope = scope.within(&location.block);
+            if is_challenge_folder(location, &step.pattern) && !self.may_refuse(&location_scope) {
+                let text = "the folder for ACME challenges is left out: the nodes answer their \
+                            own challenges";
+                self.output.report_change(&location.position, text);
+                continue;
+            }
             let Some(mut rule) = self.begin_rule(location, step.kind, &step.pattern, base) else {
                 continue;
             };
@@ -141,7 +148,6 @@ impl<'n> Nginx<'n> {
             let matched = prefer_first_match(&step, matched);
             rule.conditions = vec![Condition::new(matched.clone())];
 
-            let mut location_scope = scope.within(&location.block);
             let mut rules = Vec::new();
             let mut other_hosts = Vec::new();
             // Nested locations inherit `internal`, and nginx checks it before all other directives.
@@ -243,13 +249,6 @@ impl<'n> Nginx<'n> {
         pattern: &str,
         base: &Rule,
     ) -> Option<Rule> {
-        if is_challenge_folder(location, pattern) {
-            let text =
-                "the folder for ACME challenges is left out: the nodes answer their own challenges";
-            self.output.report_change(&location.position, text);
-            return None;
-        }
-
         let mut rule = base.clone();
         rule.position = location.position.clone();
         let name = text::name(pattern);
@@ -428,12 +427,12 @@ fn is_within(location: &Directive, outer: &Path) -> bool {
 
 /// True if the location only serves the files of an ACME client (RFC 8555, section 8.3).
 fn is_challenge_folder(location: &Directive, pattern: &str) -> bool {
-    let handles_request = |directive: &Directive| {
-        directives::is_listed("*_pass return rewrite deny", &directive.name)
-    };
+    let handles_request =
+        |directive: &Directive| directives::is_listed("*_pass return rewrite", &directive.name);
     let path = pattern.replace(['\\', '^'], "");
     path.starts_with("/.well-known/acme-challenge")
         && !path.contains('|')
+        && !location.has_child("location")
         && !location.contains(&handles_request)
 }
 

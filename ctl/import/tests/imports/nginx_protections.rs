@@ -542,3 +542,27 @@ fn break_skips_the_rest_of_the_script() {
     ));
     assert_eq!(policy(&skipped, "/", "ip")["deny"], json!(["10.0.0.1"]));
 }
+
+#[test]
+fn a_protected_folder_for_acme_challenges_is_not_left_out() {
+    let path = "/.well-known/acme-challenge/";
+    let with = |outer: &str, inner: &str| {
+        site(&format!(
+            "{outer} location {path} {{ root /www; {inner} }}
+             location / {{ auth_basic off; allow all; {APP} }}"
+        ))
+    };
+    for (outer, inner) in [
+        ("", "auth_basic staff;"),
+        ("auth_basic staff;", ""),
+        ("deny 10.0.0.1;", ""),
+        ("", "internal;"),
+        ("", "auth_jwt api;"),
+    ] {
+        let route = get(&with(outer, inner), &format!("{path}x"));
+        assert!(route["respond"].is_object(), "{outer} {inner}");
+    }
+
+    let open = with("auth_basic staff; deny all;", "auth_basic off; allow all;");
+    assert_eq!(get(&open, &format!("{path}x"))["upstream"], "app");
+}
