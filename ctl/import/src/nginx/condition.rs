@@ -6,6 +6,7 @@
 
 use base::regex::{Extent, Regex};
 use model::HostPattern;
+use regex_syntax::hir::Look;
 use serde_json::{Value, json};
 
 use super::{
@@ -148,7 +149,15 @@ impl<'n> Nginx<'n> {
             return close_for_if(block, &text, rule);
         };
 
-        if let Some(comparison) = compare_hosts(&text, rule) {
+        let status = reply::parse_reply(reply).map_or(0, |(status, _)| status);
+        let is_redirect = reply::is_redirect(reply);
+        if !is_redirect && needs_host_as_sent(&text, status) {
+            let text = "`if ($http_host…` depends on the case and the port in `Host`, which routes \
+                        ignore. Compare `$host`, and import again";
+            return rule.close(&block.position, text);
+        }
+
+        if let Some(comparison) = compare_hosts(&text, rule, is_redirect) {
             let hosts = comparison.branch_hosts(rule);
             if hosts.is_empty() {
                 return;
@@ -169,7 +178,6 @@ impl<'n> Nginx<'n> {
             return;
         }
 
-        let status = reply::parse_reply(reply).map_or(0, |(status, _)| status);
         match parse(&text, path) {
             // A refusal always has the status 403, so it can only replace an error response.
             Some(Branch::Refused(expression)) if status >= 400 => {
@@ -192,6 +200,10 @@ impl<'n> Nginx<'n> {
 
                 let mut branch = branch_rule(block, conditions, rule);
                 if let Some(host) = host {
+                    // No `$host` equals a value with capital letters, and `*` is no wildcard here.
+                    if reply::is_success(reply) && (host.contains('*') || !text.ends_with(&host)) {
+                        return close_for_if(block, &text, rule);
+                    }
                     // Skip hosts that this server never receives.
                     if !rule
                         .patterns()
@@ -364,9 +376,19 @@ fn close_for_if(block: &Directive, condition: &str, rule: &mut Rule) {
     rule.close(&block.position, text);
 }
 
+/// True if an `if` that responds with this status may admit more requests once the case, the port
+/// and a final dot are removed from `Host`.
+fn needs_host_as_sent(text: &str, status: u16) -> bool {
+    let refuses_one_host = status >= 400
+        && text
+            .strip_prefix("$http_host = ")
+            .is_some_and(host::is_valid);
+    text.to_ascii_lowercase().starts_with("$http_host ") && !refuses_one_host
+}
+
 /// Evaluates a condition such as `$host != example.com` for the hosts of a rule.
 /// Returns `None` for other conditions, or if the matching hosts can't be listed.
-fn compare_hosts(text: &str, rule: &Rule) -> Option<HostComparison> {
+fn compare_hosts(text: &str, rule: &Rule, is_redirect: bool) -> Option<HostComparison> {
     let rest = text
         .strip_prefix("$host ")
         .or_else(|| text.strip_prefix("$http_host "))?;
@@ -380,6 +402,10 @@ fn compare_hosts(text: &str, rule: &Rule) -> Option<HostComparison> {
     };
 
     let has_wildcard = rule.patterns().any(|pattern| pattern.starts_with('*'));
+    // The list takes an unescaped dot literally, so it lacks some of the matching hosts.
+    if has_wildcard && !is_redirect && regex.replace(r"\.", "").contains('.') {
+        return None;
+    }
     let mut hosts = if has_wildcard {
         list_hosts(&regex, rule)?
     } else {
@@ -400,7 +426,11 @@ fn compare_hosts(text: &str, rule: &Rule) -> Option<HostComparison> {
 /// Lists the hosts that a regex such as `^(a|b)\.example\.com$` names and that the rule serves.
 /// Returns `None` unless the regex stands for a finite list of whole hosts.
 fn list_hosts(regex: &str, rule: &Rule) -> Option<Vec<String>> {
-    if !regex.starts_with('^') || !regex.ends_with('$') {
+    let tree = base::regex::parse(regex).ok()?;
+    let properties = tree.properties();
+    if !properties.look_set_prefix().contains(Look::Start)
+        || !properties.look_set_suffix().contains(Look::End)
+    {
         return None;
     }
     let listed = names::expand_regex(regex)?;
@@ -511,7 +541,7 @@ impl Comparison<'_> {
         let Self { value, flags, .. } = self;
         let actual = match self.variable {
             "request_method" => "request.method".to_owned(),
-            "host" | "http_host" => "request.host".to_owned(),
+            "host" => "request.host".to_owned(),
             variable => {
                 let header = variable.strip_prefix("http_")?.replace('_', "-");
                 format!("request.headers[?{}].orValue('')", literal(&header))

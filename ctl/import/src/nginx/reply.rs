@@ -125,6 +125,11 @@ pub(super) fn is_success(reply: &Directive) -> bool {
     parse_reply(reply).is_some_and(|(status, _)| status < 300)
 }
 
+/// True if a `return` or `rewrite` has a status of 3xx.
+pub(super) fn is_redirect(reply: &Directive) -> bool {
+    parse_reply(reply).is_some_and(|(status, _)| (300..400).contains(&status))
+}
+
 /// True if a `return` or `rewrite` only redirects to the same URL with HTTPS.
 pub(super) fn is_to_https(reply: &Directive) -> bool {
     let Some((_, url)) = parse_reply(reply) else {

@@ -566,3 +566,41 @@ fn a_protected_folder_for_acme_challenges_is_not_left_out() {
     let open = with("auth_basic staff; deny all;", "auth_basic off; allow all;");
     assert_eq!(get(&open, &format!("{path}x"))["upstream"], "app");
 }
+
+#[test]
+fn a_comparison_of_the_host_admits_no_further_spellings() {
+    let with = |test: &str, reply: &str| {
+        nginx(&format!(
+            "server {{ server_name *.example;
+               location / {{ if ({test}) {{ return {reply}; }} {APP} }} }}"
+        ))
+    };
+    for (test, reply) in [
+        ("$http_host != a.example", "403"),
+        ("$http_host = a.example:81", "403"),
+        ("$http_host ~ [A-Z]", "403"),
+        ("$http_host = a.example", "200"),
+        ("$host = A.example", "200"),
+        ("$host ~ ^a.b.example$", "403"),
+        (r"$host ~ ^b\.example|c\.example$", "403"),
+        ("$server_name = a.example", "403"),
+    ] {
+        assert_closed(&with(test, reply), "/", "`if (");
+    }
+
+    for test in [
+        "$host = a.example",
+        "$http_host = a.example",
+        r"$host ~ ^(a|www)\.example$",
+    ] {
+        assert_eq!(
+            get(&with(test, "403"), "/")["respond"]["status"],
+            403,
+            "{test}"
+        );
+    }
+    assert_eq!(
+        with("$http_host != a.example", "301 http://a.example/").closed,
+        0
+    );
+}
