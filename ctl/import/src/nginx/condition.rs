@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::{
     Nginx, Scope, directives, names, reply, rewrite,
     syntax::{Directive, named},
-    variable::is_passive,
+    variable::{self, is_passive},
 };
 use crate::{
     Effect, host,
@@ -35,6 +35,9 @@ const PROXY_HEADERS: &str = "forwarded x_forwarded* *_forwarded_for *client_ip *
 /// The usual credentials among [`PROXY_HEADERS`], which every client may send.
 const CREDENTIAL_HEADERS: &str = "x_auth_token x_auth_key x_auth_secret x_auth_password \
     x_consumer_key cf_access_client_id cf_access_client_secret";
+/// The built-in variables that depend on the client's address.
+const ADDRESS_VARIABLES: &str =
+    "*remote_addr proxy_add_x_forwarded_for proxy_protocol_addr geoip_*";
 /// The maximum number of hyphens in a header whose spellings are listed. Each doubles the list.
 const HYPHENS_MAX: usize = 3;
 
@@ -229,74 +232,64 @@ impl<'n> Nginx<'n> {
 }
 
 /// Returns the reason for closing the rule if an `if` depends on something that neither the route
-/// nor the old gateway behind it would see: the client's address, or a header that is removed.
+/// nor the old gateway behind it would see: the client's address, its TLS connection, or a header
+/// that is removed.
 fn describe_hidden_input(block: &Directive, text: &str, http: &[Directive]) -> Option<String> {
-    let variable = text.split(' ').next()?.to_ascii_lowercase();
-    if depends_on_address(&variable, http) {
+    let subject = text.split(' ').next()?;
+    let sources = variable::find_sources(text, http);
+    if sources.iter().any(|name| is_from_address(name, http)) {
         return Some(format!(
-            "`if ({variable}…` has no equivalent. Use the policy `ip`. Behind a proxy, set \
+            "`if ({subject}…` has no equivalent. Use the policy `ip`. Behind a proxy, set \
              `trusted_proxies` on each node first"
         ));
     }
 
-    let header = variable.strip_prefix("$http_")?;
-    let refuses = block
-        .all("return")
-        .filter_map(reply::parse_reply)
-        .any(|(status, _)| status >= 400);
-    if refuses && model::check::is_hop_by_hop(&header.replace('_', "-")) {
+    let decides_access = block.block.iter().any(|directive| {
+        directives::is_listed("return rewrite break", &directive.name)
+            && !reply::is_redirect(directive)
+    });
+    if !decides_access {
+        return None;
+    }
+
+    // A comparison with the empty text only tests the scheme.
+    if text != "$ssl_protocol =" && sources.iter().any(|name| name.starts_with("ssl_")) {
         return Some(format!(
-            "`if ({variable}…` refuses by a hop-by-hop header, which no route can see. Remove the \
+            "`if ({subject}…` depends on the TLS connection, which ends at the node. Use \
+             `min_version` of the certificate, or the policy `client-certificate`"
+        ));
+    }
+
+    let mut headers = sources.iter().filter_map(|name| name.strip_prefix("http_"));
+    if headers
+        .clone()
+        .any(|header| model::check::is_hop_by_hop(&header.replace('_', "-")))
+    {
+        return Some(format!(
+            "`if ({subject}…` depends on a hop-by-hop header, which no route can see. Remove the \
              `if`, and import again"
         ));
     }
 
-    let is_removed = directives::is_listed(PROXY_HEADERS, header)
-        && !directives::is_listed(CREDENTIAL_HEADERS, header);
-    (refuses && is_removed).then(|| {
+    let is_removed = |header: &str| {
+        directives::is_listed(PROXY_HEADERS, header)
+            && !directives::is_listed(CREDENTIAL_HEADERS, header)
+    };
+    headers.any(is_removed).then(|| {
         format!(
-            "`if ({variable}…` refuses by a header that the nodes remove or replace. Name its \
+            "`if ({subject}…` depends on a header that the nodes remove or replace. Name its \
              sender in `trusted_proxies` or `trusted_identity_proxies`, and write a policy `ip` or \
              `authorize`"
         )
     })
 }
 
-/// True if a variable has the client's address, or derives from it by `geo`, `map` or `set`.
-fn depends_on_address(variable: &str, http: &[Directive]) -> bool {
-    let mut variables = vec![variable.to_owned()];
-    let mut checked = 0;
-    while let Some(name) = variables.get(checked).cloned() {
-        if name.ends_with("remote_addr") || named(http, "geo").any(|geo| geo.has(&name)) {
-            return true;
-        }
-        add_sources(&name, http, &mut variables);
-        checked += 1;
-    }
-    false
-}
-
-/// Adds the variables from which a `map` or `set` at any depth of `block` computes `variable`.
-fn add_sources(variable: &str, block: &[Directive], variables: &mut Vec<String>) {
-    for directive in block {
-        let source = match (directive.name.as_str(), directive.arguments.as_slice()) {
-            ("map", [source, target]) | ("set", [target, source])
-                if target.eq_ignore_ascii_case(variable) =>
-            {
-                source.to_ascii_lowercase()
-            }
-            _ => String::new(),
-        };
-        for rest in source.split('$').skip(1) {
-            let is_in_name = |char: &char| char.is_ascii_alphanumeric() || *char == '_';
-            let letters = rest.trim_start_matches('{').chars().take_while(is_in_name);
-            let name = format!("${}", String::from_iter(letters));
-            if !variables.contains(&name) {
-                variables.push(name);
-            }
-        }
-        add_sources(variable, &directive.block, variables);
-    }
+/// True if nginx or a module computes this variable from the client's address.
+fn is_from_address(name: &str, http: &[Directive]) -> bool {
+    let variable = format!("${name}");
+    directives::is_listed(ADDRESS_VARIABLES, name)
+        || named(http, "geo").any(|geo| geo.has(&variable))
+        || named(http, "geoip2").any(|database| database.has_child(&variable))
 }
 
 /// Repeats the first condition for each spelling of its header with `_`, because `$http_a_b` reads

@@ -1,4 +1,4 @@
-//! Variables that an `if` sets.
+//! Follows variables to their sources and to their uses.
 
 use super::{Nginx, Scope, directives, syntax::Directive, value};
 use crate::{Effect, rule::Rule};
@@ -18,6 +18,74 @@ fn mentions(text: &str, variable: &str) -> bool {
             .replace("${", "$")
             .to_ascii_lowercase()
             .contains(&variable.to_ascii_lowercase())
+}
+
+/// Returns the names of the variables in `text`, and of all variables that they derive from. The
+/// names are in lower case, without the `$`.
+pub(super) fn find_sources(text: &str, http: &[Directive]) -> Vec<String> {
+    let mut names = Vec::new();
+    add_names(text, &mut names);
+    let mut next = 0;
+    while let Some(name) = names.get(next).cloned() {
+        add_sources(&name, http, &mut names);
+        next += 1;
+    }
+    names
+}
+
+/// Adds the variables from which any directive in `block` computes the variable `name`.
+fn add_sources(name: &str, block: &[Directive], names: &mut Vec<String>) {
+    for directive in block {
+        let is_source = match directive.name.as_str() {
+            // The condition decides whether the variable is set.
+            "if" => {
+                assigns(directive, name) || directive.block.iter().any(|child| assigns(child, name))
+            }
+            _ => assigns(directive, name),
+        };
+        if is_source {
+            // The values of a `map` can have variables too.
+            let values = directive
+                .block
+                .iter()
+                .filter(|_| directive.name == "map")
+                .flat_map(|entry| &entry.arguments);
+            for text in directive.arguments.iter().chain(values) {
+                add_names(text, names);
+            }
+        }
+        add_sources(name, &directive.block, names);
+    }
+}
+
+/// True if the directive gives the variable `name` a value, also by a named group of a regex.
+fn assigns(directive: &Directive, name: &str) -> bool {
+    let group = format!("<{name}>");
+    let has_group = |text: &String| text.to_ascii_lowercase().contains(&group);
+    let is_variable = |text: &String| {
+        text.strip_prefix('$')
+            .is_some_and(|other| other.eq_ignore_ascii_case(name))
+    };
+    match (directive.name.as_str(), directive.arguments.as_slice()) {
+        ("map" | "split_clients", [_, target]) => {
+            is_variable(target) || directive.block.iter().any(|entry| has_group(&entry.name))
+        }
+        ("if", arguments) => arguments.iter().any(has_group),
+        (kind, [target, ..]) => kind.starts_with("set") && is_variable(target),
+        _ => false,
+    }
+}
+
+/// Adds the names of the variables in `text` that the list lacks.
+fn add_names(text: &str, names: &mut Vec<String>) {
+    for rest in text.split('$').skip(1) {
+        let is_in_name = |char: &char| char.is_ascii_alphanumeric() || *char == '_';
+        let letters = rest.trim_start_matches('{').chars().take_while(is_in_name);
+        let name = String::from_iter(letters).to_ascii_lowercase();
+        if !name.is_empty() && !names.contains(&name) {
+            names.push(name);
+        }
+    }
 }
 
 /// Adds the variables whose values depend on `variable`. Returns false if `variable` affects more

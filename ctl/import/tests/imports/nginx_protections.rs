@@ -488,20 +488,34 @@ fn a_refusal_by_a_header_covers_the_spellings_that_nginx_reads() {
 }
 
 #[test]
-fn an_if_on_the_address_does_not_forward_to_the_old_gateway() {
-    let options = Options {
-        old_gateway: Some("http://old".to_owned()),
-        ..Options::default()
-    };
-    for variable in ["$remote_addr", "$banned", "$mapped", "$copy"] {
-        let text = format!(
+fn an_if_on_a_hidden_input_does_not_forward_to_the_old_gateway() {
+    let import = |input: &str, variable: &str| {
+        with_old_gateway(&format!(
             "geo $banned {{ default 0; }}
-             map $host$remote_addr $mapped {{ default 0; }}
-             server {{ set $copy $copy$mapped; location / {{ if ({variable} ~ ^1) {{ return 403; }} {APP} }} }}"
-        );
-        let imported = import::nginx("n", &text, &|_: &str| Vec::new(), &options).unwrap();
-        assert_closed(&imported, "/", "`trusted_proxies`");
+             map $host{input} $by_key {{ default 0; ~(?<group>.) 1; }}
+             map $host $by_value {{ default {input}; }}
+             server {{
+                 set $copy $copy$by_key;
+                 location /flag {{ if ({input} ~ ^1) {{ set $flag 1; }} {APP} }}
+                 location / {{ if ({variable} ~ ^1) {{ return 403; }} {APP} }}
+             }}"
+        ))
+    };
+    for (input, reason) in [
+        ("$remote_addr", "`trusted_proxies`"),
+        ("$banned", "`trusted_proxies`"),
+        ("$http_x_real_ip", "remove or replace"),
+        ("$http_proxy_authorization", "hop-by-hop"),
+        ("$ssl_protocol", "TLS connection"),
+    ] {
+        for variable in [input, "$by_key", "$group", "$by_value", "$copy", "$flag"] {
+            assert_closed(&import(input, variable), "/", reason);
+        }
     }
+    assert_eq!(
+        get(&import("$http_a", "$copy"), "/")["upstream"],
+        "old-gateway"
+    );
 }
 
 #[test]
