@@ -58,7 +58,7 @@ pub(crate) struct Problem {
     pub(crate) position: SourcePosition,
     pub(crate) text: String,
     /// True if forwarding to the old gateway is no workaround, because the old gateway would see
-    /// the address of Phalanx instead of the client's.
+    /// the address or the connection of Phalanx instead of the client's.
     pub(crate) needs_client_address: bool,
 }
 

@@ -652,7 +652,7 @@ impl<'n> Nginx<'n> {
         if !server.accepts_tls {
             return;
         }
-        let client_ca_option = match scope.text("ssl_verify_client") {
+        let mut options = match scope.text("ssl_verify_client") {
             "on" => {
                 let policy = json!({"type": "client-certificate"});
                 self.output
@@ -664,6 +664,9 @@ impl<'n> Nginx<'n> {
             }
             _ => String::new(),
         };
+        if requires_tls13(server.node, self.http) {
+            options.push_str(" --min-version 1.3");
+        }
 
         if let Some(chain) = scope.one("ssl_certificate")
             && let Some(key) = scope.one("ssl_certificate_key")
@@ -682,12 +685,33 @@ impl<'n> Nginx<'n> {
                 name,
                 chain.first(),
                 key.first(),
-                &client_ca_option,
+                &options,
                 &hosts,
                 &chain.position,
             );
         }
     }
+}
+
+/// True if a server refuses TLS 1.2. The default server of its port counts too, because nginx may
+/// choose the version before it knows the host.
+fn requires_tls13(server: &Directive, http: &[Directive]) -> bool {
+    let servers: Vec<&Directive> = named(http, "server").collect();
+    let server_listeners = listeners(server);
+    let defaults = server_listeners
+        .iter()
+        .filter(|listener| listener.is_tls)
+        .filter_map(|listener| default_server(&servers, listener.port));
+    defaults.chain([server]).any(|block| {
+        let scope = Scope::new(http).within(&block.block);
+        let lists = scope.all("ssl_protocols");
+        let allows = |version: &str| lists.iter().any(|list| list.has(version));
+        let commands = scope.all("ssl_conf_command");
+        let has_minimum = commands
+            .iter()
+            .any(|command| command.arguments == ["MinProtocol", "TLSv1.3"]);
+        has_minimum || (allows("TLSv1.3") && !allows("TLSv1.2"))
+    })
 }
 
 /// Returns a rule that responds with 404, so that the unmatched requests of a server don't fall

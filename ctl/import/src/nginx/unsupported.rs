@@ -103,7 +103,13 @@ impl Nginx<'_> {
                 .problems
                 .iter()
                 .any(|problem| problem.position == directive.position && problem.text == text);
-            if !is_known {
+            if is_known {
+                continue;
+            }
+            if directive.name.starts_with("ssl_") {
+                // The old gateway would not see the client's handshake.
+                rule.close_without_fallback(&directive.position, text);
+            } else {
                 rule.close(&directive.position, text);
             }
         }

@@ -67,7 +67,8 @@ impl Output {
     ) {
         if chain.contains('$') {
             let text = format!(
-                "`{chain}` has variables: add each certificate with `gwctl certificate add`"
+                "`{chain}` has variables: add each certificate with `gwctl certificate \
+                 add{options}`"
             );
             return self.report_step(position, text);
         }
@@ -143,7 +144,7 @@ impl Output {
     }
 
     /// Limits certificates to the hosts of their servers, if they share their files but not their
-    /// client CA. Otherwise each would serve all names in the file.
+    /// options. Otherwise each would serve all names in the file.
     fn separate_shared_files(&mut self) {
         let chains: Vec<String> = self
             .certificates

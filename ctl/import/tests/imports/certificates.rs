@@ -115,3 +115,29 @@ fn servers_that_share_a_certificate_keep_their_own_mtls() {
         "{commands:?}"
     );
 }
+
+#[test]
+fn a_server_that_refuses_tls_1_2_gets_a_minimum_version() {
+    let strict = "ssl_protocols TLSv1.3;";
+    for (in_http, in_default, own, has_minimum) in [
+        ("", "", strict, true),
+        ("", strict, "", true),
+        (strict, "", "", true),
+        ("", "", "ssl_conf_command MinProtocol TLSv1.3;", true),
+        ("", "", "ssl_protocols TLSv1.2 TLSv1.3;", false),
+        ("", "", "", false),
+    ] {
+        let text = format!(
+            "{in_http} server {{ listen 443 ssl; server_name b.example; {in_default} return 204; }}
+             server {{ listen 443 ssl; server_name a.example; {own} return 204;
+               ssl_certificate c.pem; ssl_certificate_key k.pem; }}"
+        );
+        let imported =
+            import::nginx("n", &text, &|_: &str| Vec::new(), &Options::default()).unwrap();
+        assert_eq!(
+            commands(&imported)[0].ends_with(" --min-version 1.3"),
+            has_minimum,
+            "{text}"
+        );
+    }
+}

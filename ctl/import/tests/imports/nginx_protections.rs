@@ -618,3 +618,14 @@ fn a_comparison_of_the_host_admits_no_further_spellings() {
         0
     );
 }
+
+#[test]
+fn a_check_of_the_handshake_does_not_forward_to_the_old_gateway() {
+    for (line, reason) in [
+        ("ssl_reject_handshake on;", "`ssl_reject_handshake`"),
+        ("ssl_crl revoked.pem;", "`ssl_crl`"),
+    ] {
+        let text = format!("server {{ {line} location / {{ {APP} }} }}");
+        assert_closed(&with_old_gateway(&text), "/", reason);
+    }
+}
