@@ -10,16 +10,22 @@ soon decides differently if the node sends it anything else than nginx.
 It is a failure if the node answers with 2xx and nginx doesn't, or if a forged identity reaches the
 target only through the node, or if `apply` refuses the import. The share of admitted requests shows
 an import that closes too much.
+
+Two further parts try all combinations of a few conditions and of the TLS settings, with and without
+`--old-gateway`.
 """
 import base64
+import itertools
 import random
 import re
+import shlex
 import socket
+import ssl
 
 from harness.backends import NGINX_FILES, run_nginx
-from harness.client import TIMEOUT_S, Client
-from harness.nodes import start_node
-from harness.processes import check, free_port, run, scope, temporary_file
+from harness.client import TIMEOUT_S, Client, insecure_tls
+from harness.nodes import create_certificate, start_node
+from harness.processes import check, free_port, run, scope, temporary_file, temporary_path
 from harness.report import show
 from harness.sizes import add_size, size
 
@@ -29,7 +35,8 @@ EXAMPLES_MAX = 5
 PASSWORDS = {"ann": "password-of-ann-0123456789", "bob": "password-of-bob-0123456789"}
 SOURCES = "127.0.0.1", "127.0.1.1", "127.0.1.2", "127.0.2.1"
 PATHS = ("/", "/x", "/x.php", "/a", "/ab", "/a/", "/a/x", "/a/x.php", "/a/b/", "/a/b/x", "/a/b/x.php", "/a/exact",
-         "/b", "/b/", "/b/x", "/b/x.php", "/b/X.PHP", "/old/x", "/sso/check", "/sso/in/check", "/auth")
+         "/b", "/b/", "/b/x", "/b/x.php", "/b/X.PHP", "/old/x", "/sso/check", "/sso/in/check", "/auth",
+         "/x.php%0A", "/a/x%0a")
 QUERIES = "", "", "", "", "?debug=1", "?DEBUG=1", "?debug=1&debug=0", "?debug=0&debug=1"
 # The locations that a block can have, by the block's own location.
 LOCATIONS = {
@@ -61,6 +68,7 @@ SCRIPTS = ("set $role admin;", "set $role user;", "set $role $uri;", "if ($reque
            'if ($http_x_team != "a(b") { return 403; }', "if ($http_x_team = red) { return 200; }",
            "if ($http_x_team ~ ^r) { return 403; }", "if ($arg_debug = 1) { return 403; }",
            "if ($uri ~ ^/(b|sso)/) { return 403; }", "if ($remote_addr = 127.0.1.1) { return 403; }",
+           "break;", "break; return 200;", "if ($http_x_team = red) { break; return 200; }",
            "rewrite ^/old/(.*)$ /a/$1 last;", "rewrite ^/a/(.*)$ /b/$1 break;", "rewrite ^/sso/(.*)$ /b/$1;")
 CONTENTS = (*["proxy_pass TARGET;"] * 8, "return 200;", "return 403;", "try_files /missing @app;",
             "try_files /missing @app;", "try_files /missing /a/x;", "try_files /missing @app; proxy_pass TARGET;",
@@ -70,6 +78,22 @@ AUTH_URLS = ("", "", "/", "/verify", "/v1/", "/verify?role=admin", "/verify?role
 AUTH_EXTRAS = ("proxy_method POST;", "proxy_pass_request_headers off;", "proxy_pass_request_body off;", "deny all;",
                "rewrite ^ /other break;", "set $args role=admin;", "set $role auditor;", "try_files /missing =403;",
                "if ($http_x_team = red) { return 403; }", "limit_except POST { deny all; }")
+
+# Inputs that a node normalises, removes or replaces. HOST is the name of the server.
+HOST_TESTS = tuple(f"{variable} {test}" for variable in ("$host", "$http_host", "$server_name") for test in (
+    "= HOST", "= WWW.HOST", "= HOST:81", "!= HOST", "~ ^w.w.HOST$", "~ [A-Z]", "~ 81$", "!~ ^HOST$"))
+HIDDEN_INPUTS = "$remote_addr", "$http_x_real_ip", "$http_x_auth_user", "$http_proxy_authorization"
+# Directives for `http` and for the location, which derive $VAR from INPUT.
+DERIVATIONS = (("", "set $VAR INPUT;"), ("map INPUT $VAR { 127.0.1.1 127.0.1.1; }", ""),
+               ("map $host $VAR { default INPUT; }", ""),
+               ("map INPUT $VAR_found { ~(?<VAR>.+) 1; }", "set $a $VAR_found;"),
+               ("", "if (INPUT = 127.0.1.1) { set $VAR 127.0.1.1; }"))
+PROTECTIONS = "auth_basic staff; auth_basic_user_file /dev/null;", "deny 127.0.1.1;", "internal;"
+CHALLENGES = "/.well-known/acme-challenge/"
+# Directives for `http`, for the default server, and for the server that gets the request.
+TLS_SETTINGS = (("", "", ""), ("ssl_protocols TLSv1.3;", "", ""), ("", "ssl_protocols TLSv1.3;", ""),
+                ("ssl_conf_command MinProtocol TLSv1.3;", "", ""), ("", "", "ssl_reject_handshake on;"),
+                ("", "", "if ($ssl_protocol = TLSv1.2) { return 403; }"))
 
 
 def add_options(parser):
@@ -169,9 +193,9 @@ def start_services():
     return {"TARGET": f"http://127.0.0.1:{target}", "AUTH": f"http://127.0.0.1:{auth}"}
 
 
-def import_config(node, http):
+def import_config(node, http, *options):
     file = temporary_file("nginx.conf", f"http {{ {http} }}")
-    document = run(node.gwctl_program, "import", "nginx", file, statuses=range(256)).stdout
+    document = run(node.gwctl_program, "import", "nginx", file, *options, statuses=range(256)).stdout
     node.gwctl("apply", "-f", "-", "--prune", "--wait", "all", input=document)
 
 
@@ -227,4 +251,76 @@ def import_protections(options):
     check(not let_in, "the import lets in requests that nginx refuses")
 
 
-PARTS = [import_protections]
+def conditional_servers():
+    """Yields directives for `http` and for a server, with the placeholders HOST, VAR and TARGET."""
+    for test in HOST_TESTS:
+        yield "", f"location / {{ if ({test}) {{ return 403; }} proxy_pass TARGET; }}"
+        yield "", f"location / {{ if ({test}) {{ return 200; }} deny all; }}"
+    for name, (top, script) in itertools.product(HIDDEN_INPUTS, DERIVATIONS):
+        server = f"location / {{ {script} if ($VAR = 127.0.1.1) {{ return 403; }} proxy_pass TARGET; }}"
+        yield top.replace("INPUT", name), server.replace("INPUT", name)
+    for protection in PROTECTIONS:
+        others = "location / { auth_basic off; allow all; proxy_pass TARGET; }"
+        yield "", f"location {CHALLENGES} {{ {protection} }} {others}"
+        yield "", f"location / {{ if ($arg_a = '') {{ break; }} return 200; {protection} proxy_pass TARGET; }}"
+        yield "", rf"location ~ ^/a/.*\.php$ {{ proxy_pass TARGET; }} location ~ \.php$ {{ {protection} }} {others}"
+
+
+def import_conditions(_options):
+    node, nginx_port, target = start_node(), free_port(), start_services()["TARGET"]
+    servers = {}
+    for number, (top, server) in enumerate(conditional_servers()):
+        text = f"{top} server {{ listen 127.0.0.1:{nginx_port}; server_name HOST *.HOST; {server} }}"
+        host = f"c{number}.test"
+        servers[host] = text.replace("HOST", host).replace("VAR", f"v{number}").replace("TARGET", target)
+    http = "variables_hash_max_size 4096;\n" + "\n".join(servers.values())
+    start_nginx(http, nginx_port)
+
+    clients, let_in = (ClientAt(nginx_port, "127.0.1.1"), ClientAt(node.port, "127.0.1.1")), {}
+    headers = dict.fromkeys(("X-Real-IP", "X-Auth-User", "Proxy-Authorization"), "127.0.1.1")
+    for options in (), ("--old-gateway", f"http://127.0.0.1:{nginx_port}"):
+        import_config(node, http, *options)
+        for host, server in servers.items():
+            spellings = host, host.upper(), f"{host}:81", f"{host}.", f"www.{host}", f"w-w.{host}"
+            for name, path in itertools.product(spellings, ("/", f"{CHALLENGES}x", "/x.php%0A", "/a/x%0Ay.php")):
+                (was_admitted, _), (is_admitted, _) = send(*clients, "GET", path, headers | {"Host": name})
+                if is_admitted > was_admitted:
+                    let_in.setdefault(host, f"The node admits {name}{path} {' '.join(options)}:\n{server}")
+
+    print(*list(let_in.values())[:EXAMPLES_MAX], sep="\n")
+    show("servers with conditions; those that let in more", f"{len(servers)}; {len(let_in)}")
+    check(not let_in, "the import lets in requests that nginx refuses")
+
+
+def admits_tls_1_2(port):
+    context, client = insecure_tls(), Client(port)
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    try:
+        connection = socket.create_connection(("127.0.0.1", port), TIMEOUT_S)
+        client.sock = context.wrap_socket(connection, server_hostname="localhost")
+    except (ssl.SSLError, ConnectionError):
+        return False
+    return client.status("/", {"Host": "localhost"}) < 300
+
+
+def import_handshakes(_options):
+    target = start_services()["TARGET"]
+    chain, key = create_certificate(is_ca=False)
+    for (top, default, own), has_old_gateway in itertools.product(TLS_SETTINGS, (False, True)):
+        with scope():
+            plain, tls, node_tls, script = free_port(), free_port(), free_port(), temporary_path("credentials.sh")
+            listen = f"listen 127.0.0.1:{plain}; listen 127.0.0.1:{tls} ssl;"
+            http = f"""{top} ssl_certificate {chain}; ssl_certificate_key {key};
+                server {{ {listen} server_name other.test; {default} location / {{ proxy_pass {target}; }} }}
+                server {{ {listen} server_name localhost; {own} location / {{ proxy_pass {target}; }} }}"""
+            start_nginx(http, plain)
+            node = start_node("--proxy-tls", f"127.0.0.1:{node_tls}")
+            old_gateway = ("--old-gateway", f"http://127.0.0.1:{plain}") if has_old_gateway else ()
+            import_config(node, http, "--credentials", script, *old_gateway)
+            for command in re.findall("^gwctl (certificate .*)", script.read_text(), re.M):
+                node.gwctl(*shlex.split(command), "--wait", "all")
+            check(admits_tls_1_2(node_tls) == admits_tls_1_2(tls), f"only one admits TLS 1.2 {old_gateway}:\n{http}")
+    show("TLS settings that admit the same clients", len(TLS_SETTINGS))
+
+
+PARTS = [import_protections, import_conditions, import_handshakes]
