@@ -155,8 +155,8 @@ impl<'n> Nginx<'n> {
         let status = reply::parse_reply(reply).map_or(0, |(status, _)| status);
         let is_redirect = reply::is_redirect(reply);
         if !is_redirect && needs_host_as_sent(&text, status) {
-            let text = "`if ($http_host…` depends on the case and the port in `Host`, which routes \
-                        ignore. Compare `$host`, and import again";
+            let text = "`if ($http_host…` depends on the case and the port in `Host`, which \
+                        routes ignore. Compare `$host`, and import again";
             return rule.close(&block.position, text);
         }
 
@@ -244,10 +244,8 @@ fn describe_hidden_input(block: &Directive, text: &str, http: &[Directive]) -> O
         ));
     }
 
-    let decides_access = block.block.iter().any(|directive| {
-        directives::is_listed("return rewrite break", &directive.name)
-            && !reply::is_redirect(directive)
-    });
+    let decides_access =
+        rewrite::can_end_script(block) || !block.all("return").all(reply::is_redirect);
     if !decides_access {
         return None;
     }

@@ -49,7 +49,19 @@ pub(super) fn remove_after_break(directive: &mut Directive) {
 pub(super) fn can_end_script(directive: &Directive) -> bool {
     match directive.name.as_str() {
         "rewrite" => parse_redirect(directive).is_none(),
-        "if" => directive.block.iter().any(can_end_script),
+        "if" => {
+            let can_continue = |child: &&Directive| {
+                let always_redirects = child.name == "rewrite"
+                    && matches_all_paths(child)
+                    && parse_redirect(child).is_some();
+                child.name != "return" && !always_redirects
+            };
+            directive
+                .block
+                .iter()
+                .take_while(can_continue)
+                .any(can_end_script)
+        }
         name => name == "break",
     }
 }

@@ -551,6 +551,10 @@ fn break_skips_the_rest_of_the_script() {
     let in_if = site("location / { if ($http_a = b) { break; return 200; } deny all; }");
     assert_closed(&in_if, "/", "`if (");
 
+    let after_return =
+        site("location / { if ($http_a = b) { return 403; break; } return 204; deny all; }");
+    assert_eq!(get(&after_return, "/")["respond"]["status"], 204);
+
     let skipped = with_old_gateway(&format!(
         "server {{ location / {{ if ($http_a) {{ break; }} return 403; deny 10.0.0.1; {APP} }} }}"
     ));
