@@ -346,8 +346,13 @@ impl Traefik<'_> {
             );
         }
 
-        if config.is_on("sslforcehost") {
-            let text = "`sslForceHost` has no equivalent. Name the host in the rule of the router";
+        // Traefik redirects only the requests for other hosts than `sslHost`.
+        if config.is_on("sslforcehost")
+            && let Some(option) = config.get("sslhost")
+            && rule.hosts != [option.as_text().unwrap_or_default().to_ascii_lowercase()]
+        {
+            let text = "`sslForceHost` has no equivalent. Name only the `sslHost` in the rule of \
+                        the router, and import again";
             rule.close(&config.position, text);
         }
 
@@ -375,8 +380,9 @@ impl Traefik<'_> {
         }
 
         add_security_headers(config, &mut treatment.response);
-        if config.is_on("sslredirect") || config.is_on("ssltemporaryredirect") {
-            treatment.https_redirect = true;
+        // Read both options, because an unread one closes the route.
+        for option in ["sslredirect", "ssltemporaryredirect"] {
+            treatment.https_redirect |= config.is_on(option);
         }
         if let Some(mut policy) = cors_policy(config) {
             self.output

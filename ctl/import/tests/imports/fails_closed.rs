@@ -327,6 +327,22 @@ fn known_fields_of_traefik_without_an_equivalent_close_the_route() {
 }
 
 #[test]
+fn ssl_options_that_only_redirect_to_https_leave_the_route_open() {
+    let fields = "rule: 'Host(`a.example`)', service: s, middlewares: [m]";
+    for options in [
+        "sslTemporaryRedirect: true",
+        "sslTemporaryRedirect: false",
+        "sslForceHost: true",
+        "sslForceHost: true, sslHost: a.example",
+    ] {
+        let middleware = format!("headers: {{sslRedirect: true, {options}}}");
+        let imported = traefik_router(fields, &middleware, "");
+        assert_eq!(imported.closed, 0, "{options}");
+        assert_eq!(imported.value["routes"]["a"]["https_redirect"], true);
+    }
+}
+
+#[test]
 fn requests_of_an_unreadable_protected_route_reach_no_other_route() {
     let router = "rule: 'PathPrefix(`/a`) && !Method(`PUT`)', service: s, middlewares: [m]";
     let expression =
