@@ -2,7 +2,7 @@
 //!
 //! A consumer's rate limit has one count for all routes in its *scope*: a route, a service, or all
 //! routes. So these routes share a policy that limits nobody, and a group of the consumer overrides
-//! that policy. Any other plugin disables its consumer.
+//! that policy. Any other plugin, except for telemetry, disables its consumer.
 
 use model::Kind;
 use serde_json::{Value, json};
@@ -124,6 +124,11 @@ impl<'k> Kong<'k> {
             let Some(name) = self.imported_consumer(&plugin) else {
                 continue;
             };
+            if is_telemetry(plugin.name) {
+                let text = "a consumer's plugins for logs, metrics and traces are left out";
+                self.output.report_change(&plugin.node.position, text);
+                continue;
+            }
             if let Some(limit) = self.consumer_limit(&plugin) {
                 self.override_limits(&name, &plugin, &limit);
                 continue;

@@ -600,6 +600,13 @@ fn the_limit_of_a_kong_consumer_lifts_only_the_limits_that_it_replaces() {
 }
 
 #[test]
+fn a_log_plugin_does_not_disable_its_kong_consumer() {
+    let imported = kong_consumer("name: file-log, config: {path: /dev/stdout}", "");
+    assert_eq!(imported.closed, 0);
+    assert_eq!(imported.value["consumers"]["ann"], json!({}));
+}
+
+#[test]
 fn an_untranslated_plugin_of_a_kong_consumer_disables_it_or_closes_the_route() {
     for plugin in [
         "name: rate-limiting, config: {second: 5, minute: $LIMIT}",
