@@ -6,6 +6,7 @@ mod cache;
 mod condition;
 mod directives;
 mod include;
+mod internal_redirect;
 mod listen;
 mod location;
 mod map;

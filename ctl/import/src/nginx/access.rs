@@ -7,6 +7,7 @@ use super::{
     Nginx, Scope, auth_request,
     syntax::{Directive, named},
     upstream::parse_duration_ms,
+    variable,
 };
 use crate::{Effect, field::put, rule::Rule, text};
 
@@ -33,13 +34,26 @@ impl<'n> Nginx<'n> {
             rule.close_without_fallback(&position, text);
         }
 
-        if let Some(realm) = realm {
+        if let Some(login) = self.find_login_by_address(scope) {
+            let text = "this login depends on the client's address. Use two routes, or a policy \
+                        `authorize` with both";
+            rule.close_without_fallback(&login.position, text);
+        } else if let Some(realm) = realm {
             self.translate_auth_basic(realm, rule, scope);
         }
 
         if let Some(request) = request {
             self.translate_auth_request(request, rule, scope);
         }
+    }
+
+    /// Returns the directive by which the client's address turns off `auth_basic`, or chooses its
+    /// users.
+    pub(super) fn find_login_by_address<'d>(&self, scope: &Scope<'d>) -> Option<&'d Directive> {
+        let realm = scope.enabled("auth_basic")?;
+        std::iter::once(realm)
+            .chain(scope.one("auth_basic_user_file"))
+            .find(|directive| variable::depends_on_address(directive.first(), self.http))
     }
 
     /// True if a location has or inherits a check that may refuse requests.
@@ -396,7 +410,7 @@ fn is_address_rule(directive: &Directive) -> bool {
 
 /// Returns the block whose `allow` and `deny` apply. They are one list: both are inherited only if
 /// a block has neither.
-fn find_address_rules<'n>(scope: &Scope<'n>) -> Option<&'n [Directive]> {
+pub(super) fn find_address_rules<'n>(scope: &Scope<'n>) -> Option<&'n [Directive]> {
     scope
         .blocks()
         .find(|block| block.iter().any(is_address_rule))

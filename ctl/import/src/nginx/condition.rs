@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{
     Nginx, Scope, directives, names, reply, rewrite,
-    syntax::{Directive, named},
+    syntax::Directive,
     variable::{self, is_passive},
 };
 use crate::{
@@ -35,9 +35,6 @@ const PROXY_HEADERS: &str = "forwarded x_forwarded* *_forwarded_for *client_ip *
 /// The usual credentials among [`PROXY_HEADERS`], which every client may send.
 const CREDENTIAL_HEADERS: &str = "x_auth_token x_auth_key x_auth_secret x_auth_password \
     x_consumer_key cf_access_client_id cf_access_client_secret";
-/// The built-in variables that depend on the client's address.
-const ADDRESS_VARIABLES: &str =
-    "*remote_addr proxy_add_x_forwarded_for proxy_protocol_addr geoip_*";
 /// The maximum number of hyphens in a header whose spellings are listed. Each doubles the list.
 const HYPHENS_MAX: usize = 3;
 
@@ -236,8 +233,7 @@ impl<'n> Nginx<'n> {
 /// that is removed.
 fn describe_hidden_input(block: &Directive, text: &str, http: &[Directive]) -> Option<String> {
     let subject = text.split(' ').next()?;
-    let sources = variable::find_sources(text, http);
-    if sources.iter().any(|name| is_from_address(name, http)) {
+    if variable::depends_on_address(text, http) {
         return Some(format!(
             "`if ({subject}…` has no equivalent. Use the policy `ip`. Behind a proxy, set \
              `trusted_proxies` on each node first"
@@ -250,6 +246,7 @@ fn describe_hidden_input(block: &Directive, text: &str, http: &[Directive]) -> O
         return None;
     }
 
+    let sources = variable::find_sources(text, http);
     // A comparison with the empty text only tests the scheme.
     if text != "$ssl_protocol =" && sources.iter().any(|name| name.starts_with("ssl_")) {
         return Some(format!(
@@ -280,14 +277,6 @@ fn describe_hidden_input(block: &Directive, text: &str, http: &[Directive]) -> O
              `authorize`"
         )
     })
-}
-
-/// True if nginx or a module computes this variable from the client's address.
-fn is_from_address(name: &str, http: &[Directive]) -> bool {
-    let variable = format!("${name}");
-    directives::is_listed(ADDRESS_VARIABLES, name)
-        || named(http, "geo").any(|geo| geo.has(&variable))
-        || named(http, "geoip2").any(|database| database.has_child(&variable))
 }
 
 /// Repeats the first condition for each spelling of its header with `_`, because `$http_a_b` reads

@@ -90,6 +90,9 @@ impl<'n> Nginx<'n> {
         }
 
         let mut rules = self.translate_rewrites(&mut server_rule, &blank_rule, &Path::ANY, scope);
+        for rule in rules.iter_mut().chain([&mut server_rule]) {
+            self.check_internal_redirects(rule, scope);
+        }
         if server_rule.treatment.responds_directly() || scope.find_local("return").is_some() {
             rules.push(server_rule);
             return rules;
@@ -180,7 +183,8 @@ impl<'n> Nginx<'n> {
                 self.collect_locations(location, &chain, base, &location_scope, ranked);
             }
 
-            for rule in rules.into_iter().chain([rule]).chain(other_hosts) {
+            for mut rule in rules.into_iter().chain([rule]).chain(other_hosts) {
+                self.check_internal_redirects(&mut rule, &location_scope);
                 let rank = Rank {
                     class,
                     prefix_len: Reverse(prefix.len()),

@@ -368,23 +368,13 @@ fn closed_rule(rewrite: &Directive, blank_rule: &Rule, scope: &Scope<'_>) -> Opt
     };
     set_rewrite_origin(rewrite, &mut rule);
 
-    // The new path may lead to a location that checks the client's address. The old gateway would
-    // see only the node's address, so such requests must not be forwarded to it.
-    if scope.one("deny").is_some() || scope.local_block().iter().any(checks_client_address) {
+    // This rule has no policy `ip`, and the old gateway would see only the node's address.
+    if scope.one("deny").is_some() {
         rule.close_without_fallback(&rewrite.position, ADVICE);
     } else {
         rule.close(&rewrite.position, ADVICE);
     }
     Some(rule)
-}
-
-/// True if a block denies some addresses. A lone `deny all` doesn't depend on the address.
-fn checks_client_address(block: &Directive) -> bool {
-    let is_deny = |directive: &Directive| directive.name == "deny";
-    let is_selective = |directive: &Directive| {
-        directive.name == "allow" || (is_deny(directive) && directive.first() != "all")
-    };
-    block.contains(&is_deny) && block.contains(&is_selective)
 }
 
 impl Nginx<'_> {

@@ -40,6 +40,11 @@ impl<'d> Scope<'d> {
         }
     }
 
+    /// True if the innermost block is a server.
+    pub(super) fn is_server(&self) -> bool {
+        self.blocks.len() == SERVER_DEPTH
+    }
+
     /// Returns this scope with a value for a variable. The name includes the `$`.
     pub(super) fn with_variable(&self, name: &'d str, value: &'d str) -> Self {
         Self {

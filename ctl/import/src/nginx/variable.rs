@@ -1,10 +1,17 @@
 //! Follows variables to their sources and to their uses.
 
-use super::{Nginx, Scope, directives, syntax::Directive, value};
+use super::{
+    Nginx, Scope, directives,
+    syntax::{Directive, named},
+    value,
+};
 use crate::{Effect, rule::Rule};
 
 /// The directives that don't decide who answers a request.
 const PASSIVE: &str = "add_header more_set_headers expires access_log log_not_found log_format";
+/// The built-in variables that depend on the client's address.
+const ADDRESS_VARIABLES: &str =
+    "*remote_addr proxy_add_x_forwarded_for proxy_protocol_addr geoip_*";
 
 /// True if the directive only changes response headers or logs.
 pub(super) fn is_passive(directive: &Directive) -> bool {
@@ -31,6 +38,20 @@ pub(super) fn find_sources(text: &str, http: &[Directive]) -> Vec<String> {
         next += 1;
     }
     names
+}
+
+/// True if a variable in `text` derives from the client's address.
+pub(super) fn depends_on_address(text: &str, http: &[Directive]) -> bool {
+    let sources = find_sources(text, http);
+    sources.iter().any(|name| is_from_address(name, http))
+}
+
+/// True if nginx or a module computes this variable from the client's address.
+fn is_from_address(name: &str, http: &[Directive]) -> bool {
+    let variable = format!("${name}");
+    directives::is_listed(ADDRESS_VARIABLES, name)
+        || named(http, "geo").any(|geo| geo.has(&variable))
+        || named(http, "geoip2").any(|database| database.has_child(&variable))
 }
 
 /// Adds the variables from which any directive in `block` computes the variable `name`.

@@ -633,3 +633,39 @@ fn a_check_of_the_handshake_does_not_forward_to_the_old_gateway() {
         assert_closed(&with_old_gateway(&text), "/", reason);
     }
 }
+
+#[test]
+fn an_indirect_check_of_the_address_does_not_forward_to_the_old_gateway() {
+    let import = |outer: &str, inner: &str| {
+        with_old_gateway(&format!(
+            "geo $realm {{ default staff; 10.0.0.0/8 off; }}
+             server {{
+                 {outer}
+                 location /a/ {{ {inner} }}
+                 location /hop {{ rewrite ^ /admin/ last; }}
+                 location /admin/ {{ allow 10.0.0.0/8; deny all; {APP} }}
+                 location /login/ {{ auth_basic $realm; {APP} }}
+                 location ~ ^/a/.*[.]cgi$ {{ deny 192.0.2.1; {APP} }}
+                 location @admin {{ deny 192.0.2.1; {APP} }}
+             }}"
+        ))
+    };
+    assert_closed(&import("", "auth_basic $realm;"), "/a/x", "this login");
+    for (outer, inner) in [
+        ("", "rewrite ^/a/(.*) /$1 last;"),
+        ("", "if ($http_a) { rewrite ^ /login/; }"),
+        ("", "try_files $uri /hop?$args;"),
+        ("", "try_files $uri @admin;"),
+        ("error_page 404 /admin/;", ""),
+        ("index index.html index.cgi;", ""),
+        ("rewrite ^/a/ /admin/ break;", ""),
+    ] {
+        assert_closed(&import(outer, inner), "/a/x", "internal redirect");
+    }
+    for inner in [
+        "try_files $uri /index.php$is_args$args;",
+        "try_files $uri =404;",
+    ] {
+        assert_eq!(get(&import("", inner), "/a/x")["upstream"], "old-gateway");
+    }
+}
