@@ -5,6 +5,7 @@ mod auth_request;
 mod cache;
 mod condition;
 mod directives;
+mod escapes;
 mod include;
 mod internal_redirect;
 mod listen;

@@ -305,7 +305,7 @@ fn add_spellings(conditions: &mut Vec<Condition>) -> bool {
 }
 
 /// Returns the condition of an `if` without its parentheses.
-fn condition_text(block: &Directive) -> String {
+pub(super) fn condition_text(block: &Directive) -> String {
     let arguments = block.arguments.join(" ");
     let text = arguments.strip_prefix('(').unwrap_or(&arguments);
     text.strip_suffix(')').unwrap_or(text).trim().to_owned()

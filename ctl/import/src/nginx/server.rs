@@ -542,6 +542,7 @@ impl<'n> Nginx<'n> {
             let domains = &self.output.options.domains;
             refuse_added_hosts(server.node, self.http, domains, &mut base);
             refuse_foreign_hosts(server.node, self.http, &mut base);
+            self.refuse_escapes(&server.node.block, &mut base);
         }
 
         let others: Vec<&Server<'n>> = servers

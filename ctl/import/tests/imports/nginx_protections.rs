@@ -669,3 +669,28 @@ fn an_indirect_check_of_the_address_does_not_forward_to_the_old_gateway() {
         assert_eq!(get(&import("", inner), "/a/x")["upstream"], "old-gateway");
     }
 }
+
+#[test]
+fn an_escape_bypasses_no_regex_for_its_character() {
+    let with = |block: &str| site(&format!("{block} {{ return 403; }} location / {{ {APP} }}"));
+    for (block, digits) in [
+        (r"location ~ (x|\s)", "[01]|20"),
+        (r"location ~ (x|[^\x00-\x7f])", "7f|[89a-f]"),
+        ("location ~ [x<>]", "3c|3e"),
+        ("location ~ (x|é)", "7f|[89a-f]"),
+        ("if ($uri ~* 'x|a b')", "20"),
+    ] {
+        assert_eq!(
+            policy(&with(block), "/", "authorize")["deny"],
+            json!([{"when": format!("request.path.matches('(?i)%({digits})')")}]),
+            "{block}"
+        );
+    }
+    for block in [r"location ~ ^/a/[^/]+/\w.*", "location ~ (?i)^/[a-z]sk"] {
+        assert_eq!(
+            policy(&with(block), "/", "authorize"),
+            Value::Null,
+            "{block}"
+        );
+    }
+}
