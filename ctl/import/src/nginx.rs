@@ -136,6 +136,14 @@ impl Nginx<'_> {
             .http
             .iter()
             .chain(self.http.iter().flat_map(|server| &server.block));
+        for directive in directives.clone() {
+            if matches!(directive.name.as_str(), "ssl_ciphers" | "ssl_ecdh_curve") {
+                let text = "`ssl_ciphers` and `ssl_ecdh_curve` are left out. The nodes accept all \
+                            their AEAD cipher suites and curves";
+                self.output.report_change(&directive.position, text);
+            }
+        }
+
         let lenient_headers = directives.find(|directive| {
             matches!(
                 (directive.name.as_str(), directive.first()),

@@ -694,3 +694,14 @@ fn an_escape_bypasses_no_regex_for_its_character() {
         );
     }
 }
+
+#[test]
+fn the_report_names_ciphers_and_curves_once() {
+    let imported = nginx(&format!(
+        "ssl_ciphers AES256; server {{ ssl_ecdh_curve secp384r1; location / {{ {APP} }} }}"
+    ));
+    assert_eq!(imported.closed, 0);
+    let findings = imported.findings.iter();
+    let about_ciphers = findings.filter(|finding| finding.text.contains("`ssl_ciphers`"));
+    assert_eq!(about_ciphers.count(), 1);
+}
