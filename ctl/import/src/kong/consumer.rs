@@ -44,6 +44,13 @@ impl<'k> Kong<'k> {
     }
 
     pub(super) fn import_consumers(&mut self) {
+        // These groups come first, so that an ACL group with such a name gets a suffix.
+        if self.has_passwords_and_keys() {
+            for name in ["key-auth", "basic-auth"] {
+                self.output.add(Kind::Group, name, json!({}), Vec::new());
+            }
+        }
+
         let root = self.root;
         for consumer in root.list("consumers") {
             let kong_name = consumer
@@ -70,13 +77,11 @@ impl<'k> Kong<'k> {
         let logins = self.credentials(consumer, "basicauth_credentials");
         let keys = self.credentials(consumer, "keyauth_credentials");
         if self.has_passwords_and_keys() {
-            let key_group = self.output.ensure(Kind::Group, "key-auth");
             if !keys.is_empty() {
-                groups.push(key_group);
+                groups.push("key-auth".to_owned());
             }
-            let login_group = self.output.ensure(Kind::Group, "basic-auth");
             if !logins.is_empty() {
-                groups.push(login_group);
+                groups.push("basic-auth".to_owned());
             }
         }
 

@@ -929,3 +929,22 @@ fn an_api_key_of_openapi_protects_only_its_operations() {
     assert_eq!(imported.value["routes"]["write"]["upstream"], "api");
     assert!(imported.value["routes"]["write"]["policies"].is_null());
 }
+
+#[test]
+fn an_acl_group_of_kong_gains_no_rights_by_its_name() {
+    for group in ["key-auth", "Key-Auth"] {
+        let consumers = format!(
+            "consumers:
+- {{username: ann, acls: [{{group: {group}}}],
+   basicauth_credentials: [{{username: ann, password: abcdefgh}}]}}
+- {{username: bob, keyauth_credentials: [{{key: ijklmnop}}]}}"
+        );
+        let imported = kong("{name: key-auth}", &consumers);
+        let consumers = &imported.value["consumers"];
+        assert_eq!(
+            consumers["ann"]["groups"],
+            json!(["key-auth-2", "basic-auth"])
+        );
+        assert_eq!(consumers["bob"]["groups"], json!(["key-auth"]));
+    }
+}
