@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use model::Kind;
 use serde_json::json;
 
 use super::{
@@ -263,6 +264,18 @@ impl<'k> Kong<'k> {
             }
         }
         self.require_credentials(auth_plugins, rule);
+
+        let counts_by_caller = |name: &String| {
+            let policy = self.output.get(Kind::Policy, name);
+            policy.is_some_and(|policy| policy["by"] == "consumer" || policy["by"] == "key")
+        };
+        if has_consumers && !knows_consumers && rule.treatment.policies.iter().any(counts_by_caller)
+        {
+            let text = "`rate-limiting` counts by consumer, but tokens of `--issuer` have none, so \
+                        each address would have its own limit. Set `by: {expression: \
+                        caller.subject}` in the policy, and open the route";
+            rule.close_itself(text);
+        }
 
         if has_consumers {
             self.prepare_consumer_plugins(route, service, knows_consumers, rule);

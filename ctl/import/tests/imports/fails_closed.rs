@@ -641,6 +641,13 @@ fn further_addresses_do_not_multiply_a_limit_of_kong() {
         "anonymous requests",
     );
 
+    for by in ["consumer", "credential"] {
+        let plugins = format!(
+            "{{name: jwt}}, {{name: rate-limiting, config: {{minute: 5, limit_by: {by}}}}}"
+        );
+        assert_closed(&kong(&plugins, ""), "caller.subject");
+    }
+
     let tokens = kong(
         "{name: jwt}, {name: rate-limiting, config: {minute: 5, limit_by: credential}}",
         "consumers: [{username: ann, jwt_secrets: [
