@@ -126,7 +126,10 @@ pub(crate) async fn handle(
     flow.begin(&mut head, body);
 
     let outcome = match head_error {
-        Some(error) => Err(error.into()),
+        Some(error) => {
+            flow.record_intended_route(&head);
+            Err(error.into())
+        }
         None => {
             // A panic fails only this request.
             let caught = {
@@ -275,7 +278,9 @@ impl<'a> Flow<'a> {
     /// Admits, routes and serves the request. The response hooks have not run on the result yet.
     async fn respond(&mut self, mut head: Box<Parts>) -> Result<Response<ResponseBody>, Rejection> {
         let mut removed_headers = Vec::new();
-        let (RequestHost { authority, host }, hop) = self.admit(&mut head, &mut removed_headers)?;
+        let (RequestHost { authority, host }, hop) = self
+            .admit(&mut head, &mut removed_headers)
+            .inspect_err(|_| self.record_intended_route(&head))?;
         if head.method == Method::OPTIONS && head.uri.path() == "*" {
             // The request is about the server as a whole, and not about a target (RFC 9112, section
             // 3.2.4).
@@ -285,7 +290,8 @@ impl<'a> Flow<'a> {
         if let Some(content) = self.services.settings.challenges.content(head.uri.path()) {
             return Ok(Response::new(ResponseBody::full(content.into())));
         }
-        self.check_limits(&host)?;
+        self.check_limits(&host)
+            .inspect_err(|_| self.record_intended_route(&head))?;
 
         let uri = head.uri.clone();
         let query = uri.query();

@@ -97,7 +97,7 @@ pub struct FailedRequest {
     /// Missing if the request head was invalid.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
-    /// The route that has taken the request.
+    /// The route that has taken the request, or that a refused request was meant for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub route: Option<String>,
     /// The consumer that has sent the request.

@@ -28,6 +28,9 @@ use crate::plan::{Action, CompiledRoute, Matched, Plan};
 /// The time after which no further regex searches a request. Other requests wait for the worker.
 const REGEX_TIME_MAX: Duration = Duration::from_millis(250);
 
+/// The same limit for a request that is already refused, and whose route is only recorded.
+const REFUSED_REGEX_TIME_MAX: Duration = Duration::from_millis(1);
+
 /// Why a request is not routed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Unrouted {
@@ -107,6 +110,32 @@ impl Plan {
             self.find_in_all_readings(head, sent, reading)
         })
         .unwrap_or(Err(Unrouted::TooSlow))
+    }
+
+    /// Returns the route that a refused request was meant for. `head` has the path as the client
+    /// has sent it. The route is only for records: it must not serve the request.
+    ///
+    /// Returns `None` if hidden dot segments or invalid bytes leave open where the path leads,
+    /// because a guess could show the request to the wrong team.
+    #[cold]
+    pub(crate) fn intended_route(&self, head: &Head<'_>) -> Option<&Arc<CompiledRoute>> {
+        let path = match path::normalise(head.path) {
+            Ok(path) => path.into_owned(),
+            Err(BadPath::Escape) => {
+                let escaped = head.path.replace('%', "%25");
+                RawPath::read(&escaped).ok()?.equivalent
+            }
+            Err(_) => RawPath::read(head.path).ok()?.equivalent,
+        };
+        let announced = preflight::requested_method(head.method, head.headers)
+            .and_then(|method| Method::from_bytes(method.as_bytes()).ok());
+        let intended = Head {
+            method: announced.as_ref().unwrap_or(head.method),
+            path: &path,
+            ..*head
+        };
+        let matched = with_time_limit(REFUSED_REGEX_TIME_MAX, || self.route(&intended))??;
+        Some(matched.route)
     }
 
     /// Routes a CORS preflight like the request that it announces. Returns `None` if the request
@@ -515,6 +544,33 @@ mod tests {
             );
         }
         Plan::empty().install(&config).unwrap()
+    }
+
+    #[test]
+    fn a_refused_path_has_an_intended_route_unless_it_could_lead_anywhere() {
+        let plan = plan();
+        let headers = HeaderMap::new();
+        for (path, expected) in [
+            ("/plain/a%2Fb", Some("plain")),
+            ("/%70lain/a%2520b", Some("plain")),
+            ("/plain/100%", Some("plain")),
+            ("/plain/../admin/a", Some("admin")),
+            ("/plain/../admin/a%2Fb", None),
+            ("/plain/%2e%2e/admin/100%", None),
+            ("/plain/..;/admin", None),
+            ("/plain/%00", None),
+        ] {
+            let head = Head {
+                method: &Method::GET,
+                host: "a",
+                path,
+                query: None,
+                headers: &headers,
+                arrival: Arrival::PLAIN,
+            };
+            let route = plan.intended_route(&head);
+            assert_eq!(route.map(|route| route.name.as_str()), expected, "{path}");
+        }
     }
 
     #[test]

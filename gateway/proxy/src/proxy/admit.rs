@@ -96,13 +96,20 @@ impl<'a> Flow<'a> {
         let (matched, path) = self
             .plan
             .find(&request, raw_path, &mut reading)
-            .map_err(|why| self.unrouted_error(&request, why))?;
+            .map_err(|why| {
+                // After these errors, a second search would find nothing, or be slow again.
+                if !matches!(why, Unrouted::NoRoute | Unrouted::TooSlow) {
+                    self.record_intended_route(head);
+                }
+                self.unrouted_error(&request, why)
+            })?;
         // A trailer must not supply a header that routing has examined.
         if let Some(upload) = &self.upload {
             upload.withhold_trailers(&reading.take_headers());
         }
 
-        self.record_route(&request, matched.route);
+        self.sample_routed(&request, &matched.route.name);
+        self.record_route(matched.route, &head.headers);
         if self.plan.bypasses_mtls(&request, matched) {
             self.record_client(&head.headers);
             return Err(ErrorResponse::MTLS_REQUIRED.into());
@@ -110,18 +117,51 @@ impl<'a> Flow<'a> {
         Ok((matched, path))
     }
 
-    /// Attributes the request to its route in the samples, the log record and the metrics.
-    #[inline]
-    fn record_route(&mut self, head: &Head<'_>, route: &'a Arc<CompiledRoute>) {
-        let services = self.services;
-        if services.sampler.routed.count_request() {
-            self.sample(head, Some(&route.name));
+    /// Attributes a request that is refused before it has a route to the route that it was meant
+    /// for, if its host and path show that.
+    #[cold]
+    pub(super) fn record_intended_route(&mut self, head: &Parts) {
+        self.record_client(&head.headers);
+        // These limits bound the cost of routing, so they also hold for a refused request.
+        let limits = &self.services.settings.limits;
+        if head.headers.len() > limits.headers_max {
+            return;
         }
-        if services.sampler.grouped.count_request() {
-            services.sampler.count(head, Some(&route.name));
-        }
+        let Ok(host) = authority::read(head, limits.target_bytes_max, &self.connection.host) else {
+            return;
+        };
 
-        self.apply_log_rule(route, head.headers);
+        let request = Head {
+            method: &head.method,
+            host: &host.host,
+            path: head.uri.path(),
+            query: head.uri.query(),
+            headers: &head.headers,
+            arrival: self.connection.arrival(),
+        };
+        let plan = self.plan;
+        if let Some(route) = plan.intended_route(&request) {
+            self.record_route(route, &head.headers);
+        }
+    }
+
+    /// Offers a routed request to the sampler.
+    #[inline]
+    fn sample_routed(&self, head: &Head<'_>, route: &Name) {
+        let sampler = &self.services.sampler;
+        if sampler.routed.count_request() {
+            self.sample(head, Some(route));
+        }
+        if sampler.grouped.count_request() {
+            sampler.count(head, Some(route));
+        }
+    }
+
+    /// Attributes the request to its route in the log record and the metrics.
+    #[inline]
+    fn record_route(&mut self, route: &'a Arc<CompiledRoute>, headers: &HeaderMap) {
+        let services = self.services;
+        self.apply_log_rule(route, headers);
         let label = services.client.traffic.route_label(&route.name);
         self.ending.record.trail.set_route(&route.name, label);
 
