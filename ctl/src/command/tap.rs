@@ -33,6 +33,7 @@ const INDENT: &str = "  ";
 /// The fields shown below a request that failed or is printed with its content.
 const DETAIL_FIELDS: &[&str] = &[
     "reason",
+    "detail",
     "policy",
     "host",
     "client",

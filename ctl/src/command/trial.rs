@@ -129,11 +129,10 @@ fn reason(trial: &Trial) -> Option<&str> {
 
 fn format_refusal(trial: &Trial, reason: &str) -> String {
     let reason = sanitize(reason);
-    let Some(policy) = &trial.policy else {
-        return format!("Refused or failed by the gateway ({reason})\n");
+    let mut text = match &trial.policy {
+        Some(policy) => format!("Refused by the policy {} ({reason})", sanitize(policy)),
+        None => format!("Refused or failed by the gateway ({reason})"),
     };
-
-    let mut text = format!("Refused by the policy {} ({reason})", sanitize(policy));
     if let Some(cause) = &trial.cause {
         text += &format!(": {}", sanitize(cause));
     }

@@ -118,7 +118,8 @@ pub struct FailedRequest {
     /// The policy that has refused the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<String>,
-    /// What the policy says about its refusal, such as the rule that has matched or failed.
+    /// What the policy says about its refusal, such as the rule that has matched or failed. Without
+    /// a policy, the rule that an invalid request breaks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
     /// The size of the request body.

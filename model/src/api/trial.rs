@@ -68,7 +68,8 @@ pub struct Trial {
     /// The policy that has refused the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<String>,
-    /// What the policy says about its refusal, such as the rule that has matched or failed.
+    /// What the policy says about its refusal, such as the rule that has matched or failed. Without
+    /// a policy, the rule that an invalid request breaks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
     /// Why the gateway has refused or failed the request, as in the access log and metrics.

@@ -55,6 +55,10 @@ impl Flow<'_> {
             self.connection.finish();
         }
 
+        if let Err(Rejection::Error(error)) = &outcome {
+            self.record_broken_rule(error);
+        }
+
         let mut is_failure = outcome.as_ref().is_err_and(Rejection::is_failure);
         let is_refused = outcome.is_err() && !is_failure;
         let (mut response, mut reported) = self.outcome_to_response(outcome, form);
@@ -119,6 +123,17 @@ impl Flow<'_> {
         }
         self.ending.reason = reported.reason;
         response
+    }
+
+    /// Records which rule an invalid request breaks. Every other reason stands for a single rule.
+    #[cold]
+    fn record_broken_rule(&mut self, error: &ErrorResponse) {
+        // The error of a body filter may quote the body, which a record must not contain.
+        let upload = self.ending.upload.as_deref();
+        let is_from_body = upload.is_some_and(|upload| upload.error().is_some());
+        if error.reason == Reason::Invalid && !is_from_body {
+            self.ending.record.trail.set_cause(error.text());
+        }
     }
 
     fn record_hook_error(&mut self, error: &ErrorResponse) {

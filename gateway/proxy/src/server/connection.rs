@@ -8,6 +8,7 @@ use gateway_core::{
     message::{
         error::ErrorResponse,
         h1::{self, io::Io},
+        reason::Reason,
     },
     observe::{Outcome, record::ExchangeRecord, traffic::Verdict},
     support::{limits::Limit, socket::Socket},
@@ -90,6 +91,9 @@ pub(super) fn refuse_head(
         plan.revision(),
     );
     record.trail.verdict = Verdict::Refused;
+    if error.reason == Reason::Invalid {
+        record.trail.set_cause(error.text());
+    }
     if services.records_all(&plan) {
         services.add_details(&mut record, &plan, connection, &HeaderMap::new());
     }

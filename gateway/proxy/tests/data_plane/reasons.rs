@@ -270,6 +270,72 @@ async fn a_refusal_names_its_policy_and_a_consumer_whose_key_was_verified() {
 }
 
 #[tokio::test]
+async fn an_early_refusal_keeps_its_route_and_its_rule() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("access.log");
+    let mut settings = settings();
+    let to = gateway_proxy::Destination::File(path.clone());
+    settings.access_log = Some(gateway_proxy::AccessLog { to, json: true });
+    settings.limits.body_bytes_max = Some(1);
+
+    let orders = json!({
+        "match": [{"path": {"prefix": "/orders"}, "methods": ["GET", "TRACE"]}],
+        "respond": {"status": 200},
+    });
+    let gateway = start(settings, &[(Kind::Route, "orders", orders)]);
+
+    let preflight = "Origin: https://b\r\nAccess-Control-Request-Method: GET\r\n";
+    let too_long_if_encoded = format!("GET /orders/{}", "é".repeat(3_000));
+    let orders = Some("orders");
+    let cases = [
+        ("GET /orders/2027%2F14", "", orders, Some("`raw_path`")),
+        (
+            "OPTIONS /orders/a%2Fb",
+            preflight,
+            orders,
+            Some("`raw_path`"),
+        ),
+        ("GET /orders/100%", "", orders, Some("hexadecimal")),
+        (
+            "TRACE /orders",
+            "Content-Length: 1\r\n",
+            orders,
+            Some("TRACE"),
+        ),
+        ("GET /orders", "Expect: more\r\n", orders, None),
+        ("GET /orders", "Content-Length: 2\r\n", orders, None),
+        (too_long_if_encoded.as_str(), "", None, None),
+        ("GET /other/a%2Fb", "", None, Some("`raw_path`")),
+        ("GET /orders/..%2Fother", "", None, Some("encoded slash")),
+        ("GET /orders", "Host: b\r\n", None, Some("Host")),
+        ("GET /orders", "no header\r\n", None, Some("")),
+    ];
+    for (request, headers, ..) in cases {
+        let head = format!("{request} HTTP/1.1\r\nHost: a\r\n{headers}");
+        let body = if headers.starts_with("Content-Length") {
+            "ab"
+        } else {
+            ""
+        };
+        gateway
+            .send(format!("{head}Connection: close\r\n\r\n{body}"))
+            .await;
+    }
+    with_timeout(gateway.inner.drain(Duration::from_secs(60))).await;
+
+    let log = std::fs::read_to_string(&path).unwrap();
+    assert_eq!(log.lines().count(), cases.len(), "{log}");
+    for (text, (_, _, route, rule)) in log.lines().zip(cases) {
+        let line: Value = serde_json::from_str(text).unwrap();
+        assert_eq!(line["route"].as_str(), route, "{text}");
+        match (line["detail"].as_str(), rule) {
+            (Some(detail), Some(rule)) => assert!(detail.contains(rule), "{text}"),
+            (detail, rule) => assert_eq!(detail, rule, "{text}"),
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_disconnect_of_the_client_is_no_failure_of_the_target() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let gateway: TestGateway = crate::support::start_with_target(silent.local_addr().unwrap());

@@ -83,7 +83,8 @@ async fn find(
                 continue;
             }
             // The cause describes the rules of the policy, which a team may be unable to read.
-            if !scope.includes(request.policy.as_deref().unwrap_or_default()) {
+            let policy = request.policy.as_deref();
+            if policy.is_some_and(|policy| !scope.includes(policy)) {
                 request.cause = None;
             }
             items.push(FailedRequest { node_id, ..request });

@@ -54,9 +54,9 @@ impl Line<'_> {
     /// `route=orders`.
     pub(super) fn write_text(&self, out: &mut Vec<u8>) {
         use Field::{
-            Auth, BytesIn, BytesOut, Client, Consumer, Cost, DurationMs, Hedges, Host, Method,
-            Path, Policy, Reason, RequestId, Retries, Route, Status, Target, TargetMs, TraceId,
-            Upstream,
+            Auth, BytesIn, BytesOut, Client, Consumer, Cost, Detail, DurationMs, Hedges, Host,
+            Method, Path, Policy, Reason, RequestId, Retries, Route, Status, Target, TargetMs,
+            TraceId, Upstream,
         };
 
         write_plain(Item::Time(self.time()), out);
@@ -68,7 +68,9 @@ impl Line<'_> {
         for (name, field) in [("in", BytesIn), ("out", BytesOut), ("ms", DurationMs)] {
             self.write_field(name, field, out);
         }
-        for field in [Reason, Policy, Route, Consumer, Auth, Upstream, Target] {
+        for field in [
+            Reason, Detail, Policy, Route, Consumer, Auth, Upstream, Target,
+        ] {
             self.write_field(field.name(), field, out);
         }
         for (name, item) in self.details.policy_fields.texts() {

@@ -79,6 +79,7 @@ fields! {
     Status "status",
     Reason "reason",
     Code "code",
+    Detail "detail",
     Policy "policy",
     BytesIn "bytes_in",
     BytesOut "bytes_out",
@@ -218,6 +219,9 @@ impl<'e> Line<'e> {
             Field::Status => Some(Item::Number(outcome.status.as_u16().into())),
             Field::Reason => outcome.reason.map(Reason::as_str).map(Item::Text),
             Field::Code => outcome.reason.map(Reason::code).map(Item::Text),
+            // A team can tap requests, but may be unable to read the rules of the policy.
+            Field::Detail if !trail.policy.is_empty() => None,
+            Field::Detail => trail.get(&trail.cause).map(Item::Text),
             Field::Policy => trail.get(&trail.policy).map(Item::Text),
             Field::BytesIn => Some(Item::Number(outcome.bytes_in)),
             Field::BytesOut => Some(Item::Number(outcome.bytes_out)),

@@ -87,6 +87,7 @@ impl Condition {
                 | Field::Revision => Domain::Number,
                 Field::Reason
                 | Field::Code
+                | Field::Detail
                 | Field::Policy
                 | Field::Consumer
                 | Field::Auth

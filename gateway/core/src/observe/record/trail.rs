@@ -26,6 +26,7 @@ use crate::{
 const METHOD_BYTES_MAX: usize = 32;
 const HOST_BYTES_MAX: usize = 255;
 const PATH_BYTES_MAX: usize = 2_048;
+const CAUSE_BYTES_MAX: usize = 1_024;
 /// The maximum number of unused buffers of a worker.
 const SPARE_MAX: usize = 1_024;
 /// The gRPC status of a successful call (grpc/doc/statuscodes.md).
@@ -58,7 +59,8 @@ pub struct Trail {
     pub(crate) consumer: Span,
     /// The policy that has refused or failed the request.
     pub(crate) policy: Span,
-    /// What that policy says about its refusal.
+    /// What that policy says about its refusal. Without a policy, the rule that an invalid request
+    /// breaks.
     pub(crate) cause: Span,
     /// The policy that has waited longest.
     slowest_policy: Span,
@@ -305,9 +307,9 @@ impl Trail {
         self.policy = self.push(policy.as_str());
     }
 
-    /// Records what the policy says about its refusal, such as the rule that has matched.
+    /// Records the rule by which a policy or the gateway has refused the request.
     pub fn set_cause(&mut self, cause: &str) {
-        self.cause = self.push(cause);
+        self.cause = self.push(super::truncate(cause, CAUSE_BYTES_MAX));
     }
 
     /// Records a wait of a policy, such as for the answer of its service. Only the slowest policy
