@@ -271,6 +271,9 @@ pub(crate) fn describe_change(change: &ChangeReport) -> String {
         text.push_str(&format!("  {}\n", sanitize(&event.action.message)));
     }
 
+    if steps.is_empty() {
+        text.push_str(&format!("{}\n", sanitize(&describe_objects(event))));
+    }
     text.push_str(&changes::steps(steps, *counts, |_| true));
     if let Some(guard) = guard {
         let verdict = format!("Guard: {}", guard.message);

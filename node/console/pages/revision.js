@@ -2,7 +2,7 @@
 
 import * as api from "../api.js";
 import { badge, card, changeButton, heading, named, notice } from "../parts/blocks.js";
-import { nameColumn, REFUSED_BAD, shareCell } from "../parts/columns.js";
+import { nameColumn, objectsOf, REFUSED_BAD, shareCell } from "../parts/columns.js";
 import { diff } from "../parts/diff.js";
 import { h } from "../parts/dom.js";
 import { count, duration, gwctl, plural, time } from "../parts/format.js";
@@ -44,7 +44,8 @@ export async function load() {
       withOwner(title(), ownerOfChange(event)),
       [`By ${event.author} at ${time(event.at_ms / 1000)}`, event.message && `: “${event.message}”`],
       changeButton("Roll back to here", (forms) => forms.undo("rollback", revision, event.team)),
-      !isByController(event) && changeButton("Revert", (forms) => forms.undo("revert", revision), "primary"),
+      steps.length > 0 && !isByController(event) &&
+        changeButton("Revert", (forms) => forms.undo("revert", revision), "primary"),
     ),
     verdict(),
     worse > 0 &&
@@ -56,7 +57,7 @@ export async function load() {
         { class: "inside" },
         steps.length
           ? diff(steps, counts)
-          : "Only keys, certificates or secrets. The history keeps no copies of them.",
+          : [objectsOf(event), ". The history has no old versions, so this can't be undone."],
       ),
     ),
     tableCard("10 minutes before and after", {

@@ -251,8 +251,9 @@ async fn fetch_last_change(
 
 async fn fetch_change(client: &Client, revision: Revision) -> Result<String, Failure> {
     let change = client.call(&GetChange { revision }).await?;
-    // Changes of the Kubernetes controller are undone in Kubernetes, so they get no hint.
-    if change.event.is_by_controller() {
+    // Changes of the Kubernetes controller are undone in Kubernetes, and those of keys can't be
+    // undone. So they get no hint.
+    if change.event.is_by_controller() || change.steps.is_empty() {
         return Ok(describe_change(&change));
     }
     Ok(format!(

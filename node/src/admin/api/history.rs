@@ -222,11 +222,14 @@ async fn get(node: Arc<Node>, call: Call<GetChange>) -> Answer<ChangeReport> {
     let _memory_permit = memory::for_list().await?;
     let past = read_past(&node, &call).await?;
     check_visible(&past, &call.caller.scope, revision)?;
-    let changes = past.changes_of(revision)?;
-    let event = past
-        .history
-        .event_of(revision)
-        .ok_or_else(|| Refusal::not_found(format!("revision {revision} has no event")))?;
+    let event = past.history.event_of(revision);
+    let changes = match past.changes_of(revision) {
+        // Without old versions, as for keys, the event still names the objects.
+        Err(_) if event.is_some() => Vec::new(),
+        changes => changes?,
+    };
+    let event =
+        event.ok_or_else(|| Refusal::not_found(format!("revision {revision} has no event")))?;
 
     let (counts, steps) = steps::compare(View::new(&node, &call.caller, &past.config), &changes);
     let event = show_event(event, &call.caller.scope);

@@ -113,7 +113,10 @@ fn a_change_can_be_found_and_undone_with_gwctl() {
     );
 
     // A consumer with keys can't disappear.
-    gwctl.must("key create --consumer acme");
+    let issued = gwctl.json("key create --consumer acme");
+    let key_id = issued["id"].as_str().unwrap();
+    let shown = gwctl.must(&format!("history {}", issued["revision"]));
+    assert!(shown.contains(&format!("create key {key_id}")), "{shown}");
     gwctl.fails(&format!("rollback {first} --yes"), 1, "but has a key");
     gwctl.must("key delete --consumer acme");
     gwctl.must(&format!("rollback {first} --yes -m back"));
