@@ -134,6 +134,7 @@ enum Command {
 Examples:
   gwctl history --since 1d
   gwctl history --route orders
+  gwctl history --consumer acme
   gwctl history 42")]
     History(history::History),
     /// Show the differences between two revisions.

@@ -125,6 +125,9 @@ pub struct Subject {
     /// What a change of the config has done to the object. Missing for other actions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verb: Option<Verb>,
+    /// The consumer of an API key. Missing in events from before feature level 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consumer: Option<Name>,
 }
 
 impl Subject {
@@ -133,6 +136,7 @@ impl Subject {
             kind: kind.to_owned(),
             name: name.to_string(),
             verb: None,
+            consumer: None,
         }
     }
 
@@ -336,6 +340,7 @@ mod tests {
                 kind: "route".into(),
                 name: "orders".into(),
                 verb: Some(Verb::Create),
+                consumer: None,
             }],
             objects_total: 1,
             revision: Some(Revision(8)),

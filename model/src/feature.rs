@@ -15,6 +15,8 @@ pub const FEATURE_LEVEL: u32 = 3;
 pub const KEPT_COUNTS_LEVEL: u32 = 3;
 /// The level from which the cluster stores [`KEYS_MAX`](crate::usage::KEYS_MAX) keys of quotas.
 pub const LARGE_USAGE_LEVEL: u32 = 3;
+/// The level from which an event names the consumer of each API key.
+pub const KEY_CONSUMER_LEVEL: u32 = 3;
 
 /// The beginning of the reason with which a change is refused because a member is not known to
 /// support its level. Nodes recognize the refusal by this text, so it must not change.

@@ -946,6 +946,7 @@ export type StoredVariant = {
 };
 
 export type Subject = {
+  consumer?: string;
   kind: string;
   name: string;
   verb?: Verb;

@@ -292,6 +292,9 @@ def adds_a_route_a_consumer_and_a_key(ana):
     apply_reviewed(ana, "- consumer: globex")
     ana.close_dialog()
     assert status("/cart", key) == 401
+    ana.open("?page=consumer&name=globex", "globex")
+    for change in "create key", "delete key":
+        expect(ana.page.get_by_role("group", name="History")).to_contain_text(change)
 
     ana.open("?page=route&name=cart", "cart")
     ana.begin("Edit")

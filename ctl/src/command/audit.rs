@@ -116,6 +116,7 @@ mod tests {
                 kind: "admin_token".into(),
                 name: "ci".into(),
                 verb: None,
+                consumer: None,
             }],
             objects_total: 1,
             revision: None,

@@ -84,7 +84,7 @@ struct ObjectFilter {
     /// Only changes of this policy.
     #[arg(long, value_name = "NAME")]
     policy: Option<Name>,
-    /// Only changes of this consumer and of its groups.
+    /// Only changes of this consumer, its groups and its keys.
     #[arg(long, value_name = "NAME")]
     consumer: Option<Name>,
     /// Only changes of this group.
@@ -321,6 +321,7 @@ mod tests {
                 kind: (*kind).to_owned(),
                 name: (*name).to_owned(),
                 verb: None,
+                consumer: None,
             })
             .collect();
         Event {

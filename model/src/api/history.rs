@@ -26,7 +26,7 @@ crate::operations! {
         pub policy: Option<Name>,
         /// Only changes of this group.
         pub group: Option<Name>,
-        /// Only changes of this consumer and of its groups.
+        /// Only changes of this consumer, its groups and its keys.
         pub consumer: Option<Name>,
         /// Only changes of this route, and of the upstreams and policies that it uses.
         pub route: Option<Name>,

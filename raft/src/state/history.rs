@@ -28,6 +28,7 @@ use model::{
     api::Verb,
     config::StoredObject,
     event::{Action, Event, OBJECTS_MAX, Subject},
+    feature::KEY_CONSUMER_LEVEL,
 };
 use serde::{Deserialize, Serialize};
 
@@ -138,6 +139,13 @@ fn find_changed_objects<'a>(
     changed
 }
 
+/// Returns the consumer of an API key that a change has created, updated or deleted.
+fn consumer_of_key(id: &Name, before: &Config, after: &Config) -> Option<Name> {
+    let id = id.as_str();
+    let key = after.keys.get(id).or_else(|| before.keys.get(id))?;
+    Some(key.consumer.clone())
+}
+
 /// An action that was applied, for a new event.
 pub(crate) struct Applied<'a> {
     pub(crate) at_ms: u64,
@@ -192,6 +200,13 @@ impl History {
         self.old.contains_key(&(revision, kind, name.clone()))
     }
 
+    /// True if this revision has created, updated or deleted an API key of this consumer.
+    pub fn has_changed_key_of(&self, revision: Revision, consumer: &Name) -> bool {
+        let is_key_of_consumer = |object: &Subject| object.consumer.as_ref() == Some(consumer);
+        self.event_of(revision)
+            .is_some_and(|event| event.objects.iter().any(is_key_of_consumer))
+    }
+
     /// Records a config change from `before` to `after`.
     pub(crate) fn add_change(
         &mut self,
@@ -209,8 +224,14 @@ impl History {
                 (_, None) => Verb::Delete,
                 _ => Verb::Update,
             };
+            let consumer = if *kind == Kind::Key && applied.level >= KEY_CONSUMER_LEVEL {
+                consumer_of_key(name, before, after)
+            } else {
+                None
+            };
             Subject {
                 verb: Some(verb),
+                consumer,
                 ..Subject::object(*kind, name)
             }
         });

@@ -129,11 +129,17 @@ pub(super) fn find_related(
     }
 }
 
-/// True if the history has the diff of a revision, and the revision has changed any of `objects`.
-/// Without `objects`, any change counts.
+/// True if a revision has changed any of `objects`, or a key of a consumer among them. Without
+/// `objects`, any revision counts whose diff the history has.
 pub(super) fn is_listed(past: &Past, revision: Revision, objects: Option<&[(Kind, Name)]>) -> bool {
-    let has_changed = |(kind, name): &(Kind, Name)| past.history.has_changed(revision, *kind, name);
-    past.history.has_diff(revision) && objects.is_none_or(|objects| objects.iter().any(has_changed))
+    let history = &past.history;
+    let Some(objects) = objects else {
+        return history.has_diff(revision);
+    };
+    objects.iter().any(|(kind, name)| {
+        history.has_changed(revision, *kind, name)
+            || (*kind == Kind::Consumer && history.has_changed_key_of(revision, name))
+    })
 }
 
 /// True if a caller with this scope may see the change that has made this revision.
@@ -563,6 +569,7 @@ mod tests {
             kind: "tcp_route".into(),
             name: name.into(),
             verb: None,
+            consumer: None,
         };
         let mut event = Event {
             number: 1,

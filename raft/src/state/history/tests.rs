@@ -14,6 +14,8 @@ struct Log {
     config: Config,
     history: History,
     touched: Vec<HistoryKey>,
+    /// The feature level of the cluster.
+    level: u32,
 }
 
 fn name(text: &str) -> Name {
@@ -75,7 +77,7 @@ impl Log {
             let action = Action::of_cluster("PUT", String::new());
             let applied = Applied {
                 at_ms: 1,
-                level: 1,
+                level: self.level,
                 author,
                 action: Some(&action),
             };
@@ -282,6 +284,28 @@ fn only_objects_in_documents_have_old_versions() {
     );
     assert!(reason(log.past().revert(issued)).contains("can't be undone"));
     assert!(log.config.keys.get("k1").is_some());
+}
+
+#[test]
+fn from_its_feature_level_on_an_event_names_the_consumer_of_a_key() {
+    for level in [KEY_CONSUMER_LEVEL - 1, KEY_CONSUMER_LEVEL] {
+        let mut log = Log {
+            level,
+            ..Log::default()
+        };
+        let deletion = Op::Delete {
+            kind: Kind::Key,
+            name: name("k1"),
+        };
+        for op in [put(Kind::Key, "k1", 1), put(Kind::Key, "k1", 2), deletion] {
+            let revision = log.change(vec![op]);
+            assert_eq!(
+                log.history.has_changed_key_of(revision, &name("acme")),
+                level == KEY_CONSUMER_LEVEL
+            );
+            assert!(!log.history.has_changed_key_of(revision, &name("other")));
+        }
+    }
 }
 
 #[test]

@@ -118,7 +118,17 @@ fn a_change_can_be_found_and_undone_with_gwctl() {
     let shown = gwctl.must(&format!("history {}", issued["revision"]));
     assert!(shown.contains(&format!("create key {key_id}")), "{shown}");
     gwctl.fails(&format!("rollback {first} --yes"), 1, "but has a key");
+    gwctl.must(&format!("key rotate {key_id}"));
     gwctl.must("key delete --consumer acme");
+
+    // The history of a consumer has its keys, also the deleted ones.
+    let history = gwctl.must("history --consumer acme");
+    for verb in ["create", "update", "delete"] {
+        assert!(
+            history.contains(&format!("{verb} key {key_id}")),
+            "{history}"
+        );
+    }
     gwctl.must(&format!("rollback {first} --yes -m back"));
     gwctl.fails("consumer get acme", 3, "there is no consumer acme");
 

@@ -195,7 +195,8 @@ mod tests {
                 Subject {
                     kind: "route".into(),
                     name: "r".repeat(253),
-                    verb: None
+                    verb: None,
+                    consumer: None,
                 };
                 100
             ],
