@@ -253,6 +253,14 @@ fn related_commands(root: &Command, word: &str) -> Vec<String> {
 fn suggest_field(root: &Command, words: &[OsString], mut error: Error) -> Error {
     let command = innermost_command(root, words);
     suggest_option(command, &OPTION_SYNONYMS, &mut error);
+    // The dashes of an option may be missing, as in `gwctl history consumer acme`.
+    if let [.., word, _] = words {
+        let option = format!("--{}", word.to_string_lossy());
+        if has_option(command, &option) {
+            error.insert(ContextKind::SuggestedArg, ContextValue::String(option));
+        }
+    }
+
     let suggests_own_option = error
         .get(ContextKind::SuggestedArg)
         .is_some_and(|similar| has_option(command, &similar.to_string()));
@@ -398,6 +406,7 @@ mod tests {
         );
         assert!(output("gwctl route add a --hosts b").contains("'--host'"));
         assert!(output("gwctl route add a --url b").contains("'--to'"));
+        assert!(output("gwctl history consumer a").contains("'--consumer'"));
         assert!(output("gwctl route add a --strip-path").contains("'--rewrite-prefix'"));
     }
 
