@@ -295,6 +295,8 @@ def adds_a_route_a_consumer_and_a_key(ana):
     ana.open("?page=consumer&name=globex", "globex")
     for change in "create key", "delete key":
         expect(ana.page.get_by_role("group", name="History")).to_contain_text(change)
+    ana.press("refusals without a consumer", "link")
+    ana.sees("key_unknown")
 
     ana.open("?page=route&name=cart", "cart")
     ana.begin("Edit")

@@ -23,6 +23,9 @@ use crate::{
 /// The reasons for which `gwctl waf explain` has details.
 const FIREWALL_REASONS: [&str; 2] = ["attack_found", "leak_found"];
 
+/// The filter for requests without a route, or without a consumer.
+const NONE: &str = "(none)";
+
 /// The options of `gwctl request`.
 #[derive(Debug, Args)]
 #[command(before_help = "\
@@ -78,7 +81,7 @@ pub(crate) struct Requests {
     /// Show only requests of this route.
     #[arg(long, value_name = "NAME")]
     route: Option<String>,
-    /// Show only requests of this consumer.
+    /// Show only requests of this consumer, or with `(none)` those without a consumer.
     #[arg(long, value_name = "NAME")]
     consumer: Option<String>,
     /// Show only requests with this reason, as `gwctl traffic` names it.
@@ -128,6 +131,13 @@ impl Requests {
             .iter()
             .filter_map(|request| request.reason.as_ref());
         output::note_lines(&legend.explain(reasons));
+        if let Some(consumer) = filter.consumer.filter(|consumer| consumer != NONE) {
+            output::note(&format!(
+                "A request has no consumer if its key is deleted or wrong, or if it is refused \
+                 before the key\nis checked. See `gwctl requests --consumer '{NONE}'` and \
+                 `gwctl history --consumer {consumer}`."
+            ));
+        }
         Ok(())
     }
 }
@@ -135,7 +145,7 @@ impl Requests {
 /// Fails if a filter names an unknown object. `(none)` selects requests without such an object.
 async fn check_exists(client: &Client, kind: Kind, filter: Option<&str>) -> Result<(), Failure> {
     if let Some(text) = filter
-        && text != "(none)"
+        && text != NONE
     {
         let name = parse_name(text)?;
         client.call(&GetObject { kind, name }).await?;

@@ -11,6 +11,7 @@ import {
   legend,
   named,
   notice,
+  withoutConsumerRemark,
 } from "../parts/blocks.js";
 import { charts } from "../parts/chart.js";
 import { h } from "../parts/dom.js";
@@ -60,8 +61,12 @@ export async function load() {
     ),
     refusals(reasons, limitsOf(name)),
     charts(series, false),
-    reasons.rows.length > 0 &&
-    card("Why requests fail", reasonTable(reasons), legend(reasons.rows.map((row) => row.keys[0]))),
+    card(
+      "Why requests fail",
+      reasonTable(reasons),
+      legend(reasons.rows.map((row) => row.keys[0])),
+      withoutConsumerRemark(),
+    ),
     tableCard("Limits and quotas", {
       label: "Limits",
       rows: limitsOf(name),
@@ -126,7 +131,7 @@ function reasonTable({ rows, total }) {
     label: "Reasons",
     rows,
     key: (row) => row.keys.join(" "),
-    empty: "No request has failed.",
+    empty: "No request with this consumer has failed.",
     columns: [
       { name: "Reason", field: "reason", value: (row) => reason(row.keys[0]) },
       {

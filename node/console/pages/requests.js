@@ -1,7 +1,7 @@
 // The recent failed and refused requests of all nodes.
 
 import * as api from "../api.js";
-import { card, field, heading, legend, named, notice } from "../parts/blocks.js";
+import { card, field, heading, legend, named, notice, withoutConsumerRemark } from "../parts/blocks.js";
 import { h } from "../parts/dom.js";
 import { duration, gwctl, relative, sentence } from "../parts/format.js";
 import { teamFilter } from "../parts/owners.js";
@@ -14,6 +14,9 @@ const FILTERS = { route: "orders", consumer: "acme", reason: "key_missing", stat
 const REQUESTS_MAX = 300;
 
 const filters = () => Object.fromEntries(Object.keys(FILTERS).map((name) => [name, parameter(name)]));
+
+/** False for an empty filter, and for placeholders such as "(none)". @param {string} filter */
+const isName = (filter) => /^[^(]/.test(filter);
 
 export const docs = "docs/reference/monitoring.md";
 export const title = () => "Requests";
@@ -28,8 +31,7 @@ async function find() {
     limit: Number(parameter("limit")) || REQUESTS_MAX,
   });
   for (const kind of /** @type {const} */ (["route", "consumer"])) {
-    // Placeholders such as "(none)" name no object.
-    if (found.items.length === 0 && /^[^(]/.test(filter[kind])) await api.object(`${kind}s`, filter[kind]);
+    if (found.items.length === 0 && isName(filter[kind])) await api.object(`${kind}s`, filter[kind]);
   }
   return found;
 }
@@ -47,9 +49,12 @@ export async function load() {
       teamFilter(),
     ),
     card("", form()),
-    found instanceof Error
-      ? notice("bad", sentence(found.message))
-      : card("", list(found.items), legend(found.items.map((request) => request.reason))),
+    found instanceof Error ? notice("bad", sentence(found.message)) : card(
+      "",
+      list(found.items),
+      legend(found.items.map((request) => request.reason)),
+      isName(parameter("consumer")) && withoutConsumerRemark(),
+    ),
   ];
 }
 

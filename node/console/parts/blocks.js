@@ -170,6 +170,16 @@ export const revisionLink = (revision, text = `revision ${revision}`) =>
 export const examplesLink = (filter, text) =>
   h("a", { href: link({ page: "requests", ...filter }), title: "Show example requests" }, text);
 
+/** Points to the failed requests that a filter by consumer can't find. */
+export const withoutConsumerRemark = () =>
+  h(
+    "p",
+    { class: "remark" },
+    "A request has no consumer if its key is deleted or wrong, or if it is refused before the key is checked. See the ",
+    examplesLink({ consumer: "(none)" }, "refusals without a consumer"),
+    ".",
+  );
+
 /** Puts a separator between the items. @param {Child[]} items */
 export const joined = (items, separator = ", ") => items.map((item, at) => [at > 0 && separator, item]);
 

@@ -119,6 +119,16 @@ fn failed_requests_are_found_by_their_ids_and_by_filters() {
         2
     );
 
+    // A filter by consumer can't find that refusal, so it points to the command that can.
+    gwctl.must("consumer add acme");
+    let hint = gwctl.run("requests --consumer acme").err;
+    assert!(
+        hint.contains("gwctl requests --consumer '(none)'"),
+        "{hint}"
+    );
+    let anonymous = gwctl.must("requests --consumer (none)");
+    assert!(anonymous.contains("key_missing"), "{anonymous}");
+
     gwctl.fails("request 0123", 3, "keep only failed and refused requests");
     gwctl.fails("requests --route guraded", 3, "guraded");
     gwctl.fails("requests --reason key_mising", 1, "key_mising");
