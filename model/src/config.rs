@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 pub(crate) use self::alias::Aliases;
-pub use crate::entry::StoredObject;
+pub use crate::entry::{Difference, StoredObject};
 use crate::{
     Certificate, Consumer, Drains, Entry, FileSet, FloatingIp, Group, Key, Kind, Leases, Name,
     NamedSecret, Objects, Policy, Registry, Requirement, Revision, Revocation, RotatingKey, Route,

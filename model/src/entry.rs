@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use crate::Revision;
+use crate::{Kind, Name, Revision};
 
 /// An object of a [`Config`](crate::Config). Cheap to clone.
 pub struct Entry<T> {
@@ -66,6 +66,19 @@ pub struct StoredObject {
     pub changed: Revision,
     /// See [`Entry::doc`].
     pub doc: Arc<[u8]>,
+}
+
+/// An object that differs between two revisions.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Difference {
+    /// The kind of the object.
+    pub kind: Kind,
+    /// The name of the object.
+    pub name: Name,
+    /// The object at the first revision; `None` if it did not exist.
+    pub before: Option<StoredObject>,
+    /// The object at the second revision.
+    pub after: Option<StoredObject>,
 }
 
 impl fmt::Debug for StoredObject {

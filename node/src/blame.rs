@@ -1,339 +1,19 @@
-//! Decides whether a revision can be the cause of harm, for guards, `doctor` and
+//! Gives the crate `verdict` what this node knows about a revision, for guards, `doctor` and
 //! `traffic --compare`.
-//!
-//! A [`Harm`] is a rise in the errors, redirects or latency of a route. Closeness in time is not
-//! enough to blame a revision for it: the revision must have changed something that can lead to
-//! this kind of failure.
-
-use std::collections::{BTreeMap, BTreeSet};
 
 use gateway_proxy::Gateway;
-use model::{
-    AccessList, Config, Dependencies, Kind, Name, PolicyCatalog, Revision, config::StoredObject,
-    rollout::Reason,
-};
+use model::{Name, Revision};
 use raft::Past;
-use serde_json::Value;
-use traffic::{Harm, Responses, Symptom};
+use verdict::Change;
 
 use crate::node::Node;
 
-/// The fields of a route that select its requests, as JSON pointers.
-const MATCH_FIELDS: &[&str] = &["/hosts", "/match"];
-/// The fields of a route that decide where its requests go.
-const DESTINATION_FIELDS: &[&str] = &[
-    "/hosts",
-    "/match",
-    "/upstream",
-    "/upstreams",
-    "/canary",
-    "/compose",
-];
-/// The fields of an upstream that decide whether a connection to a target can be opened.
-const TARGET_FIELDS: &[&str] = &["/targets", "/health", "/panic_percent", "/timeout/connect"];
-/// The kinds that affect requests, but whose old versions are not stored.
-const KINDS_WITHOUT_HISTORY: [Kind; 5] = [
-    Kind::Key,
-    Kind::Revocation,
-    Kind::Secret,
-    Kind::Schema,
-    Kind::RuleSet,
-];
-
-/// An object before and after a change. A version is `None` if the object did not exist.
-#[derive(Debug, Default)]
-struct Versions {
-    old: Option<Value>,
-    new: Option<Value>,
-}
-
-/// What a revision has changed for requests.
-#[derive(Debug)]
-pub(crate) struct Change {
-    pub(crate) revision: Revision,
-    pub(crate) author: String,
-    pub(crate) message: String,
-    /// False if `gwctl revert` can't undo it, as for a secret or a key.
-    pub(crate) can_revert: bool,
-    /// The objects whose behaviour has changed, before and after. Kinds without a history have no
-    /// versions.
-    objects: BTreeMap<(Kind, Name), Versions>,
-    /// True if it has changed or removed a consumer, a group or a key, or has revoked tokens.
-    affects_callers: bool,
-}
-
-impl Change {
-    /// Returns `None` if the history no longer has the revision.
-    pub(crate) fn new(past: &Past, revision: Revision) -> Option<Self> {
-        let event = past.history.event_of(revision)?;
-        let mut objects = BTreeMap::new();
-        let mut affects_callers = false;
-
-        for difference in past.changes_of(revision).unwrap_or_default() {
-            let kind = difference.kind;
-            let old = behavioural_fields(kind, difference.before.as_ref());
-            let new = behavioural_fields(kind, difference.after.as_ref());
-            if old != new {
-                let is_caller = matches!(kind, Kind::Consumer | Kind::Group);
-                affects_callers |= is_caller && difference.before.is_some();
-                objects.insert((kind, difference.name), Versions { old, new });
-            }
-        }
-
-        // For these kinds, only the names in the event show which objects have changed.
-        for kind in KINDS_WITHOUT_HISTORY {
-            let subjects = event
-                .objects
-                .iter()
-                .filter(|subject| subject.kind == kind.singular());
-            for name in subjects.filter_map(|subject| Name::new(&subject.name).ok()) {
-                let exists = past.config.get(kind, &name).is_some();
-                let deletes_key = kind == Kind::Key && !exists;
-                let adds_revocation = kind == Kind::Revocation && exists;
-                affects_callers |= deletes_key || adds_revocation;
-                objects.entry((kind, name)).or_default();
-            }
-        }
-
-        Some(Self {
-            revision,
-            author: event.author.clone(),
-            message: event.action.message.clone(),
-            can_revert: past.history.can_undo(revision),
-            objects,
-            affects_callers,
-        })
-    }
-
-    /// True if the change can have caused this harm on a route of `config`.
-    pub(crate) fn can_cause(
-        &self,
-        config: &Config,
-        catalog: &dyn PolicyCatalog,
-        route: &str,
-        harm: &Harm,
-    ) -> bool {
-        let mut dependencies = Dependencies::new(config, catalog).objects_of(route);
-        // The route may have lost a requirement.
-        dependencies.extend(self.preexisting(Kind::Requirement).cloned());
-
-        let changes_connections = self.any_differs(&dependencies, Kind::Route, DESTINATION_FIELDS)
-            || self.any_differs(&dependencies, Kind::Upstream, TARGET_FIELDS);
-        let failure = &harm.failure;
-
-        // A policy has refused or delayed the requests.
-        if let Some(policy) = &failure.policy
-            && (failure.upstream.is_none() || harm.symptom == Symptom::Slow)
-        {
-            let changes_decision = dependencies
-                .iter()
-                .any(|object| self.affects_policy(config, catalog, route, policy, harm, object));
-            let changes_requests = self.any_differs(&dependencies, Kind::Route, MATCH_FIELDS)
-                || (changes_connections && harm.consumer.is_none());
-            let refuses_callers = self.affects_callers && harm.symptom == Symptom::ClientErrors;
-            return changes_decision || changes_requests || refuses_callers;
-        }
-
-        // Only a change of the destination can make targets unreachable.
-        if failure.is_unreachable {
-            return changes_connections;
-        }
-        if self.has_changed_any(&dependencies) {
-            return true;
-        }
-
-        // The change of another route may have overloaded the upstream.
-        let Some(upstream) = failure.upstream.as_deref() else {
-            return false;
-        };
-        matches!(harm.symptom, Symptom::Errors | Symptom::Slow)
-            && self.loaded_upstreams(config, catalog).contains(upstream)
-    }
-
-    /// True if `object` has changed in a way that can make `policy` cause this harm on `route`.
-    fn affects_policy(
-        &self,
-        config: &Config,
-        catalog: &dyn PolicyCatalog,
-        route: &str,
-        policy: &str,
-        harm: &Harm,
-        object: &(Kind, Name),
-    ) -> bool {
-        if !self.objects.contains_key(object) {
-            return false;
-        }
-        match object {
-            (Kind::Route, _) => self.differs(object, &["/policies"]),
-            // Only the upstreams of policies count, not the route's own upstreams.
-            (Kind::Upstream, name) => config
-                .routes
-                .get(route)
-                .is_none_or(|route| route.spec.calls().all(|call| call.upstream != name)),
-            // If the harm concerns one consumer, only the refusing policy and its parts count.
-            // Otherwise that consumer could get an unrelated change blamed by provoking refusals.
-            (Kind::Policy, name) if harm.consumer.is_some() => {
-                let Ok(policy) = Name::new(policy) else {
-                    return true;
-                };
-                let parts = Dependencies::new(config, catalog).used_by(Kind::Policy, &policy);
-                parts.iter().any(|(_, part)| part == name)
-            }
-            _ => true,
-        }
-    }
-
-    /// True if the harm is better explained by targets that have changed after this revision, for
-    /// example through service discovery. False if the harm began with the revision itself. `sides`
-    /// are the responses of the baseline and those with the harm.
-    pub(crate) fn is_excused_by_targets(
-        &self,
-        node: &Node,
-        past: &Past,
-        harm: &Harm,
-        sides: [&Responses; 2],
-    ) -> bool {
-        let upstream = harm
-            .failure
-            .upstream
-            .as_deref()
-            .and_then(|name| Name::new(name).ok());
-        upstream.is_some_and(|upstream| have_targets_changed(node, past, &upstream, self.revision))
-            && !harm.began_with(self.revision.0, sides)
-    }
-
-    /// True if the change was meant to have this effect: it names the refused consumer, or the
-    /// route's own action is to redirect.
-    pub(crate) fn intends(
-        &self,
-        config: &Config,
-        catalog: &dyn PolicyCatalog,
-        route: &str,
-        harm: &Harm,
-    ) -> bool {
-        let consumer = harm
-            .consumer
-            .as_deref()
-            .and_then(|name| Name::new(name).ok());
-        let names_consumer = consumer.is_some_and(|name| {
-            self.denies(catalog, &name) || self.objects.contains_key(&(Kind::Consumer, name))
-        });
-        let is_redirect_route = config
-            .routes
-            .get(route)
-            .is_some_and(|route| route.spec.redirect.is_some());
-        names_consumer || (harm.symptom == Symptom::Redirects && is_redirect_route)
-    }
-
-    /// True if a changed policy names this consumer in a rule of a deny list.
-    fn denies(&self, catalog: &dyn PolicyCatalog, consumer: &Name) -> bool {
-        let mut rules = Vec::new();
-        for ((kind, _), versions) in &self.objects {
-            if *kind == Kind::Policy
-                && let Some(policy) = &versions.new
-            {
-                rules.extend(deny_rules(catalog, policy));
-            }
-        }
-
-        let mut denied = rules
-            .into_iter()
-            .filter_map(|rule: &Value| rule["consumers"].as_array())
-            .flatten();
-        denied.any(|name| name == consumer.as_str())
-    }
-
-    /// True if the route did not exist before.
-    pub(crate) fn has_created(&self, route: &str) -> bool {
-        let versions = Name::new(route)
-            .ok()
-            .and_then(|name| self.objects.get(&(Kind::Route, name)));
-        versions.is_some_and(|versions| versions.old.is_none())
-    }
-
-    /// True if any of these objects has changed.
-    pub(crate) fn has_changed_any(&self, objects: &[(Kind, Name)]) -> bool {
-        objects
-            .iter()
-            .any(|object| self.objects.contains_key(object))
-    }
-
-    /// True if requests may have left a changed route, for another route or none. A new route only
-    /// takes requests.
-    pub(crate) fn moves_requests(&self) -> bool {
-        self.preexisting(Kind::Route)
-            .any(|route| self.differs(route, MATCH_FIELDS))
-    }
-
-    /// Returns the upstreams that may now get more requests, also as a mirror.
-    pub(crate) fn loaded_upstreams<'c>(
-        &self,
-        config: &'c Config,
-        catalog: &dyn PolicyCatalog,
-    ) -> BTreeSet<&'c str> {
-        let mut dependencies = Dependencies::new(config, catalog);
-        let adds_load = |object: &(Kind, Name)| match object {
-            (Kind::Route, _) => {
-                self.differs(object, DESTINATION_FIELDS)
-                    || self.differs(object, &["/mirror", "/policies"])
-            }
-            (Kind::Policy, _) => self.objects.contains_key(object),
-            _ => false,
-        };
-        let routes = config
-            .routes
-            .iter()
-            .filter(|(name, _)| dependencies.objects_of(name.as_str()).iter().any(adds_load));
-        routes
-            .flat_map(|(_, route)| route.spec.all_upstreams())
-            .map(Name::as_str)
-            .collect()
-    }
-
-    /// Returns the changed objects of this kind that existed before the change.
-    fn preexisting(&self, wanted: Kind) -> impl Iterator<Item = &(Kind, Name)> {
-        self.objects
-            .iter()
-            .filter(move |((kind, _), versions)| *kind == wanted && versions.old.is_some())
-            .map(|(object, _)| object)
-    }
-
-    /// True if [`Self::differs`] holds for any object of this kind.
-    fn any_differs(&self, objects: &[(Kind, Name)], wanted: Kind, fields: &[&str]) -> bool {
-        objects
-            .iter()
-            .filter(|(kind, _)| *kind == wanted)
-            .any(|object| self.differs(object, fields))
-    }
-
-    /// True if an object was added or removed, or if any of these fields has changed.
-    fn differs(&self, object: &(Kind, Name), fields: &[&str]) -> bool {
-        let Some(versions) = self.objects.get(object) else {
-            return false;
-        };
-        match (&versions.old, &versions.new) {
-            (Some(old), Some(new)) => fields
-                .iter()
-                .any(|field| old.pointer(field) != new.pointer(field)),
-            _ => true,
-        }
-    }
-}
-
-/// Returns the rules in all deny lists of a policy.
-fn deny_rules<'p>(catalog: &dyn PolicyCatalog, policy: &'p Value) -> Vec<&'p Value> {
-    let type_name = policy["type"].as_str();
-    let Some(schema) = type_name.and_then(|name| catalog.schema(name)) else {
-        return Vec::new();
-    };
-
-    let mut rules = Vec::new();
-    for (field, list) in policy.as_object().into_iter().flatten() {
-        if schema.access_list(field, list) == Some(AccessList::Deny) {
-            rules.extend(list.as_array().into_iter().flatten());
-        }
-    }
-    rules
+/// Returns what a revision has changed, or `None` if the history no longer has it.
+pub(crate) fn change_of(past: &Past, revision: Revision) -> Option<Change> {
+    let event = past.history.event_of(revision)?;
+    let differences = past.changes_of(revision).unwrap_or_default();
+    let can_revert = past.history.can_undo(revision);
+    Change::new(event, differences, can_revert, &past.config)
 }
 
 /// True if service discovery, a lease or a drain has changed the targets of an upstream after a
@@ -355,200 +35,49 @@ pub(crate) fn have_targets_changed(
         .is_some_and(|event| event.at_ms < targets_changed_at_ms)
 }
 
-/// Returns an object without the fields that can't change the status or the latency of a response.
-fn behavioural_fields(kind: Kind, object: Option<&StoredObject>) -> Option<Value> {
-    let mut fields: serde_json::Map<String, Value> = serde_json::from_slice(&object?.doc).ok()?;
-    fields.retain(|name, _| !["labels", "access_log"].contains(&name.as_str()));
-    if kind == Kind::Route {
-        fields.remove("response");
-    }
-    Some(fields.into())
-}
-
-/// Returns the reason for a symptom, and its name in sentences.
-pub(crate) fn describe_symptom(symptom: Symptom) -> (Reason, &'static str) {
-    match symptom {
-        Symptom::Errors => (Reason::Errors, "errors"),
-        Symptom::ClientErrors => (Reason::ClientErrors, "client errors"),
-        Symptom::Redirects => (Reason::Redirects, "redirects"),
-        Symptom::Slow => (Reason::Slow, "slow responses"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use base::clock::Timestamp;
-    use model::{Op, document};
+    use model::{
+        Config, Kind, Op,
+        config::Difference,
+        document,
+        event::{Action, Event},
+    };
     use serde_json::json;
-    use traffic::{Fault, History, Record, Recorder, Watcher};
 
     use super::*;
 
-    /// Returns the harm of a route whose requests all end like this one, after they have succeeded.
-    fn harm(status: u16, policy: Option<&str>, fault: Option<Fault>) -> Harm {
-        let mut history = History::default();
-        let mut recorder = Recorder::new(&[]);
-        for at_s in 3..60 {
-            let mut record = Record {
-                route: recorder.route_id("shop"),
-                status: 200,
-                ..Record::default()
-            };
-            if at_s == 30 {
-                history.begin_measurements(Watcher::Guard, ["shop"].into_iter());
-            } else if at_s > 30 {
-                let upstream = if policy.is_none() {
-                    recorder.key_id("app")
-                } else {
-                    0
-                };
-                let policy = policy.map_or(0, |name| recorder.key_id(name));
-                record = Record {
-                    status,
-                    policy,
-                    upstream,
-                    fault,
-                    ..record
-                };
-            }
-
-            for _ in 0..10 {
-                recorder.record(recorder.epoch(), record);
-            }
-            history.add(Timestamp::from_secs(at_s), Some(&recorder.take()));
-        }
-
-        history
-            .measurement(Watcher::Guard, ["shop"].into_iter())
-            .judge_change(None, Some(Timestamp::from_secs(57)))
-            .remove(0)
-    }
-
     #[test]
-    fn a_new_route_moves_no_requests_to_other_routes() {
-        let [one, other] = ["a", "b"].map(|host| Some(json!({"hosts": [host]})));
-        for ([old, new], expected) in [
-            ([None, one.clone()], false),
-            ([one.clone(), None], true),
-            ([one, other], true),
-        ] {
-            let change = Change {
-                revision: Revision(1),
-                author: String::new(),
-                message: String::new(),
-                can_revert: true,
-                objects: [(
-                    (Kind::Route, Name::new("shop").unwrap()),
-                    Versions { old, new },
-                )]
-                .into(),
-                affects_callers: false,
+    fn only_a_deny_list_names_the_consumers_that_a_change_locks_out() {
+        for (policy_type, is_denied) in [("authorize", true), ("cors", false)] {
+            let name = Name::new("rules").unwrap();
+            let policy = json!({"type": policy_type, "deny": [{"consumers": ["eve"]}]});
+            let config = Config::default().with_ops(&[Op::Put {
+                kind: Kind::Policy,
+                name: name.clone(),
+                doc: document::canonical(&policy),
+            }]);
+            let difference = Difference {
+                kind: Kind::Policy,
+                before: None,
+                after: config.get(Kind::Policy, &name),
+                name,
             };
-            assert_eq!(change.moves_requests(), expected, "{change:?}");
-        }
-    }
-
-    #[test]
-    fn a_change_is_blamed_only_for_failures_to_which_it_can_lead() {
-        let objects = [
-            (Kind::Upstream, "app", json!({})),
-            (Kind::Policy, "keys", json!({"type": "api-key"})),
-            (
-                Kind::Route,
-                "shop",
-                json!({"upstream": "app", "policies": ["keys"]}),
-            ),
-            (
-                Kind::Route,
-                "news",
-                json!({"upstream": "other", "mirror": [{"upstream": "app"}]}),
-            ),
-        ];
-        let ops = objects.map(|(kind, name, spec)| Op::Put {
-            kind,
-            name: Name::new(name).unwrap(),
-            doc: document::canonical(&spec),
-        });
-        let mut config = Config::default();
-        config.apply(&model::Change {
-            base: config.revision,
-            ops: ops.into(),
-        });
-
-        let harms = [
-            ("500", harm(500, None, None)),
-            ("down", harm(502, None, Some(Fault::Unreachable))),
-            ("refused", harm(401, Some("keys"), Some(Fault::Client))),
-        ];
-        for (kind, name, new, expected) in [
-            (Kind::Route, "shop", json!({"request": {}}), "500"),
-            (
-                Kind::Route,
-                "shop",
-                json!({"upstream": "app"}),
-                "500 down refused",
-            ),
-            (
-                Kind::Upstream,
-                "app",
-                json!({"timeout": {"response": "1s"}}),
-                "500",
-            ),
-            (
-                Kind::Upstream,
-                "app",
-                json!({"targets": []}),
-                "500 down refused",
-            ),
-            (Kind::Policy, "keys", json!({"in": {}}), "500 refused"),
-            (
-                Kind::Policy,
-                "keys",
-                json!({"type": "authorize", "deny": [{"consumers": ["eve"]}]}),
-                "500 refused",
-            ),
-            (
-                Kind::Policy,
-                "keys",
-                json!({"type": "cors", "deny": [{"consumers": ["eve"]}]}),
-                "500 refused",
-            ),
-            (
-                Kind::Requirement,
-                "narrowed",
-                json!({"for": []}),
-                "500 refused",
-            ),
-            (Kind::Route, "news", json!({"mirror": []}), "500"),
-            (Kind::Route, "news", json!({"request": {}}), ""),
-        ] {
-            let change = Change {
-                revision: config.revision,
+            let event = Event {
+                number: 1,
+                at_ms: 0,
                 author: String::new(),
-                message: String::new(),
-                can_revert: true,
-                objects: [(
-                    (kind, Name::new(name).unwrap()),
-                    Versions {
-                        old: Some(json!({})),
-                        new: Some(new.clone()),
-                    },
-                )]
-                .into(),
-                affects_callers: false,
+                action: Action::of_cluster("POST /v1/apply", String::new()),
+                objects: Vec::new(),
+                objects_total: 1,
+                revision: Some(config.revision),
             };
-            assert_eq!(
-                change.denies(&policies_standard::standard(), &Name::new("eve").unwrap()),
-                new["type"] == "authorize"
-            );
 
-            let caused = harms.iter().filter(|(_, harm)| {
-                change.can_cause(&config, &policies_standard::standard(), "shop", harm)
-            });
+            let change = Change::new(&event, vec![difference], true, &config).unwrap();
+            let eve = Name::new("eve").unwrap();
             assert_eq!(
-                caused.map(|(name, _)| *name).collect::<Vec<_>>().join(" "),
-                expected,
-                "{name}: {new}"
+                change.denies(&policies_standard::standard(), &eve),
+                is_denied
             );
         }
     }

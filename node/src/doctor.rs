@@ -51,11 +51,7 @@ use raft::{Fault, Followers};
 use serde::{Deserialize, Serialize};
 use traffic::SLICE;
 
-pub(crate) use self::{
-    cluster::report,
-    routes::{Accept, percent},
-    sinks::FailingWebhooks,
-};
+pub(crate) use self::{cluster::report, routes::Accept, sinks::FailingWebhooks};
 use self::{
     config::Lag, disk::SyncWindow, outages::Outages, refusals::RecentClients, routes::Incidents,
 };

@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use raft::Past;
 use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::Instant};
-use traffic::{Doubt, Harm, Responses, SLICE, Symptom};
+use traffic::{Responses, SLICE, Symptom};
 
 use self::{
     canary::StepWatches,
@@ -181,31 +181,6 @@ fn is_over(began: Instant, duration: Duration, is_judged: bool) -> bool {
         duration + OVERTIME_MAX
     };
     began.elapsed() >= limit
-}
-
-/// Explains why harm is inconclusive, as the end of a sentence. `control` names the side without
-/// the change, with its verb, such as "the stable version does".
-fn explain(doubt: &Doubt, control: &str) -> String {
-    match doubt {
-        Doubt::OneClient(client) => format!("only for {client}"),
-        Doubt::Burst => "only for some seconds".to_owned(),
-        Doubt::Earlier => "traffic was already as bad before".to_owned(),
-        Doubt::Alike => format!("{control} no better now"),
-    }
-}
-
-/// Returns the responses, excluding each client that is the only victim of a harm.
-fn without_single_client_harm<'h>(
-    responses: &Responses,
-    harms: impl Iterator<Item = &'h Harm>,
-) -> Responses {
-    let mut rest = responses.clone();
-    for harm in harms {
-        if let Some(Doubt::OneClient(client)) = &harm.doubt {
-            rest = rest.without(client);
-        }
-    }
-    rest
 }
 
 /// Returns the response counts that users see.

@@ -39,7 +39,7 @@ pub use peer::{
 };
 pub use state::{
     EPOCH_STRIDE,
-    history::{BaseCondition, CHANGES_MAX, Difference, EVENTS_MAX, History, Past, Unconfirmed},
+    history::{BaseCondition, CHANGES_MAX, EVENTS_MAX, History, Past, Unconfirmed},
     types::{Command, Link, PeerNode, Request, Response},
 };
 pub use storage::{Storage, backup::Backup, restore::RestoreSource, sync::SyncCounts};

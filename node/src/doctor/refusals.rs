@@ -21,8 +21,9 @@ use model::{
     api::{FoundProblem, ProblemKind},
 };
 use traffic::{Client, Failure, Responses, SLICE};
+use verdict::percent;
 
-use super::{CheckContext, Doctor, list_names, percent};
+use super::{CheckContext, Doctor, list_names};
 use crate::node::Node;
 
 /// The time in which a limit must have refused more than half of the attempts, in seconds.

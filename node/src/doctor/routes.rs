@@ -27,13 +27,12 @@ use model::{Config, NodeId, api::FoundProblem};
 use raft::Past;
 use serde::{Deserialize, Serialize};
 use traffic::{Harm, NONE, OTHERS, Regression, Responses, SLICE, Symptom};
+use verdict::Change;
 
 use self::changes::{RecentChange, find_change, is_just_before, recent_changes};
-pub(crate) use self::describe::percent;
 pub(super) use self::outliers::find_outliers;
 use super::Doctor;
 use crate::{
-    blame::Change,
     cluster::{member::Member, questions::Question},
     node::Node,
     traffic::Traffic,

@@ -15,12 +15,13 @@ use model::{
 };
 use tokio::time::Instant;
 use traffic::{Doubt, Harm, Measurement, Variant};
+use verdict::{describe_symptom, explain, percent, without_single_client_harm};
 
 use super::{
-    Finding, counts, explain, fallback::find_obstacle_to_abort, has_enough_slices, is_over,
-    measurements::Reports, without_single_client_harm,
+    Finding, counts, fallback::find_obstacle_to_abort, has_enough_slices, is_over,
+    measurements::Reports,
 };
-use crate::{blame::describe_symptom, cluster::member::Member, doctor::percent, node::Node};
+use crate::{cluster::member::Member, node::Node};
 
 /// A step that lasts this many times its `every` is a problem.
 const OVERDUE_FACTOR: u32 = 3;

@@ -19,8 +19,9 @@ use model::{
     Config, Dependencies, Kind, Name, Objects, Owner, PolicyCatalog, Revision, Route, Upstream,
     rollout::ResponseCounts,
 };
+use verdict::Rows;
 
-use super::{counts, measurements::Rows};
+use super::counts;
 use crate::{
     cluster::member::Member,
     node::{Node, questions::GetRecentRequests},

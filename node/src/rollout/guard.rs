@@ -1,48 +1,37 @@
-//! Judges a guarded change by its traffic, and decides whether it stays or is reverted.
+//! Watches a guarded change, and commits its verdict.
 //!
-//! A guard has up to two *phases*: first one node serves the change, and then all nodes do. Traffic
-//! is compared by *rows*, which are groups of routes. A row has *harm* if its share of bad
-//! responses has risen. Harm that the change has caused reverts it at once. Otherwise a phase ends
-//! when its time is over.
-//!
-//! The verdict is *passed* if enough requests have tested the change, and *undecided* if the change
-//! stays without such evidence.
+//! A guard has up to two *phases*: first one node serves the change, and then all nodes do. Harm
+//! that the change has caused reverts it at once. Otherwise a phase ends when its time is over.
 
-use std::{cell::LazyCell, cmp::Reverse, time::Duration};
+use std::{cmp::Reverse, time::Duration};
 
 use base::clock::{self, Timestamp};
 use model::{
-    Code, Revision,
+    Code, Name, Revision,
     api::{OpenChange, RolloutPhase},
     cluster::ClusterChange,
     duration,
     event::Action,
-    rollout::{Guard, GuardReport, GuardRow, REQUESTS_MIN, Reason, Verdict},
+    rollout::{Guard, GuardReport, GuardRow, Reason, Verdict},
     usage::NodeProcess,
 };
-use raft::{Error, Past, PendingChange};
+use raft::{Error, PendingChange};
 use tokio::time::Instant;
-use traffic::{Doubt, Harm, Measurement};
+use verdict::{Change, Conclusion, Judge, Meaning, RowHarm, Rows, describe_symptom};
 
 use super::{
-    Finding, counts, explain,
+    Finding, counts,
     fallback::find_obstacle_to_revert,
     has_enough_slices, is_over,
-    measurements::{LISTED_MAX, Phase, Reports, Rows},
-    without_single_client_harm,
+    measurements::{LISTED_MAX, Phase, Reports},
 };
-use crate::{
-    blame::{Change, describe_symptom},
-    cluster::member::Member,
-    doctor::percent,
-    node::Node,
-};
+use crate::{blame, cluster::member::Member, node::Node};
 
 /// A change is reverted if its first node does not answer for this time.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// How long a change without any traffic waits for silent nodes, which may have had requests.
 const IDLE_WAIT: Duration = Duration::from_secs(3);
-/// The maximum number of routes or objects that a description names.
+/// The maximum number of objects that a description names.
 const NAMED_MAX: usize = 3;
 /// The maximum length of the fault that a first node reports.
 const FAULT_CHARS_MAX: usize = 100;
@@ -51,6 +40,8 @@ const FAULT_CHARS_MAX: usize = 100;
 pub(super) struct PhaseWatch {
     pub(super) revision: Revision,
     guard: Guard,
+    /// `None` if the history no longer has the change.
+    change: Option<Change>,
     began_at: Instant,
     /// When the first node last answered.
     last_answer_at: Instant,
@@ -95,90 +86,6 @@ impl Decision {
     }
 }
 
-/// The meaning of a row's harm for the change, by falling severity.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Meaning {
-    /// The change has caused it.
-    Caused,
-    /// It continues, but has another cause.
-    Outage,
-    /// It only shows in the totals of the phase, and is over or has another cause.
-    Unclear,
-    /// It concerns only one client, or is intended.
-    Tolerated,
-}
-
-/// The harm in one row, and how it counts for the change.
-struct RowHarm {
-    meaning: Meaning,
-    /// The index of the row.
-    index: usize,
-    harm: Harm,
-    /// The description for users.
-    sentence: String,
-}
-
-/// Decides whether a change is the cause of harm in one row.
-struct Attribution<'a> {
-    node: &'a Node,
-    past: &'a Past,
-    /// `None` if the history no longer has the change.
-    change: Option<&'a Change>,
-    routes: &'a [String],
-    measurement: &'a Measurement,
-    /// The meaning of harm with another cause.
-    unrelated: Meaning,
-}
-
-impl Attribution<'_> {
-    /// Returns the meaning of the harm, and why the change is not to blame, unless it is the cause.
-    fn classify(&self, harm: &Harm) -> (Meaning, Option<String>) {
-        let config = &self.past.config;
-        let catalog = &self.node.catalog;
-        if self.any_route(|change, route| change.intends(config, catalog, route, harm)) {
-            return (
-                Meaning::Tolerated,
-                Some("the change intends that".to_owned()),
-            );
-        }
-
-        if let Some(doubt) = &harm.doubt {
-            let meaning = match doubt {
-                Doubt::OneClient(_) => Meaning::Tolerated,
-                _ => self.unrelated,
-            };
-            let excuse = explain(doubt, "the nodes without the change do");
-            return (meaning, Some(excuse));
-        }
-
-        let periods = [&self.measurement.before, &self.measurement.after];
-        let have_targets_changed = self.any_route(|change, _| {
-            change.is_excused_by_targets(self.node, self.past, harm, periods)
-        });
-        if have_targets_changed {
-            let excuse = "the targets have changed after the revision";
-            return (self.unrelated, Some(excuse.to_owned()));
-        }
-        if self.any_route(|change, route| change.can_cause(config, catalog, route, harm)) {
-            return (Meaning::Caused, None);
-        }
-
-        // Minor harm arises without any change: consumers use up their quotas, and keys expire.
-        let meaning = if harm.is_minor {
-            Meaning::Tolerated
-        } else {
-            self.unrelated
-        };
-        (meaning, Some(other_cause(harm)))
-    }
-
-    /// True if the change is known, and `predicate` holds for a route of the row.
-    fn any_route(&self, predicate: impl Fn(&Change, &str) -> bool) -> bool {
-        self.change
-            .is_some_and(|change| self.routes.iter().any(|route| predicate(change, route)))
-    }
-}
-
 impl PhaseWatch {
     /// Returns the watch of the current phase, which is `old` unless the phase is new.
     pub(super) fn current(member: &Member, old: Option<Self>) -> Option<Self> {
@@ -187,9 +94,10 @@ impl PhaseWatch {
         let guard = open.guard?;
         let now = Instant::now();
         let old = old.filter(|old| old.revision == revision && old.guard == guard);
-        Some(old.unwrap_or(Self {
+        Some(old.unwrap_or_else(|| Self {
             revision,
             guard,
+            change: blame::change_of(&member.consensus.past(), revision),
             began_at: now,
             last_answer_at: now,
         }))
@@ -225,14 +133,19 @@ impl PhaseWatch {
             has_enough_slices(from_s.unwrap_or_default(), now_s) && !reports.has_waiting_requests();
         let is_over = is_over(self.began_at, duration, is_judged);
 
-        // The latest traffic is always judged, and the totals (`None`) at the end of the phase.
-        let times_s: &[Option<u64>] = if is_over {
-            &[Some(now_s), None]
-        } else {
-            &[Some(now_s)]
-        };
         let mut harms = match &rows {
-            Some(rows) => self.find_harms(node, member, rows, control.as_ref(), times_s),
+            Some(rows) => {
+                let past = member.consensus.past();
+                let judge = Judge {
+                    change: self.change.as_ref(),
+                    config: &past.config,
+                    catalog: &node.catalog,
+                    have_targets_changed: &|upstream: &Name| {
+                        blame::have_targets_changed(node, &past, upstream, self.revision)
+                    },
+                };
+                judge.find_harms(rows, control.as_ref(), Timestamp::from_secs(now_s), is_over)
+            }
             None => Vec::new(),
         };
 
@@ -269,57 +182,6 @@ impl PhaseWatch {
             note: harms.into_iter().next().map(|worst| worst.sentence),
             worse,
         }
-    }
-
-    /// Returns the harm of all rows, by falling severity. `control` has the rows of the nodes
-    /// without the change. A time of `None` stands for the totals.
-    fn find_harms(
-        &self,
-        node: &Node,
-        member: &Member,
-        rows: &Rows,
-        control: Option<&Rows>,
-        times_s: &[Option<u64>],
-    ) -> Vec<RowHarm> {
-        let past = member.consensus.past();
-        // Only analyze the change if some row has harm.
-        let change = LazyCell::new(|| Change::new(&past, self.revision));
-
-        let mut harms = Vec::new();
-        for (index, (row, measurement)) in rows {
-            let control = control
-                .and_then(|rows| rows.get(index))
-                .map(|(_, measurement)| measurement);
-            for now_s in times_s {
-                let unrelated = match now_s {
-                    Some(_) => Meaning::Outage,
-                    None => Meaning::Unclear,
-                };
-                for harm in measurement.judge_change(control, now_s.map(Timestamp::from_secs)) {
-                    let attribution = Attribution {
-                        node,
-                        past: &past,
-                        change: change.as_ref(),
-                        routes: &row.routes,
-                        measurement,
-                        unrelated,
-                    };
-                    let (meaning, excuse) = attribution.classify(&harm);
-                    let sentence = describe_harm(&row.routes, &harm, excuse.as_deref());
-                    harms.push(RowHarm {
-                        meaning,
-                        index: *index,
-                        harm,
-                        sentence,
-                    });
-                }
-            }
-        }
-
-        // The second sort is stable, so the larger share wins a tie.
-        harms.sort_by(|left, right| right.harm.share.total_cmp(&left.harm.share));
-        harms.sort_by_key(|row| (row.meaning, row.harm.consumer.is_some(), row.harm.symptom));
-        harms
     }
 
     /// Returns a sentence about the fault of the first node, if it has one.
@@ -408,33 +270,20 @@ impl PhaseWatch {
 
         let are_reports_complete = reports.nodes.keys().all(serves_change)
             && (!reports.has_silent_nodes || self.began_at.elapsed() >= IDLE_WAIT);
-        // Neighbours only share an upstream with the change, so their requests don't test it.
-        let mut changed_rows = rows
-            .into_iter()
-            .flatten()
-            .filter(|(_, (row, _))| !row.is_neighbour)
-            .peekable();
-        if rows.is_some() && changed_rows.peek().is_none() && are_reports_complete {
+        let is_idle = rows.is_some_and(|rows| rows.values().all(|(row, _)| row.is_neighbour));
+        if is_idle && are_reports_complete {
             return Some(Decision::undecided("its routes have had no requests"));
         }
-
-        let is_tested = changed_rows
-            .any(|(index, (_, measurement))| has_enough_requests(*index, measurement, harms));
         if !is_over {
             return None;
         }
 
-        Some(match harms.first() {
-            // A smaller `Meaning` is more severe.
-            Some(worst) if worst.meaning < Meaning::Tolerated || !is_tested => {
-                Decision::undecided(&worst.sentence)
-            }
-            Some(worst) => Decision::passed(worst.sentence.clone()),
-            None if is_tested => Decision::passed("traffic was not worse".to_owned()),
-            None => Decision::undecided(
-                "none of its routes had 100 requests both before and after the change",
-            ),
-        })
+        Some(
+            match verdict::conclude(rows.unwrap_or(&Rows::new()), harms) {
+                Conclusion::Passed(detail) => Decision::passed(detail),
+                Conclusion::Undecided(detail) => Decision::undecided(&detail),
+            },
+        )
     }
 
     /// Proposes the decision to the cluster, and writes it to the audit log.
@@ -478,60 +327,12 @@ impl PhaseWatch {
     }
 }
 
-/// True if the row at `index` had enough requests before and after the change to test it.
-fn has_enough_requests(index: usize, measurement: &Measurement, harms: &[RowHarm]) -> bool {
-    let row_harms = harms
-        .iter()
-        .filter(|row| row.index == index)
-        .map(|row| &row.harm);
-    let before = measurement.before.sum().requests();
-    let after = without_single_client_harm(&measurement.after, row_harms)
-        .sum()
-        .requests();
-    before.min(after) >= REQUESTS_MIN
-}
-
 /// True if a person has ended the guard first, or the next round may succeed.
 fn is_transient(error: &Error) -> bool {
     match error {
         Error::NoQuorum | Error::TimedOut(_) | Error::Conflict { .. } => true,
         Error::Refused { code, .. } => *code == Code::Conflict,
         _ => false,
-    }
-}
-
-/// Says that a change can't have caused this harm, as the end of a sentence.
-fn other_cause(Harm { failure, .. }: &Harm) -> String {
-    match (&failure.policy, &failure.upstream) {
-        (Some(policy), _) => {
-            format!("they come from policy {policy}, which the change does not affect")
-        }
-        (_, Some(upstream)) if failure.is_unreachable => {
-            format!("the targets of upstream {upstream} are down")
-        }
-        _ => "the change can't have caused that".to_owned(),
-    }
-}
-
-fn describe_harm(routes: &[String], harm: &Harm, excuse: Option<&str>) -> String {
-    let more = if routes.len() > NAMED_MAX {
-        " and others"
-    } else {
-        ""
-    };
-    let consumer = harm
-        .consumer
-        .as_ref()
-        .map(|name| format!(" for consumer {name}"))
-        .unwrap_or_default();
-    let routes = routes[..routes.len().min(NAMED_MAX)].join(", ");
-    let (_, symptom) = describe_symptom(harm.symptom);
-    let usual = percent(harm.usual);
-    let share = percent(harm.share);
-    let rise = format!("{symptom} of {routes}{more}{consumer} rose from {usual} to {share}");
-    match excuse {
-        Some(excuse) => format!("{rise}, but {excuse}"),
-        None => rise,
     }
 }
 

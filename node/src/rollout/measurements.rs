@@ -18,12 +18,9 @@ use model::{
 use raft::Past;
 use serde::{Deserialize, Serialize};
 use traffic::{History, Measurement, NONE, Watcher};
+use verdict::{Row, Rows};
 
-use super::{
-    Findings, Rollouts, canary,
-    rows::{self, Row},
-    serving::includes,
-};
+use super::{Findings, Rollouts, canary, rows, serving::includes};
 use crate::{
     cluster::{
         member::Member,
@@ -190,9 +187,6 @@ impl LocalMeasurements {
         measured
     }
 }
-
-/// The rows of a guard that have had requests, by their index.
-pub(super) type Rows = BTreeMap<usize, (Row, Measurement)>;
 
 /// Asks a node for its measurements of all rollouts.
 #[derive(Serialize, Deserialize)]

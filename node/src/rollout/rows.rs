@@ -8,22 +8,14 @@ use std::collections::BTreeSet;
 
 use model::{Dependencies, Kind, Name, Owner, PolicyCatalog, Revision};
 use raft::Past;
-use serde::{Deserialize, Serialize};
+use verdict::Row;
 
-use crate::blame::Change;
+use crate::blame::change_of;
 
 /// The maximum number of rows for touched routes without moves, and for neighbours. Further routes
 /// share these rows.
 const ROWS_MAX: usize = 300;
 const NEIGHBOUR_ROWS_MAX: usize = 50;
-
-/// Routes whose traffic is judged as a sum.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Row {
-    pub(super) routes: Vec<String>,
-    /// True for routes that only share an upstream with the change.
-    pub(super) is_neighbour: bool,
-}
 
 /// Returns the rows of the change that has made `revision`. All nodes find the same rows.
 pub(super) fn find(
@@ -74,7 +66,7 @@ fn routes_sharing_upstreams(
     catalog: &dyn PolicyCatalog,
     revision: Revision,
 ) -> BTreeSet<String> {
-    let Some(change) = Change::new(past, revision) else {
+    let Some(change) = change_of(past, revision) else {
         return BTreeSet::new();
     };
     let loaded = change.loaded_upstreams(&past.config, catalog);

@@ -34,11 +34,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::records::HistoryKey;
 use self::retention::{PER_ROLE_LEVEL, Pool, Pools};
-pub use self::{
-    owners::BaseCondition,
-    past::{Difference, Past},
-    unconfirmed::Unconfirmed,
-};
+pub use self::{owners::BaseCondition, past::Past, unconfirmed::Unconfirmed};
 
 /// How many changes of the config can be undone. The same number of revisions by controllers is
 /// kept in addition.

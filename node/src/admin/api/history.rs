@@ -11,9 +11,10 @@ use model::{
         WaitFor, WriteResult,
     },
     cluster::ClusterChange,
+    config::Difference,
     event::{Event, Tool},
 };
-use raft::{CHANGES_MAX, Difference, Edit, Past};
+use raft::{CHANGES_MAX, Edit, Past};
 
 use super::{
     cluster, keys,

@@ -3,9 +3,9 @@
 use model::{
     Kind, Name, Op,
     api::{Counts, Step, Verb, WriteResult},
+    config::Difference,
     config::StoredObject,
 };
-use raft::Difference;
 use serde_json::Value;
 
 use super::objects::View;

@@ -6,8 +6,12 @@ use base::clock::Timestamp;
 use model::{Dependencies, Kind, Name, Revision};
 use raft::Past;
 use traffic::{Regression, Responses, SLICE};
+use verdict::Change;
 
-use crate::{blame::Change, node::Node};
+use crate::{
+    blame::{change_of, have_targets_changed},
+    node::Node,
+};
 
 /// The maximum time from a revision to its effect on a busy route, in seconds. A rate limit first
 /// uses up its burst.
@@ -57,7 +61,7 @@ pub(super) fn recent_changes(node: &Node, past: &Past, now_s: u64) -> Vec<Recent
 
     let mut changes = Vec::new();
     for (at_s, revision) in revisions(past).take_while(|(at_s, _)| *at_s >= from_s) {
-        let Some(change) = Change::new(past, revision) else {
+        let Some(change) = change_of(past, revision) else {
             continue;
         };
         let routes: Vec<String> = active
@@ -127,12 +131,14 @@ pub(super) fn find_change(
     });
 
     let baseline = series.during(Timestamp::EPOCH..*since - SLICE);
-    let mut changes = timely.filter_map(|(_, revision)| Change::new(past, revision));
+    let mut changes = timely.filter_map(|(_, revision)| change_of(past, revision));
     changes.find(|change| {
         // Reverting this change would delete a route that has served its clients.
         let is_new_limited_route = is_rate_limited && change.has_created(route);
         !is_new_limited_route
             && change.can_cause(&past.config, &node.catalog, route, harm)
-            && !change.is_excused_by_targets(node, past, harm, [&baseline, series])
+            && !change.is_excused_by_targets(harm, [&baseline, series], |upstream| {
+                have_targets_changed(node, past, upstream, change.revision)
+            })
     })
 }

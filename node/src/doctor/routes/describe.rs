@@ -13,12 +13,10 @@ use model::{
 };
 use serde_json::Value;
 use traffic::{Failure, Harm, Symptom};
+use verdict::{Change, describe_symptom, percent};
 
 use super::{Incident, Incidents};
-use crate::{
-    blame::{Change, describe_symptom},
-    doctor::list_names,
-};
+use crate::doctor::list_names;
 
 /// A warning that was known this long before a regression does not explain it.
 const WARNING_AGE_MAX_MS: u64 = 30_000;
@@ -340,16 +338,6 @@ fn name_provider(config: &Config, policy: &Name) -> Option<String> {
     let spec: Value = serde_json::from_slice(&object.doc).ok()?;
     let issuer = spec.get("issuer")?.as_str()?;
     Some(format!("provider {}", hide_in_urls(issuer)))
-}
-
-/// Formats a share from 0 to 1 as a percentage. Values below 10 % get one decimal, unless they
-/// would print as `0.0 %`.
-pub(crate) fn percent(share: f64) -> String {
-    if (0.0005..0.1).contains(&share) {
-        format!("{:.1} %", share * 100.0)
-    } else {
-        format!("{:.0} %", share * 100.0)
-    }
 }
 
 /// True if the reason is that the client has closed its connection before the response.

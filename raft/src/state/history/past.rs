@@ -7,7 +7,9 @@ use std::{
 };
 
 use model::{
-    Code, Config, Kind, Name, Op, Owner, Revision, config::StoredObject, event::Event,
+    Code, Config, Kind, Name, Op, Owner, Revision,
+    config::{Difference, StoredObject},
+    event::Event,
     usage::NodeProcess,
 };
 
@@ -21,19 +23,6 @@ pub struct Past {
     pub config: Config,
     /// The history up to that config.
     pub history: History,
-}
-
-/// An object that differs between two revisions.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Difference {
-    /// The kind of the object.
-    pub kind: Kind,
-    /// The name of the object.
-    pub name: Name,
-    /// The object at the first revision; `None` if it did not exist.
-    pub before: Option<StoredObject>,
-    /// The object at the second revision.
-    pub after: Option<StoredObject>,
 }
 
 /// Old versions of objects. `None` means that the object did not exist.

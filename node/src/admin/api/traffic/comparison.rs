@@ -15,7 +15,7 @@ use crate::{
         api::history,
         server::{Answer, Call, Refusal, reply},
     },
-    blame::Change,
+    blame::change_of,
     cluster::{member::Member, questions::Answers},
     node::Node,
     traffic::{MINUTE_S, Span, TrafficQuestion, add_up, ask, installed_at},
@@ -89,7 +89,7 @@ pub(super) async fn compare(
     let after_length = after_end.since(Timestamp::from_secs(after_range_s.start));
 
     let mut harms = traffic::compare_stored((&before, before_length), (&after, after_length));
-    if let Some(change) = Change::new(&config_history, Revision(revision))
+    if let Some(change) = change_of(&config_history, Revision(revision))
         && change.can_revert
     {
         // Report only the harm that this change can have caused.

@@ -1,0 +1,224 @@
+//! Judges a guarded change by its traffic.
+//!
+//! Traffic is compared by *rows*, which are groups of routes. A row has *harm* if its share of bad
+//! responses has risen. The verdict is *passed* if enough requests have tested the change, and
+//! *undecided* if the change stays without such evidence.
+
+use std::collections::BTreeMap;
+
+use base::clock::Timestamp;
+use model::{Config, Name, PolicyCatalog, rollout::REQUESTS_MIN};
+use serde::{Deserialize, Serialize};
+use traffic::{Doubt, Harm, Measurement, Responses};
+
+use crate::{
+    Change,
+    wording::{describe_harm, explain, other_cause},
+};
+
+/// Routes whose traffic is judged as a sum.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Row {
+    /// The names of the routes, or [`NO_ROUTE`](model::rollout::NO_ROUTE).
+    pub routes: Vec<String>,
+    /// True for routes that only share an upstream with the change.
+    pub is_neighbour: bool,
+}
+
+/// The rows of a guard that have had requests, by their index.
+pub type Rows = BTreeMap<usize, (Row, Measurement)>;
+
+/// The meaning of a row's harm for the change, by falling severity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Meaning {
+    /// The change has caused it.
+    Caused,
+    /// It continues, but has another cause.
+    Outage,
+    /// It only shows in the totals of the phase, and is over or has another cause.
+    Unclear,
+    /// It concerns only one client, or is intended.
+    Tolerated,
+}
+
+/// The harm in one row, and how it counts for the change.
+#[derive(Debug)]
+pub struct RowHarm {
+    /// How the harm counts.
+    pub meaning: Meaning,
+    /// The index of the row.
+    pub index: usize,
+    /// What has become worse.
+    pub harm: Harm,
+    /// The description for users.
+    pub sentence: String,
+}
+
+/// How a guard ends whose change has caused no harm. Each variant has the end of a sentence.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Conclusion {
+    /// There is evidence that the change does no harm.
+    Passed(String),
+    /// There is no such evidence.
+    Undecided(String),
+}
+
+/// Decides whether a change is the cause of harm.
+pub struct Judge<'a> {
+    /// `None` if the history no longer has the change.
+    pub change: Option<&'a Change>,
+    /// The config with the change.
+    pub config: &'a Config,
+    /// The types of its policies.
+    pub catalog: &'a dyn PolicyCatalog,
+    /// True for an upstream whose targets have changed after the revision, as by service discovery.
+    pub have_targets_changed: &'a dyn Fn(&Name) -> bool,
+}
+
+impl Judge<'_> {
+    /// Returns the harm of all rows, by falling severity. `control` has the rows of the nodes
+    /// without the change. Judges the latest traffic before `now`, and the totals if the phase
+    /// `is_over`.
+    pub fn find_harms(
+        &self,
+        rows: &Rows,
+        control: Option<&Rows>,
+        now: Timestamp,
+        is_over: bool,
+    ) -> Vec<RowHarm> {
+        // Each time that is judged, with the meaning of harm that has another cause.
+        let mut times = vec![(Some(now), Meaning::Outage)];
+        if is_over {
+            times.push((None, Meaning::Unclear));
+        }
+
+        let mut harms = Vec::new();
+        for (index, (row, measurement)) in rows {
+            let control = control
+                .and_then(|rows| rows.get(index))
+                .map(|(_, measurement)| measurement);
+            for (time, unrelated) in &times {
+                for harm in measurement.judge_change(control, *time) {
+                    let (meaning, excuse) = self.classify(row, measurement, &harm, *unrelated);
+                    let sentence = describe_harm(&row.routes, &harm, excuse.as_deref());
+                    harms.push(RowHarm {
+                        meaning,
+                        index: *index,
+                        harm,
+                        sentence,
+                    });
+                }
+            }
+        }
+
+        // The second sort is stable, so the larger share wins a tie.
+        harms.sort_by(|left, right| right.harm.share.total_cmp(&left.harm.share));
+        harms.sort_by_key(|row| (row.meaning, row.harm.consumer.is_some(), row.harm.symptom));
+        harms
+    }
+
+    /// Returns the meaning of the harm, and why the change is not to blame, unless it is the cause.
+    /// Harm with another cause gets the meaning `unrelated`.
+    fn classify(
+        &self,
+        row: &Row,
+        measurement: &Measurement,
+        harm: &Harm,
+        unrelated: Meaning,
+    ) -> (Meaning, Option<String>) {
+        let Self {
+            config, catalog, ..
+        } = *self;
+        if self.any_route(row, |change, route| {
+            change.intends(config, catalog, route, harm)
+        }) {
+            return (
+                Meaning::Tolerated,
+                Some("the change intends that".to_owned()),
+            );
+        }
+
+        if let Some(doubt) = &harm.doubt {
+            let meaning = match doubt {
+                Doubt::OneClient(_) => Meaning::Tolerated,
+                _ => unrelated,
+            };
+            let excuse = explain(doubt, "the nodes without the change do");
+            return (meaning, Some(excuse));
+        }
+
+        let sides = [&measurement.before, &measurement.after];
+        let is_excused =
+            |change: &Change| change.is_excused_by_targets(harm, sides, self.have_targets_changed);
+        if self.change.is_some_and(is_excused) {
+            let excuse = "the targets have changed after the revision";
+            return (unrelated, Some(excuse.to_owned()));
+        }
+        if self.any_route(row, |change, route| {
+            change.can_cause(config, catalog, route, harm)
+        }) {
+            return (Meaning::Caused, None);
+        }
+
+        // Minor harm arises without any change: consumers use up their quotas, and keys expire.
+        let meaning = if harm.is_minor {
+            Meaning::Tolerated
+        } else {
+            unrelated
+        };
+        (meaning, Some(other_cause(harm)))
+    }
+
+    /// True if the change is known, and `predicate` holds for a route of the row.
+    fn any_route(&self, row: &Row, predicate: impl Fn(&Change, &str) -> bool) -> bool {
+        self.change
+            .is_some_and(|change| row.routes.iter().any(|route| predicate(change, route)))
+    }
+}
+
+/// Returns how a guard ends whose time is over, and whose change has caused none of the `harms`.
+pub fn conclude(rows: &Rows, harms: &[RowHarm]) -> Conclusion {
+    // Neighbours only share an upstream with the change, so their requests don't test it.
+    let is_tested = rows.iter().any(|(index, (row, measurement))| {
+        !row.is_neighbour && has_enough_requests(*index, measurement, harms)
+    });
+
+    match harms.first() {
+        // A smaller `Meaning` is more severe.
+        Some(worst) if worst.meaning < Meaning::Tolerated || !is_tested => {
+            Conclusion::Undecided(worst.sentence.clone())
+        }
+        Some(worst) => Conclusion::Passed(worst.sentence.clone()),
+        None if is_tested => Conclusion::Passed("traffic was not worse".to_owned()),
+        None => Conclusion::Undecided(
+            "none of its routes had 100 requests both before and after the change".to_owned(),
+        ),
+    }
+}
+
+/// True if the row at `index` had enough requests before and after the change to test it.
+fn has_enough_requests(index: usize, measurement: &Measurement, harms: &[RowHarm]) -> bool {
+    let row_harms = harms
+        .iter()
+        .filter(|row| row.index == index)
+        .map(|row| &row.harm);
+    let before = measurement.before.sum().requests();
+    let after = without_single_client_harm(&measurement.after, row_harms)
+        .sum()
+        .requests();
+    before.min(after) >= REQUESTS_MIN
+}
+
+/// Returns the responses, excluding each client that is the only victim of a harm.
+pub fn without_single_client_harm<'h>(
+    responses: &Responses,
+    harms: impl Iterator<Item = &'h Harm>,
+) -> Responses {
+    let mut rest = responses.clone();
+    for harm in harms {
+        if let Some(Doubt::OneClient(client)) = &harm.doubt {
+            rest = rest.without(client);
+        }
+    }
+    rest
+}

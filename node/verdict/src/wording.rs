@@ -1,0 +1,74 @@
+//! Describes harm to users.
+
+use model::rollout::Reason;
+use traffic::{Doubt, Harm, Symptom};
+
+/// The maximum number of routes that a description names.
+const NAMED_MAX: usize = 3;
+
+/// Returns the reason for a symptom, and its name in sentences.
+pub fn describe_symptom(symptom: Symptom) -> (Reason, &'static str) {
+    match symptom {
+        Symptom::Errors => (Reason::Errors, "errors"),
+        Symptom::ClientErrors => (Reason::ClientErrors, "client errors"),
+        Symptom::Redirects => (Reason::Redirects, "redirects"),
+        Symptom::Slow => (Reason::Slow, "slow responses"),
+    }
+}
+
+/// Formats a share from 0 to 1 as a percentage. Values below 10 % get one decimal, unless they
+/// would print as `0.0 %`.
+pub fn percent(share: f64) -> String {
+    if (0.0005..0.1).contains(&share) {
+        format!("{:.1} %", share * 100.0)
+    } else {
+        format!("{:.0} %", share * 100.0)
+    }
+}
+
+/// Explains why harm is inconclusive, as the end of a sentence. `control` names the side without
+/// the change, with its verb, such as "the stable version does".
+pub fn explain(doubt: &Doubt, control: &str) -> String {
+    match doubt {
+        Doubt::OneClient(client) => format!("only for {client}"),
+        Doubt::Burst => "only for some seconds".to_owned(),
+        Doubt::Earlier => "traffic was already as bad before".to_owned(),
+        Doubt::Alike => format!("{control} no better now"),
+    }
+}
+
+/// Says that a change can't have caused this harm, as the end of a sentence.
+pub(crate) fn other_cause(Harm { failure, .. }: &Harm) -> String {
+    match (&failure.policy, &failure.upstream) {
+        (Some(policy), _) => {
+            format!("they come from policy {policy}, which the change does not affect")
+        }
+        (_, Some(upstream)) if failure.is_unreachable => {
+            format!("the targets of upstream {upstream} are down")
+        }
+        _ => "the change can't have caused that".to_owned(),
+    }
+}
+
+/// Describes the harm to these routes. `excuse` says why the change is not to blame.
+pub(crate) fn describe_harm(routes: &[String], harm: &Harm, excuse: Option<&str>) -> String {
+    let more = if routes.len() > NAMED_MAX {
+        " and others"
+    } else {
+        ""
+    };
+    let consumer = harm
+        .consumer
+        .as_ref()
+        .map(|name| format!(" for consumer {name}"))
+        .unwrap_or_default();
+    let routes = routes[..routes.len().min(NAMED_MAX)].join(", ");
+    let (_, symptom) = describe_symptom(harm.symptom);
+    let usual = percent(harm.usual);
+    let share = percent(harm.share);
+    let rise = format!("{symptom} of {routes}{more}{consumer} rose from {usual} to {share}");
+    match excuse {
+        Some(excuse) => format!("{rise}, but {excuse}"),
+        None => rise,
+    }
+}
