@@ -455,6 +455,7 @@ fn hash_response_config(spec: &Route, policies: &RoutePolicies<'_>) -> u64 {
         .map(|split| {
             (
                 &split.upstream,
+                split.weight > 0,
                 &split.respond,
                 &split.when,
                 &*split.request,
