@@ -22,6 +22,7 @@ pub mod oauth;
 pub mod path;
 pub mod pattern;
 pub mod preflight;
+pub mod provenance;
 pub mod query_changes;
 pub mod query_edit;
 pub mod reading;

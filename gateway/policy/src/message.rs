@@ -7,6 +7,7 @@ pub use gateway_core::message::{
     body::{BodyStream, FramePoll, Unframed},
     error::X_REQUEST_ID,
     pattern::{Address, PathPattern},
+    provenance::Provenance,
     query_changes::{ChangedQuery, CompiledQuery},
     secrets::{AddedSecrets, Secrets},
 };

@@ -34,7 +34,9 @@ use ahash::RandomState;
 use aws_lc_rs::hmac;
 use base::{clock::Timestamp, hash_secret::HashSecret};
 use gateway_core::{
-    message::{matcher::Head, pattern::PathPattern, reading::Reading},
+    message::{
+        matcher::Head, pattern::PathPattern, provenance::TargetFingerprint, reading::Reading,
+    },
     support::{Map, limits::Limits},
     tls::{CrlInfo, certificate::ServerCertificate, certificates::Certificates, tickets::Tickets},
 };
@@ -262,6 +264,12 @@ impl Plan {
     /// Returns the upstream with this name.
     pub fn upstream(&self, name: &Name) -> Option<&Arc<CompiledUpstream>> {
         self.upstreams.get(name)
+    }
+
+    /// True if the config of this upstream has the target, with a weight above 0.
+    pub(crate) fn has_target(&self, upstream: &Name, target: TargetFingerprint) -> bool {
+        self.upstream(upstream)
+            .is_some_and(|upstream| upstream.fingerprints.contains(&target))
     }
 
     /// True if the request has a sticky session that this upstream can serve.

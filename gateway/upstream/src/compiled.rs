@@ -3,6 +3,7 @@
 pub mod affinity;
 pub(crate) mod dns;
 mod drained;
+mod fingerprint;
 mod gather;
 pub mod headers;
 mod held;
@@ -13,13 +14,18 @@ pub mod token;
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
 
 use base::{clock::Timestamp, hash_secret::HashSecret};
-use gateway_core::{message::oauth::TokenSource, outside::Connector, support::timer};
+use gateway_core::{
+    message::{oauth::TokenSource, provenance::TargetFingerprint},
+    outside::Connector,
+    support::timer,
+};
 use model::{Drains, Leases, Name, NamedSecret, Objects, Violation, upstream::Condition};
 use rustls::sign::CertifiedKey;
 
 use self::{
-    affinity::AffinityRules, drained::Drained, gather::GatheredEndpoints, headers::UpstreamHeaders,
-    held::Hold, state::UpstreamState, token::Token,
+    affinity::AffinityRules, drained::Drained, fingerprint::Fingerprinter,
+    gather::GatheredEndpoints, headers::UpstreamHeaders, held::Hold, state::UpstreamState,
+    token::Token,
 };
 use crate::{
     connection::{breaker::Connections, transport::Transport},
@@ -51,6 +57,9 @@ pub struct CompiledUpstream {
     /// The addresses of its targets, without drained ones. Targets with weight 0 are included only
     /// if the upstream uses sticky cookies.
     pub endpoints: Endpoints,
+    /// The fingerprints of the targets in `spec` with a weight above 0, whatever their addresses,
+    /// health and drains are.
+    pub fingerprints: BTreeSet<TargetFingerprint>,
     /// The addresses of its targets that get no new requests.
     pub(crate) drained: Drained,
     /// True if there are no endpoints yet, because a source has not answered.
@@ -178,6 +187,7 @@ impl CompiledUpstream {
             has_pending_source,
             targets_changed_at,
             endpoints,
+            fingerprints: Fingerprinter::new(name, spec).weighted(&spec.targets),
             drained,
             hold,
             affinity,

@@ -11,7 +11,7 @@ pub(crate) mod state;
 
 use std::{net::SocketAddr, sync::Arc};
 
-use gateway_core::outside::Connector;
+use gateway_core::{message::provenance::TargetFingerprint, outside::Connector};
 use model::{registry::Readiness, upstream::Target};
 
 use self::{draw::WeightedChoice, levels::LevelShares, maglev::Table, state::TargetState};
@@ -27,6 +27,8 @@ pub struct Endpoint {
     pub authority: Box<str>,
     /// The address to connect to. It has no meaning with `tunnel`.
     pub address: SocketAddr,
+    /// The fingerprint of the target in the config.
+    pub(crate) fingerprint: TargetFingerprint,
     /// Connects to `authority` through the HTTP proxy. Only for the upstreams of sinks.
     pub(crate) tunnel: Option<Arc<Connector>>,
     /// Set for an address from a registry or a lease.

@@ -2,7 +2,9 @@
 
 use std::pin::Pin;
 
-use gateway_core::message::{changes::Dependence, matcher::Head, pattern::Address};
+use gateway_core::message::{
+    changes::Dependence, matcher::Head, pattern::Address, provenance::Provenance,
+};
 use http::{HeaderMap, HeaderName};
 use model::Name;
 
@@ -51,6 +53,13 @@ pub trait RemainingChain {
     /// depends on the caller's groups, and on the version that the route chooses if it has a
     /// canary.
     fn effect(&self, after: &Name, exchange: &Exchange<'_>) -> Effect;
+
+    /// Asks to reuse a stored response. Returns `false` if the config no longer sends the chain's
+    /// requests to all targets of that response. Otherwise the response of an enclosing composition
+    /// counts as coming from these targets too.
+    fn try_reuse(&self, _provenance: &Provenance) -> bool {
+        true
+    }
 
     /// Calls `visit` for all policies that run for the client's request, also for the earlier ones.
     fn for_each_declaration(&self, _visit: &mut dyn FnMut(&Declaration)) {}

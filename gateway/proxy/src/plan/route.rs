@@ -29,7 +29,7 @@ use model::{
     api::ExplainedStep,
     cluster::Role,
     requirement::RoutePolicies,
-    route::{Mirror, Respond, RouteTimeout},
+    route::{Mirror, RequestChanges, Respond, ResponseChanges, RouteTimeout},
 };
 use policy::{Stage, facts::FactSet};
 use siphasher::sip::SipHasher13;
@@ -406,6 +406,20 @@ impl CompiledRoute {
             .chain(mirrors)
     }
 
+    /// Returns the upstreams whose responses clients can get: no mirrors, and none with weight 0.
+    pub(crate) fn serving_upstreams(&self) -> impl Iterator<Item = &Name> {
+        let weighted = if let Action::Forward(weighted) = &self.action {
+            Some(weighted)
+        } else {
+            None
+        };
+        weighted
+            .into_iter()
+            .flat_map(Weighted::upstreams)
+            .chain(self.canary().map(CompiledCanary::upstream))
+            .chain(self.steps().iter().map(|step| &step.upstream))
+    }
+
     /// True if the route or a step of its composition has policies.
     pub(crate) fn has_policies(&self) -> bool {
         !self.policies.is_empty() || self.steps().iter().any(|step| !step.policies.is_empty())
@@ -449,13 +463,21 @@ fn hash_response_config(spec: &Route, policies: &RoutePolicies<'_>) -> u64 {
         .iter()
         .map(|required| (&required.spec.policies, required.is_partial))
         .collect();
+    // A stored response records its upstream, but not its entry of `upstreams`. So weights are left
+    // out only if the entries differ in nothing else.
+    let has_only_weights = spec.upstreams.iter().all(|split| {
+        split.respond.is_none()
+            && split.when.is_none()
+            && *split.request == RequestChanges::default()
+            && *split.response == ResponseChanges::default()
+    });
     let upstreams: Vec<_> = spec
         .upstreams
         .iter()
         .map(|split| {
             (
                 &split.upstream,
-                split.weight > 0,
+                has_only_weights || split.weight > 0,
                 &split.respond,
                 &split.when,
                 &*split.request,

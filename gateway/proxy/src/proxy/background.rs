@@ -4,7 +4,7 @@ use std::{borrow::Cow, cell::Cell, pin::Pin, rc::Rc, sync::Arc};
 
 use gateway_core::{
     client::connection::Connection,
-    message::{matcher::Head, pattern::Address},
+    message::{matcher::Head, pattern::Address, provenance::Provenance},
 };
 use http::{Method, Request, Version};
 use http_body_util::BodyExt;
@@ -78,6 +78,15 @@ impl RemainingChain for RouteChain<'_> {
             .chain(step_policies)
             .filter_map(|name| self.plan.policies.get(name)?.effect(groups))
             .fold(self.action_effect(exchange), Effect::and)
+    }
+
+    fn try_reuse(&self, provenance: &Provenance) -> bool {
+        let route = self.matched.route;
+        provenance.targets().all(|target| {
+            route
+                .serving_upstreams()
+                .any(|name| self.plan.has_target(name, target))
+        })
     }
 
     fn for_each_declaration(&self, visit: &mut dyn FnMut(&Declaration)) {

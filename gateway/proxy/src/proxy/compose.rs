@@ -21,7 +21,7 @@ mod send;
 mod simulation;
 mod value;
 
-use std::borrow::Cow;
+use std::{borrow::Cow, cell::RefCell};
 
 use base::{budget::Permit, clock::Timestamp};
 use bytes::Bytes;
@@ -161,12 +161,14 @@ impl Flow<'_> {
             budget,
             record: &self.ending.record,
             delivery: self.hooks.delivery().cloned(),
+            provenance: RefCell::default(),
         };
 
         // A timeout of zero means no limit.
         let timeout = route.timeout().request.filter(|limit| !limit.is_zero());
         let ends_at = timeout.map(|limit| deadline_after(self.ending.began, limit));
         let composed = run(composition, &client_request, &upstreams, ends_at).await;
+        let provenance = upstreams.provenance.take();
         let reservation = upstreams.budget.into_reservation();
         self.record_composition(composition, &composed);
 
@@ -177,6 +179,9 @@ impl Flow<'_> {
         self.hooks.hold(reservation);
 
         let mut response = self.finish_route_response(route, response.map(ResponseBody::full));
+        if self.hooks.is_response_shared() {
+            response.extensions_mut().insert(provenance);
+        }
         // Other clients must not get a response that lacks a part.
         if response.headers().contains_key(INCOMPLETE_PARTS) {
             response.extensions_mut().insert(NotShared);

@@ -23,6 +23,7 @@ use gateway_core::{
         error::{ErrorResponse, X_REQUEST_ID},
         forwarded::{self, Overrides},
         grpc, headers,
+        provenance::Provenance,
         reason::Reason,
         refusal::Refusal,
         websocket,
@@ -451,9 +452,13 @@ impl Flow<'_> {
         let idle = sent.timeouts.idle(&forwarding.upstream.spec.timeout);
         let deadlines = self.services.client.deadlines.clone();
         let timeout = BodyTimeout::new(deadlines, idle, sent.timeouts.ends_at);
-        let mut body = ResponseBody::stream(TargetBody::new(body, timeout, open_request, None));
-        // A shared response is watched later, by `finish`, after the hooks have run.
-        if !self.hooks.is_response_shared() {
+        let body = TargetBody::new(body, timeout, open_request, None);
+        let fingerprint = body.fingerprint();
+        let mut body = ResponseBody::stream(body);
+        if self.hooks.is_response_shared() {
+            head.extensions.insert(Provenance::from(fingerprint));
+        } else {
+            // A shared response is watched later, by `finish`, after the hooks have run.
             self.watch_access(&mut body);
         }
 

@@ -10,6 +10,7 @@ mod poisoning;
 mod ranges;
 mod reported;
 mod steps;
+mod targets;
 mod undeclared;
 mod validation;
 

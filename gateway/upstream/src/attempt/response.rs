@@ -5,6 +5,7 @@ use std::{rc::Rc, time::Duration};
 use base::budget::Permit;
 use gateway_core::{
     client::upload::{Progress, RequestBody},
+    message::provenance::TargetFingerprint,
     support::task,
 };
 use http::{Request, Response, StatusCode};
@@ -32,6 +33,8 @@ pub struct OpenRequest {
     pub(crate) descriptor: Option<Permit>,
     /// The request's part of the target's load.
     pub(crate) load: Load,
+    /// The fingerprint of the target.
+    pub(crate) fingerprint: TargetFingerprint,
     /// The client's body. Its data resets the idle timeout, and its error can end the response.
     pub(crate) upload: Option<Rc<Progress>>,
     /// Set if the outcome for the target's health depends on the trailers.

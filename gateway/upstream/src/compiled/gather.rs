@@ -14,7 +14,10 @@ use model::{
     upstream::{Balance, Target},
 };
 
-use super::{CompileContext, CompiledUpstream, TargetHost, drained::Drained, held::Hold};
+use super::{
+    CompileContext, CompiledUpstream, TargetHost, drained::Drained, fingerprint::Fingerprinter,
+    held::Hold,
+};
 use crate::{
     endpoint::{Discovery, Endpoint, Endpoints, Rank, source_name, state::TargetState},
     sources::{DnsQuery, Resolution, ResolvedAddress, Source, outdated::Subscription},
@@ -101,6 +104,7 @@ pub(crate) fn gather(
 struct Collector<'c> {
     upstream: &'c Name,
     context: &'c CompileContext,
+    fingerprinter: Fingerprinter,
     /// The endpoints of the previous version, by label.
     previous: HashMap<&'c str, &'c Endpoint>,
     /// The labels of the endpoints from registries and leases.
@@ -126,6 +130,7 @@ impl<'c> Collector<'c> {
         Self {
             upstream,
             context,
+            fingerprinter: Fingerprinter::new(upstream, spec),
             previous,
             discovered: HashSet::new(),
             endpoints: Vec::with_capacity(spec.targets.len()),
@@ -274,6 +279,7 @@ impl<'c> Collector<'c> {
             label: label.into(),
             authority: authority.into(),
             address,
+            fingerprint: self.fingerprinter.fingerprint(target),
             tunnel: None,
             discovery: None,
             weight: target.weight.into(),

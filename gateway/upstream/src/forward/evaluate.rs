@@ -135,6 +135,7 @@ impl<'a> Forwarding<'a> {
                     answer.request = None;
                 }
                 answer.open_request.load = load;
+                answer.open_request.fingerprint = target.fingerprint;
                 answer.target = target.state.id;
                 Ok(answer)
             }

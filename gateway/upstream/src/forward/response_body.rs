@@ -10,6 +10,7 @@ use gateway_core::{
     message::{
         body::{BodyError, BodyStream, FramePoll},
         headers,
+        provenance::TargetFingerprint,
     },
     support::timer::CoarseInstant,
 };
@@ -44,6 +45,11 @@ impl TargetBody {
             open_request,
             _in_flight: in_flight,
         }
+    }
+
+    /// Returns the fingerprint of the target that sends the body.
+    pub fn fingerprint(&self) -> TargetFingerprint {
+        self.open_request.fingerprint
     }
 }
 

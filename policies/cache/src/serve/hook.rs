@@ -29,7 +29,7 @@ use panics::Operation;
 use policy::{
     Dependence, ResponseBody, ResponseFacts, ResponseHook,
     message::{
-        Unframed,
+        Provenance, Unframed,
         changed_body::{AddedPrivate, NotShared},
         forwarded,
         header_map::AppendLine,
@@ -244,8 +244,13 @@ impl StoreResponse {
         let stored = accepted.as_ref().map(drop).map_err(|reason| *reason);
         let entry = match accepted {
             Ok(accepted) => {
-                let entry =
-                    self.build_entry(stale.status, &merged, stale.content.clone(), accepted);
+                let entry = self.build_entry(
+                    stale.status,
+                    &merged,
+                    stale.content.clone(),
+                    stale.provenance.clone(),
+                    accepted,
+                );
                 self.policy.node.insert(&self.request.key, entry.clone());
                 self.notify(Progress::Found(entry.clone()));
                 entry
@@ -432,6 +437,7 @@ impl StoreResponse {
         status: StatusCode,
         headers: &HeaderMap,
         content: Arc<Content>,
+        provenance: Provenance,
         accepted: Accepted,
     ) -> Arc<Entry> {
         let Accepted {
@@ -466,6 +472,7 @@ impl StoreResponse {
             status,
             headers,
             content,
+            provenance,
             freshness,
             is_public,
             vary: vary.into(),
@@ -487,10 +494,12 @@ impl StoreResponse {
         let memory = self.policy.node.memory.reserve(None);
         let bytes_max = self.policy.settings.bytes_max;
         let content = Content::arriving(response.body().size_hint().exact());
+        let provenance = response.extensions_mut().remove::<Provenance>();
         let entry = self.build_entry(
             response.status(),
             response.headers(),
             content.clone(),
+            provenance.unwrap_or_default(),
             accepted,
         );
 

@@ -148,6 +148,11 @@ impl Cache {
             });
         };
 
+        if !exchange.remaining.try_reuse(&entry.provenance) {
+            self.node.remove(&request.key, entry);
+            return StoredResponse::Miss(Forwarded::UriMiss);
+        }
+
         let usable = match entry.check_purged(&self.node.purges) {
             // Keep the entry until it is replaced. It shows that the page is public, so that
             // requests with cookies are collapsed too.

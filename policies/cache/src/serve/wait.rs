@@ -117,6 +117,10 @@ impl Cache {
         if request.must_be_public && !entry.is_public {
             return None;
         }
+        // The fetch may have begun before a change of the config.
+        if !exchange.remaining.try_reuse(&entry.provenance) {
+            return None;
+        }
 
         let mut response = entry.respond(exchange.method, exchange.headers, now)?;
         self.offer_encoded(request, &entry, &mut response);

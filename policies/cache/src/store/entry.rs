@@ -15,7 +15,7 @@ use cache_engine::{
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use policy::{
     ResponseBody,
-    message::{changed_body::DIGEST_HEADERS, header_map, headers},
+    message::{Provenance, changed_body::DIGEST_HEADERS, header_map, headers},
 };
 
 use super::content::Content;
@@ -38,6 +38,8 @@ pub(crate) struct Entry {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
     pub(crate) content: Arc<Content>,
+    /// The targets that have sent `content`.
+    pub(crate) provenance: Provenance,
     pub(crate) freshness: Freshness,
     /// True if it may also be served to requests with credentials.
     pub(crate) is_public: bool,

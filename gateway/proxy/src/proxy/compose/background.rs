@@ -1,10 +1,10 @@
 //! Resends a step's request in the background, on behalf of a policy of the step.
 
-use std::{pin::Pin, rc::Rc, sync::Arc};
+use std::{cell::RefCell, pin::Pin, rc::Rc, sync::Arc};
 
 use gateway_core::{
     client::{client_address::ClientAddress, connection::Connection, upload::RequestBody},
-    message::error::X_REQUEST_ID,
+    message::{error::X_REQUEST_ID, provenance::Provenance},
     observe::record::ExchangeRecord,
     support::timer,
 };
@@ -50,6 +50,17 @@ impl RemainingChain for StepChain<'_> {
             .iter()
             .filter_map(|name| policies.get(name)?.effect(exchange.groups()))
             .fold(step_effect, Effect::and)
+    }
+
+    fn try_reuse(&self, provenance: &Provenance) -> bool {
+        let name = &self.upstreams.composition.steps[self.step].upstream;
+        for target in provenance.targets() {
+            if !self.upstreams.plan.has_target(name, target) {
+                return false;
+            }
+            self.upstreams.provenance.borrow_mut().add(target);
+        }
+        true
     }
 
     fn for_each_declaration(&self, visit: &mut dyn FnMut(&Declaration)) {
@@ -157,6 +168,7 @@ impl Detached {
             budget,
             record: &record,
             delivery: None,
+            provenance: RefCell::default(),
         };
         let mut start = Start {
             after: Some(after),

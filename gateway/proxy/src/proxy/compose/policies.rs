@@ -10,6 +10,7 @@ use gateway_core::{
         body::{BodyStream, ResponseBody, Unframed},
         changed_body, grpc, host,
         pattern::PathPattern,
+        provenance::Provenance,
         reason::Reason,
     },
     support::timer::CoarseInstant,
@@ -122,6 +123,7 @@ impl Upstreams<'_> {
         sending: &mut StepRequestState,
     ) -> Result<Response<Bytes>, StepFailure> {
         let (mut head, mut body) = self.forward(upstream, request, sending).await?.into_parts();
+        head.extensions.insert(Provenance::from(body.fingerprint()));
         if body.ends_with_connection() {
             head.extensions.insert(Unframed);
         }

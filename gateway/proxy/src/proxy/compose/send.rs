@@ -1,11 +1,11 @@
 //! Sends the requests of steps to upstreams.
 
-use std::{rc::Rc, sync::Arc, time::Duration};
+use std::{cell::RefCell, rc::Rc, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use gateway_core::{
     client::{client_address::ClientAddress, connection::Connection, upload},
-    message::{header_map::AppendLine, headers, reason::Reason},
+    message::{header_map::AppendLine, headers, provenance::Provenance, reason::Reason},
     observe::{record::ExchangeRecord, traffic::RouteLabel},
     support::{
         delivery::Delivery,
@@ -71,6 +71,8 @@ pub(super) struct Upstreams<'f> {
     pub(super) record: &'f ExchangeRecord,
     /// Set if a policy of the route must know whether any step reaches a target.
     pub(super) delivery: Option<Delivery>,
+    /// The targets that have answered a step, directly or through its cache.
+    pub(super) provenance: RefCell<Provenance>,
 }
 
 /// One request of a step.
@@ -213,6 +215,8 @@ impl Upstreams<'_> {
             .request(upstream, timeouts, &caller, request, &mut sending.record)
             .await?;
         headers::clean_response(response.headers_mut(), false);
+        let fingerprint = response.body().fingerprint();
+        self.provenance.borrow_mut().add(fingerprint);
         Ok(response)
     }
 
