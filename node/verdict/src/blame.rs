@@ -58,8 +58,8 @@ pub struct Change {
     /// The objects whose behaviour has changed, before and after. Kinds without a history have no
     /// versions.
     objects: BTreeMap<(Kind, Name), Versions>,
-    /// True if it has changed or removed a consumer, a group or a key, or has revoked tokens.
-    affects_callers: bool,
+    /// The reasons with which the credentials that it has deleted or revoked are now refused.
+    revocation_reasons: BTreeSet<&'static str>,
 }
 
 impl Change {
@@ -73,15 +73,13 @@ impl Change {
     ) -> Option<Self> {
         let revision = event.revision?;
         let mut objects = BTreeMap::new();
-        let mut affects_callers = false;
+        let mut revocation_reasons = BTreeSet::new();
 
         for difference in differences {
             let kind = difference.kind;
             let old = behavioural_fields(kind, difference.before.as_ref());
             let new = behavioural_fields(kind, difference.after.as_ref());
             if old != new {
-                let is_caller = matches!(kind, Kind::Consumer | Kind::Group);
-                affects_callers |= is_caller && difference.before.is_some();
                 objects.insert((kind, difference.name), Versions { old, new });
             }
         }
@@ -94,9 +92,11 @@ impl Change {
                 .filter(|subject| subject.kind == kind.singular());
             for name in subjects.filter_map(|subject| Name::new(&subject.name).ok()) {
                 let exists = config.get(kind, &name).is_some();
-                let deletes_key = kind == Kind::Key && !exists;
-                let adds_revocation = kind == Kind::Revocation && exists;
-                affects_callers |= deletes_key || adds_revocation;
+                if kind == Kind::Key && !exists {
+                    revocation_reasons.insert("key_unknown");
+                } else if kind == Kind::Revocation && exists {
+                    revocation_reasons.extend(["token_revoked", "session_missing"]);
+                }
                 objects.entry((kind, name)).or_default();
             }
         }
@@ -107,7 +107,7 @@ impl Change {
             message: event.action.message.clone(),
             can_revert,
             objects,
-            affects_callers,
+            revocation_reasons,
         })
     }
 
@@ -122,6 +122,10 @@ impl Change {
         let mut dependencies = Dependencies::new(config, catalog).objects_of(route);
         // The route may have lost a requirement.
         dependencies.extend(self.preexisting(Kind::Requirement).cloned());
+        // A policy may name consumers and groups whose requests are not harmed.
+        let has_token_groups = has_token_groups(config, &dependencies);
+        let is_relevant = |object: &(Kind, Name)| concerns(config, harm, object, has_token_groups);
+        dependencies.retain(is_relevant);
 
         let changes_connections = self.any_differs(&dependencies, Kind::Route, DESTINATION_FIELDS)
             || self.any_differs(&dependencies, Kind::Upstream, TARGET_FIELDS);
@@ -136,7 +140,16 @@ impl Change {
                 .any(|object| self.affects_policy(config, catalog, route, policy, harm, object));
             let changes_requests = self.any_differs(&dependencies, Kind::Route, MATCH_FIELDS)
                 || (changes_connections && harm.consumer.is_none());
-            let refuses_callers = self.affects_callers && harm.symptom == Symptom::ClientErrors;
+            let changes_caller = self
+                .preexisting(Kind::Consumer)
+                .chain(self.preexisting(Kind::Group))
+                .any(is_relevant);
+            let revokes = failure
+                .reason
+                .as_deref()
+                .is_some_and(|reason| self.revocation_reasons.contains(reason));
+            let refuses_callers =
+                (changes_caller || revokes) && harm.symptom == Symptom::ClientErrors;
             return changes_decision || changes_requests || refuses_callers;
         }
 
@@ -325,6 +338,30 @@ impl Change {
     }
 }
 
+/// False for a consumer or a group whose change can't affect the harmed requests.
+fn concerns(config: &Config, harm: &Harm, object: &(Kind, Name), has_token_groups: bool) -> bool {
+    // Consumers and groups only matter once a policy has accepted the credential.
+    let is_authenticated = harm.failure.policy.is_none() || harm.failure.status != Some(401);
+    match (object, harm.consumer.as_deref()) {
+        ((Kind::Consumer | Kind::Group, _), _) if !is_authenticated => false,
+        ((Kind::Consumer, name), Some(harmed)) => name.as_str() == harmed,
+        ((Kind::Group, name), Some(harmed)) => {
+            let consumer = config.consumers.get(harmed);
+            has_token_groups || consumer.is_some_and(|consumer| consumer.spec.groups.contains(name))
+        }
+        _ => true,
+    }
+}
+
+/// True if a policy among these objects takes groups from the claims of tokens.
+fn has_token_groups(config: &Config, objects: &[(Kind, Name)]) -> bool {
+    objects
+        .iter()
+        .filter(|(kind, _)| *kind == Kind::Policy)
+        .filter_map(|(kind, name)| behavioural_fields(*kind, config.get(*kind, name).as_ref()))
+        .any(|policy| policy["groups"].is_string())
+}
+
 /// Returns the rules in all deny lists of a policy.
 fn deny_rules<'p>(catalog: &dyn PolicyCatalog, policy: &'p Value) -> Vec<&'p Value> {
     let type_name = policy["type"].as_str();
@@ -418,9 +455,63 @@ mod tests {
                     Versions { old, new },
                 )]
                 .into(),
-                affects_callers: false,
+                revocation_reasons: BTreeSet::new(),
             };
             assert_eq!(change.moves_requests(), expected, "{change:?}");
+        }
+    }
+
+    #[test]
+    fn a_change_of_a_caller_is_blamed_only_for_the_callers_that_it_concerns() {
+        let text = "version: 1
+groups: {gold: {}}
+consumers: {acme: {groups: [gold]}, bolt: {}}
+policies:
+  keys: {type: api-key, allow: {consumers: [acme, bolt]}}
+  tokens: {type: jwt, issuer: 'https://id.example', audience: [api], groups: claims.groups}
+routes:
+  shop: {policies: [keys], respond: {status: 200}}
+  app: {hosts: [app.example], policies: [tokens], respond: {status: 200}}";
+        let mut config = Config::default();
+        config.apply(&document::Document::read(text).unwrap().change(&config));
+
+        let harms = [
+            ("shop", Some("acme"), 429, "rate_limited"),
+            ("shop", Some("bolt"), 429, "rate_limited"),
+            ("app", Some("bolt"), 429, "rate_limited"),
+            ("shop", Some("acme"), 401, "key_expired"),
+            ("shop", None, 401, "key_expired"),
+            ("shop", None, 401, "key_unknown"),
+            ("shop", None, 403, "consumer_unknown"),
+        ];
+        // The numbers are the indexes of the harms that the change can cause.
+        for (kind, name, expected) in [
+            (Kind::Consumer, "acme", &[0, 6][..]),
+            (Kind::Consumer, "bolt", &[1, 2, 6][..]),
+            (Kind::Group, "gold", &[0, 2, 6][..]),
+            (Kind::Key, "deleted", &[5][..]),
+        ] {
+            let versions = Versions {
+                old: Some(json!({})),
+                new: None,
+            };
+            let change = Change {
+                revision: config.revision,
+                author: String::new(),
+                message: String::new(),
+                can_revert: true,
+                objects: [((kind, Name::new(name).unwrap()), versions)].into(),
+                revocation_reasons: BTreeSet::from_iter(
+                    (kind == Kind::Key).then_some("key_unknown"),
+                ),
+            };
+            for (index, (route, consumer, status, reason)) in harms.into_iter().enumerate() {
+                let mut harm = harm(status, Some("keys"), Some(Fault::Client));
+                harm.consumer = consumer.map(Into::into);
+                harm.failure.reason = Some(reason.into());
+                let is_blamed = change.can_cause(&config, &NoPolicyTypes, route, &harm);
+                assert_eq!(is_blamed, expected.contains(&index), "{name}: {harm:?}");
+            }
         }
     }
 
@@ -458,24 +549,14 @@ mod tests {
         ];
         for (kind, name, new, expected) in [
             (Kind::Route, "shop", json!({"request": {}}), "500"),
-            (
-                Kind::Route,
-                "shop",
-                json!({"upstream": "app"}),
-                "500 down refused",
-            ),
+            (Kind::Route, "shop", json!({"upstream": "app"}), "500 down"),
             (
                 Kind::Upstream,
                 "app",
                 json!({"timeout": {"response": "1s"}}),
                 "500",
             ),
-            (
-                Kind::Upstream,
-                "app",
-                json!({"targets": []}),
-                "500 down refused",
-            ),
+            (Kind::Upstream, "app", json!({"targets": []}), "500 down"),
             (Kind::Policy, "keys", json!({"in": {}}), "500 refused"),
             (
                 Kind::Requirement,
@@ -499,7 +580,7 @@ mod tests {
                     },
                 )]
                 .into(),
-                affects_callers: false,
+                revocation_reasons: BTreeSet::new(),
             };
             let caused = harms
                 .iter()
