@@ -323,6 +323,7 @@ export type FormerNode = {
 
 export type FoundProblem = {
   clients: string;
+  consumer?: string;
   ended_ms?: number;
   impact?: Impact;
   next: string;

@@ -150,6 +150,10 @@ Deno.test("the title of a problem comes from its fields, and not from its senten
   const slow = { problem: "ErrorsUp", subject: "revision 7", what: "a: b", impact: { symptom: "slow" } };
   assert.equal(titleOf({ ...slow, routes: ["orders"] }), "More slow responses on route orders");
   assert.equal(titleOf({ ...slow, routes: ["orders", "cart"] }), "More slow responses on 2 routes");
+  assert.equal(
+    titleOf({ ...slow, routes: ["orders"], consumer: "acme" }),
+    "More slow responses for consumer acme on route orders",
+  );
   assert.equal(titleOf({ problem: "CertificateEnds", subject: "www" }), "Certificate www needs renewal");
   assert.equal(titleOf({ problem: "CertificateEnds" }), "A node can't renew its certificate");
   assert.equal(titleOf({ problem: "Other", what: "of a newer node" }), "of a newer node");

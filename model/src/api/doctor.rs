@@ -103,7 +103,7 @@ problems! {
 pub enum Severity {
     /// The problem harms clients, or the cluster has lost a node or its quorum.
     Critical,
-    /// Clients are not affected yet.
+    /// Clients are not affected yet, or only one consumer with few requests is.
     Warning,
 }
 
@@ -151,6 +151,9 @@ pub struct FoundProblem {
     /// Set if the traffic of the routes has become worse.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub impact: Option<Impact>,
+    /// Set if only this consumer is harmed. The shares in `impact` then count only its requests.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consumer: Option<Name>,
     /// The revision that has caused the problem. Reverting it should help.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<Revision>,
@@ -180,6 +183,7 @@ impl FoundProblem {
             ended_ms: None,
             routes: Vec::new(),
             impact: None,
+            consumer: None,
             revision: None,
             nodes: Vec::new(),
         }

@@ -40,8 +40,8 @@ const TITLES = {
   TargetsHeld: (name) => `Upstream ${name} holds targets that have vanished`,
   ProviderDown: (issuer) => `Identity provider ${issuer} fails`,
   RegistryDown: (name) => `Registry ${name} fails`,
-  ErrorsUp: (_, { impact, routes = [] }) =>
-    `More ${SYMPTOMS[impact?.symptom ?? "errors"]} on ${
+  ErrorsUp: (_, { impact, consumer, routes = [] }) =>
+    `More ${SYMPTOMS[impact?.symptom ?? "errors"]}${consumer ? ` for consumer ${consumer}` : ""} on ${
       routes.length === 1 ? `route ${routes[0]}` : plural(routes.length, "route")
     }`,
   LimitRefuses: (policy) =>
@@ -121,16 +121,17 @@ function routeLinks(routes) {
 
 /** The line below the title: how much, since when, where, and why. @param {Api.FoundProblem} problem @param {Api.Event} [change] */
 function figures(problem, change) {
-  const { impact, routes = [], nodes, since_ms, revision, subject } = problem;
+  const { impact, consumer, routes = [], nodes, since_ms, revision, subject } = problem;
   const cause = revision
     ? [
       "after ",
       revisionLink(revision),
       change && [` by ${change.author}`, change.message && ` “${change.message}”`],
     ]
-    : problem.problem === "ErrorsUp" && subject !== `route ${routes[0]}` && subject;
+    : problem.problem === "ErrorsUp" && !consumer && subject !== `route ${routes[0]}` && subject;
   const parts = [
     impact && [
+      consumer && ["Requests of ", named("consumer", consumer), ": "],
       h("strong", {}, percent(isOpen(problem) ? impact.share : impact.peak)),
       ` ${SYMPTOMS[impact.symptom]}${isOpen(problem) ? "" : " at the peak"}, usually ${
         percent(impact.usual)
@@ -160,7 +161,7 @@ function details(problem) {
 
 /** @param {Api.FoundProblem} problem @param {Api.Event[]} events @param {string} [route] */
 function item(problem, events, route = problem.routes?.[0]) {
-  const { revision, impact, subject, routes = [] } = problem;
+  const { revision, impact, consumer, subject, routes = [] } = problem;
   const event = revision ? events.find((event) => event.revision === revision) : undefined;
   const undo = event && undoOf(event, events)?.revision;
   /** @param {string} text @param {import("../state.js").Changes} changes */
@@ -187,7 +188,7 @@ function item(problem, events, route = problem.routes?.[0]) {
         h("a", { class: "button", href: address("certificate", subject) }, "Certificate"),
       problem.problem.startsWith("Canary") && button("Canary", { page: "route", name: subject }),
       OF_CLUSTER.includes(problem.problem) && button("Cluster", { page: "cluster" }),
-      impact && button("Example requests", { page: "requests", route }),
+      impact && button("Example requests", { page: "requests", route, consumer }),
       problem.problem === "ErrorsUp" && isOpen(problem) &&
         changeButton("Accept", (forms) => accept().then(reload, forms.showFailure), "", true),
       revision && isOpen(problem) && !undo &&

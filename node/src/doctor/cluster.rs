@@ -133,7 +133,9 @@ fn explains(cause: &FoundProblem, effect: &FoundProblem) -> bool {
         .routes
         .iter()
         .all(|route| cause.routes.contains(route));
-    covers_routes && cause.ended_ms.is_some() == effect.ended_ms.is_some()
+    covers_routes
+        && cause.consumer == effect.consumer
+        && cause.ended_ms.is_some() == effect.ended_ms.is_some()
 }
 
 /// True if two reports are about the same problem. Without a subject, their texts must be equal.
@@ -169,6 +171,28 @@ mod tests {
         let merged = merge(&answers);
         assert_eq!(merged.len(), 1);
         assert_eq!((merged[0].since_ms, merged[0].nodes.len()), (7, 3));
+    }
+
+    #[test]
+    fn the_problem_of_one_consumer_explains_no_other() {
+        let unexplained = |consumer: &str| FoundProblem {
+            consumer: model::Name::new(consumer).ok(),
+            ..FoundProblem::new(ProblemKind::ErrorsUp, "", "", "", "")
+        };
+        let cause = FoundProblem {
+            revision: Some(model::Revision(7)),
+            impact: Some(model::api::Impact {
+                symptom: model::rollout::Reason::ClientErrors,
+                usual: 0.0,
+                share: 1.0,
+                peak: 1.0,
+                harmed_per_s: 1.0,
+            }),
+            ..unexplained("acme")
+        };
+        for (consumer, expected) in [("acme", true), ("bolt", false), ("", false)] {
+            assert_eq!(explains(&cause, &unexplained(consumer)), expected);
+        }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! some routes. Its *dependency* is a problem from another check that explains it, such as targets
 //! that are down.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::clock::Timestamp;
 use gateway_proxy::{Catalog, Reason};
@@ -44,9 +44,15 @@ impl Incidents {
         // Open incidents come before ended incidents of the same cause.
         for (((kind, subject), has_ended), mut incidents) in by_cause {
             // The first incident becomes the example: the most harmful one, but preferably not a
-            // failed step, which does not show its cause. The second sort relies on being stable.
+            // failed step, which does not show its cause, nor the incident of one consumer. The
+            // second sort relies on being stable.
             incidents.sort_by(|left, right| right.harmed_per_s.total_cmp(&left.harmed_per_s));
-            incidents.sort_by_key(|incident| incident.has_failed_steps());
+            incidents.sort_by_key(|incident| {
+                (
+                    incident.harm().consumer.is_some(),
+                    incident.has_failed_steps(),
+                )
+            });
             let Some(problem) = describe(&incidents) else {
                 continue;
             };
@@ -154,15 +160,28 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
         }
     }
 
-    let impact = combine_impacts(incidents)?;
+    // If whole routes are harmed, the incidents of single consumers don't count.
+    let is_of_consumers = example.harm().consumer.is_some();
+    let counted: Vec<&Incident> = incidents
+        .iter()
+        .copied()
+        .filter(|incident| incident.harm().consumer.is_some() == is_of_consumers)
+        .collect();
+    let consumers: BTreeSet<&str> = counted
+        .iter()
+        .filter_map(|incident| incident.harm().consumer.as_deref())
+        .collect();
+    let consumer = consumers.first().copied().filter(|_| consumers.len() == 1);
+
+    let impact = combine_impacts(&counted)?;
     let (route, other_routes) = routes.split_first()?;
-    let rise = describe_rise(example, route, other_routes.len(), &impact);
+    let rise = describe_rise(example, route, other_routes.len(), consumers.len(), &impact);
     let mut problem = match &example.dependency {
         Some(dependency) => FoundProblem {
             clients: rise,
             ..dependency.clone()
         },
-        None => describe_unexplained(example, route, &rise),
+        None => describe_unexplained(example, route, consumer, &rise),
     };
 
     // Timing is weak evidence. Only use it if the check of a broken dependency has no explanation.
@@ -190,12 +209,16 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
         .iter()
         .filter_map(|incident| incident.regression.ended_at)
         .max();
+    if !incidents.iter().all(|incident| incident.harm().is_minor) {
+        problem.severity = Severity::Critical;
+    }
     Some(FoundProblem {
         since_ms: since.as_millis(),
         ended_ms: ended_at.map(Timestamp::as_millis),
         routes,
         impact: Some(impact),
-        ..problem.critical()
+        consumer: consumer.and_then(|name| Name::new(name).ok()),
+        ..problem
     })
 }
 
@@ -225,26 +248,42 @@ fn weighted_mean(impacts: &[Impact], share: fn(&Impact) -> f64) -> f64 {
 }
 
 /// Returns a sentence such as `shop and 1 other route: errors (500) rose from 0 % to 40 %`.
-fn describe_rise(example: &Incident, route: &Name, other_routes: usize, impact: &Impact) -> String {
+fn describe_rise(
+    example: &Incident,
+    route: &Name,
+    other_routes: usize,
+    consumers: usize,
+    impact: &Impact,
+) -> String {
     let routes = match other_routes {
         0 => route.to_string(),
         1 => format!("{route} and 1 other route"),
         count => format!("{route} and {count} other routes"),
     };
-    let rise = format!(
-        "{routes}: {} rose from {} to {}",
-        name_symptom(example.harm()),
-        percent(impact.usual),
-        percent(impact.peak)
-    );
+    let symptom = name_symptom(example.harm());
+    let shares = format!("from {} to {}", percent(impact.usual), percent(impact.peak));
+    let rise = match &example.harm().consumer {
+        Some(_) if consumers > 1 => {
+            format!("{consumers} consumers on {routes}: {symptom} rose {shares} of their requests")
+        }
+        Some(name) => {
+            format!("consumer {name} on {routes}: {symptom} rose {shares} of its requests")
+        }
+        None => format!("{routes}: {symptom} rose {shares}"),
+    };
     match &example.only_node {
         Some(node) => format!("{rise}, only on node {node}"),
         None => rise,
     }
 }
 
-/// Describes an incident that no other problem explains.
-fn describe_unexplained(incident: &Incident, route: &Name, rise: &str) -> FoundProblem {
+/// Describes an incident that no other problem explains. `consumer` is set if no other is harmed.
+fn describe_unexplained(
+    incident: &Incident,
+    route: &Name,
+    consumer: Option<&str>,
+    rise: &str,
+) -> FoundProblem {
     let Harm {
         symptom, failure, ..
     } = incident.harm();
@@ -268,7 +307,10 @@ fn describe_unexplained(incident: &Incident, route: &Name, rise: &str) -> FoundP
     let next = suggest_command(incident, route);
 
     // If the gateway has given a reason for the responses, add the help text of that reason.
-    let mut clients = clients.to_owned();
+    let mut clients = match consumer {
+        Some(name) => format!("only consumer {name} is affected: its {clients}"),
+        None => clients.to_owned(),
+    };
     let mut advice = String::new();
     if *symptom != Symptom::Slow
         && let Some(name) = failure.reason.as_deref()
@@ -358,15 +400,10 @@ fn name_symptom(harm: &Harm) -> String {
         (Symptom::Redirects, _) => "redirects",
     };
 
-    let consumer = harm
-        .consumer
-        .as_ref()
-        .map(|name| format!(" of consumer {name}"))
-        .unwrap_or_default();
     match (status, reason) {
-        (Some(status), Some(reason)) => format!("{kind} ({status} {reason}){consumer}"),
+        (Some(status), Some(reason)) => format!("{kind} ({status} {reason})"),
         (Some(status), None) => format!("{kind} ({status})"),
-        (None, Some(reason)) => format!("{kind} ({reason}){consumer}"),
+        (None, Some(reason)) => format!("{kind} ({reason})"),
         (None, None) => kind.to_owned(),
     }
 }

@@ -1,5 +1,5 @@
 use base::clock::Timestamp;
-use model::api::Impact;
+use model::api::{Impact, Severity};
 use traffic::{Failure, History, Record, Recorder};
 
 use super::*;
@@ -109,6 +109,45 @@ fn the_shares_of_a_moved_route_leave_out_a_scanner() {
     let mut incident = open_incident(group(&["old"], &[NONE]), &traffic);
     incident.own_usual = Some(0.1);
     assert_impact(incident, [0.1, 0.55, 45.0]);
+}
+
+#[test]
+fn the_problem_of_one_consumer_names_it_and_is_critical_only_if_the_route_is_worse() {
+    let traffic = answers(&[(1, "shop", &series([100, 0, 0], [100, 0, 100]))]);
+    for (is_minor, severity) in [(true, Severity::Warning), (false, Severity::Critical)] {
+        let mut incident = open_incident(group(&["shop"], &[]), &traffic);
+        incident.regression.harm.consumer = Some("acme".into());
+        incident.regression.harm.is_minor = is_minor;
+
+        let mut found = Vec::new();
+        Incidents(vec![incident]).add_to(&mut found);
+        let problem = &found[0];
+        assert_eq!(problem.severity, severity);
+        assert_eq!(problem.consumer, model::Name::new("acme").ok());
+        assert!(
+            problem.what.starts_with("consumer acme on shop: "),
+            "{problem:?}"
+        );
+        assert!(problem.what.contains("% of its requests"), "{problem:?}");
+    }
+}
+
+#[test]
+fn a_cause_that_harms_two_consumers_is_not_the_problem_of_one() {
+    let traffic = answers(&[(1, "shop", &series([100, 0, 0], [100, 0, 100]))]);
+    let incidents = ["acme", "bolt"].map(|consumer| {
+        let mut incident = open_incident(group(&["shop"], &[]), &traffic);
+        incident.regression.harm.consumer = Some(consumer.into());
+        incident.only_node = Some("a".into());
+        incident
+    });
+
+    let mut found = Vec::new();
+    Incidents(incidents.into()).add_to(&mut found);
+    let problem = &found[0];
+    assert_eq!(problem.consumer, None);
+    assert!(problem.what.starts_with("2 consumers on "), "{problem:?}");
+    assert!(!problem.clients.contains("only consumer"), "{problem:?}");
 }
 
 #[test]
