@@ -5,6 +5,7 @@
 //! every failure. [`Containers`] is a cluster of containers.
 
 pub mod admin;
+pub mod advice;
 mod balancer;
 pub mod cluster;
 pub mod containers;

@@ -67,7 +67,7 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
                  one has panicked at {location}"
             ),
             format!(
-                "undo the change after {installed} in gwctl history, and please report the bug. \
+                "undo the change after {installed} in `gwctl history`, and please report the bug. \
                  Don't restart the node until then: it would start without routes"
             ),
         ),
@@ -76,7 +76,7 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
                 "the node serves clients with revision {installed}, and the newest is {newest}"
             ),
             format!(
-                "gwctl cluster status or the log of the node has the reason. gwctl history \
+                "`gwctl cluster status` or the log of the node has the reason. `gwctl history` \
                  shows the changes after {installed}"
             ),
         ),

@@ -182,7 +182,7 @@ fn describe_lost_quorum(
     let next = match missing {
         [] => "check that the voters reach each other on the peer port, by TCP".to_owned(),
         _ => format!(
-            "{action} {}. gwctl cluster status has the details. If they are permanently lost, \
+            "{action} {}. `gwctl cluster status` has the details. If they are permanently lost, \
              follow {RECOVERY_RECIPE}. Of the nodes that answer, {} has the newest config",
             missing.join(", "),
             member.name_of(newest_survivor(member, status)),

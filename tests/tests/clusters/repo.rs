@@ -1,5 +1,6 @@
 //! Checks of the repository itself. They start no cluster.
 
+mod advice;
 mod builds;
 mod docs;
 mod layers;

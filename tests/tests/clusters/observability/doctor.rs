@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use phalanx_tests::{Cluster, Origin, Preload, gwnode, links::Protocol, until, until_true};
+use phalanx_tests::{Cluster, Origin, Preload, advice, gwnode, links::Protocol, until, until_true};
 use serde_json::{Value, json};
 
 /// The kinds of problems that the cluster has now, and the whole report. The disk of the machine
@@ -30,11 +30,16 @@ fn problems(cluster: &Cluster) -> (Vec<String>, Value) {
     )
 }
 
+/// Waits for exactly these kinds of problems, and runs the commands that they suggest.
 fn until_found(cluster: &Cluster, wanted: &[&str]) -> Value {
-    until(&format!("the doctor finds {wanted:?}"), || {
+    let report = until(&format!("the doctor finds {wanted:?}"), || {
         let (found, report) = problems(cluster);
         (found == wanted).then_some(report)
-    })
+    });
+    for problem in report["problems"].as_array().unwrap() {
+        advice::follow(cluster, problem);
+    }
+    report
 }
 
 #[test]
@@ -174,6 +179,7 @@ fn a_provider_and_a_name_server_that_fail_are_found_with_their_routes() {
                 .cloned()
         });
         assert!(found["what"].as_str().unwrap().contains(cause), "{found}");
+        advice::follow(&cluster, &found);
         assert!(
             found["severity"] == "critical" && found["revision"].is_null(),
             "{found}"

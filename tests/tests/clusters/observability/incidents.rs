@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use phalanx_tests::{Cluster, Origin, gwctl::formed, http, until};
+use phalanx_tests::{Cluster, Origin, advice, gwctl::formed, http, until};
 use serde_json::{Value, json};
 
 /// Requests these paths from all nodes in turn, until the returned sender is dropped.
@@ -41,10 +41,10 @@ fn respond(listener: &TcpListener, status: &str) {
 }
 
 /// Waits for a problem that has harmed this route. Ignores slow responses, which other tests can
-/// cause.
+/// cause. Runs the commands that the problem suggests.
 fn problem_of(cluster: &Cluster, route: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
     let mut printed = Vec::new();
-    until(&format!("a problem names {route}"), || {
+    let problem = until(&format!("a problem names {route}"), || {
         let report = cluster.admin(0).must("GET", "/v1/problems", &Value::Null);
         let problems = report["problems"].as_array()?;
         let texts: Vec<String> = problems
@@ -64,7 +64,9 @@ fn problem_of(cluster: &Cluster, route: &str, is_wanted: impl Fn(&Value) -> bool
             .filter(names_route)
             .find(|found| !is_slow(found) && is_wanted(found))
             .cloned()
-    })
+    });
+    advice::follow(cluster, &problem);
+    problem
 }
 
 #[test]

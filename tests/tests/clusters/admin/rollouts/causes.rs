@@ -1,7 +1,7 @@
 //! Guards and `doctor` find out whose fault a failure is. The simulation of the judge tests the
 //! statistics. These tests show that the judge gets its facts from real requests.
 
-use phalanx_tests::{try_until, until, until_true};
+use phalanx_tests::{advice, try_until, until, until_true};
 use serde_json::{Value, json};
 
 use super::{
@@ -203,18 +203,22 @@ fn the_first_phase_holds_while_the_other_nodes_fail_alike() {
     assert_eq!(open_change()["phase"], "one_node");
 }
 
-/// Waits for a problem of this route's traffic whose texts contain all `names`.
+/// Waits for a problem of this route's traffic whose texts contain all `names`. Runs the commands
+/// that it suggests.
 fn expect_problem(shop: &Shop, route: &str, names: [&str; 2]) -> Value {
     let is_wanted = |found: &Value| {
         let text = format!("{} {}", found["what"], found["clients"]);
         found["impact"].is_object() && names.iter().all(|name| text.contains(*name))
     };
-    try_until(|| shop.problems_of(route).into_iter().find(is_wanted)).unwrap_or_else(|| {
-        panic!(
-            "no problem of {route} names {names:?}: {:?}",
-            shop.problems_of(route)
-        )
-    })
+    let problem =
+        try_until(|| shop.problems_of(route).into_iter().find(is_wanted)).unwrap_or_else(|| {
+            panic!(
+                "no problem of {route} names {names:?}: {:?}",
+                shop.problems_of(route)
+            )
+        });
+    advice::follow(&shop.cluster, &problem);
+    problem
 }
 
 #[test]
@@ -242,6 +246,7 @@ fn the_doctor_names_policies_and_consumers_until_a_problem_is_accepted() {
     assert_eq!(outage["revision"], Value::Null, "{outage}");
     let quota = expect_problem(&shop, "reports", ["free-plan", "acme"]);
     assert_ne!(quota["revision"], innocent, "{quota}");
+    assert_eq!(quota["consumer"], "acme", "{quota}");
 
     shop.must("doctor --accept reports");
     until_true("the accepted problem has ended", || {
@@ -251,4 +256,19 @@ fn the_doctor_names_policies_and_consumers_until_a_problem_is_accepted() {
         !shop.problems_of("wiki").is_empty(),
         "the problem of another route has ended"
     );
+}
+
+#[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
+fn the_doctor_blames_the_deletion_of_a_key_that_is_in_use() {
+    let mut shop = Shop::form_single();
+    shop.document["consumers"] = json!({"acme": {}});
+    shop.add_route("reports", json!({"policies": ["keys"]}));
+    shop.apply();
+
+    let reports = shop.send_as("acme", 20, "/reports");
+    reports.wait_for_responses(160);
+    shop.must("key delete --consumer acme");
+    let revision = format!("revision {}", shop.revision());
+    expect_problem(&shop, "reports", ["key_unknown", &revision]);
 }
