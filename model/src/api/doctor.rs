@@ -84,8 +84,8 @@ problems! {
     LimitKeysFull "Rate limits or quotas are counted less exactly, because the table of keys \
                    is full.";
     SinkBehind "A sink does not take its data, or not fast enough.";
-    CertificateEnds "A certificate expires soon, has expired or is refused by clients, or a host \
-                     has lost it.";
+    HandshakesFail "Clients refuse a certificate, or a host has lost its certificate.";
+    CertificateEnds "A certificate expires soon, has expired, or can't be renewed.";
     FewVoters "The cluster has several nodes, but too few may vote to tolerate a failure.";
     BackupFailed "A node can't write its scheduled backup.";
     DiskFull "Little space is left on a disk.";

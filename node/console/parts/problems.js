@@ -52,6 +52,7 @@ const TITLES = {
   LimitsCutOff: (id) => `${nodeName(id)} does not share its rate limits`,
   LimitKeysFull: () => "The table of rate limit keys is full",
   SinkBehind: (name) => `Sink ${name} is behind`,
+  HandshakesFail: (name) => `TLS handshakes fail: certificate ${name}`,
   CertificateEnds: (name) =>
     name ? `Certificate ${name} needs renewal` : "A node can't renew its certificate",
   FewVoters: () => "The cluster tolerates no failure",
@@ -184,7 +185,7 @@ function item(problem, events, route = problem.routes?.[0]) {
       "div",
       { class: "actions" },
       problem.problem === "TargetsOut" && button("Targets", { page: "upstreams", q: `upstream=${subject}` }),
-      problem.problem === "CertificateEnds" && subject &&
+      ["CertificateEnds", "HandshakesFail"].includes(problem.problem) && subject &&
         h("a", { class: "button", href: address("certificate", subject) }, "Certificate"),
       problem.problem.startsWith("Canary") && button("Canary", { page: "route", name: subject }),
       OF_CLUSTER.includes(problem.problem) && button("Cluster", { page: "cluster" }),

@@ -78,7 +78,7 @@ fn find_lost_hosts(plan: &Plan, now_s: u64) -> impl Iterator<Item = (&Name, Foun
         let name = host.certificate;
         let next = format!("gwctl certificate set {name} --chain FILE --key FILE");
         let mut problem = FoundProblem::new(
-            ProblemKind::CertificateEnds,
+            ProblemKind::HandshakesFail,
             name,
             host.message,
             "can't connect with TLS",
@@ -163,7 +163,7 @@ fn find_refused<'p>(
              chain: gwctl certificate set {name} --chain fullchain.pem --key FILE"
         );
         let problem = FoundProblem::new(
-            ProblemKind::CertificateEnds,
+            ProblemKind::HandshakesFail,
             name,
             what,
             "can't connect with TLS",

@@ -1,11 +1,13 @@
 //! Counts the handshakes with a certificate, to notice that clients refuse it.
 
 use std::{
+    net::IpAddr,
     sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
-use base::clock::Timestamp;
+use base::{address, clock::Timestamp};
+use parking_lot::Mutex;
 
 /// Fewer failed handshakes prove nothing.
 const FAILED_MIN: u64 = 10;
@@ -19,6 +21,8 @@ pub struct HandshakeCounts {
     failed: AtomicU64,
     /// The time of the last failure, in seconds since the Unix epoch.
     failed_at_s: AtomicU64,
+    /// The network of the client with the last failure.
+    failed_client: Mutex<Option<IpAddr>>,
     worked_before: AtomicBool,
 }
 
@@ -41,8 +45,15 @@ impl HandshakeCounts {
         self.succeeded.fetch_add(1, Relaxed);
     }
 
-    /// Counts a handshake that has failed at this time.
-    pub fn count_failure(&self, now: Timestamp) {
+    /// Counts a handshake that has failed at this time. Consecutive failures of one client count
+    /// once, because any client can fail at will. `client` is `None` behind a trusted proxy.
+    pub fn count_failure(&self, client: Option<IpAddr>, now: Timestamp) {
+        if let Some(network) = client.map(address::network) {
+            let previous = self.failed_client.lock().replace(network);
+            if previous == Some(network) {
+                return;
+            }
+        }
         self.failed.fetch_add(1, Relaxed);
         self.failed_at_s.store(now.as_secs(), Relaxed);
     }
@@ -61,11 +72,27 @@ mod tests {
     use super::*;
 
     #[test]
+    fn no_single_client_makes_a_certificate_fail() {
+        let now = Timestamp::from_secs(7);
+        for (clients, expected) in [
+            (["192.0.2.1", "192.0.2.1"], false),
+            (["2001:db8::1", "2001:db8::2"], false),
+            (["192.0.2.1", "192.0.2.2"], true),
+        ] {
+            let counts = HandshakeCounts::default();
+            for client in clients.repeat(20) {
+                counts.count_failure(Some(client.parse().unwrap()), now);
+            }
+            assert_eq!(counts.is_failing(now), expected, "{clients:?}");
+        }
+    }
+
+    #[test]
     fn only_many_recent_failures_that_outnumber_successes_count() {
         let counts = HandshakeCounts::default();
         for _ in 0..FAILED_MIN {
             assert!(!counts.is_failing(Timestamp::from_secs(7)));
-            counts.count_failure(Timestamp::from_secs(7));
+            counts.count_failure(None, Timestamp::from_secs(7));
         }
         assert!(counts.is_failing(Timestamp::from_secs(7)));
         assert!(!counts.is_failing(Timestamp::from_secs(8) + REPORT_TIME));

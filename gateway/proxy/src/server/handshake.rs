@@ -53,7 +53,7 @@ pub(crate) async fn accept(
     timeout: Duration,
     connection: &Connection,
 ) -> Option<Accepted> {
-    let handshaking = connection.unless_ended(handshake(services, start));
+    let handshaking = connection.unless_ended(handshake(services, start, connection));
     let metrics = &services.metrics;
     let Some(finished) = services.deadlines.within(timeout, pin!(handshaking)).await else {
         metrics.count_limit(Limit::HandshakeTimeout);
@@ -116,6 +116,7 @@ fn record_success(
 async fn handshake(
     services: &Services,
     start: HandshakeStart,
+    connection: &Connection,
 ) -> Result<(TlsStream<Watched>, Arc<ServerCertificate>), HandshakeError> {
     let has_tcp_routes = matches!(start, HandshakeStart::Hello(_));
     let start = match start {
@@ -158,9 +159,10 @@ async fn handshake(
         || server_certificate.handshakes.worked_before();
     let result = start.into_stream(server_certificate.config.clone()).await;
     if counts_failure && result.as_ref().is_err_and(|error| !is_mtls_refusal(error)) {
+        let client = (!connection.trusted).then_some(connection.peer.ip());
         server_certificate
             .handshakes
-            .count_failure(Timestamp::now());
+            .count_failure(client, Timestamp::now());
     }
     Ok((result.map_err(HandshakeError::Io)?, server_certificate))
 }

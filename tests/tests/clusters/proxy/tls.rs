@@ -15,6 +15,7 @@ use phalanx_tests::{
     node::free_port,
     until, until_true,
 };
+use rustix::net;
 use rustls::{
     ClientConfig, ClientConnection, HandshakeKind, RootCertStore, StreamOwned,
     version::{TLS12, TLS13},
@@ -142,9 +143,26 @@ fn trusting(
 type Stream = BufReader<StreamOwned<ClientConnection, TcpStream>>;
 
 fn connect(address: SocketAddr, config: &Arc<ClientConfig>) -> Stream {
+    start_tls(TcpStream::connect(address).unwrap(), config)
+}
+
+/// Opens a TCP connection from 127.0.0.`host`.
+fn connect_from(host: u8, address: SocketAddr) -> TcpStream {
+    let socket = net::socket_with(
+        net::AddressFamily::INET,
+        net::SocketType::STREAM,
+        net::SocketFlags::CLOEXEC,
+        None,
+    )
+    .unwrap();
+    net::bind(&socket, &SocketAddr::from(([127, 0, 0, host], 0))).unwrap();
+    net::connect(&socket, &address).unwrap();
+    TcpStream::from(socket)
+}
+
+fn start_tls(stream: TcpStream, config: &Arc<ClientConfig>) -> Stream {
     let client =
         ClientConnection::new(config.clone(), ServerName::try_from("a.example").unwrap()).unwrap();
-    let stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(http::TIMEOUT)).unwrap();
     BufReader::new(StreamOwned::new(client, stream))
 }
@@ -195,7 +213,10 @@ fn all_nodes_use_a_certificate_and_none_reveals_its_key() {
     until_true(
         "doctor reports that clients refuse the new certificate",
         || {
-            assert!(get(&mut connect(served.tls[0], &trusting(&old, &TLS13))).is_err());
+            for host in [2, 3] {
+                let stream = connect_from(host, served.tls[0]);
+                assert!(get(&mut start_tls(stream, &trusting(&old, &TLS13))).is_err());
+            }
             let problems = served
                 .cluster
                 .admin(0)
