@@ -128,11 +128,14 @@ const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 24] = [
 ];
 
 /// The result of running all checks on one node.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct CheckReport {
     pub(crate) problems: Vec<FoundProblem>,
     /// The settings that should be the same on all nodes, as text.
     pub(crate) settings: BTreeMap<String, String>,
+    /// True if the check of the stored objects has not finished, so that problems may be missing.
+    #[serde(default)]
+    pub(crate) is_incomplete: bool,
 }
 
 /// Asks a node to run all checks.
@@ -238,7 +241,7 @@ impl Doctor {
     /// Runs all checks.
     async fn examine(&self, node: &Node, member: &Member) -> CheckReport {
         let measuring = read_disk(member, disk::measure_space(node.settings.data.clone()));
-        let (followers, space, ()) = tokio::join!(
+        let (followers, space, are_objects_checked) = tokio::join!(
             member.consensus.followers(FOLLOWERS_TIMEOUT),
             measuring,
             self.stored.refresh(node)
@@ -257,6 +260,7 @@ impl Doctor {
         CheckReport {
             problems,
             settings: settings::shared(&node.settings),
+            is_incomplete: !are_objects_checked,
         }
     }
 

@@ -37,14 +37,25 @@ pub(crate) async fn report(node: &Node, member: &Member) -> ProblemReport {
     let now_ms = Timestamp::now().as_millis();
     problems.extend(compare(&answers, now_ms, |id| member.name_of(id)));
     problems.sort_by(compare_urgency);
+    let notes = [note_pending_check(&answers), advise_higher_level(member)];
 
     ProblemReport {
         problems,
         checks: ProblemKind::ALL.len(),
         nodes: answers.into_keys().collect(),
         silent,
-        notes: Vec::from_iter(advise_higher_level(member)),
+        notes: notes.into_iter().flatten().collect(),
     }
+}
+
+/// Says that problems may be missing, if no node has finished its check of the stored objects.
+fn note_pending_check(answers: &BTreeMap<NodeId, CheckReport>) -> Option<String> {
+    let is_pending = !answers.is_empty() && answers.values().all(|report| report.is_incomplete);
+    is_pending.then(|| {
+        "The check of the stored config still runs, so refused objects may be missing. Run \
+         `gwctl doctor` again in a few seconds"
+            .to_owned()
+    })
 }
 
 /// Says how to raise the feature level, if all members support a higher one. This is no problem,
@@ -161,7 +172,7 @@ mod tests {
         };
         let examined = |problem| CheckReport {
             problems: vec![problem],
-            settings: BTreeMap::new(),
+            ..CheckReport::default()
         };
         let answers = BTreeMap::from([
             (NodeId(1), examined(problem(1, 9, "1 of 3"))),
@@ -192,6 +203,18 @@ mod tests {
         };
         for (consumer, expected) in [("acme", true), ("bolt", false), ("", false)] {
             assert_eq!(explains(&cause, &unexplained(consumer)), expected);
+        }
+    }
+
+    #[test]
+    fn a_note_says_if_no_node_has_checked_the_stored_objects() {
+        for (states, has_note) in [([true, true], true), ([true, false], false)] {
+            let reports = states.map(|is_incomplete| CheckReport {
+                is_incomplete,
+                ..CheckReport::default()
+            });
+            let answers = [NodeId(1), NodeId(2)].into_iter().zip(reports).collect();
+            assert_eq!(note_pending_check(&answers).is_some(), has_note);
         }
     }
 

@@ -197,8 +197,8 @@ mod tests {
     #[test]
     fn a_node_that_lacks_a_setting_neither_differs_nor_hides_a_difference() {
         let report = |settings| CheckReport {
-            problems: Vec::new(),
             settings,
+            ..CheckReport::default()
         };
         let unset = shared(&Settings::default());
         let set = shared(&Settings {
@@ -219,8 +219,8 @@ mod tests {
     /// Returns the subjects of the problems of two nodes with these settings.
     fn differences(settings: [BTreeMap<String, String>; 2]) -> Vec<String> {
         let reports = settings.map(|settings| CheckReport {
-            problems: Vec::new(),
             settings,
+            ..CheckReport::default()
         });
         let reports = [NodeId(1), NodeId(2)].into_iter().zip(reports).collect();
         let found = compare(&reports, 0, |id| id.to_string());
@@ -259,6 +259,7 @@ mod tests {
     fn a_setting_that_differs_names_the_nodes() {
         let with = |value: &str| CheckReport {
             problems: Vec::new(),
+            is_incomplete: false,
             settings: [
                 ("headers_max".to_owned(), value.to_owned()),
                 ("tcp".into(), "postgres".into()),

@@ -57,9 +57,11 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
 }
 
 impl StoredObjects {
-    /// Updates the problems if the config has changed.
-    pub(super) async fn refresh(&self, node: &Node) {
-        let _ = tokio::time::timeout(WAIT_MAX, self.check_installed(node)).await;
+    /// Updates the problems if the config has changed. Returns `false` if the check still runs.
+    pub(super) async fn refresh(&self, node: &Node) -> bool {
+        tokio::time::timeout(WAIT_MAX, self.check_installed(node))
+            .await
+            .is_ok()
     }
 
     async fn check_installed(&self, node: &Node) {
