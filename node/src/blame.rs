@@ -74,11 +74,8 @@ mod tests {
             };
 
             let change = Change::new(&event, vec![difference], true, &config).unwrap();
-            let eve = Name::new("eve").unwrap();
-            assert_eq!(
-                change.denies(&policies_standard::standard(), &eve),
-                is_denied
-            );
+            let locked_out = change.locked_out_consumers(&policies_standard::standard());
+            assert_eq!(locked_out.contains("eve"), is_denied);
         }
     }
 }

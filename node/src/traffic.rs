@@ -6,6 +6,7 @@
 pub(crate) mod backup;
 mod copies;
 mod former;
+mod load;
 mod report;
 mod sharing;
 mod steps;
@@ -164,10 +165,18 @@ impl Traffic {
         // The first revision was installed before this start.
         let mut revision = installed.borrow().revision;
         let mut closed_hour = None;
+        let mut load_read_s = 0;
         drop(panics::catch(|| self.restore_history()));
         loop {
             let received = from_workers.recv_timeout(TICK);
             let has_ended = matches!(received, Err(RecvTimeoutError::Disconnected));
+
+            let now_s = Timestamp::now().as_secs();
+            if received.is_ok() && now_s != load_read_s {
+                load_read_s = now_s;
+                let threads_per_core = load::read().unwrap_or_default();
+                self.history().set_load(threads_per_core);
+            }
 
             let newest = installed.borrow_and_update().revision;
             // Several revisions can be installed within one tick.
@@ -233,16 +242,23 @@ impl Traffic {
     /// Gives each route the baseline that it had before this process started.
     fn restore_history(&self) {
         let now_s = Timestamp::now().as_secs();
-        // Prefer the last 10 minutes. The last day only fills in routes that still lack a baseline.
-        for length_s in [10 * MINUTE_S, DAY_S] {
-            let parts = Parts {
-                consumers: true,
-                ..Parts::ROUTES
-            };
-            let (counts, first_s) = self.sum(&(now_s.saturating_sub(length_s)..now_s), parts);
-            let covered = Duration::from_secs(now_s.saturating_sub(first_s.unwrap_or(now_s)));
+        let parts = Parts {
+            consumers: true,
+            ..Parts::ROUTES
+        };
+        // Prefer the last 10 minutes. Longer times only fill in routes that still lack a baseline.
+        for (length_s, summary_max_s) in [
+            (10 * MINUTE_S, MINUTE_S),
+            (HOUR_S, MINUTE_S),
+            (DAY_S, HOUR_S),
+        ] {
+            let mut summaries = Vec::new();
+            let times_s = now_s.saturating_sub(length_s)..now_s;
+            self.read(summary_max_s, &times_s, parts, &mut |summary| {
+                summaries.push(summary.clone())
+            });
             self.history()
-                .restore(&counts, covered, Timestamp::from_secs(now_s));
+                .restore(&summaries, Timestamp::from_secs(now_s));
         }
     }
 

@@ -9,14 +9,16 @@ mod measurement;
 mod outcomes;
 mod proportion;
 mod regression;
+mod regulars;
 mod responses;
 mod stored;
 #[cfg(test)]
 mod tests;
+mod visits;
 
 use self::responses::SLICE_S;
 pub use self::{
-    compare::{Doubt, Harm},
+    compare::{Doubt, Harm, LostClients},
     history::{History, Watcher},
     measurement::Measurement,
     outcomes::{Outcomes, Symptom},

@@ -51,8 +51,8 @@ pub use epoch::Epoch;
 pub use frequent::{Frequent, Sampled, TopNames, path_shape, shape_segments};
 pub use histogram::Histogram;
 pub use judge::{
-    Client, Doubt, Failure, Harm, History, Measurement, Outcomes, Regression, Responses, SLICE,
-    Symptom, Watcher, compare_stored,
+    Client, Doubt, Failure, Harm, History, LostClients, Measurement, Outcomes, Regression,
+    Responses, SLICE, Symptom, Watcher, compare_stored,
 };
 pub use names::{NONE, OTHERS, RESPOND, TARGET_ERROR};
 pub use query::{Answer, Busiest, By, Columns, Quantiles, Query, QueryError, QueryTotal, Row, Sum};

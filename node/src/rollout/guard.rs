@@ -158,7 +158,9 @@ impl PhaseWatch {
             self.decide_by_harm(node, member, rows.as_ref(), worst)
                 .await
         } else {
-            self.decide_by_time(reports, rows.as_ref(), &harms, is_over)
+            with_judge(node, member, self.change.as_ref(), |judge| {
+                self.decide_by_time(judge, reports, rows.as_ref(), &harms, is_over)
+            })
         };
 
         let worse: Vec<usize> = harms.iter().map(|harm| harm.index).collect();
@@ -250,6 +252,7 @@ impl PhaseWatch {
     /// Ends a phase in which the change has caused no harm.
     fn decide_by_time(
         &self,
+        judge: &Judge<'_>,
         reports: &Reports,
         rows: Option<&Rows>,
         harms: &[RowHarm],
@@ -278,12 +281,10 @@ impl PhaseWatch {
             return None;
         }
 
-        Some(
-            match verdict::conclude(rows.unwrap_or(&Rows::new()), harms) {
-                Conclusion::Passed(detail) => Decision::passed(detail),
-                Conclusion::Undecided(detail) => Decision::undecided(&detail),
-            },
-        )
+        Some(match judge.conclude(rows.unwrap_or(&Rows::new()), harms) {
+            Conclusion::Passed(detail) => Decision::passed(detail),
+            Conclusion::Undecided(detail) => Decision::undecided(&detail),
+        })
     }
 
     /// Proposes the decision to the cluster, and writes it to the audit log.

@@ -318,12 +318,10 @@ impl Reports {
         }
 
         // A node that restarts begins later, and must not delay the verdict of the others.
-        Measurement {
-            from_s: measurements
-                .map(|(_, measurement)| measurement.from_s)
-                .min()
-                .unwrap_or_default(),
-            ..sum
-        }
+        sum.from_s = measurements
+            .map(|(_, measurement)| measurement.from_s)
+            .min()
+            .unwrap_or_default();
+        sum
     }
 }

@@ -13,7 +13,7 @@ use model::{
     event::Event,
 };
 use serde_json::Value;
-use traffic::{Harm, Responses, Symptom};
+use traffic::{Failure, Harm, Responses, Symptom};
 
 /// The fields of a route that select its requests, as JSON pointers.
 const MATCH_FIELDS: &[&str] = &["/hosts", "/match"];
@@ -26,6 +26,8 @@ const DESTINATION_FIELDS: &[&str] = &[
     "/canary",
     "/compose",
 ];
+/// The fields of a route that name upstreams.
+const UPSTREAM_FIELDS: &[&str] = &["/upstream", "/upstreams", "/canary", "/compose", "/mirror"];
 /// The fields of an upstream that decide whether a connection to a target can be opened.
 const TARGET_FIELDS: &[&str] = &["/targets", "/health", "/panic_percent", "/timeout/connect"];
 /// The kinds that affect requests, but whose old versions are not stored.
@@ -119,6 +121,10 @@ impl Change {
         route: &str,
         harm: &Harm,
     ) -> bool {
+        if harm.failure.is_machine_busy {
+            return false;
+        }
+
         let mut dependencies = Dependencies::new(config, catalog).objects_of(route);
         // The route may have lost a requirement.
         dependencies.extend(self.preexisting(Kind::Requirement).cloned());
@@ -135,11 +141,19 @@ impl Change {
         if let Some(policy) = &failure.policy
             && (failure.upstream.is_none() || harm.symptom == Symptom::Slow)
         {
+            // No other object can make the server of a policy unreachable.
+            if failure.is_unreachable {
+                return self.touches_policy(config, catalog, route, policy);
+            }
+
             let changes_decision = dependencies
                 .iter()
                 .any(|object| self.affects_policy(config, catalog, route, policy, harm, object));
+            // Slower targets can fill a limit, but they make no credential invalid.
+            let depends_on_targets =
+                harm.consumer.is_none() && !matches!(failure.status, Some(401 | 403));
             let changes_requests = self.any_differs(&dependencies, Kind::Route, MATCH_FIELDS)
-                || (changes_connections && harm.consumer.is_none());
+                || (changes_connections && depends_on_targets);
             let changes_caller = self
                 .preexisting(Kind::Consumer)
                 .chain(self.preexisting(Kind::Group))
@@ -167,6 +181,71 @@ impl Change {
         };
         matches!(harm.symptom, Symptom::Errors | Symptom::Slow)
             && self.loaded_upstreams(config, catalog).contains(upstream)
+    }
+
+    /// True if the gateway itself has refused requests, by a policy or a match that the change has
+    /// touched.
+    pub(crate) fn touches_refusal(
+        &self,
+        config: &Config,
+        catalog: &dyn PolicyCatalog,
+        route: &str,
+        failure: &Failure,
+    ) -> bool {
+        match &failure.policy {
+            _ if failure.upstream.is_some() || failure.reason.is_none() => false,
+            Some(policy) => self.touches_policy(config, catalog, route, policy),
+            None => self.moves_requests(),
+        }
+    }
+
+    /// True if the change has edited a policy or one of its parts, or may have added it to a route.
+    fn touches_policy(
+        &self,
+        config: &Config,
+        catalog: &dyn PolicyCatalog,
+        route: &str,
+        policy: &str,
+    ) -> bool {
+        let Ok(policy) = Name::new(policy) else {
+            return true;
+        };
+        let mut dependencies = Dependencies::new(config, catalog);
+        if self.has_changed_any(&dependencies.used_by(Kind::Policy, &policy)) {
+            return true;
+        }
+
+        let lists_policy = |version: &Option<Value>| {
+            let policies = version
+                .as_ref()
+                .and_then(|object| object["policies"].as_array());
+            policies.is_some_and(|policies| policies.iter().any(|name| name == policy.as_str()))
+        };
+        dependencies.objects_of(route).iter().any(|object| {
+            self.objects
+                .get(object)
+                .is_some_and(|Versions { old, new }| match object {
+                    (Kind::Route, _) => lists_policy(new) && !lists_policy(old),
+                    (Kind::Requirement, _) => lists_policy(new),
+                    _ => false,
+                })
+        })
+    }
+
+    /// True if the change can make the targets of a route fail after they have worked with it: it
+    /// has edited an upstream of the route, or sends requests to other upstreams.
+    pub(crate) fn can_harm_targets_later(
+        &self,
+        config: &Config,
+        catalog: &dyn PolicyCatalog,
+        route: &str,
+    ) -> bool {
+        let dependencies = Dependencies::new(config, catalog).objects_of(route);
+        self.objects.keys().any(|object| match object {
+            (Kind::Upstream, _) => dependencies.contains(object),
+            (Kind::Route, _) => self.differs(object, UPSTREAM_FIELDS),
+            _ => false,
+        })
     }
 
     /// True if `object` has changed in a way that can make `policy` cause this harm on `route`.
@@ -222,20 +301,13 @@ impl Change {
 
     /// True if the change was meant to have this effect: it names the refused consumer, or the
     /// route's own action is to redirect.
-    pub(crate) fn intends(
-        &self,
-        config: &Config,
-        catalog: &dyn PolicyCatalog,
-        route: &str,
-        harm: &Harm,
-    ) -> bool {
+    pub(crate) fn intends(&self, config: &Config, route: &str, harm: &Harm) -> bool {
         let consumer = harm
             .consumer
             .as_deref()
             .and_then(|name| Name::new(name).ok());
-        let names_consumer = consumer.is_some_and(|name| {
-            self.denies(catalog, &name) || self.objects.contains_key(&(Kind::Consumer, name))
-        });
+        let names_consumer =
+            consumer.is_some_and(|name| self.objects.contains_key(&(Kind::Consumer, name)));
         let is_redirect_route = config
             .routes
             .get(route)
@@ -243,22 +315,25 @@ impl Change {
         names_consumer || (harm.symptom == Symptom::Redirects && is_redirect_route)
     }
 
-    /// True if a changed policy names this consumer in a rule of a deny list.
-    pub fn denies(&self, catalog: &dyn PolicyCatalog, consumer: &Name) -> bool {
-        let mut rules = Vec::new();
-        for ((kind, _), versions) in &self.objects {
-            if *kind == Kind::Policy
-                && let Some(policy) = &versions.new
-            {
-                rules.extend(deny_rules(catalog, policy));
+    /// Returns the consumers whose access the change takes away: it disables them, or a changed
+    /// policy names them in a rule of a deny list.
+    pub fn locked_out_consumers(&self, catalog: &dyn PolicyCatalog) -> BTreeSet<&str> {
+        let mut consumers = BTreeSet::new();
+        for ((kind, name), versions) in &self.objects {
+            let Some(object) = &versions.new else {
+                continue;
+            };
+            if *kind == Kind::Consumer && object["disabled"] == true {
+                consumers.insert(name.as_str());
+            } else if *kind == Kind::Policy {
+                let rules = deny_rules(catalog, object).into_iter();
+                let names = rules
+                    .filter_map(|rule| rule["consumers"].as_array())
+                    .flatten();
+                consumers.extend(names.filter_map(Value::as_str));
             }
         }
-
-        let mut denied = rules
-            .into_iter()
-            .filter_map(|rule: &Value| rule["consumers"].as_array())
-            .flatten();
-        denied.any(|name| name == consumer.as_str())
+        consumers
     }
 
     /// True if the route did not exist before.

@@ -1,10 +1,10 @@
 //! Judges a guarded change by its traffic.
 //!
 //! Traffic is compared by *rows*, which are groups of routes. A row has *harm* if its share of bad
-//! responses has risen. The verdict is *passed* if enough requests have tested the change, and
-//! *undecided* if the change stays without such evidence.
+//! responses has risen. The verdict is *passed* if enough requests have tested the change, and the
+//! share of successes has not fallen. It is *undecided* if the change stays without such evidence.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::clock::Timestamp;
 use model::{Config, Name, PolicyCatalog, rollout::REQUESTS_MIN};
@@ -15,6 +15,9 @@ use crate::{
     Change,
     wording::{describe_harm, explain, other_cause},
 };
+
+/// The excuse for harm that is the purpose of the change.
+const INTENDED: &str = "the change intends that";
 
 /// Routes whose traffic is judged as a sum.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -35,9 +38,9 @@ pub enum Meaning {
     Caused,
     /// It continues, but has another cause.
     Outage,
-    /// It only shows in the totals of the phase, and is over or has another cause.
+    /// It is over, or the evidence is too weak to act on.
     Unclear,
-    /// It concerns only one client, or is intended.
+    /// It concerns only one client or only strangers, or is intended.
     Tolerated,
 }
 
@@ -92,14 +95,22 @@ impl Judge<'_> {
             times.push((None, Meaning::Unclear));
         }
 
+        // A revert must not return the access that the change takes away on purpose.
+        let locked_out = self.locked_out_consumers();
+
         let mut harms = Vec::new();
         for (index, (row, measurement)) in rows {
+            let measurement = &measurement
+                .without_lockouts(|name| locked_out.contains(name))
+                .without_busy_machines();
             let control = control
                 .and_then(|rows| rows.get(index))
                 .map(|(_, measurement)| measurement);
             for (time, unrelated) in &times {
                 for harm in measurement.judge_change(control, *time) {
-                    let (meaning, excuse) = self.classify(row, measurement, &harm, *unrelated);
+                    // Lost clients may never return, so they don't show that an outage continues.
+                    let unrelated = harm.clients.map_or(*unrelated, |_| Meaning::Unclear);
+                    let (meaning, excuse) = self.classify(row, measurement, &harm, unrelated);
                     let sentence = describe_harm(&row.routes, &harm, excuse.as_deref());
                     harms.push(RowHarm {
                         meaning,
@@ -117,6 +128,44 @@ impl Judge<'_> {
         harms
     }
 
+    /// Returns how a guard ends whose time is over, and whose change has caused none of the `harms`.
+    pub fn conclude(&self, rows: &Rows, harms: &[RowHarm]) -> Conclusion {
+        // Neighbours only share an upstream with the change, so their requests don't test it.
+        let is_tested = rows.iter().any(|(index, (row, measurement))| {
+            !row.is_neighbour && has_enough_requests(*index, measurement, harms)
+        });
+
+        let locked_out = self.locked_out_consumers();
+        let rise = rows.values().find_map(|(row, measurement)| {
+            let harm = measurement.find_rise()?;
+            let rest = measurement.without_lockouts(|name| locked_out.contains(name));
+            let cause = if rest.find_rise().is_some() {
+                "the cause is unclear"
+            } else {
+                INTENDED
+            };
+            Some(describe_harm(&row.routes, &harm, Some(cause)))
+        });
+
+        match (harms.first(), rise) {
+            (Some(worst), None) if worst.meaning == Meaning::Tolerated && is_tested => {
+                Conclusion::Passed(worst.sentence.clone())
+            }
+            (Some(worst), _) => Conclusion::Undecided(worst.sentence.clone()),
+            (None, Some(rise)) => Conclusion::Undecided(rise),
+            (None, None) if is_tested => Conclusion::Passed("traffic was not worse".to_owned()),
+            (None, None) => Conclusion::Undecided(
+                "none of its routes had 100 requests both before and after the change".to_owned(),
+            ),
+        }
+    }
+
+    fn locked_out_consumers(&self) -> BTreeSet<&str> {
+        self.change
+            .map(|change| change.locked_out_consumers(self.catalog))
+            .unwrap_or_default()
+    }
+
     /// Returns the meaning of the harm, and why the change is not to blame, unless it is the cause.
     /// Harm with another cause gets the meaning `unrelated`.
     fn classify(
@@ -129,22 +178,27 @@ impl Judge<'_> {
         let Self {
             config, catalog, ..
         } = *self;
-        if self.any_route(row, |change, route| {
-            change.intends(config, catalog, route, harm)
-        }) {
-            return (
-                Meaning::Tolerated,
-                Some("the change intends that".to_owned()),
-            );
+        if self.any_route(row, |change, route| change.intends(config, route, harm)) {
+            return (Meaning::Tolerated, Some(INTENDED.to_owned()));
         }
 
         if let Some(doubt) = &harm.doubt {
             let meaning = match doubt {
-                Doubt::OneClient(_) => Meaning::Tolerated,
+                Doubt::OneClient(_) | Doubt::Strangers => Meaning::Tolerated,
+                Doubt::Chance => Meaning::Unclear,
                 _ => unrelated,
             };
             let excuse = explain(doubt, "the nodes without the change do");
             return (meaning, Some(excuse));
+        }
+
+        if harm.may_be_added && !self.is_tied_to_change(row, measurement, harm) {
+            let excuse = "that may only concern new clients, such as scanners";
+            return (Meaning::Unclear, Some(excuse.to_owned()));
+        }
+        if self.began_later(row, measurement, harm) {
+            let excuse = "the first requests after the change were served";
+            return (unrelated, Some(excuse.to_owned()));
         }
 
         let sides = [&measurement.before, &measurement.after];
@@ -169,30 +223,40 @@ impl Judge<'_> {
         (meaning, Some(other_cause(harm)))
     }
 
+    /// True if the gateway refuses by a policy or a match that the change has touched, or if the
+    /// harm began with the change.
+    fn is_tied_to_change(&self, row: &Row, measurement: &Measurement, harm: &Harm) -> bool {
+        self.any_route(row, |change, route| {
+            change.touches_refusal(self.config, self.catalog, route, &harm.failure)
+                || measurement.has_failed_at_once(change.revision.0, harm.symptom)
+        })
+    }
+
+    /// True if requests fail now, but have worked with a change that could only break them at once.
+    fn began_later(&self, row: &Row, measurement: &Measurement, harm: &Harm) -> bool {
+        let Self {
+            config, catalog, ..
+        } = *self;
+        let failure = &harm.failure;
+        let can_harm_later = |change: &Change, route: &str| {
+            if failure.upstream.is_some() && failure.policy.is_none() {
+                change.can_harm_targets_later(config, catalog, route)
+            } else {
+                // A limit first uses up its burst, and a policy may have cached its decisions. But
+                // scanners begin at any time.
+                failure.status == Some(429) || !harm.may_be_added
+            }
+        };
+        !self.any_route(row, can_harm_later)
+            && self
+                .change
+                .is_some_and(|change| measurement.has_worked_at_first(change.revision.0, harm))
+    }
+
     /// True if the change is known, and `predicate` holds for a route of the row.
     fn any_route(&self, row: &Row, predicate: impl Fn(&Change, &str) -> bool) -> bool {
         self.change
             .is_some_and(|change| row.routes.iter().any(|route| predicate(change, route)))
-    }
-}
-
-/// Returns how a guard ends whose time is over, and whose change has caused none of the `harms`.
-pub fn conclude(rows: &Rows, harms: &[RowHarm]) -> Conclusion {
-    // Neighbours only share an upstream with the change, so their requests don't test it.
-    let is_tested = rows.iter().any(|(index, (row, measurement))| {
-        !row.is_neighbour && has_enough_requests(*index, measurement, harms)
-    });
-
-    match harms.first() {
-        // A smaller `Meaning` is more severe.
-        Some(worst) if worst.meaning < Meaning::Tolerated || !is_tested => {
-            Conclusion::Undecided(worst.sentence.clone())
-        }
-        Some(worst) => Conclusion::Passed(worst.sentence.clone()),
-        None if is_tested => Conclusion::Passed("traffic was not worse".to_owned()),
-        None => Conclusion::Undecided(
-            "none of its routes had 100 requests both before and after the change".to_owned(),
-        ),
     }
 }
 

@@ -3,7 +3,7 @@
 //! The crate `traffic` finds *harm* in the responses of a route. This crate knows the config too:
 //!
 //! - A [`Change`] says whether a revision can be the cause of harm.
-//! - A [`Judge`] applies that to the [`Rows`] of a guard, and [`conclude`] gives the verdict.
+//! - A [`Judge`] applies that to the [`Rows`] of a guard, and gives the verdict.
 //!
 //! This crate has no clock and does no IO, so its tests run thousands of guards in simulated time.
 
@@ -13,6 +13,6 @@ mod wording;
 
 pub use self::{
     blame::Change,
-    guard::{Conclusion, Judge, Meaning, Row, RowHarm, Rows, conclude, without_single_client_harm},
+    guard::{Conclusion, Judge, Meaning, Row, RowHarm, Rows, without_single_client_harm},
     wording::{describe_symptom, explain, percent},
 };

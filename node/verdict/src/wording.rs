@@ -1,7 +1,7 @@
 //! Describes harm to users.
 
 use model::rollout::Reason;
-use traffic::{Doubt, Harm, Symptom};
+use traffic::{Doubt, Harm, LostClients, Symptom};
 
 /// The maximum number of routes that a description names.
 const NAMED_MAX: usize = 3;
@@ -33,6 +33,8 @@ pub fn explain(doubt: &Doubt, control: &str) -> String {
         Doubt::OneClient(client) => format!("only for {client}"),
         Doubt::Burst => "only for some seconds".to_owned(),
         Doubt::Earlier => "traffic was already as bad before".to_owned(),
+        Doubt::Strangers => "the clients that were served before still are".to_owned(),
+        Doubt::Chance => "that may be chance".to_owned(),
         Doubt::Alike => format!("{control} no better now"),
     }
 }
@@ -52,23 +54,32 @@ pub(crate) fn other_cause(Harm { failure, .. }: &Harm) -> String {
 
 /// Describes the harm to these routes. `excuse` says why the change is not to blame.
 pub(crate) fn describe_harm(routes: &[String], harm: &Harm, excuse: Option<&str>) -> String {
-    let more = if routes.len() > NAMED_MAX {
-        " and others"
-    } else {
-        ""
-    };
     let consumer = harm
         .consumer
         .as_ref()
         .map(|name| format!(" for consumer {name}"))
         .unwrap_or_default();
-    let routes = routes[..routes.len().min(NAMED_MAX)].join(", ");
+    let routes = list_routes(routes);
     let (_, symptom) = describe_symptom(harm.symptom);
     let usual = percent(harm.usual);
     let share = percent(harm.share);
-    let rise = format!("{symptom} of {routes}{more}{consumer} rose from {usual} to {share}");
+    let rise = match harm.clients {
+        Some(LostClients { lost, all }) => {
+            format!("{lost} of {all} examined clients of {routes} got only {symptom}")
+        }
+        None => format!("{symptom} of {routes}{consumer} rose from {usual} to {share}"),
+    };
     match excuse {
         Some(excuse) => format!("{rise}, but {excuse}"),
         None => rise,
     }
+}
+
+/// Names the first few of these routes.
+fn list_routes(routes: &[String]) -> String {
+    let named = routes[..routes.len().min(NAMED_MAX)].join(", ");
+    if routes.len() > NAMED_MAX {
+        return format!("{named} and others");
+    }
+    named
 }

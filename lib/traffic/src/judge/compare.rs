@@ -65,10 +65,24 @@ pub struct Harm {
     pub consumer: Option<Arc<str>>,
     /// True if that consumer has so few requests that the route as a whole is not worse.
     pub is_minor: bool,
+    /// Set if the harm was found by counting clients. `share` is then a share of clients.
+    pub clients: Option<LostClients>,
+    /// True if nothing shows that these responses have replaced successes. They may come from
+    /// strangers, such as scanners.
+    pub may_be_added: bool,
     /// Why the harm should not be acted on. `None` if it is certain.
     pub doubt: Option<Doubt>,
     /// The client whose requests would hide the harm.
     pub(super) ignored: Option<Client>,
+}
+
+/// The clients that have only had failures since a change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LostClients {
+    /// Their number.
+    pub lost: u64,
+    /// The number of all clients that were examined.
+    pub all: u64,
 }
 
 /// A reason not to act on a [`Harm`].
@@ -82,9 +96,29 @@ pub enum Doubt {
     Earlier,
     /// The nodes without the change, or the stable side of the canary, do no better.
     Alike,
+    /// The clients that were served before the change are still served.
+    Strangers,
+    /// Chance can explain the harm.
+    Chance,
 }
 
 impl Harm {
+    /// Returns a certain harm to all requests.
+    pub(super) fn new(symptom: Symptom, usual: f64, share: f64, failure: Failure) -> Self {
+        Self {
+            symptom,
+            usual,
+            share,
+            failure,
+            consumer: None,
+            is_minor: false,
+            clients: None,
+            may_be_added: false,
+            doubt: None,
+            ignored: None,
+        }
+    }
+
     /// The share above which a slice is bad: a third of the way from the usual to the current
     /// share.
     pub(super) fn slice_limit(&self) -> f64 {
@@ -182,7 +216,14 @@ pub(super) fn compare_shares(
 
 /// Puts certain harm first, and harm to many clients before the lockout of one consumer.
 pub(super) fn sort(harms: &mut [Harm]) {
-    harms.sort_by_key(|harm| (harm.doubt.is_some(), harm.consumer.is_some(), harm.symptom));
+    harms.sort_by_key(|harm| {
+        (
+            harm.doubt.is_some(),
+            harm.may_be_added,
+            harm.consumer.is_some(),
+            harm.symptom,
+        )
+    });
 }
 
 /// Returns what most of the new responses with this symptom have in common.
@@ -228,7 +269,8 @@ struct Comparison<'r> {
     baseline: &'r Responses,
     candidate: &'r Responses,
     relation: Baseline,
-    z_score_min: f64,
+    /// The significance threshold of each symptom, which rises with its noise.
+    z_scores_min: [f64; Symptom::ALL.len()],
     /// The examined clients. The index of each is its bit in [`Clients`].
     clients: Vec<Client>,
     /// The totals of the baseline.
@@ -268,7 +310,8 @@ impl<'r> Comparison<'r> {
             baseline,
             candidate,
             relation,
-            z_score_min,
+            z_scores_min: Symptom::ALL
+                .map(|symptom| z_score_min * baseline.noise_with(candidate, symptom)),
             before,
             after,
             periods,
@@ -410,11 +453,10 @@ impl<'r> Comparison<'r> {
             return false;
         }
 
-        let z_score_min = if scope.suspect == NO_CLIENTS {
-            self.z_score_min
-        } else {
-            self.z_score_min - Z_SCORE_DISCOUNT_WITHOUT_SUSPECT
-        };
+        let mut z_score_min = self.z_scores_min[symptom as usize];
+        if scope.suspect != NO_CLIENTS {
+            z_score_min -= Z_SCORE_DISCOUNT_WITHOUT_SUSPECT;
+        }
         for period in &self.periods {
             let usual = match &period.baseline {
                 _ if is_new_route => ERRORS_OF_NEW_ROUTES,
@@ -434,8 +476,7 @@ impl<'r> Comparison<'r> {
 
         // Any client can add client errors and redirects, so these only count if successes have
         // fallen.
-        let can_be_added = matches!(symptom, Symptom::ClientErrors | Symptom::Redirects);
-        if can_be_added && self.relation == Baseline::Earlier {
+        if symptom.can_be_added() && self.relation == Baseline::Earlier {
             return self.has_replaced(symptom, scope, z_score_min + Z_SCORE_SURCHARGE_FOR_RATES);
         }
         true
@@ -509,14 +550,8 @@ impl<'r> Comparison<'r> {
             .find(|(bit, _)| *bit == scope.ignored)
             .map(|(_, client)| client.clone());
         Harm {
-            symptom,
-            usual,
-            share,
-            failure,
-            consumer: None,
-            is_minor: false,
-            doubt: None,
             ignored,
+            ..Harm::new(symptom, usual, share, failure)
         }
     }
 

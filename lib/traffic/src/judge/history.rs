@@ -4,7 +4,9 @@
 //! ends, it is appended to the route's *series*, and to the running measurements of the route.
 //! Times with the suffix `_s` are seconds since the Unix epoch.
 
-use std::{cmp::Reverse, net::IpAddr, ops::Range, sync::Arc, time::Duration};
+use std::{
+    cmp::Reverse, collections::BTreeMap, net::IpAddr, ops::Range, sync::Arc, time::Duration,
+};
 
 use ahash::HashMap;
 use base::clock::{self, Timestamp};
@@ -12,11 +14,12 @@ use base::clock::{self, Timestamp};
 use super::{
     Failure, Measurement, Responses, SLICE_S, Symptom,
     regression::is_suspect,
+    regulars::{Regulars, route_set},
     responses::{CONSUMERS_MAX, Key, slice_start_s, whole_seconds},
     stored,
 };
 use crate::{
-    Batch, Counts, Fault, Histogram, NONE, Record, Variant, histogram,
+    Batch, Counts, Fault, Histogram, NONE, Record, Summary, Variant, histogram,
     names::{NONE_ID, NameList},
 };
 
@@ -36,6 +39,8 @@ const LEAD_MAX: u32 = 100;
 const LEARNING_INTERVAL_S: u64 = 120;
 /// A success is only slow if it takes at least this much longer than the usual p95.
 const SLOW_MARGIN_US: f64 = 50_000.0;
+/// The delay that each further thread which waits for a core may add to a request.
+const DELAY_PER_RIVAL: Duration = Duration::from_millis(100);
 /// The number of recent slices by which suspect routes are ranked.
 const RANKING_SLICES: usize = 20;
 /// The number of recent slices that become the baseline when a route's traffic is accepted.
@@ -48,7 +53,7 @@ const SUSPECT_FOR_S: u64 = 3 * SLICE_S;
 const INCIDENT_SETTLING_S: u64 = 3 * SLICE_S;
 
 /// The owner of measurements. A route can have one measurement for each.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Watcher {
     /// The guard of a change.
     Guard,
@@ -65,6 +70,21 @@ pub struct History {
     measurements: [HashMap<String, Measurement>; 2],
     /// The start of the unfinished slice, in seconds since the Unix epoch.
     open_s: u64,
+    regulars: Regulars,
+    /// While a guard measures: the state before its change.
+    before_change: Option<BeforeChange>,
+    /// The newest revision that a request has had.
+    revision: u64,
+    /// The delay that the load of the machine may add to a request.
+    load_delay: Duration,
+}
+
+#[derive(Debug)]
+struct BeforeChange {
+    /// A client that the change locks out must stay a regular.
+    regulars: Regulars,
+    /// Requests of this revision may still end after the change.
+    revision: u64,
 }
 
 #[derive(Debug, Default)]
@@ -103,16 +123,44 @@ struct UsualLatency {
 }
 
 impl History {
-    /// Takes the stored statistics of a `period` as the baseline of the routes that have none.
-    pub fn restore(&mut self, counts: &Counts, period: Duration, now: Timestamp) {
-        let stored = stored::responses(counts, period.as_secs(), None);
-        for (name, series) in stored.into_iter().take(ROUTES_MAX) {
+    /// Takes these stored statistics as the baseline of the routes that have none. As for running
+    /// nodes, only the time with requests counts for a route's rate.
+    pub fn restore(&mut self, summaries: &[Summary], now: Timestamp) {
+        let mut baselines = BTreeMap::<String, Responses>::new();
+        let mut total = Counts::default();
+        for summary in summaries {
+            let mut counts = Counts::default();
+            counts.add(summary);
+            total.add(summary);
+            let seconds = summary.to_s.saturating_sub(summary.from_s);
+            for (name, responses) in stored::responses(&counts, seconds, None) {
+                baselines
+                    .entry(name.to_owned())
+                    .or_default()
+                    .extend(responses);
+            }
+        }
+
+        for (name, series) in baselines.into_iter().take(ROUTES_MAX) {
+            let durations = total.route(&name).map(|stats| &stats.durations);
+            let latency = UsualLatency {
+                slow_from: durations
+                    .filter(|durations| durations.count() >= LATENCY_SAMPLES_MIN)
+                    .and_then(slow_bucket),
+                ..UsualLatency::default()
+            };
             self.routes.entry(name.into()).or_insert(RouteHistory {
                 series,
                 last_s: now.as_secs(),
+                latency,
                 ..RouteHistory::default()
             });
         }
+    }
+
+    /// Sets how many threads of the machine want to run for each of its cores.
+    pub fn set_load(&mut self, threads_per_core: f64) {
+        self.load_delay = DELAY_PER_RIVAL.mul_f64((threads_per_core - 1.0).max(0.0));
     }
 
     /// Adds the requests that have ended at about `now`. Call this also without any, so that
@@ -130,14 +178,24 @@ impl History {
             let Some(name) = batch.names.routes.get(record.route) else {
                 continue;
             };
-            if let Some(route) = self.routes.get_mut(name) {
-                route.count(self.open_s, record, batch);
-            } else if self.routes.len() < ROUTES_MAX {
-                self.routes
-                    .entry(name.clone())
-                    .or_default()
-                    .count(self.open_s, record, batch);
+            let is_full = self.routes.len() >= ROUTES_MAX;
+            let route = match self.routes.get_mut(name) {
+                Some(route) => route,
+                None if is_full => continue,
+                None => self.routes.entry(name.clone()).or_default(),
+            };
+
+            let mut key = route.classify(self.open_s, record, batch, self.load_delay);
+            if let Some(address) = record.address {
+                let regulars = self
+                    .before_change
+                    .as_ref()
+                    .map_or(&self.regulars, |before| &before.regulars);
+                key.is_regular = regulars.routes_of(address) != 0;
+                self.regulars.count(address, name, key.symptom);
             }
+            self.revision = self.revision.max(record.revision);
+            *route.open.entry(key).or_default() += 1;
         }
     }
 
@@ -154,6 +212,7 @@ impl History {
 
     /// Appends the responses of the open slice to each route's series and measurements.
     pub fn flush(&mut self) {
+        let guarded_routes = self.measurements[Watcher::Guard as usize].len();
         for (name, route) in &mut self.routes {
             if route.open.is_empty() {
                 continue;
@@ -163,6 +222,12 @@ impl History {
                 rows: std::mem::take(&mut route.open).into_iter().collect(),
                 seconds: 0,
             };
+            if let Some(before) = &self.before_change
+                && let Some(measurement) =
+                    self.measurements[Watcher::Guard as usize].get_mut(&**name)
+            {
+                measurement.add_visits(&slice, before.revision, guarded_routes);
+            }
             slice.keep_busiest(SLICE_ADDRESSES_MAX, CONSUMERS_MAX);
 
             // The upper bound matters only if the clock was set back.
@@ -241,6 +306,13 @@ impl History {
         routes: impl Iterator<Item = &'r str>,
     ) {
         self.flush();
+        if watcher == Watcher::Guard {
+            self.before_change = Some(BeforeChange {
+                regulars: self.regulars.clone(),
+                revision: self.revision,
+            });
+        }
+
         for name in routes {
             let mut before = Responses::default();
             if let Some(RouteHistory {
@@ -257,8 +329,8 @@ impl History {
 
             let measurement = Measurement {
                 before,
-                after: Responses::default(),
                 from_s: self.open_s + SLICE_S,
+                ..Measurement::default()
             };
             self.measurements[watcher as usize].insert(name.to_owned(), measurement);
         }
@@ -273,6 +345,13 @@ impl History {
         is_undone: bool,
     ) {
         self.flush();
+        if watcher == Watcher::Guard
+            && let Some(before) = self.before_change.take()
+            && is_undone
+        {
+            self.regulars = before.regulars;
+        }
+
         for name in routes {
             let measurement = self.measurements[watcher as usize].remove(name);
             if is_undone
@@ -296,8 +375,16 @@ impl History {
     ) -> Measurement {
         let mut sum = Measurement::default();
         let measurements = &self.measurements[watcher as usize];
-        for measurement in routes.filter_map(|name| measurements.get(name)) {
+        let mut measured = 0;
+        for (name, measurement) in routes.filter_map(|name| measurements.get_key_value(name)) {
             sum.merge(measurement);
+            measured |= route_set(name);
+        }
+
+        // A regular of other routes may never have had access to these.
+        if let Some(before) = &self.before_change {
+            sum.visits
+                .narrow_regulars(|address| before.regulars.routes_of(address) & measured != 0);
         }
 
         let mut consumers = sum.after.notable_consumers();
@@ -309,15 +396,17 @@ impl History {
 }
 
 impl RouteHistory {
-    /// Counts a response in the open slice, which begins at `at_s`.
-    fn count(&mut self, at_s: u64, record: &Record, batch: &Batch) {
+    /// Returns the key of a response in the slice that begins at `at_s`, and learns its latency.
+    fn classify(&mut self, at_s: u64, record: &Record, batch: &Batch, load_delay: Duration) -> Key {
         let symptom = match record.status {
             _ if record.is_error() => Some(Symptom::Errors),
             _ if record.is_client_error() => Some(Symptom::ClientErrors),
             status if record.is_preflight || is_redirect(status.into()) => Some(Symptom::Redirects),
             _ => {
                 self.latency.count(record);
-                self.latency.is_slow(record).then_some(Symptom::Slow)
+                self.latency
+                    .is_slow(record.duration)
+                    .then_some(Symptom::Slow)
             }
         };
 
@@ -325,27 +414,31 @@ impl RouteHistory {
             NONE_ID => None,
             id => names.get(id).cloned(),
         };
-        let failure = symptom.map(|_| Failure {
+        let failure = symptom.map(|symptom| Failure {
             // A status below 300 does not explain the symptom.
             status: Some(record.status).filter(|status| *status >= 300),
             reason: resolve_name(&batch.names.codes, record.code_id()),
             policy: resolve_name(&batch.names.keys, record.policy),
             upstream: resolve_name(&batch.names.keys, record.upstream),
             is_unreachable: record.fault == Some(Fault::Unreachable),
+            is_machine_busy: symptom == Symptom::Slow
+                && !self
+                    .latency
+                    .is_slow(record.duration.saturating_sub(load_delay)),
         });
         let address = record.address;
         let consumer = resolve_name(&batch.names.consumers, record.consumer);
         let Record { side, revision, .. } = *record;
-        let key = Key {
+        Key {
             at_s,
             address,
             consumer,
+            is_regular: false,
             side,
             symptom,
             failure: failure.map(Arc::new),
             revision,
-        };
-        *self.open.entry(key).or_default() += 1;
+        }
     }
 
     /// Appends the finished slice that begins at `at_s`, and ages the older slices.
@@ -405,9 +498,9 @@ impl UsualLatency {
         }
     }
 
-    fn is_slow(&self, record: &Record) -> bool {
+    fn is_slow(&self, duration: Duration) -> bool {
         self.slow_from
-            .is_some_and(|slow_from| histogram::bucket(clock::micros(record.duration)) >= slow_from)
+            .is_some_and(|slow_from| histogram::bucket(clock::micros(duration)) >= slow_from)
     }
 
     /// Updates the threshold for slow requests, if that is due. The threshold rises by at most one

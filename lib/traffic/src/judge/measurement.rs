@@ -5,15 +5,18 @@
 //! something other than the change explains it: a burst, an earlier outage, or the same failures
 //! without the change.
 
+mod change;
+
 use std::{cell::LazyCell, cmp::Reverse, ops::Range};
 
 use base::clock::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Doubt, Harm, Responses, Symptom,
+    Doubt, Failure, Harm, Responses, Symptom,
     compare::{BASELINE_REQUESTS_MIN, Baseline, Z_SCORE_OF_TOTALS, compare, compare_shares, sort},
-    responses::{FIRST_SLICE_S, OLDER_S, Window, slice_start_s},
+    responses::{FIRST_SLICE_S, NO_REVISION, OLDER_S, Window, slice_start_s},
+    visits::Visits,
 };
 use crate::Variant;
 
@@ -32,6 +35,8 @@ const WINDOWS: [Window; 3] = [
         slices_per_period: 9,
     },
 ];
+/// The length of the longest of the [`WINDOWS`], in slices.
+const WINDOW_SLICES_MAX: usize = 27;
 /// The significance threshold for each period, in standard deviations. It is lower than for a
 /// [`Regression`](super::Regression), because a rollout is judged for minutes, not for weeks.
 const Z_SCORE_MIN: f64 = 3.0;
@@ -47,6 +52,8 @@ const BURST_SLICES_MAX: usize = 3 * SLICES_PER_BURST;
 /// The minimum number of a canary's recent slices that are compared with an outage of the stable
 /// side.
 const CANARY_SLICES_MIN: usize = 4;
+/// The number of slices after a change that show whether it has worked at first.
+const FIRST_SLICES: usize = 6;
 /// From this share on, harm is a lockout: hardly any request is served.
 const LOCKOUT_SHARE: f64 = 0.95;
 
@@ -59,6 +66,9 @@ pub struct Measurement {
     pub after: Responses,
     /// The start of the first whole slice, in seconds since the Unix epoch.
     pub from_s: u64,
+    /// The clients since the start. Only a guard has them.
+    #[serde(default)]
+    pub(super) visits: Visits,
 }
 
 /// A part of the responses that is judged: a window with its periods, or the totals without any.
@@ -125,7 +135,7 @@ impl View {
             // Look for an outage in the last slices before the change.
             let baseline_end = before.last(slices);
             let baseline_start = before.during_s(&(0..before.start_of_last(slices)));
-            let outage = find_lasting(&baseline_end, &baseline_start);
+            let outage = find_lasting(&baseline_end, &baseline_start, Z_SCORE_OF_DOUBTS);
             let is_lockout = |harm: &Harm| {
                 outage
                     .as_ref()
@@ -144,10 +154,12 @@ impl View {
             let Some(outage) = &outage else { continue };
             let worse = self.compare(&baseline_end, relation, after);
             for harm in &mut *harms {
-                let is_worse = outage.symptom == Symptom::Slow
-                    || is_lockout(harm)
-                    || confirms(&worse, harm.symptom);
-                if harm.symptom == Symptom::Slow || !is_worse {
+                let is_worse = if outage.symptom == Symptom::Slow {
+                    harm.symptom != Symptom::Slow
+                } else {
+                    is_lockout(harm) || confirms(&worse, harm.symptom)
+                };
+                if !is_worse {
                     harm.doubt.get_or_insert(Doubt::Earlier);
                 }
             }
@@ -180,11 +192,23 @@ impl Measurement {
         self.after.push(at_s, slice);
         if let Some(end_s) = self.after.find_aged() {
             // The worst slices keep their time, so that `without_bursts` can still leave them out.
-            let mut bursts_s = self
+            let mut kept_s = self
                 .after
                 .busiest(BURST_SLICES_MAX, |key| key.symptom.and(Some(key.at_s)));
-            bursts_s.retain(|at_s| *at_s != OLDER_S);
-            self.after.age(end_s, &bursts_s);
+            kept_s.retain(|at_s| *at_s != OLDER_S);
+            // So do the first slices, for `has_worked_at_first`.
+            kept_s.extend(self.after.times_s().into_iter().take(FIRST_SLICES));
+            self.after.age(end_s, &kept_s);
+        }
+    }
+
+    /// Notes the clients of a slice, except in the requests of `old_revision` and earlier ones.
+    /// The guard measures this number of `routes`.
+    pub(super) fn add_visits(&mut self, slice: &Responses, old_revision: u64, routes: usize) {
+        for (key, _) in &slice.rows {
+            if key.revision == NO_REVISION || key.revision > old_revision {
+                self.visits.add(key, routes);
+            }
         }
     }
 
@@ -192,7 +216,34 @@ impl Measurement {
     pub fn merge(&mut self, other: &Self) {
         self.before.merge(&other.before);
         self.after.merge(&other.after);
+        self.visits.merge(&other.visits);
         self.from_s = self.from_s.max(other.from_s);
+    }
+
+    /// Returns the measurement without the delays of busy machines.
+    #[must_use]
+    pub fn without_busy_machines(mut self) -> Self {
+        self.before.excuse_busy_machines();
+        self.after.excuse_busy_machines();
+        self
+    }
+
+    /// Returns the measurement without the refusals of the consumers for which `is_locked_out` is
+    /// true.
+    #[must_use]
+    pub fn without_lockouts(&self, is_locked_out: impl Fn(&str) -> bool) -> Self {
+        let is_intended = |consumer: Option<&str>, failure: &Failure| {
+            failure.is_refusal_by_policy() && consumer.is_some_and(&is_locked_out)
+        };
+        let mut rest = self.clone();
+        for side in [&mut rest.before, &mut rest.after] {
+            side.rows.retain(|(key, _)| {
+                let failure = key.failure.as_deref();
+                !failure.is_some_and(|failure| is_intended(key.consumer.as_deref(), failure))
+            });
+        }
+        rest.visits.remove_losses(is_intended);
+        rest
     }
 
     /// Returns the newest windows of the slices that have ended at `now`, or else the totals.
@@ -210,14 +261,6 @@ impl Measurement {
             .filter_map(|window| finished.last_periods(window))
             .filter_map(View::from_periods)
             .collect()
-    }
-
-    /// Returns the harm since a change, the worst first. `control` is the measurement of the nodes
-    /// that don't serve the change. Judges the newest slices that have ended at `now`, or the
-    /// totals if that is `None`.
-    #[must_use]
-    pub fn judge_change(&self, control: Option<&Self>, now: Option<Timestamp>) -> Vec<Harm> {
-        self.judge_against(&self.before, Baseline::Earlier, &self.after, control, now)
     }
 
     /// Like [`Self::judge_change`], for a canary. It is compared with the stable side in the same
@@ -272,6 +315,7 @@ impl Measurement {
         let mut harms = Vec::new();
         for view in self.views(after, now) {
             let mut view_harms = view.compare(before, relation, after);
+            view_harms.retain(|harm| now.is_none() || stands_out(harm, before, after));
             if view_harms.is_empty() {
                 continue;
             }
@@ -320,8 +364,8 @@ impl Measurement {
 
 /// Returns the worst harm that most slices of `responses` seem to have more often than the
 /// baseline.
-fn find_lasting(responses: &Responses, baseline: &Responses) -> Option<Harm> {
-    compare_shares(baseline, responses, Z_SCORE_OF_DOUBTS)
+fn find_lasting(responses: &Responses, baseline: &Responses, z_score_min: f64) -> Option<Harm> {
+    compare_shares(baseline, responses, z_score_min)
         .into_iter()
         .filter(|harm| harm.doubt.is_none() && !harm.is_minor)
         .find(|harm| is_in_most_slices(harm, responses))
@@ -344,12 +388,27 @@ fn is_new_lockout(harm: &Harm, earlier: &Harm, end: &Responses) -> bool {
 /// Returns a predicate that is true for a harm of `candidate` if `other` has lasting failures that
 /// are at least as bad.
 fn no_worse_than(candidate: &Responses, other: &Responses) -> impl Fn(&Harm) -> bool + use<> {
-    let failing = find_lasting(other, candidate)
+    let failing = find_lasting(other, candidate, Z_SCORE_MIN)
         .map(|harm| harm.symptom)
         .filter(|symptom| *symptom != Symptom::Slow);
     let is_better = candidate.sum().is_better_than(other.sum());
     // Worse symptoms sort first.
     move |harm| failing.is_some_and(|symptom| is_better || symptom <= harm.symptom)
+}
+
+/// True if the harm of a window is large, or also significant in the recent responses as a whole. A
+/// guard judges many windows against one baseline, so some of them are a little worse by chance.
+fn stands_out(harm: &Harm, before: &Responses, after: &Responses) -> bool {
+    const LARGE_RISE: f64 = 0.15;
+    if harm.share - harm.usual >= LARGE_RISE {
+        return true;
+    }
+
+    let [before, after] = [before, after].map(|side| harm.select(side));
+    let usual = before.sum().proportion(harm.symptom);
+    let recent = after.last(WINDOW_SLICES_MAX).sum().proportion(harm.symptom);
+    let z_score_min = Z_SCORE_OF_TOTALS * before.noise_with(&after, harm.symptom);
+    usual.all < BASELINE_REQUESTS_MIN || recent.z_score_above(usual) >= z_score_min
 }
 
 /// True if bursts don't explain the harm.

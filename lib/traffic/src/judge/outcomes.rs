@@ -1,6 +1,6 @@
 //! The ways in which a request can end.
 
-use std::ops::AddAssign;
+use std::{iter::Sum, ops::AddAssign};
 
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +26,11 @@ impl Symptom {
         Self::Redirects,
         Self::Slow,
     ];
+
+    /// True if any client can add such responses, without taking a success from another client.
+    pub(super) fn can_be_added(self) -> bool {
+        matches!(self, Self::ClientErrors | Self::Redirects)
+    }
 
     /// The minimum rise above a `usual` share that is reported: a fraction of the good responses.
     pub(super) fn margin(self, usual: f64) -> f64 {
@@ -65,7 +70,8 @@ impl Outcomes {
     }
 
     /// The number of successful responses, whether fast or slow.
-    pub(super) fn successes(self) -> u64 {
+    #[must_use]
+    pub fn successes(self) -> u64 {
         self.0[Self::NO_SYMPTOM] + self.bad(Symptom::Slow)
     }
 
@@ -93,7 +99,7 @@ impl Outcomes {
     /// True if clearly more of these requests are served than of the `other` requests.
     pub(super) fn is_better_than(self, other: Self) -> bool {
         /// The significance threshold, in standard deviations.
-        const Z_SCORE_MIN: f64 = 2.0;
+        const Z_SCORE_MIN: f64 = 3.0;
 
         // Redirects count as served only if there is nothing better.
         let has_successes = self.successes() + other.successes() > 0;
@@ -110,6 +116,16 @@ impl Outcomes {
         };
         // The symptom only selects the margin.
         unserved(other).has_risen(Symptom::ClientErrors, unserved(self), Z_SCORE_MIN)
+    }
+}
+
+impl Sum for Outcomes {
+    fn sum<I: Iterator<Item = Self>>(parts: I) -> Self {
+        let mut sum = Self::default();
+        for part in parts {
+            sum += part;
+        }
+        sum
     }
 }
 

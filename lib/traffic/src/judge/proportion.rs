@@ -34,6 +34,38 @@ pub(super) fn z_score_of_count(count: u64, all: u64, expected: f64) -> f64 {
     g_test_z_score(terms)
 }
 
+/// Returns the factor by which the noise in these runs of slices exceeds that of independent
+/// requests, from 1 to about 2.2. Retries repeat a failure, so they look like more evidence than
+/// they are.
+///
+/// This is the square root of the dispersion in a quasi-binomial model. It is estimated from the
+/// differences of neighbouring slices, which a lasting rise hardly affects.
+pub(super) fn noise_factor(runs: &[Vec<Proportion>]) -> f64 {
+    const DISPERSION_MAX: f64 = 5.0;
+    /// The limit for one pair of slices, so that the start of an outage has little weight.
+    const TERM_MAX: f64 = 12.0;
+
+    // Begin with one pair of independent requests.
+    let mut terms = 1.0;
+    let mut pairs = 1.0;
+    for pair in runs.iter().flat_map(|run| run.windows(2)) {
+        let left = pair[0];
+        let right = pair[1];
+        let share = Proportion {
+            bad: left.bad + right.bad,
+            all: left.all + right.all,
+        }
+        .share();
+        let variance = share * (1.0 - share) * (1.0 / left.all as f64 + 1.0 / right.all as f64);
+        // It is 0, infinite or NaN if the pair says nothing.
+        if variance.is_normal() {
+            terms += ((left.share() - right.share()).powi(2) / variance).min(TERM_MAX);
+            pairs += 1.0;
+        }
+    }
+    f64::clamp(terms / pairs, 1.0, DISPERSION_MAX).sqrt()
+}
+
 impl Proportion {
     /// Returns the fraction of bad requests, or 0 if there were no requests.
     pub(super) fn share(self) -> f64 {

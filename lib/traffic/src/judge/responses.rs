@@ -15,8 +15,11 @@ use ahash::{HashMap, HashSet};
 use base::clock::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{Outcomes, Symptom};
-use crate::Variant;
+use super::{
+    Outcomes, Symptom,
+    proportion::{Proportion, noise_factor},
+};
+use crate::{OTHERS, Variant};
 
 /// The length of a slice. Slices begin at multiples of it.
 pub const SLICE: Duration = Duration::from_secs(3);
@@ -41,7 +44,7 @@ const OLDER_ADDRESSES_MAX: usize = 8;
 /// The number of revisions of each outcome that a slice keeps apart.
 const REVISIONS_MAX: usize = 3;
 /// The revision of a row that adds up several revisions.
-const NO_REVISION: u64 = 0;
+pub(super) const NO_REVISION: u64 = 0;
 /// The number of newest slices whose busiest consumers are notable in addition to the busiest
 /// consumers of longer periods.
 const NEWEST_SLICES: usize = 4;
@@ -87,6 +90,27 @@ pub struct Failure {
     pub upstream: Option<Arc<str>>,
     /// True if a server could not be reached. No client can cause that.
     pub is_unreachable: bool,
+    /// True for a slow response whose delay the load of the node's machine can explain.
+    #[serde(default)]
+    pub is_machine_busy: bool,
+}
+
+impl Failure {
+    /// True if a policy has answered with a 4xx.
+    pub(super) fn is_refusal_by_policy(&self) -> bool {
+        self.policy.is_some() && matches!(self.status, Some(400..500))
+    }
+
+    /// Returns a failure from the stored statistics. A refusal has [`OTHERS`] as its reason and its
+    /// policy.
+    pub(super) fn stored(is_refusal: bool) -> Self {
+        let unknown = is_refusal.then(|| Arc::from(OTHERS));
+        Self {
+            reason: unknown.clone(),
+            policy: unknown,
+            ..Self::default()
+        }
+    }
 }
 
 /// All that the responses of a row have in common.
@@ -99,6 +123,9 @@ pub(super) struct Key {
     pub(super) address: Option<IpAddr>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) consumer: Option<Arc<str>>,
+    /// True if the address is a [regular](super::regulars).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_regular: bool,
     pub(super) side: Variant,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) symptom: Option<Symptom>,
@@ -167,8 +194,16 @@ impl Responses {
         self.compact();
     }
 
+    /// Adds the responses of another time. Their lengths add up.
+    pub(super) fn extend(&mut self, other: Self) {
+        self.seconds += other.seconds;
+        self.rows.extend(other.rows);
+        self.keep_busiest(OLDER_ADDRESSES_MAX, CONSUMERS_MAX);
+    }
+
     /// Converts a number of these responses to responses per second.
-    pub(super) fn rate(&self, count: u64) -> f64 {
+    #[must_use]
+    pub fn rate(&self, count: u64) -> f64 {
         count as f64 / self.seconds.max(1) as f64
     }
 
@@ -186,6 +221,12 @@ impl Responses {
     #[must_use]
     pub fn during(&self, times: Range<Timestamp>) -> Self {
         self.during_s(&whole_seconds(&times))
+    }
+
+    /// Returns the slices that begin at this time or later.
+    #[must_use]
+    pub fn since(&self, start: Timestamp) -> Self {
+        self.during_s(&(start.as_secs()..u64::MAX))
     }
 
     /// Like [`Self::during`], for seconds since the Unix epoch.
@@ -212,6 +253,24 @@ impl Responses {
     #[must_use]
     pub fn of_side(&self, side: Variant) -> Self {
         self.select(|key| key.side == side)
+    }
+
+    /// Returns the responses to [regulars](super::regulars).
+    pub(super) fn of_regulars(&self) -> Self {
+        self.select(|key| key.is_regular)
+    }
+
+    /// Returns the proportion of the responses that may have this failure.
+    pub(super) fn proportion_of(&self, symptom: Symptom, failure: &Failure) -> Proportion {
+        let stored = Failure::stored(failure.reason.is_some());
+        let failing = self.select(|key| {
+            let own = key.failure.as_deref();
+            key.symptom == Some(symptom) && own.is_none_or(|own| own == failure || *own == stored)
+        });
+        Proportion {
+            bad: failing.sum().requests(),
+            all: self.sum().requests(),
+        }
     }
 
     /// Returns the responses to all other clients.
@@ -298,6 +357,63 @@ impl Responses {
             slices.entry(key.at_s).or_default().add(key.symptom, *count);
         }
         slices.into_iter().collect()
+    }
+
+    /// Returns the [`noise_factor`] of a symptom in these and the `other` responses. One address
+    /// can't raise it, unless it is nearly the only one.
+    pub(super) fn noise_with(&self, other: &Self, symptom: Symptom) -> f64 {
+        /// Less noise hardly matters.
+        const NOISE_MIN: f64 = 1.25;
+        const REQUESTS_MIN: u64 = 100;
+
+        let mut noise = self.noise_of_all(other, symptom);
+        if noise < NOISE_MIN {
+            return noise;
+        }
+        for address in other
+            .busiest(1, |key| key.address)
+            .into_iter()
+            .chain(self.busiest(1, |key| key.address))
+        {
+            let [own, others] = [self, other].map(|side| side.without(&Client::Address(address)));
+            if own.sum().requests() + others.sum().requests() >= REQUESTS_MIN {
+                noise = noise.min(own.noise_of_all(&others, symptom));
+            }
+        }
+        noise
+    }
+
+    fn noise_of_all(&self, other: &Self, symptom: Symptom) -> f64 {
+        let runs = [self, other].map(|side| side.slices());
+        // Retries with a long backoff only show in sums of several slices.
+        let [short, long] = [1, 3].map(|length| {
+            noise_factor(&runs.each_ref().map(|slices| {
+                let periods = slices.chunks_exact(length);
+                periods
+                    .map(|period| {
+                        period
+                            .iter()
+                            .map(|(_, sum)| *sum)
+                            .sum::<Outcomes>()
+                            .proportion(symptom)
+                    })
+                    .collect()
+            }))
+        });
+        short.max(long)
+    }
+
+    /// Counts the responses as plain successes that are only slow because a machine was busy.
+    pub(super) fn excuse_busy_machines(&mut self) {
+        for (key, _) in &mut self.rows {
+            if key
+                .failure
+                .take_if(|failure| failure.is_machine_busy)
+                .is_some()
+            {
+                key.symptom = None;
+            }
+        }
     }
 
     /// Returns the wanted rows. They count for the same time as the whole table.
@@ -395,7 +511,12 @@ impl Responses {
         let kept_rows = self.rows.partition_point(|(key, _)| key.at_s <= at_s);
         self.rows.truncate(kept_rows);
 
-        let last_s = self.rows.last().map(|(key, _)| key.at_s);
+        // The older responses have no time from which a gap could be measured.
+        let last_s = self
+            .rows
+            .last()
+            .map(|(key, _)| key.at_s)
+            .filter(|last_s| *last_s != OLDER_S);
         self.seconds += last_s.map_or(SLICE_S, |last_s| (at_s - last_s).min(GAP_MAX_S));
         self.rows.reserve_exact(slice.rows.len());
         self.rows.extend_from_slice(&slice.rows);

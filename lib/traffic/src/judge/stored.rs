@@ -10,7 +10,7 @@ use super::{
     responses::{CONSUMERS_MAX, Key},
 };
 use crate::{
-    Counts, NONE, OTHERS, RequestStats, Tally,
+    Counts, NONE, RequestStats, Tally,
     names::{NONE_ID, OTHERS_ID},
 };
 
@@ -21,6 +21,9 @@ pub(super) fn responses<'c>(
     seconds: u64,
     usual: Option<&Counts>,
 ) -> BTreeMap<&'c str, Responses> {
+    // The statistics only tell the gateway's refusals from the 4xx of targets.
+    let [refusal, rejection] =
+        [true, false].map(|is_refusal| Arc::new(Failure::stored(is_refusal)));
     let mut by_route = BTreeMap::<&str, Responses>::new();
     for ((route, consumer), caller) in &counts.callers {
         let name = counts.routes.names.name(*route);
@@ -37,20 +40,30 @@ pub(super) fn responses<'c>(
             rows: Vec::new(),
             seconds,
         });
-        for (symptom, count) in estimate_outcomes(&caller.tally, stats, slow_from) {
-            if count == 0 {
-                continue;
-            }
-            let is_client_error = symptom == Some(Symptom::ClientErrors);
+        let tally = &caller.tally;
+        let refused = tally.refused.min(tally.client_errors);
+        let mut add_row = |symptom, failure: Option<&Arc<Failure>>, count: u64| {
             let key = Key {
                 address: Some(UNKNOWN_ADDRESS),
                 consumer: consumer.cloned(),
                 symptom,
-                failure: is_client_error.then(|| Arc::new(client_failure(&caller.tally))),
+                failure: failure.cloned(),
                 ..Key::default()
             };
-            let count = u32::try_from(count).unwrap_or(u32::MAX);
-            responses.rows.push((key, count));
+            if count > 0 {
+                responses
+                    .rows
+                    .push((key, u32::try_from(count).unwrap_or(u32::MAX)));
+            }
+        };
+        add_row(Some(Symptom::ClientErrors), Some(&refusal), refused);
+        add_row(
+            Some(Symptom::ClientErrors),
+            Some(&rejection),
+            tally.client_errors - refused,
+        );
+        for (symptom, count) in estimate_outcomes(tally, stats, slow_from) {
+            add_row(symptom, None, count);
         }
     }
 
@@ -61,13 +74,14 @@ pub(super) fn responses<'c>(
     by_route
 }
 
-/// Returns the number of a consumer's responses with each symptom. Only the route's totals have
-/// statuses and durations, so the consumer gets its share of the redirects and slow responses.
+/// Returns the number of a consumer's responses with each outcome except client errors. Only the
+/// route's totals have statuses and durations, so the consumer gets its share of the redirects and
+/// slow responses.
 fn estimate_outcomes(
     consumer: &Tally,
     route: &RequestStats,
     slow_from: Option<usize>,
-) -> [(Option<Symptom>, u64); 5] {
+) -> [(Option<Symptom>, u64); 4] {
     let all_redirects: u64 = route
         .statuses
         .iter()
@@ -85,7 +99,6 @@ fn estimate_outcomes(
     [
         (None, served(consumer).saturating_sub(redirects + slow)),
         (Some(Symptom::Errors), consumer.errors),
-        (Some(Symptom::ClientErrors), consumer.client_errors),
         (Some(Symptom::Redirects), redirects),
         (Some(Symptom::Slow), slow),
     ]
@@ -95,17 +108,6 @@ fn estimate_outcomes(
 fn served(tally: &Tally) -> u64 {
     let errors = tally.errors.saturating_add(tally.client_errors);
     tally.requests.saturating_sub(errors)
-}
-
-/// Returns the failure for a consumer's client errors. If most of them are refusals, the reason and
-/// the policy are [`OTHERS`], because the statistics don't store these names by status.
-fn client_failure(tally: &Tally) -> Failure {
-    let unknown = (tally.refused > tally.client_errors / 2).then(|| Arc::from(OTHERS));
-    Failure {
-        reason: unknown.clone(),
-        policy: unknown,
-        ..Failure::default()
-    }
 }
 
 /// Compares the statistics before and after a change, each with its length. Returns the

@@ -6,7 +6,7 @@ use std::{net::IpAddr, time::Duration};
 use base::clock::Timestamp;
 
 use super::*;
-use crate::{Counts, Fault, Record, Recorder, Variant};
+use crate::{Counts, Fault, Parts, Record, Recorder, Variant};
 
 const ROUTE: &str = "a";
 const START_S: u64 = 1_800_000_000;
@@ -366,22 +366,22 @@ fn stored(seconds: u32, loads: &[Load]) -> Counts {
 }
 
 #[test]
-fn stored_statistics_are_the_baseline_after_a_restart() {
-    let mut route = Route::new();
-    route.history.restore(
-        &stored(600, GOOD),
-        Duration::from_secs(600),
-        Timestamp::from_secs(START_S),
-    );
-    assert_eq!(
+fn stored_statistics_are_the_baseline_after_a_long_stop() {
+    // The route has had requests in only one of the minutes.
+    let summaries = [(0..60, GOOD), (60..3_600, &[][..])].map(|(times_s, loads)| {
+        stored(60, loads).summary(Timestamp::range_from_secs(times_s), Parts::ALL)
+    });
+    for (bad, symptom) in [
+        (&[load(4, 200), load(6, 401)][..], Symptom::ClientErrors),
+        (&[load(10, 200).taking(400)], Symptom::Slow),
+    ] {
+        let mut route = Route::new();
         route
-            .serve(18, &[load(10, 401)])
-            .judge()
-            .unwrap()
-            .harm
-            .symptom,
-        Symptom::ClientErrors
-    );
+            .history
+            .restore(&summaries, Timestamp::from_secs(START_S));
+        let found = route.serve(18, bad).judge();
+        assert_eq!(found.map(|found| found.harm.symptom), Some(symptom));
+    }
 }
 
 #[test]

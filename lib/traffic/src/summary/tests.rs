@@ -61,11 +61,7 @@ fn use_summary(summary: &Summary) {
         (&counts(), Duration::from_secs(60)),
         (sum.counts(), Duration::from_secs(60)),
     );
-    crate::History::default().restore(
-        sum.counts(),
-        Duration::from_secs(60),
-        Timestamp::from_secs(60),
-    );
+    crate::History::default().restore(std::slice::from_ref(summary), Timestamp::from_secs(60));
     let again = sum.counts().summary(
         Timestamp::range_from_secs(summary.from_s..summary.to_s),
         Parts::ALL,

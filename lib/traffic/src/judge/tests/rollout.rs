@@ -225,6 +225,164 @@ fn a_partial_lockout_is_found() {
     assert_eq!(verdict(found), Some((Symptom::ClientErrors, None)));
 }
 
+/// Returns one request a second from each of these addresses.
+fn from_each(addresses: std::ops::Range<u8>, status: u16) -> Vec<Load> {
+    addresses.map(|at| load(1, status).from(at)).collect()
+}
+
+fn is_certain(harm: Option<Harm>) -> bool {
+    harm.is_some_and(|harm| harm.doubt.is_none() && !harm.may_be_added)
+}
+
+#[test]
+fn regulars_tell_a_lockout_during_growth_from_a_scanner() {
+    let grown = |loads: Vec<Load>| [loads.clone(), loads].concat();
+    let before = from_each(1..11, 200);
+    let lockout = grown([from_each(1..6, 200), from_each(6..11, 403)].concat());
+    assert!(is_certain(
+        Route::new().serve(30, &before).change(9, &lockout)
+    ));
+
+    // Scanners outnumber the addresses that a guard notes.
+    for clients in [before, vec![load(10, 200)]] {
+        let scanned = [clients.clone(), from_each(20..255, 403)].concat();
+        assert_eq!(
+            verdict(Route::new().serve(30, &clients).change(9, &scanned)),
+            Some((Symptom::ClientErrors, Some(Doubt::Strangers)))
+        );
+    }
+}
+
+#[test]
+fn clients_that_give_up_are_lost_unless_they_are_one_client() {
+    let find_lost = |refused: &[Load]| {
+        let mut route = Route::new();
+        route
+            .serve(30, &from_each(1..11, 200))
+            .begin(Watcher::Guard)
+            .serve(1, refused)
+            .serve(60, &from_each(3..11, 200));
+        let harms = route.measurement(Watcher::Guard).judge_change(None, None);
+        harms.into_iter().find(|harm| harm.doubt.is_none())?.clients
+    };
+    let refused = from_each(1..3, 403);
+    assert_eq!(find_lost(&refused), Some(LostClients { lost: 2, all: 10 }));
+    assert_eq!(find_lost(&refused[..1]), None);
+    assert_eq!(
+        find_lost(&[refused[0].by("acme"), refused[1].by("acme")]),
+        None
+    );
+}
+
+#[test]
+fn a_guard_notes_a_limited_number_of_addresses() {
+    let mut route = Route::new();
+    route
+        .serve(9, &from_each(0..255, 200))
+        .change(9, &from_each(0..255, 200));
+    assert_eq!(route.measurement(Watcher::Guard).visits.len(), 200);
+
+    let names: Vec<String> = (1..500).map(|number| number.to_string()).collect();
+    let routes = names.iter().map(String::as_str).chain([ROUTE]);
+    route.history.begin_measurements(Watcher::Guard, routes);
+    route.serve(3, &from_each(0..255, 200));
+    assert_eq!(route.measurement(Watcher::Guard).visits.len(), 20);
+}
+
+#[test]
+fn clients_stay_regulars_if_their_lockout_is_reverted() {
+    let lockout = [from_each(1..6, 200), from_each(6..11, 403)].concat();
+    let mut route = Route::new();
+    route.serve(30, &from_each(1..11, 200)).change(30, &lockout);
+    route
+        .history
+        .end_measurements(Watcher::Guard, [ROUTE].into_iter(), true);
+    assert!(is_certain(
+        route.change(9, &[lockout.clone(), lockout].concat())
+    ));
+}
+
+#[test]
+fn a_busy_machine_explains_only_a_moderate_delay() {
+    for (ms, expected) in [(400, None), (2_000, Some((Symptom::Slow, None)))] {
+        let mut route = Route::new();
+        route.serve(30, BUSY).history.set_load(8.0);
+        route.change(9, &[load(20, 200).taking(ms)]);
+        let measurement = route.measurement(Watcher::Guard);
+        let harms = measurement
+            .clone()
+            .without_busy_machines()
+            .judge_change(None, None);
+        assert_eq!(verdict(harms.into_iter().next()), expected);
+        assert!(measurement.find_rise().is_some());
+    }
+}
+
+#[test]
+fn the_loss_of_new_clients_that_give_up_at_once_is_a_rise() {
+    let regulars = from_each(0..20, 200);
+    let mut route = Route::new();
+    route
+        .serve(30, &regulars)
+        .change(1, &[regulars.clone(), from_each(20..27, 429)].concat());
+    route.serve(30, &regulars);
+    assert!(route.measurement(Watcher::Guard).find_rise().is_some());
+}
+
+#[test]
+fn only_the_refusals_of_a_consumer_that_is_locked_out_on_purpose_are_excused() {
+    for (status, is_harm) in [(403, false), (500, true)] {
+        let mut route = Route::new();
+        route
+            .serve(30, &[load(20, 200).by("acme")])
+            .change(9, &[load(20, status).by("acme")]);
+        let measurement = route
+            .measurement(Watcher::Guard)
+            .without_lockouts(|name| name == "acme");
+        assert_eq!(!measurement.judge_change(None, None).is_empty(), is_harm);
+    }
+}
+
+#[test]
+fn a_monitor_neither_excuses_a_lockout_nor_makes_a_proxy_one_of_many_clients() {
+    let monitor = load(1, 200).from(255);
+    let mut route = Route::new();
+    for first in (0..200).step_by(10) {
+        route.serve(
+            1,
+            &[from_each(first..first + 10, 200), vec![monitor]].concat(),
+        );
+    }
+    assert!(is_certain(
+        route.change(9, &[from_each(200..210, 403), vec![monitor]].concat())
+    ));
+
+    let mut route = Route::new();
+    route
+        .serve(60, BUSY)
+        .serve(1, &[BUSY[0], monitor])
+        .begin(Watcher::Guard);
+    route
+        .serve(1, &[BUSY[0], monitor])
+        .serve(30, &[BUSY[0], load(50, 404)]);
+    assert_eq!(route.totals(), None);
+}
+
+#[test]
+fn one_address_does_not_make_a_route_noisy() {
+    let mut route = Route::new();
+    let clients = [from_each(1..9, 200), from_each(9..11, 500)].concat();
+    for _ in 0..10 {
+        route
+            .serve(3, &clients)
+            .serve(3, &[&clients[..], &[load(300, 200).from(99)]].concat());
+    }
+    assert_eq!(
+        Responses::default().noise_with(&route.series(), Symptom::Errors),
+        1.0
+    );
+}
+
 #[test]
 fn a_flood_from_the_address_of_the_clients_reverts_nothing() {
     for before_s in [4, 10, 300] {
@@ -357,10 +515,10 @@ fn a_job_that_runs_once_a_minute_is_judged_by_its_totals() {
 fn a_burst_in_the_totals_decides_nothing() {
     let mut route = Route::new();
     route
-        .serve(60, BUSY)
+        .serve(200, BUSY)
         .begin(Watcher::Guard)
         .serve(11, BUSY)
-        .serve(2, &[load(20, 500)])
+        .serve(2, &[load(80, 500)])
         .serve(150, BUSY);
     assert_eq!(route.totals(), Some((Symptom::Errors, Some(Doubt::Burst))));
 }
@@ -604,4 +762,26 @@ fn the_last_step_is_compared_with_the_stable_side_of_the_step_before() {
     assert_eq!(judge(BUSY), None);
     assert_eq!(judge(&[load(20, 503)]), Some((Symptom::Errors, None)));
     assert_eq!(judge(&[load(20, 404)]), Some((Symptom::ClientErrors, None)));
+}
+
+#[test]
+fn the_last_step_fails_for_errors_that_begin_late_also_after_a_short_step_before() {
+    let on = |side, count, status| Load {
+        side,
+        ..load(count, status)
+    };
+    let mut route = Route::new();
+    route
+        .serve(30, &[on(Variant::Stable, 6, 200)])
+        .begin(Watcher::Canary)
+        .serve(28, &[on(Variant::Canary, 15, 200)])
+        .serve(
+            29,
+            &[on(Variant::Canary, 10, 200), on(Variant::Canary, 5, 500)],
+        );
+    let now = Timestamp::from_secs(route.now_s);
+    let harms = route
+        .measurement(Watcher::Canary)
+        .judge_canary(true, Some(now));
+    assert!(is_certain(harms.into_iter().next()));
 }

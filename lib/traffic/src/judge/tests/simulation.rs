@@ -263,7 +263,7 @@ const ALL: (Variant, f64) = (Variant::None, 1.0);
 fn reverts(harms: &[Harm]) -> bool {
     harms
         .iter()
-        .any(|harm| harm.doubt.is_none() && !harm.failure.is_unreachable)
+        .any(|harm| harm.doubt.is_none() && !harm.may_be_added && !harm.failure.is_unreachable)
 }
 
 /// Returns and prints the percentage of seeds for which `run` is true.
