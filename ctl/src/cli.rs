@@ -42,7 +42,8 @@ const EXIT_CODES: &str = "\
 Exit codes: 0 success; 1 refused or invalid; 2 wrong usage; 3 not found; 4 conflict; \
 5 unavailable or no quorum;
 6 timeout, or unknown whether the change was made; 7 not authenticated or not allowed; \
-8 `plan --exit-code` or `doctor` has found something; 9 the guarded change was reverted.";
+8 `plan --exit-code` or `doctor` has found something; 9 the guarded change was reverted;
+10 it has done harm, but stays.";
 
 /// The command line of a Phalanx cluster.
 #[derive(Debug, Parser)]

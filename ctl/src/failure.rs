@@ -25,6 +25,8 @@ pub(crate) const AUTH: u8 = 7;
 pub(crate) const FOUND: u8 = 8;
 /// The change was made, and reverted during its guard.
 pub(crate) const REVERTED: u8 = 9;
+/// The change has done harm, but stays, because a revert would serve fewer clients.
+const HARMFUL: u8 = 10;
 
 /// The error of a command.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -66,6 +68,11 @@ impl Failure {
     /// Creates an error for a change that was reverted during its guard.
     pub(crate) fn reverted(text: impl Into<String>) -> Self {
         Self::new(REVERTED, text)
+    }
+
+    /// Creates an error for a change that stays, although its guard has found harm.
+    pub(crate) fn harmful(text: impl Into<String>) -> Self {
+        Self::new(HARMFUL, text)
     }
 
     /// Creates an error for an invalid command line.

@@ -51,7 +51,11 @@ use raft::{Fault, Followers};
 use serde::{Deserialize, Serialize};
 use traffic::SLICE;
 
-pub(crate) use self::{cluster::report, routes::Accept, sinks::FailingWebhooks};
+pub(crate) use self::{
+    cluster::report,
+    routes::{Accept, ROUTES_MAX, RecentTraffic},
+    sinks::FailingWebhooks,
+};
 use self::{
     config::Lag, disk::SyncWindow, outages::Outages, refusals::RecentClients, routes::Incidents,
 };

@@ -34,7 +34,7 @@ use self::{
     guard::PhaseWatch,
     measurements::{LocalMeasurements, Reports},
 };
-pub(crate) use self::{canary::next_step, fallback::find_obstacle_to_abort, serving::serve};
+pub(crate) use self::{canary::next_step, fallback::warn_of_abort, serving::serve};
 use crate::{
     cluster::{member::Member, questions::Responders},
     doctor::{Doctor, JUDGE_DELAY_MS},
@@ -127,8 +127,7 @@ pub(crate) async fn lead(
 
         let mut findings = Findings::default();
         if phase.is_some() || !steps.is_empty() {
-            // All nodes have counted their requests up to this time.
-            let now_s = Timestamp::now().as_millis().saturating_sub(JUDGE_DELAY_MS) / 1_000;
+            let now_s = counted_until_s();
             let reports = Reports::collect(member).await;
             if let Some(phase) = &mut phase {
                 let finding = phase.advance(node, member, &reports, now_s).await;
@@ -148,7 +147,7 @@ pub(crate) async fn lead(
 pub(crate) async fn end_expired_changes(node: Arc<Node>, member: Arc<Member>) {
     let consensus = member.consensus.clone();
     consensus
-        .end_expired_changes(|| fallback::find_obstacle_to_revert(&node, &member, None))
+        .end_expired_changes(|| guard::find_obstacle_to_expiry(&node, &member))
         .await;
 }
 
@@ -166,6 +165,12 @@ pub(crate) async fn status(member: &Member) -> (Option<OpenChange>, Vec<CanarySt
         guard::describe(member, &reports),
         canary::describe_all(&config, &reports),
     )
+}
+
+/// Returns the time up to which all nodes have counted their requests, in seconds since the Unix
+/// epoch.
+fn counted_until_s() -> u64 {
+    Timestamp::now().as_millis().saturating_sub(JUDGE_DELAY_MS) / 1_000
 }
 
 /// True if the slices from `from_s` to `now_s` are enough to judge a phase or step.

@@ -57,7 +57,7 @@ pub(crate) struct GuardOptions {
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     confirm_within: Option<Duration>,
     /// Watch the traffic for this time (10s to 1h), and revert the change if it becomes worse. The
-    /// exit code is then 9. `off` skips the cluster's default guard.
+    /// exit code is then 9, or 10 if the harmful change must stay. `off` skips the cluster's default guard.
     #[arg(long, value_name = "DURATION|off")]
     guard: Option<GuardChoice>,
     /// Guard the change on one node, and then on all. By default, the node with the most requests.
@@ -120,12 +120,12 @@ impl GuardOptions {
         {
             let within = duration::format(within);
             let condition = if applied.guarded {
-                ", unless it passes the guard"
+                "it passes the guard, or the old targets are gone"
             } else {
-                ""
+                "the old targets are gone"
             };
             output::note(&format!(
-                "This change is reverted in {within}{condition}. To keep it: gwctl confirm"
+                "This change is reverted in {within}, unless {condition}. To keep it: gwctl confirm"
             ));
         }
         check_lagging(&applied.lagging)

@@ -62,9 +62,10 @@ pub struct Guard {
 pub enum Verdict {
     /// The change was undone.
     Reverted,
-    /// The change stays: traffic was not worse.
+    /// The change stays: enough requests have tested it, and traffic was not worse.
     Passed,
-    /// The change stays: there were too few requests, or it has not caused the harm.
+    /// The change stays: there were too few requests, it has not clearly caused the harm, or a
+    /// revert would serve fewer clients.
     Undecided,
     /// The change stays: somebody has confirmed it.
     Confirmed,
@@ -75,7 +76,8 @@ pub enum Verdict {
 pub struct GuardReport {
     /// How the guard has ended.
     pub verdict: Verdict,
-    /// Why the change was reverted. `null` if it stays.
+    /// Why the change was reverted. With the verdict `undecided`, it is the harm of a change that
+    /// stays, because a revert would serve fewer clients. Otherwise it is `null`.
     pub reason: Option<Reason>,
     /// The verdict as a sentence.
     pub message: String,

@@ -39,7 +39,7 @@ use crate::{
 };
 
 /// The maximum number of routes that are judged at once, and of incidents.
-const ROUTES_MAX: usize = 300;
+pub(crate) const ROUTES_MAX: usize = 300;
 /// Time limit for the nodes to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an incident waits for a silent node that had harmed requests, in seconds. The node may
@@ -52,9 +52,9 @@ const REPAIR_GAP_SLICES: u32 = 3;
 /// A regression that harms less than this share of the requests is mild.
 const MILD_SHARE: f64 = 0.5;
 
-/// Asks a node for the recent traffic of routes.
+/// Asks a node for the recent traffic of at most [`ROUTES_MAX`] routes.
 #[derive(Serialize, Deserialize)]
-pub(super) struct RecentTraffic(BTreeSet<String>);
+pub(crate) struct RecentTraffic(pub(crate) BTreeSet<String>);
 
 impl Question for RecentTraffic {
     const NAME: &'static str = "recent_traffic";

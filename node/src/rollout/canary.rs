@@ -104,7 +104,8 @@ impl StepWatches {
                 }
                 Decision::Move { next, .. }
                     if next.failure.is_some()
-                        && let Some(obstacle) = find_obstacle_to_abort(node, route).await =>
+                        && let Some(obstacle) =
+                            find_obstacle_to_abort(node, route, &measurement).await =>
                 {
                     Some(format!(
                         "it is worse than the stable version was, but {obstacle}"

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use verdict::{Change, Conclusion, Judge, Meaning, RowHarm, Rows, describe_symptom};
 
 use super::{
-    Finding, counts,
+    Finding, counted_until_s, counts,
     fallback::find_obstacle_to_revert,
     has_enough_slices, is_over,
     measurements::{LISTED_MAX, Phase, Reports},
@@ -53,7 +53,7 @@ enum Decision {
     ServeOnAllNodes,
     End {
         verdict: Verdict,
-        /// Only for a revert.
+        /// Set for a revert, and for a harmful change that stays.
         reason: Option<Reason>,
         /// The end of the message for users.
         detail: String,
@@ -133,30 +133,21 @@ impl PhaseWatch {
             has_enough_slices(from_s.unwrap_or_default(), now_s) && !reports.has_waiting_requests();
         let is_over = is_over(self.began_at, duration, is_judged);
 
-        let mut harms = match &rows {
-            Some(rows) => {
-                let past = member.consensus.past();
-                let judge = Judge {
-                    change: self.change.as_ref(),
-                    config: &past.config,
-                    catalog: &node.catalog,
-                    have_targets_changed: &|upstream: &Name| {
-                        blame::have_targets_changed(node, &past, upstream, self.revision)
-                    },
-                };
-                judge.find_harms(rows, control.as_ref(), Timestamp::from_secs(now_s), is_over)
-            }
-            None => Vec::new(),
-        };
+        let mut harms = with_judge(node, member, self.change.as_ref(), |judge| {
+            let rows = rows.as_ref()?;
+            Some(judge.find_harms(rows, control.as_ref(), Timestamp::from_secs(now_s), is_over))
+        })
+        .unwrap_or_default();
 
         let decision = if let Some(fault) = self.check_first_node(member, reports) {
             // No node serves the change any more, so this revert moves no client.
             Some(Decision::reverted(Reason::Node, fault))
-        } else if let Some(worst) = harms.first_mut()
-            && worst.meaning == Meaning::Caused
+        } else if let Some(rows) = &rows
+            && harms
+                .first()
+                .is_some_and(|worst| worst.meaning == Meaning::Caused)
         {
-            self.decide_by_harm(node, member, rows.as_ref(), worst)
-                .await
+            self.decide_by_harm(node, member, rows, &mut harms).await
         } else {
             with_judge(node, member, self.change.as_ref(), |judge| {
                 self.decide_by_time(judge, reports, rows.as_ref(), &harms, is_over)
@@ -223,25 +214,28 @@ impl PhaseWatch {
         }
     }
 
-    /// Reverts a change that has caused harm, unless the old targets are gone. That obstacle is
-    /// then added to the sentence of the harm.
+    /// Reverts a change that has caused the first of the `harms`, unless fewer clients would be
+    /// served afterwards. That obstacle is then added to the sentence of the harm.
     async fn decide_by_harm(
         &self,
         node: &Node,
         member: &Member,
-        rows: Option<&Rows>,
-        worst: &mut RowHarm,
+        rows: &Rows,
+        harms: &mut [RowHarm],
     ) -> Option<Decision> {
-        if let Some(obstacle) = find_obstacle_to_revert(node, member, rows).await {
+        let obstacle = find_obstacle_to_revert(node, member, rows, harms).await;
+        let worst = harms.first_mut()?;
+        let (reason, _) = describe_symptom(worst.harm.symptom);
+        if let Some(obstacle) = obstacle {
             worst.sentence = format!("{}, but {obstacle}", worst.sentence);
             // A first phase holds, because its end would bring the harm to all nodes.
-            if self.guard.first_node.is_some() {
-                return None;
-            }
-            return Some(Decision::undecided(&worst.sentence));
+            return self.guard.first_node.is_none().then(|| Decision::End {
+                verdict: Verdict::Undecided,
+                reason: Some(reason),
+                detail: worst.sentence.clone(),
+            });
         }
 
-        let (reason, _) = describe_symptom(worst.harm.symptom);
         let mut detail = worst.sentence.clone();
         if reason == Reason::ClientErrors {
             detail.push_str(". If you intend these refusals, repeat the change with `--guard off`");
@@ -326,6 +320,48 @@ impl PhaseWatch {
         tracing::info!(target: "audit", "{message}");
         Ok(())
     }
+}
+
+/// Calls `judging` with a judge for this change, and the current config.
+fn with_judge<T>(
+    node: &Node,
+    member: &Member,
+    change: Option<&Change>,
+    judging: impl FnOnce(&Judge<'_>) -> T,
+) -> T {
+    let past = member.consensus.past();
+    judging(&Judge {
+        change,
+        config: &past.config,
+        catalog: &node.catalog,
+        have_targets_changed: &|upstream: &Name| {
+            change.is_some_and(|change| {
+                blame::have_targets_changed(node, &past, upstream, change.revision)
+            })
+        },
+    })
+}
+
+/// Returns why a change that nobody has confirmed must not be reverted, as the end of a sentence.
+pub(super) async fn find_obstacle_to_expiry(node: &Node, member: &Member) -> Option<String> {
+    let revision = member.consensus.unconfirmed()?.change.revision;
+    let phase = Phase {
+        revision,
+        is_first: false,
+        is_serving: true,
+    };
+    let rows = Reports::collect(member)
+        .await
+        .rows(phase)
+        .unwrap_or_default();
+
+    let change = blame::change_of(&member.consensus.past(), revision);
+    let now = Timestamp::from_secs(counted_until_s());
+    let is_over = true;
+    let harms = with_judge(node, member, change.as_ref(), |judge| {
+        judge.find_harms(&rows, None, now, is_over)
+    });
+    find_obstacle_to_revert(node, member, &rows, &harms).await
 }
 
 /// True if a person has ended the guard first, or the next round may succeed.

@@ -48,7 +48,7 @@ pub(super) struct Phase {
 /// The measurements that this node keeps in its [`History`].
 #[derive(Default)]
 pub(super) struct LocalMeasurements {
-    /// The measured phase and its rows. `None` if this process has not seen a guarded change begin.
+    /// The measured phase and its rows. `None` if this process has not seen an open change begin.
     guard: Option<(Phase, Vec<Row>)>,
     /// The measured step of each running canary, by route.
     steps: BTreeMap<Name, CanaryProgress>,
@@ -77,14 +77,12 @@ pub(super) fn follow(rollouts: &Rollouts, node: &Node, past: &Past, next: &Confi
 impl LocalMeasurements {
     /// If the phase has changed, stops measuring the old phase and starts measuring the new one.
     fn follow_guard(&mut self, node: &Node, past: &Past, served: &Config, next: &Config) {
-        let open = past
-            .history
-            .unconfirmed()
-            .and_then(|open| Some((open.revision, open.guard.as_ref()?)));
-        let phase = open.map(|(revision, guard)| Phase {
-            revision,
-            is_first: guard.first_node.is_some(),
-            is_serving: includes(next, revision),
+        // A change without a guard is measured too, in case its confirmation is missing.
+        let open = past.history.unconfirmed();
+        let phase = open.map(|open| Phase {
+            revision: open.revision,
+            is_first: open.first_node().is_some(),
+            is_serving: includes(next, open.revision),
         });
         if self.guard.as_ref().map(|(measured, _)| *measured) == phase {
             return;
@@ -104,13 +102,13 @@ impl LocalMeasurements {
         }
 
         let Some(phase) = phase else { return };
-        let Some((revision, guard)) = open else {
-            return;
-        };
+        let revision = phase.revision;
         // A node that has restarted with the change does not know the traffic before it.
         let has_restarted_with_change = ended.is_none() && includes(served, revision);
         if !has_restarted_with_change {
-            let rows = rows::find(past, &node.catalog, revision, &guard.moves);
+            let guard = open.and_then(|open| open.guard.as_ref());
+            let moves = guard.map(|guard| guard.moves.as_slice());
+            let rows = rows::find(past, &node.catalog, revision, moves);
             node.traffic
                 .history()
                 .begin_measurements(Watcher::Guard, routes(&rows));

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use model::{Dependencies, Kind, Name, Owner, PolicyCatalog, Revision};
+use model::{Dependencies, Kind, Name, Owner, PolicyCatalog, Revision, rollout::NO_ROUTE};
 use raft::Past;
 use verdict::Row;
 
@@ -18,13 +18,25 @@ const ROWS_MAX: usize = 300;
 const NEIGHBOUR_ROWS_MAX: usize = 50;
 
 /// Returns the rows of the change that has made `revision`. All nodes find the same rows.
+/// Only a guard knows the `moves`.
 pub(super) fn find(
     past: &Past,
     catalog: &dyn PolicyCatalog,
     revision: Revision,
-    moves: &[Vec<String>],
+    moves: Option<&[Vec<String>]>,
 ) -> Vec<Row> {
     let touched = touched_routes(past, catalog, revision).unwrap_or_default();
+    // Without that knowledge, any request of these routes may have lost its route.
+    let may_move =
+        moves.is_none() && change_of(past, revision).is_some_and(|change| change.moves_requests());
+    let assumed_moves = Vec::from_iter(may_move.then(|| {
+        touched
+            .iter()
+            .cloned()
+            .chain([NO_ROUTE.to_owned()])
+            .collect()
+    }));
+    let moves = moves.unwrap_or(&assumed_moves);
     let neighbours = &routes_sharing_upstreams(past, catalog, revision) - &touched;
 
     let mut rows = Vec::new();

@@ -4,15 +4,18 @@
 //!
 //! - A [`Change`] says whether a revision can be the cause of harm.
 //! - A [`Judge`] applies that to the [`Rows`] of a guard, and gives the verdict.
+//! - A [`WayBack`] decides whether a rollback would serve fewer clients.
 //!
 //! This crate has no clock and does no IO, so its tests run thousands of guards in simulated time.
 
 mod blame;
 mod guard;
+mod way_back;
 mod wording;
 
 pub use self::{
     blame::Change,
     guard::{Conclusion, Judge, Meaning, Row, RowHarm, Rows, without_single_client_harm},
+    way_back::{Evidence, Return, WayBack},
     wording::{describe_symptom, explain, percent},
 };

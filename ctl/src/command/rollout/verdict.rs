@@ -54,7 +54,7 @@ pub(crate) fn follow_hint(revision: Revision) -> String {
 }
 
 /// Prints the result of a guarded write, waits for the verdict and prints it. Fails if the change
-/// was reverted. `needs_confirmation` is true if an undecided change waits for a person.
+/// was reverted, or has done harm. `needs_confirmation` is true if an undecided change waits for a person.
 pub(crate) async fn report(
     global: &Global,
     applied: &WriteResult,
@@ -86,6 +86,12 @@ pub(crate) async fn report(
     let guard = outcome.map_err(|failure| failure.hint(follow_hint(applied.revision)))?;
     if guard.verdict == Verdict::Reverted {
         return Err(Failure::reverted(guard.message));
+    }
+    if guard.reason.is_some() {
+        return Err(Failure::harmful(guard.message).hint(format!(
+            "repair the change, or start the old targets and run `gwctl revert {}`",
+            applied.revision
+        )));
     }
 
     let sentence = sanitize(&guard.message);

@@ -1,6 +1,10 @@
 //! Checks the upstreams of a config that need not be installed.
 
-use std::{collections::BTreeMap, rc::Rc, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+    sync::Arc,
+};
 
 use futures::{StreamExt, stream};
 use gateway_core::support::{limits::Limits, timer};
@@ -19,22 +23,22 @@ use crate::plan::Plan;
 const CONCURRENCY: usize = 32;
 
 impl Gateway {
-    /// Returns an upstream in `checks` that has no working target, with its config from `specs`.
+    /// Returns the upstreams in `checks` that have no working target, with their configs in `specs`.
     /// The checks have their own thread and connections, and don't change the health of targets.
-    pub fn find_down_upstream(
+    pub fn find_down_upstreams(
         &self,
         specs: Objects<Upstream>,
         checks: BTreeMap<Name, DefaultCheck>,
-    ) -> impl Future<Output = Option<Name>> + use<> {
+    ) -> impl Future<Output = BTreeSet<Name>> + use<> {
         let plan = self.plan();
         let checking = panics::spawn_blocking(move || {
             let runtime = Builder::new_current_thread()
                 .enable_all()
                 .build_local(LocalOptions::default())
                 .ok()?;
-            runtime.block_on(find_down(&plan, &specs, &checks))
+            Some(runtime.block_on(find_down(&plan, &specs, &checks)))
         });
-        async move { checking.await.ok().flatten() }
+        async move { checking.await.ok().flatten().unwrap_or_default() }
     }
 }
 
@@ -42,7 +46,7 @@ async fn find_down(
     plan: &Plan,
     specs: &Objects<Upstream>,
     checks: &BTreeMap<Name, DefaultCheck>,
-) -> Option<Name> {
+) -> BTreeSet<Name> {
     timer::refresh();
     let limits = Limits::clone(&plan.limits);
     let shared = SharedState::new(&limits);
@@ -63,13 +67,8 @@ async fn find_down(
             plan.compile_upstream(name, spec, None).ok()
         };
         let is_down = availability::is_down(client, compile, default_check).await;
-        is_down.then_some(name)
+        is_down.then(|| name.clone())
     });
-    let mut results = checking.buffer_unordered(CONCURRENCY);
-    while let Some(down) = results.next().await {
-        if down.is_some() {
-            return down.cloned();
-        }
-    }
-    None
+    let results: Vec<Option<Name>> = checking.buffer_unordered(CONCURRENCY).collect().await;
+    results.into_iter().flatten().collect()
 }

@@ -26,9 +26,9 @@ async fn is_down(gateway: &TestGateway, upstream: &Value, check: DefaultCheck) -
     let checks = [(Name::new("old").unwrap(), check)].into();
     gateway
         .inner
-        .find_down_upstream(config.upstreams.clone(), checks)
+        .find_down_upstreams(config.upstreams.clone(), checks)
         .await
-        .is_some()
+        .contains("old")
 }
 
 fn target(address: SocketAddr) -> Value {
@@ -47,6 +47,9 @@ async fn an_upstream_is_down_if_no_target_passes_its_check() {
         format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n")
     });
     let balancer = target(balancer.await.address);
+    let broken =
+        Origin::with_response(|_| "HTTP/1.1 500 X\r\nContent-Length: 0\r\n\r\n".to_owned());
+    let broken = target(broken.await.address);
     let ca = Ca::new();
     let secure = TlsOrigin::start(tls::server(&ca, &["a.test"], rustls::ALL_VERSIONS)).await;
     let secure = target(secure.address);
@@ -62,6 +65,7 @@ async fn an_upstream_is_down_if_no_target_passes_its_check() {
         (json!({"targets": [gone]}), DefaultCheck::Tcp, true),
         (json!({"targets": [gone, balancer]}), shop(), false),
         (json!({"targets": [balancer]}), HTTP, true),
+        (json!({"targets": [broken]}), HTTP, true),
         (json!({"targets": [balancer]}), DefaultCheck::Tcp, false),
         (
             json!({"targets": [balancer], "health": health}),

@@ -83,8 +83,9 @@ async fn check(to: Destination<'_>, active: &Active) -> Result<(), Option<CheckF
     }
 }
 
-/// True if a target responds to `GET /`, but not like a load balancer without backends. `host` is
-/// the `Host` header, or empty for the default. The caller must limit the time.
+/// True if a target responds to `GET /`, but not like a broken application or a load balancer
+/// without backends. `host` is the `Host` header, or empty for the default. The caller must limit
+/// the time.
 pub(super) async fn responds(to: Destination<'_>, host: &str) -> bool {
     let mut request = http_request(&HttpCheck::default());
     add_headers(request.headers_mut(), to, host);
@@ -97,7 +98,7 @@ pub(super) async fn responds(to: Destination<'_>, host: &str) -> bool {
     let failover = Failover::default();
     let fresh = true;
     match attempt(to, &caller, Timeouts::default(), &failover, request, fresh).await {
-        Ok(answer) => !matches!(answer.response.status().as_u16(), 502..=504),
+        Ok(answer) => !matches!(answer.response.status().as_u16(), 500 | 502..=504),
         // A gRPC server may reset a request that is no call.
         Err(failed) if failed.kind == FailureKind::Reset => {
             to.upstream.spec.protocol == Protocol::Http2

@@ -460,8 +460,7 @@ async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed
     let Some(revision) = call.body.revision.or(open_revision) else {
         return Err(Refusal::from_code(
             Code::Conflict,
-            "no change waits for a confirmation. If one did, it is confirmed or reverted: gwctl \
-             history",
+            "no change waits for a confirmation. If one did, `gwctl audit` says how it has ended",
         ));
     };
 

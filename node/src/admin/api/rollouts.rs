@@ -112,7 +112,7 @@ async fn move_canary(
             Ok(()) => {
                 wait::until_served(member).await;
                 let note = if has_failed {
-                    rollout::find_obstacle_to_abort(node, route).await
+                    rollout::warn_of_abort(node, route).await
                 } else {
                     None
                 };

@@ -94,22 +94,32 @@ fn a_slow_repair_of_the_outage_stays(shop: &Shop) {
 }
 
 /// Neither the guard nor the missing confirmation reverts the change.
-fn no_revert_returns_to_targets_that_are_gone(shop: &Shop, old: &Backend) {
-    let targets = &shop.document["upstreams"]["broken"];
-    let admin = shop.cluster.admin(0);
-    let changed = admin.must(
-        "PUT",
-        "/v1/upstreams/stock?wait=all&guard=10s&confirm_within=11s",
-        targets,
+fn no_revert_strands_the_clients_that_are_still_served(shop: &Shop, old: &Backend) {
+    let [broken, working] =
+        ["broken", "v2"].map(|name| &shop.document["upstreams"][name]["targets"][0]);
+    let mut document = shop.document.clone();
+    // Without ejections, half of the requests keep failing.
+    document["upstreams"]["stock"] = json!({
+        "targets": [broken, working],
+        "balance": "round_robin",
+        "health": {"passive": {"failures": 0}},
+    });
+    let revision = shop.revision() + 1;
+    let line = format!(
+        "{} --guard 20s --confirm-within 21s",
+        shop.apply_command(&document)
     );
-    old.stop();
+    let ran = std::thread::scope(|scope| {
+        let running = scope.spawn(|| shop.run_on(0, &line));
+        until_true("the change is made", || shop.revision() == revision);
+        old.stop();
+        running.join().unwrap()
+    });
 
-    let revision = changed["revision"].as_u64().unwrap();
-    let message = expect_verdict(admin, revision, "undecided", None);
-    assert!(
-        message.contains("in the old config, the targets of upstream stock are down"),
-        "{message}"
-    );
+    let obstacle = "in the old config, the targets of upstream stock are down";
+    assert!(ran.code == 10 && ran.err.contains(obstacle), "{ran:?}");
+    let admin = shop.cluster.admin(0);
+    expect_verdict(admin, revision, "undecided", Some("errors"));
     until_true("the change is no longer open", || {
         rollouts(admin)["change"].is_null()
     });
@@ -138,7 +148,7 @@ fn an_unconfirmed_route_stays_if_it_has_replaced_one_whose_targets_are_gone(
     old.stop();
     let route = json!({"match": [{"path": {"prefix": "/cart/items"}}], "upstream": "v2"});
     let admin = shop.cluster.admin(0);
-    let changed = admin.must("PUT", "/v1/routes/items?wait=all&confirm_within=1s", &route);
+    let changed = admin.must("PUT", "/v1/routes/items?wait=all&confirm_within=3s", &route);
 
     until_true("the change is no longer open", || {
         rollouts(admin)["change"].is_null()
@@ -171,11 +181,11 @@ fn a_guard_reverts_only_the_harm_that_its_change_has_caused() {
     one_address_reverts_nothing(&shop);
     the_lockout_of_a_small_consumer_is_reverted(&shop);
     drop(consumers);
-    no_revert_returns_to_targets_that_are_gone(&shop, &stock);
+    no_revert_strands_the_clients_that_are_still_served(&shop, &stock);
     drop(stock_traffic);
-    drop(cart_traffic);
     a_wrong_address_is_reverted_although_the_old_target_refuses_the_check(&shop, &cart);
     an_unconfirmed_route_stays_if_it_has_replaced_one_whose_targets_are_gone(&shop, &cart);
+    drop(cart_traffic);
     an_outage_is_not_blamed_on_a_header(&shop);
     a_slow_repair_of_the_outage_stays(&shop);
 }
