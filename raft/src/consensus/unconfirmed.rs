@@ -9,9 +9,11 @@ use std::{cell::LazyCell, ops::Deref, time::Duration};
 use model::{
     Code, Config, Consumer, Key, Kind, Name, Op, PolicyCatalog, Revision,
     cluster::{ClusterChange, ClusterOutcome},
+    document,
     event::Action,
     rollout::{GuardReport, Verdict},
 };
+use serde_json::Value;
 
 use crate::{
     Error,
@@ -139,30 +141,59 @@ fn survives_revert(
     }
 }
 
+/// Edits the operations of a revert, so that they enable no consumer that is disabled in `config`.
+/// Returns true if one would have.
+fn keep_consumers_disabled(config: &Config, ops: &mut [Op]) -> bool {
+    let mut has_edited = false;
+    for op in ops {
+        if let Op::Put {
+            kind: Kind::Consumer,
+            name,
+            doc,
+        } = op
+            && config
+                .consumers
+                .get(name)
+                .is_some_and(|consumer| consumer.spec.disabled)
+            && let Ok(Value::Object(mut fields)) = serde_json::from_slice(doc)
+            && fields.insert("disabled".to_owned(), Value::Bool(true)) != Some(Value::Bool(true))
+        {
+            *doc = document::canonical(&Value::Object(fields));
+            has_edited = true;
+        }
+    }
+    has_edited
+}
+
 impl Consensus {
     /// On the leader: ends the guard of `revision`, by a revert or a confirmation that carries the
-    /// report.
+    /// report. A revert enables no consumer that the change has disabled.
     ///
     /// # Errors
     /// As for [`Consensus::decide`].
-    pub async fn end_guard(&self, revision: Revision, report: GuardReport) -> Result<(), Error> {
-        let is_revert = report.verdict == Verdict::Reverted;
-        let request = if is_revert {
-            REVERT_REQUEST
-        } else {
-            CONFIRM_REQUEST
+    pub async fn end_guard(
+        &self,
+        revision: Revision,
+        mut report: GuardReport,
+    ) -> Result<(), Error> {
+        let action = |request, report: GuardReport| Action {
+            guard: Some(Box::new(report.clone())),
+            ..Action::of_cluster(request, report.message)
         };
-        let action = Action::of_cluster(request, report.message.clone());
-        let action = Action {
-            guard: Some(Box::new(report)),
-            ..action
-        };
-        if is_revert {
-            self.revert_open(revision, action).await
-        } else {
-            self.decide(ClusterChange::Confirm { revision }, action)
-                .await
+        if report.verdict != Verdict::Reverted {
+            let confirm = ClusterChange::Confirm { revision };
+            return self.decide(confirm, action(CONFIRM_REQUEST, report)).await;
         }
+
+        let past = self.past();
+        let mut ops = past.revert(revision)?;
+        if keep_consumers_disabled(&past.config, &mut ops) {
+            report
+                .message
+                .push_str(". Its disabled consumers stay disabled");
+        }
+        self.revert_open(revision, ops, action(REVERT_REQUEST, report))
+            .await
     }
 
     /// On the leader: commits a decision about a rollout. It is never forwarded, because a deposed
@@ -201,9 +232,14 @@ impl Consensus {
     }
 
     /// On the leader: commits the revert of the open change.
-    async fn revert_open(&self, revision: Revision, action: Action) -> Result<(), Error> {
+    async fn revert_open(
+        &self,
+        revision: Revision,
+        ops: Vec<Op>,
+        action: Action,
+    ) -> Result<(), Error> {
         let edit = Edit {
-            ops: self.past().revert(revision)?,
+            ops,
             author: AUTHOR.to_owned(),
             action: Some(action),
             reverts_unconfirmed: Some(revision),
@@ -289,10 +325,11 @@ async fn end_expired(
         consensus.decide(confirm, action).await.map(|()| "kept")
     } else {
         let action = Action::of_cluster(REVERT_REQUEST, message.clone());
-        consensus
-            .revert_open(*revision, action)
-            .await
-            .map(|()| "reverted")
+        let reverting = async {
+            let ops = consensus.past().revert(*revision)?;
+            consensus.revert_open(*revision, ops, action).await
+        };
+        reverting.await.map(|()| "reverted")
     };
     match ended {
         Ok(verb) => tracing::warn!(%revision, message, "{verb} a change"),
@@ -326,12 +363,37 @@ mod tests {
 
     use super::*;
 
-    fn put(kind: Kind, name: &str, spec: &serde_json::Value) -> Op {
+    fn put(kind: Kind, name: &str, spec: &Value) -> Op {
         Op::Put {
             kind,
             name: Name::new(name).unwrap(),
-            doc: model::document::canonical(spec),
+            doc: document::canonical(spec),
         }
+    }
+
+    #[test]
+    fn the_revert_of_a_guard_restores_all_of_a_consumer_except_its_access() {
+        let consumer = |name, spec: Value| put(Kind::Consumer, name, &spec);
+        let config = Config::default().with_ops(&[
+            consumer("leaked", json!({"aliases": ["new"], "disabled": true})),
+            consumer("enabled", json!({})),
+            consumer("gone", json!({"aliases": ["other"], "disabled": true})),
+        ]);
+        let others = [
+            consumer("enabled", json!({"disabled": true})),
+            consumer("gone", json!({"disabled": true})),
+            consumer("deleted", json!({})),
+        ];
+        let mut ops = others.to_vec();
+        assert!(!keep_consumers_disabled(&config, &mut ops));
+
+        ops.push(consumer("leaked", json!({"aliases": ["old"]})));
+        assert!(keep_consumers_disabled(&config, &mut ops));
+        assert_eq!(ops[..3], others);
+        assert_eq!(
+            ops[3],
+            consumer("leaked", json!({"aliases": ["old"], "disabled": true}))
+        );
     }
 
     #[tokio::test]

@@ -74,6 +74,19 @@ fn the_lockout_of_a_small_consumer_is_reverted(shop: &Shop) {
     );
 }
 
+fn a_revert_enables_no_consumer_that_the_change_has_disabled(shop: &Shop) {
+    let mut document = shop.document.clone();
+    document["consumers"]["acme"] = json!({"disabled": true});
+    document["routes"]["orders"]["upstream"] = json!("broken");
+    let revision = shop.open_change(&shop.apply_command(&document));
+    let message = expect_verdict(shop.cluster.admin(0), revision, "reverted", Some("errors"));
+    assert!(message.ends_with("stay disabled"), "{message}");
+
+    shop.wait_until_all_serve(OLD);
+    assert_eq!(shop.json("export")["consumers"]["acme"]["disabled"], true);
+    shop.apply();
+}
+
 fn an_outage_is_not_blamed_on_a_header(shop: &Shop) {
     let revision = change_header(shop, "outage");
     shop.v1.stop();
@@ -181,6 +194,7 @@ fn a_guard_reverts_only_the_harm_that_its_change_has_caused() {
     one_address_reverts_nothing(&shop);
     the_lockout_of_a_small_consumer_is_reverted(&shop);
     drop(consumers);
+    a_revert_enables_no_consumer_that_the_change_has_disabled(&shop);
     no_revert_strands_the_clients_that_are_still_served(&shop, &stock);
     drop(stock_traffic);
     a_wrong_address_is_reverted_although_the_old_target_refuses_the_check(&shop, &cart);
