@@ -312,7 +312,7 @@ impl Incidents {
             self.judge_route(route, traffic, node, &past, now_s);
         }
         for recent in changes {
-            self.judge_change(recent, evidence, now_s);
+            self.judge_change(recent, evidence, node, &past.config, now_s);
         }
 
         let cluster = member.consensus.cluster().borrow().clone();
@@ -349,6 +349,10 @@ impl Incidents {
         let harm = &regression.harm;
         let spec = past.config.routes.get(route).map(|route| &route.spec);
         let is_problem = match harm.symptom {
+            // Scanners also add refusals, but they don't begin with a change of the refusing rule.
+            _ if harm.may_be_added => change.as_ref().is_some_and(|change| {
+                change.touches_refusal(&past.config, &node.catalog, route, &harm.failure)
+            }),
             Symptom::Redirects => {
                 // Redirects only count after a change, and not on a redirect route.
                 change.is_some() && spec.is_none_or(|spec| spec.redirect.is_none())
@@ -393,7 +397,14 @@ impl Incidents {
 
     /// Judges the routes of a change together. This finds requests that have lost their route, and
     /// a lockout of many quiet routes.
-    fn judge_change(&mut self, recent: &RecentChange, evidence: &Evidence, now_s: u64) {
+    fn judge_change(
+        &mut self,
+        recent: &RecentChange,
+        evidence: &Evidence,
+        node: &Node,
+        config: &Config,
+        now_s: u64,
+    ) {
         let has_incident = self
             .0
             .iter()
@@ -415,7 +426,13 @@ impl Incidents {
 
         let harm = &regression.harm;
         let is_lockout = harm.symptom == Symptom::ClientErrors && harm.consumer.is_none();
-        if is_lockout && is_just_before(recent.at_s, &regression, &series) {
+        let is_certain = !harm.may_be_added
+            || group.routes.iter().any(|route| {
+                recent
+                    .change
+                    .touches_refusal(config, &node.catalog, route, &harm.failure)
+            });
+        if is_lockout && is_certain && is_just_before(recent.at_s, &regression, &series) {
             let own_usual = group.own_usual_share(&evidence.traffic, regression.since);
             self.0.push(Incident {
                 own_usual,

@@ -185,7 +185,7 @@ impl Change {
 
     /// True if the gateway itself has refused requests, by a policy or a match that the change has
     /// touched.
-    pub(crate) fn touches_refusal(
+    pub fn touches_refusal(
         &self,
         config: &Config,
         catalog: &dyn PolicyCatalog,

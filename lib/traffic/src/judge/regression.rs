@@ -73,6 +73,7 @@ pub struct Regression {
 
 impl Regression {
     /// Judges the slices that have ended at `now`. Ignores the times of `earlier` regressions.
+    /// Check [`Harm::may_be_added`]: such a regression may only be a scanner.
     #[must_use]
     pub fn find(series: &Responses, now: Timestamp, earlier: &[Range<Timestamp>]) -> Option<Self> {
         let mut ended = series.during_s(&(0..slice_start_s(now)));
@@ -80,12 +81,15 @@ impl Regression {
             ended.remove(&whole_seconds(times));
         }
 
-        // Prefer harm to many clients over the lockout of one consumer, and then the worst symptom.
+        // Prefer certain harm, then harm to many clients over the lockout of one consumer, and then
+        // the worst symptom.
         let mut regression = WINDOWS
             .into_iter()
             .filter_map(|window| ended.last_periods(window))
             .filter_map(|periods| Self::find_in(&ended, &periods))
-            .min_by_key(|Self { harm, .. }| (harm.consumer.is_some(), harm.symptom))?;
+            .min_by_key(|Self { harm, .. }| {
+                (harm.may_be_added, harm.consumer.is_some(), harm.symptom)
+            })?;
         regression.update(series, now);
         regression.ended_at.is_none().then_some(regression)
     }
@@ -95,8 +99,18 @@ impl Regression {
         let from_s = periods.first()?.start;
         let before = series.during_s(&(0..from_s));
         let window = series.during_s(&(from_s..u64::MAX));
-        let harms = compare(&before, Baseline::Earlier, &window, periods, Z_SCORE_MIN);
-        let harm = harms.into_iter().find(|harm| harm.doubt.is_none())?;
+        let find_harm = |relation| {
+            let harms = compare(&before, relation, &window, periods, Z_SCORE_MIN);
+            harms.into_iter().find(|harm| harm.doubt.is_none())
+        };
+        // Retries and growth can hide that refusals have replaced successes.
+        let harm = find_harm(Baseline::Earlier).or_else(|| {
+            let harm = find_harm(Baseline::Shares).filter(|harm| harm.symptom.can_be_added())?;
+            Some(Harm {
+                may_be_added: true,
+                ..harm
+            })
+        })?;
 
         let harmed_series = harm.select(series);
         let harmed_window = harm.select(&window);

@@ -135,7 +135,13 @@ impl Route {
         self.history.series(ROUTE).unwrap()
     }
 
+    /// Returns a regression that scanners can't explain.
     fn judge(&self) -> Option<Regression> {
+        self.judge_with_scanners()
+            .filter(|found| !found.harm.may_be_added)
+    }
+
+    fn judge_with_scanners(&self) -> Option<Regression> {
         let found = Regression::find(&self.series(), Timestamp::from_secs(self.now_s), &[])?;
         assert_eq!(
             self.history
@@ -200,6 +206,18 @@ fn a_scanner_and_a_steady_share_of_client_errors_are_harmless() {
             .judge(),
         None
     );
+}
+
+#[test]
+fn a_lockout_that_retries_hide_is_found_by_its_share() {
+    let served = [1, 2, 3].map(|address| load(4, 200).from(address));
+    let locked_out = |count, status| [4, 5].map(|address| load(count, status).from(address));
+    let mut route = Route::new();
+    route.serve(60, &[&served[..], &locked_out(2, 200)].concat());
+    route.serve(21, &[&served[..], &locked_out(10, 401)].concat());
+
+    let harm = route.judge_with_scanners().unwrap().harm;
+    assert!(harm.may_be_added && harm.share > 0.6, "{harm:?}");
 }
 
 #[test]

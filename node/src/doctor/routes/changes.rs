@@ -103,8 +103,10 @@ pub(super) fn is_just_before(at_s: u64, regression: &Regression, series: &Respon
     let changed_at = Timestamp::from_secs(at_s);
     let since = regression.since;
     let series = regression.harm.select(series);
-    // An older revision only counts if the series reaches back to it, as on a quiet route.
-    let is_gap_known = at_s + DELAY_MAX_S >= since.as_secs()
+    // An older revision only counts if the series reaches back to it, as on a quiet route. The same
+    // holds for harm that may be a scanner, which is still there when the gap has been forgotten.
+    let is_recent = at_s + DELAY_MAX_S >= since.as_secs() && !regression.harm.may_be_added;
+    let is_gap_known = is_recent
         || series
             .first_slice_at()
             .is_some_and(|first| first <= changed_at);

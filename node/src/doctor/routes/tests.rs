@@ -242,3 +242,14 @@ fn a_composed_route_belongs_to_the_problem_of_its_upstream() {
     }
     assert_eq!(find_problems(&["accounts", "billing"]).len(), 2);
 }
+
+#[test]
+fn a_possible_scanner_is_blamed_on_a_revision_only_if_the_time_between_them_is_known() {
+    let whole = series([100, 0, 0], [100, 0, 90]);
+    let mut regression = Regression::find(&whole, Timestamp::from_secs(NOW_S), &[]).unwrap();
+    regression.harm.may_be_added = true;
+    assert!(is_just_before(SINCE_S, &regression, &whole));
+
+    let aged = whole.since(regression.since);
+    assert!(!is_just_before(SINCE_S - 30, &regression, &aged));
+}

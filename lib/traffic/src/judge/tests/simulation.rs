@@ -631,7 +631,7 @@ fn false_alarms(requests_per_s: f64, failures: f64, seed: u64) -> usize {
                 Timestamp::from_secs(now_s),
                 &[],
             )
-            .is_some()
+            .is_some_and(|found| !found.harm.may_be_added)
         {
             alarms += 1;
             history.accept(ROUTE);
