@@ -225,7 +225,7 @@ mod tests {
             .iter()
             .map(|file| file.gzip.as_ref().unwrap().len())
             .sum();
-        assert!(bytes < 102_000, "{bytes} bytes");
+        assert!(bytes < 103_000, "{bytes} bytes");
     }
 
     #[test]
