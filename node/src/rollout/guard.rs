@@ -237,7 +237,10 @@ impl PhaseWatch {
         }
 
         let mut detail = worst.sentence.clone();
-        if reason == Reason::ClientErrors {
+        let have_clients_left = worst.harm.failure.reason.as_deref() == Some("client_gone");
+        if have_clients_left {
+            detail.push_str(". These clients have left before their response");
+        } else if reason == Reason::ClientErrors {
             detail.push_str(". If you intend these refusals, repeat the change with `--guard off`");
         }
         Some(Decision::reverted(reason, detail))

@@ -198,7 +198,10 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
     }
 
     if example.is_from_canary {
-        problem.next += &format!(". To return to the stable version: gwctl rollout abort {route}");
+        problem.next += &format!(
+            ". If `gwctl rollout status` shows that the stable version works, return to it: gwctl \
+             rollout abort {route}"
+        );
     }
 
     let since = incidents
