@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use base::clock::{self, Timestamp};
 use model::{
-    Config, Name,
+    Config, Name, Revision,
     api::{CanaryStatus, FoundProblem, ProblemKind},
     cluster::ClusterChange,
     event::Action,
@@ -47,7 +47,9 @@ pub(super) struct StepWatches(BTreeMap<Name, StepWatch>);
 
 struct StepWatch {
     progress: CanaryProgress,
-    /// When this leader first saw the step.
+    /// The revision that has last changed the canary's upstream.
+    upstream_changed: Option<Revision>,
+    /// When this leader first saw the step with that upstream.
     began: Instant,
 }
 
@@ -65,15 +67,22 @@ enum Decision {
 }
 
 impl StepWatches {
-    /// Updates the steps from the config. An unchanged step keeps its start time.
+    /// Updates the steps from the config. An unchanged step keeps its start time. A changed upstream
+    /// may be another version, so the time of its step begins again.
     pub(super) fn follow(&mut self, config: &Config) {
         let mut old = std::mem::take(&mut self.0);
         for (route, progress) in running(config) {
-            let began = match old.remove(route) {
-                Some(previous) if previous.progress == progress => previous.began,
-                _ => Instant::now(),
-            };
-            self.0.insert(route.clone(), StepWatch { progress, began });
+            let upstream = config.upstreams.get(&progress.spec.upstream);
+            let upstream_changed = upstream.map(|upstream| upstream.changed);
+            let unchanged = old.remove(route).filter(|previous| {
+                previous.progress == progress && previous.upstream_changed == upstream_changed
+            });
+            let watch = unchanged.unwrap_or_else(|| StepWatch {
+                progress,
+                upstream_changed,
+                began: Instant::now(),
+            });
+            self.0.insert(route.clone(), watch);
         }
     }
 
@@ -93,7 +102,13 @@ impl StepWatches {
         let is_promotion_blocked = member.consensus.unconfirmed().is_some()
             || member.consensus.cluster().borrow().freeze.is_some();
         let mut findings = BTreeMap::new();
-        for (route, StepWatch { progress, began }) in &self.0 {
+        for (
+            route,
+            StepWatch {
+                progress, began, ..
+            },
+        ) in &self.0
+        {
             let measurement = reports.step(route, progress);
             let is_judged = has_enough_slices(measurement.from_s, now_s);
             let is_due = is_over(*began, progress.spec.every, is_judged);
@@ -130,7 +145,13 @@ impl StepWatches {
     /// Returns a problem for each step that has waited too long.
     pub(super) fn find_overdue(&self, findings: &BTreeMap<Name, Finding>) -> Vec<FoundProblem> {
         let mut problems = Vec::new();
-        for (route, StepWatch { progress, began }) in &self.0 {
+        for (
+            route,
+            StepWatch {
+                progress, began, ..
+            },
+        ) in &self.0
+        {
             if began.elapsed() >= progress.spec.every * OVERDUE_FACTOR
                 && let Some(finding) = findings.get(route)
                 && let Some(note) = &finding.note
@@ -344,4 +365,48 @@ fn describe(route: &Name, progress: &CanaryProgress, reports: &Reports) -> Canar
     status.left_ms = Some(finding.map_or(whole_step_ms, |finding| finding.left_ms));
     status.note = finding.and_then(|finding| finding.note.clone());
     status
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use model::{Kind, Op, document};
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn put(kind: Kind, name: &str, spec: &Value) -> Op {
+        Op::Put {
+            kind,
+            name: Name::new(name).unwrap(),
+            doc: document::canonical(spec),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_time_of_a_step_begins_again_if_the_upstream_of_the_canary_is_changed() {
+        let upstream = |name, address| {
+            put(
+                Kind::Upstream,
+                name,
+                &json!({"targets": [{"address": address}]}),
+            )
+        };
+        let route = json!({"upstream": "v1", "canary": {"upstream": "v2", "steps": [50, 100]}});
+        let mut config = Config::default().with_ops(&[
+            upstream("v1", "a:80"),
+            upstream("v2", "b:80"),
+            put(Kind::Route, "shop", &route),
+        ]);
+        let mut steps = StepWatches::default();
+        steps.follow(&config);
+
+        for (changed, begins_again) in [("v1", false), ("v2", true)] {
+            tokio::time::advance(Duration::from_secs(1)).await;
+            config = config.with_ops(&[upstream(changed, "c:80")]);
+            steps.follow(&config);
+            assert_eq!(steps.0["shop"].began == Instant::now(), begins_again);
+        }
+    }
 }
