@@ -215,6 +215,14 @@ impl CompiledUpstream {
         targets.any(|target| target.state.outcomes.is_unanswering())
     }
 
+    /// Returns the number of this node's requests that the targets have not answered completely.
+    pub fn open_requests(&self) -> usize {
+        let targets = self.endpoints.all().iter();
+        targets
+            .map(|target| target.state.open_requests.count())
+            .sum()
+    }
+
     /// True if the upstream uses any of these client certificates.
     pub fn uses_certificate(&self, certificates: &BTreeSet<Name>) -> bool {
         self.spec

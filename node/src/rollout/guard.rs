@@ -45,6 +45,8 @@ pub(super) struct PhaseWatch {
     began_at: Instant,
     /// When the first node last answered.
     last_answer_at: Instant,
+    /// The number of open requests in the first round.
+    open_at_first: Option<usize>,
 }
 
 /// How a phase ends.
@@ -100,6 +102,7 @@ impl PhaseWatch {
             change: blame::change_of(&member.consensus.past(), revision),
             began_at: now,
             last_answer_at: now,
+            open_at_first: None,
         }))
     }
 
@@ -117,6 +120,7 @@ impl PhaseWatch {
             is_serving: true,
         };
         let rows = reports.rows(phase);
+        self.open_at_first.get_or_insert(reports.open_requests());
         // The control group: the nodes that don't serve the change.
         let control = reports.rows(Phase {
             is_serving: false,
@@ -129,8 +133,9 @@ impl PhaseWatch {
             .flat_map(Rows::values)
             .map(|(_, measurement)| measurement.from_s)
             .max();
-        let is_judged =
-            has_enough_slices(from_s.unwrap_or_default(), now_s) && !reports.has_waiting_requests();
+        let is_judged = has_enough_slices(from_s.unwrap_or_default(), now_s)
+            && !reports.has_waiting_requests()
+            && !self.have_requests_piled_up(reports, rows.as_ref());
         let is_over = is_over(self.began_at, duration, is_judged);
 
         let mut harms = with_judge(node, member, self.change.as_ref(), |judge| {
@@ -175,6 +180,18 @@ impl PhaseWatch {
             note: harms.into_iter().next().map(|worst| worst.sentence),
             worse,
         }
+    }
+
+    /// True if many requests of this phase have not ended, so that `rows` lacks them.
+    fn have_requests_piled_up(&self, reports: &Reports, rows: Option<&Rows>) -> bool {
+        let added = reports
+            .open_requests()
+            .saturating_sub(self.open_at_first.unwrap_or_default());
+        let measurements = rows.into_iter().flat_map(Rows::values);
+        let ended: u64 = measurements
+            .map(|(_, measurement)| measurement.after.sum().requests())
+            .sum();
+        is_pile(added, ended)
     }
 
     /// Returns a sentence about the fault of the first node, if it has one.
@@ -277,6 +294,11 @@ impl PhaseWatch {
         if !is_over {
             return None;
         }
+        if self.have_requests_piled_up(reports, rows) {
+            return Some(Decision::undecided(
+                "many requests have not ended yet: see `gwctl targets`",
+            ));
+        }
 
         Some(match judge.conclude(rows.unwrap_or(&Rows::new()), harms) {
             Conclusion::Passed(detail) => Decision::passed(detail),
@@ -323,6 +345,13 @@ impl PhaseWatch {
         tracing::info!(target: "audit", "{message}");
         Ok(())
     }
+}
+
+/// True if the requests that were `added` to the open ones matter beside those that have `ended`.
+fn is_pile(added: usize, ended: u64) -> bool {
+    const ADDED_MIN: usize = 10;
+    const SHARE_MIN: f64 = 0.1;
+    added >= ADDED_MIN && added as f64 >= SHARE_MIN * ended as f64
 }
 
 /// Calls `judging` with a judge for this change, and the current config.

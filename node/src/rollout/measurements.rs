@@ -201,6 +201,9 @@ pub(super) struct NodeReport {
     /// True if requests of the guarded routes wait for a target that does not answer.
     #[serde(default)]
     has_waiting_requests: bool,
+    /// The number of requests that are open at the upstreams of the guarded routes.
+    #[serde(default)]
+    open_requests: usize,
     guard: Option<(Phase, Rows)>,
     steps: BTreeMap<Name, (CanaryProgress, Measurement)>,
     /// Only the leader has these.
@@ -231,10 +234,15 @@ pub(super) async fn respond(
         let serves = open.filter(|revision| includes(&served, *revision));
         let local = rollouts.local.lock();
         let upstreams = local.measurements.guarded_upstreams(&served);
-        let has_waiting_requests = upstreams
+        let mut has_waiting_requests = false;
+        let mut open_requests = 0;
+        for upstream in upstreams
             .iter()
             .filter_map(|name| plan.as_ref()?.upstream(name))
-            .any(|upstream| upstream.has_silent_target());
+        {
+            has_waiting_requests |= upstream.has_silent_target();
+            open_requests += upstream.open_requests();
+        }
 
         let mut history = traffic.history();
         history.flush();
@@ -244,6 +252,7 @@ pub(super) async fn respond(
             serves,
             fault: local.fault.clone(),
             has_waiting_requests,
+            open_requests,
             guard: local.measurements.read_guard(&history),
             steps: local.measurements.read_steps(&history),
             findings: is_leader.then(|| local.findings.clone()),
@@ -273,6 +282,11 @@ impl Reports {
         self.nodes
             .values()
             .any(|report| report.has_waiting_requests)
+    }
+
+    /// Returns the number of requests that are open at the upstreams of the guarded routes.
+    pub(super) fn open_requests(&self) -> usize {
+        self.nodes.values().map(|report| report.open_requests).sum()
     }
 
     /// Returns the leader's findings, if the leader has answered.

@@ -1,12 +1,15 @@
 //! Guards and `doctor` find out whose fault a failure is. The simulation of the judge tests the
 //! statistics. These tests show that the judge gets its facts from real requests.
 
+use std::time::Duration;
+
 use phalanx_tests::{advice, try_until, until, until_true};
 use serde_json::{Value, json};
 
 use super::{
     OLD, Shop, expect_verdict, find_report, rollouts,
     traffic::{Backend, OUTSIDER, address_of, fetch, fetch_with},
+    upstream_of,
 };
 
 /// Makes a harmless change of `orders` with a short guard, and returns its revision.
@@ -202,6 +205,26 @@ fn a_guard_reverts_only_the_harm_that_its_change_has_caused() {
     drop(cart_traffic);
     an_outage_is_not_blamed_on_a_header(&shop);
     a_slow_repair_of_the_outage_stays(&shop);
+}
+
+#[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
+fn a_change_does_not_pass_while_a_part_of_its_requests_hangs() {
+    let mut shop = Shop::form_single();
+    let hanging = Backend::start("hanging", 200, Duration::from_secs(3_600));
+    shop.document["upstreams"]["hanging"] = upstream_of(&hanging);
+    shop.apply();
+    let _traffic = shop.start_traffic();
+
+    let route = &mut shop.document["routes"]["orders"];
+    route.as_object_mut().unwrap().remove("upstream");
+    route["upstreams"] =
+        json!([{"upstream": "v1", "weight": 3}, {"upstream": "hanging", "weight": 1}]);
+    let apply = shop.apply_command(&shop.document);
+    let ran = shop.run_on(0, &format!("{apply} --guard 10s"));
+    // The clients give up at about the time at which the guard stops waiting for them.
+    let has_seen_them = ran.out.contains("have not ended") || ran.err.contains("have left");
+    assert!(has_seen_them, "{ran:?}");
 }
 
 #[test]
