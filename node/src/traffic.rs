@@ -171,11 +171,11 @@ impl Traffic {
             let received = from_workers.recv_timeout(TICK);
             let has_ended = matches!(received, Err(RecvTimeoutError::Disconnected));
 
-            let now_s = Timestamp::now().as_secs();
-            if received.is_ok() && now_s != load_read_s {
-                load_read_s = now_s;
+            let now = Timestamp::now();
+            if received.is_ok() && now.as_secs() != load_read_s {
+                load_read_s = now.as_secs();
                 let threads_per_core = load::read().unwrap_or_default();
-                self.history().set_load(threads_per_core);
+                self.history().record_load(now, threads_per_core);
             }
 
             let newest = installed.borrow_and_update().revision;

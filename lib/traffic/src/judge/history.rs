@@ -39,8 +39,11 @@ const LEAD_MAX: u32 = 100;
 const LEARNING_INTERVAL_S: u64 = 120;
 /// A success is only slow if it takes at least this much longer than the usual p95.
 const SLOW_MARGIN_US: f64 = 50_000.0;
-/// The delay that each further thread which waits for a core may add to a request.
-const DELAY_PER_RIVAL: Duration = Duration::from_millis(100);
+/// From this number of running threads for each core, a machine is busy. Its requests then take
+/// twice as long, and queues can delay them without bound.
+const BUSY_THREADS_PER_CORE: f64 = 2.0;
+/// The time in which the queues of a busy machine drain, in seconds.
+const DRAIN_S: u64 = 5;
 /// The number of recent slices by which suspect routes are ranked.
 const RANKING_SLICES: usize = 20;
 /// The number of recent slices that become the baseline when a route's traffic is accepted.
@@ -75,8 +78,8 @@ pub struct History {
     before_change: Option<BeforeChange>,
     /// The newest revision that a request has had.
     revision: u64,
-    /// The delay that the load of the machine may add to a request.
-    load_delay: Duration,
+    /// The time until which the machine counts as busy, in seconds since the Unix epoch.
+    busy_until_s: u64,
 }
 
 #[derive(Debug)]
@@ -158,9 +161,12 @@ impl History {
         }
     }
 
-    /// Sets how many threads of the machine want to run for each of its cores.
-    pub fn set_load(&mut self, threads_per_core: f64) {
-        self.load_delay = DELAY_PER_RIVAL.mul_f64((threads_per_core - 1.0).max(0.0));
+    /// Records how many threads of the machine want to run for each of its cores. Call this every
+    /// second.
+    pub fn record_load(&mut self, now: Timestamp, threads_per_core: f64) {
+        if threads_per_core >= BUSY_THREADS_PER_CORE {
+            self.busy_until_s = now.as_secs() + DRAIN_S;
+        }
     }
 
     /// Adds the requests that have ended at about `now`. Call this also without any, so that
@@ -174,6 +180,7 @@ impl History {
         }
 
         let Some(batch) = batch else { return };
+        let is_busy = now_s <= self.busy_until_s;
         for record in batch.requests() {
             let Some(name) = batch.names.routes.get(record.route) else {
                 continue;
@@ -185,7 +192,7 @@ impl History {
                 None => self.routes.entry(name.clone()).or_default(),
             };
 
-            let mut key = route.classify(self.open_s, record, batch, self.load_delay);
+            let mut key = route.classify(self.open_s, record, batch, is_busy);
             if let Some(address) = record.address {
                 let regulars = self
                     .before_change
@@ -397,7 +404,7 @@ impl History {
 
 impl RouteHistory {
     /// Returns the key of a response in the slice that begins at `at_s`, and learns its latency.
-    fn classify(&mut self, at_s: u64, record: &Record, batch: &Batch, load_delay: Duration) -> Key {
+    fn classify(&mut self, at_s: u64, record: &Record, batch: &Batch, is_busy: bool) -> Key {
         let symptom = match record.status {
             _ if record.is_error() => Some(Symptom::Errors),
             _ if record.is_client_error() => Some(Symptom::ClientErrors),
@@ -421,10 +428,7 @@ impl RouteHistory {
             policy: resolve_name(&batch.names.keys, record.policy),
             upstream: resolve_name(&batch.names.keys, record.upstream),
             is_unreachable: record.fault == Some(Fault::Unreachable),
-            is_machine_busy: symptom == Symptom::Slow
-                && !self
-                    .latency
-                    .is_slow(record.duration.saturating_sub(load_delay)),
+            is_machine_busy: symptom == Symptom::Slow && is_busy,
         });
         let address = record.address;
         let consumer = resolve_name(&batch.names.consumers, record.consumer);

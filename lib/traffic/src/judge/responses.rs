@@ -90,7 +90,7 @@ pub struct Failure {
     pub upstream: Option<Arc<str>>,
     /// True if a server could not be reached. No client can cause that.
     pub is_unreachable: bool,
-    /// True for a slow response whose delay the load of the node's machine can explain.
+    /// True for a response that was slow while the node's machine was busy.
     #[serde(default)]
     pub is_machine_busy: bool,
 }

@@ -294,9 +294,9 @@ impl Cluster<'_> {
                 let index = self.random.below(self.nodes.len());
                 self.nodes[index].record(request);
             }
+            let load = self.scenario.load_at(f64::from(self.second));
             for node in &mut self.nodes {
-                node.history
-                    .set_load(self.scenario.load_at(f64::from(self.second)));
+                node.history.record_load(timestamp(self.second), load);
                 node.collect(self.second, stores);
             }
 

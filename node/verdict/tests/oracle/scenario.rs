@@ -179,6 +179,19 @@ impl Scenario {
         busy.find(|(time, _)| time.contains(&at_s))
             .map_or(1.0, |(_, load)| *load)
     }
+
+    /// Returns how long a request waits in a queue. The queue grows while a busy machine has less
+    /// time than the requests need, and then drains.
+    pub(crate) fn queue_ms_at(&self, at_s: f64) -> f64 {
+        const QUEUE_S_MAX: f64 = 5.0;
+        let usage = self.population.calls_per_s * self.computing_ms / 1000.0;
+        let queues_s = self.busy.iter().map(|(time, load)| {
+            let growth = (1.0 - 1.0 / (usage * load)).max(0.0);
+            let busy_s = at_s.clamp(time.start, time.end) - time.start;
+            (growth * busy_s).min(QUEUE_S_MAX) - (at_s - time.end).max(0.0)
+        });
+        1000.0 * queues_s.fold(0.0, f64::max)
+    }
 }
 
 fn damage(random: &mut Random, edit: Edit) -> Damage {

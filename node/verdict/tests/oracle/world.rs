@@ -282,7 +282,7 @@ impl<'s> World<'s> {
             is_for_shop,
             has_change: self.has_change(at_s),
             answer,
-            latency_ms: latency_ms + delay_ms,
+            latency_ms: latency_ms + delay_ms + scenario.queue_ms_at(at_s),
         });
     }
 }

@@ -303,16 +303,28 @@ fn clients_stay_regulars_if_their_lockout_is_reverted() {
 }
 
 #[test]
-fn a_busy_machine_explains_only_a_moderate_delay() {
-    for (ms, expected) in [(400, None), (2_000, Some((Symptom::Slow, None)))] {
+fn a_busy_machine_explains_any_delay_until_its_queues_have_drained() {
+    for (threads_per_core, seconds, expected) in [
+        (8.0, 5, None),
+        (8.0, 20, Some((Symptom::Slow, None))),
+        (1.5, 5, Some((Symptom::Slow, None))),
+    ] {
         let mut route = Route::new();
-        route.serve(30, BUSY).history.set_load(8.0);
-        route.change(9, &[load(20, 200).taking(ms)]);
+        route.serve(30, BUSY).begin(Watcher::Guard);
+        let slow = [load(20, 200).taking(2_000)];
+        for _ in 0..15 {
+            let now = Timestamp::from_secs(route.now_s);
+            route.history.record_load(now, threads_per_core);
+            route.serve(1, &slow);
+        }
+        route.serve(seconds, &slow);
+
         let measurement = route.measurement(Watcher::Guard);
+        let now = Timestamp::from_secs(route.now_s);
         let harms = measurement
             .clone()
             .without_busy_machines()
-            .judge_change(None, None);
+            .judge_change(None, Some(now));
         assert_eq!(verdict(harms.into_iter().next()), expected);
         assert!(measurement.find_rise().is_some());
     }
