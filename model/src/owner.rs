@@ -2,6 +2,9 @@
 //!
 //! The name of an object decides its owner. [`Config::owner`](crate::Config::owner) applies that
 //! rule.
+//!
+//! A function that acts for a team or for the platform takes an [`Owner`]. A [`Scope`] stores one,
+//! and filters names by it.
 
 use std::fmt;
 
@@ -67,7 +70,7 @@ impl fmt::Display for Owner<'_> {
 }
 
 /// The objects that a caller may see: all of them, which is the default, or only one team's.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Scope(Option<Name>);
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Name, cluster::Role, duration::OptionalText};
+use crate::{Name, Owner, cluster::Role, duration::OptionalText};
 
 /// The maximum number of `sso` objects in a cluster.
 pub const SSO_MAX: usize = 32;
@@ -73,13 +73,13 @@ pub struct SsoGrant {
 }
 
 impl SsoGrant {
-    /// Returns the role that this grant gives to a login for `team`, or for the platform.
-    pub fn role_for(&self, team: Option<&Name>) -> Option<Role> {
+    /// Returns the role that this grant gives to a login for this team or for the platform.
+    pub fn role_for(&self, owner: Owner<'_>) -> Option<Role> {
         // A grant without a team also counts for each team, because the platform reaches them all.
-        if self.team.is_some() && self.team.as_ref() != team {
+        if self.team.is_some() && Owner::from_team(self.team.as_ref()) != owner {
             return None;
         }
-        match team {
+        match owner.team() {
             Some(_) => Some(self.role.min(Role::Operator)),
             None => Some(self.role),
         }

@@ -42,7 +42,7 @@ use gateway_core::{
 };
 use http::{HeaderMap, HeaderName};
 use imbl::{OrdMap, OrdSet};
-use model::{Config, Consumer, Name, Revision, key::StoredKey};
+use model::{Config, Consumer, Name, Owner, Revision, key::StoredKey};
 use policy::{
     Catalog, Declaration, Purpose, StateMap,
     caller::AccessToken,
@@ -388,12 +388,12 @@ impl Directory for Plan {
         self.revocations.is_revoked(token)
     }
 
-    fn consumer(&self, team: Option<&str>, name_or_alias: &str) -> Option<(&Name, &Consumer)> {
+    fn consumer(&self, owner: Owner<'_>, name_or_alias: &str) -> Option<(&Name, &Consumer)> {
         match self.consumers.get_key_value(name_or_alias) {
-            Some((name, consumer)) if self.config.belongs_to(team, name) => {
+            Some((name, consumer)) if self.config.belongs_to(owner, name) => {
                 Some((name, &**consumer))
             }
-            _ => self.config.consumer(team, name_or_alias),
+            _ => self.config.consumer(owner, name_or_alias),
         }
     }
 

@@ -4,14 +4,14 @@
 //! conflict with an alias.
 
 use super::Violations;
-use crate::{Change, Config, Kind, Name, Op, config::Aliases};
+use crate::{Change, Config, Kind, Name, Op, Owner, config::Aliases};
 
 pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations) {
     for op in &change.ops {
         let Op::Put { kind, name, .. } = op else {
             continue;
         };
-        if !after.belongs_to(None, name) {
+        if !after.belongs_to(Owner::Platform, name) {
             continue;
         }
         let (aliases, all_aliases) = match kind {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::{Config, Consumer, Entry, Name, Objects, owner::team_prefix};
+use crate::{Config, Consumer, Entry, Name, Objects, Owner, owner::team_prefix};
 
 /// The names of objects by their aliases.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -39,25 +39,29 @@ impl Aliases {
 }
 
 impl Config {
-    /// Returns the consumer of this team with this name or alias. `None` stands for the platform.
-    pub fn consumer(&self, team: Option<&str>, name_or_alias: &str) -> Option<(&Name, &Consumer)> {
-        let (name, entry) =
-            self.find_aliased(&self.consumers, &self.consumer_aliases, team, name_or_alias)?;
+    /// Returns the consumer of this owner with this name or alias.
+    pub fn consumer(&self, owner: Owner<'_>, name_or_alias: &str) -> Option<(&Name, &Consumer)> {
+        let (name, entry) = self.find_aliased(
+            &self.consumers,
+            &self.consumer_aliases,
+            owner,
+            name_or_alias,
+        )?;
         Some((name, &entry.spec))
     }
 
     /// Like [`Self::consumer`], but returns the name of a group.
-    pub fn group(&self, team: Option<&str>, name_or_alias: &str) -> Option<&Name> {
-        self.find_aliased(&self.groups, &self.group_aliases, team, name_or_alias)
+    pub fn group(&self, owner: Owner<'_>, name_or_alias: &str) -> Option<&Name> {
+        self.find_aliased(&self.groups, &self.group_aliases, owner, name_or_alias)
             .map(|(name, _)| name)
     }
 
-    /// True if the name belongs to this existing team, or to no team for `None`. This is faster
-    /// than [`Self::owner`].
+    /// True if the name belongs to this existing team. For any other owner, true if it belongs to
+    /// no team. This is faster than [`Self::owner`].
     #[inline]
-    pub fn belongs_to(&self, team: Option<&str>, name: &Name) -> bool {
-        match team {
-            Some(_) => team_prefix(name.as_str()) == team,
+    pub fn belongs_to(&self, owner: Owner<'_>, name: &Name) -> bool {
+        match owner.team() {
+            Some(team) => team_prefix(name.as_str()) == Some(team),
             None => self.teams.is_empty() || self.owner(name.as_str()).team().is_none(),
         }
     }
@@ -67,13 +71,13 @@ impl Config {
         &self,
         objects: &'c Objects<T>,
         aliases: &Aliases,
-        team: Option<&str>,
+        owner: Owner<'_>,
         name_or_alias: &str,
     ) -> Option<(&'c Name, &'c Entry<T>)> {
         let find = |text: &str| {
             objects
                 .get_key_value(text)
-                .filter(|(name, _)| self.belongs_to(team, name))
+                .filter(|(name, _)| self.belongs_to(owner, name))
         };
         find(name_or_alias).or_else(|| find(aliases.holders(name_or_alias).first()?.as_str()))
     }
@@ -111,18 +115,20 @@ mod tests {
 
         let consumer = |config: &Config, text: &str| {
             config
-                .consumer(None, text)
+                .consumer(Owner::Platform, text)
                 .map(|(name, _)| name.to_string())
         };
         assert_eq!(consumer(&config, "acme").as_deref(), Some("acme"));
         assert_eq!(consumer(&config, "7F9C 2a").as_deref(), Some("acme"));
         assert_eq!(consumer(&config, "7f9c 2a"), None, "aliases are exact");
         assert_eq!(
-            config.group(None, "Shop Admins").map(Name::as_str),
+            config
+                .group(Owner::Platform, "Shop Admins")
+                .map(Name::as_str),
             Some("ops")
         );
         assert_eq!(
-            config.group(None, "x"),
+            config.group(Owner::Platform, "x"),
             None,
             "a consumer has this alias, not a group"
         );
@@ -152,17 +158,17 @@ mod tests {
             r#"{"aliases":["pay.a","pay.c"]}"#,
         );
 
-        for (team, text, expected) in [
-            (None, "ops.eu", Some("ops.eu")),
-            (None, "pay.a", Some("ops.eu")),
-            (None, "pay.b", None),
-            (Some("pay"), "pay.a", Some("pay.a")),
-            (Some("pay"), "pay.c", None),
-            (Some("pay"), "ops.eu", None),
-            (Some("web"), "pay.a", None),
+        for (owner, text, expected) in [
+            (Owner::Platform, "ops.eu", Some("ops.eu")),
+            (Owner::Platform, "pay.a", Some("ops.eu")),
+            (Owner::Platform, "pay.b", None),
+            (Owner::Team("pay"), "pay.a", Some("pay.a")),
+            (Owner::Team("pay"), "pay.c", None),
+            (Owner::Team("pay"), "ops.eu", None),
+            (Owner::Team("web"), "pay.a", None),
         ] {
-            let found = config.group(team, text).map(Name::as_str);
-            assert_eq!(found, expected, "{text} for {team:?}");
+            let found = config.group(owner, text).map(Name::as_str);
+            assert_eq!(found, expected, "{text} for {owner}");
         }
     }
 
@@ -177,7 +183,9 @@ mod tests {
         };
         assert_eq!(build(["x", "y"]), build(["y", "x"]));
         assert_eq!(
-            build(["y", "x"]).group(None, "a").map(Name::as_str),
+            build(["y", "x"])
+                .group(Owner::Platform, "a")
+                .map(Name::as_str),
             Some("x")
         );
     }

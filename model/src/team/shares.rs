@@ -8,7 +8,7 @@ use std::{
 use ahash::HashMap;
 
 use super::Team;
-use crate::{Name, Objects, requirement::Share};
+use crate::{Name, Objects, Owner, requirement::Share};
 
 /// The path of HTTP-01 challenges (RFC 8555, section 8.3).
 const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
@@ -76,7 +76,9 @@ impl Shares {
     pub fn team_of(&self, host: &str, path: &str) -> Option<&Name> {
         let team = self.most_specific(host, path)?;
         // The answer to a challenge earns a certificate for all paths of the host.
-        if path.starts_with(ACME_CHALLENGES) && !self.has_whole_host(Some(team), host) {
+        if path.starts_with(ACME_CHALLENGES)
+            && !self.has_whole_host(Owner::Team(team.as_str()), host)
+        {
             return None;
         }
         Some(team)
@@ -93,15 +95,20 @@ impl Shares {
             .find_map(|prefixes| prefixes.find_longest(path))
     }
 
-    /// True if all requests for a host belong to this team, or to no team for `None`.
-    pub fn has_whole_host(&self, team: Option<&Name>, host: &str) -> bool {
+    /// True if all requests for a host belong to this team, or to no team for other owners.
+    pub fn has_whole_host(&self, owner: Owner<'_>, host: &str) -> bool {
+        let team = owner.team();
         for prefixes in self
             .hosts
             .get(host)
             .into_iter()
             .chain(self.wildcards_for(host))
         {
-            if prefixes.teams.values().any(|holder| Some(holder) != team) {
+            if prefixes
+                .teams
+                .values()
+                .any(|holder| Some(holder.as_str()) != team)
+            {
                 return false;
             }
             // The share of a whole host leaves no request for less specific patterns.

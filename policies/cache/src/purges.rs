@@ -14,6 +14,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering::SeqCst},
 };
 
+use model::Owner;
 use parking_lot::RwLock;
 use policy::message::path;
 use siphasher::sip128::SipHasher13;
@@ -61,8 +62,11 @@ impl Mark {
         Self::new(KIND_TAG, &[tag])
     }
 
-    /// Narrows this mark to the responses on the routes of one team.
-    pub(crate) fn within_team(self, team: &str) -> Self {
+    /// Narrows this mark to the routes of a team. Other owners reach all responses.
+    pub(crate) fn within(self, owner: Owner<'_>) -> Self {
+        let Some(team) = owner.team() else {
+            return self;
+        };
         let mut bytes = vec![KIND_TEAM];
         bytes.extend_from_slice(&self.0);
         bytes.extend_from_slice(team.as_bytes());
@@ -78,9 +82,9 @@ impl Mark {
         Self(SipHasher13::new().hash(&bytes).as_bytes())
     }
 
-    /// Returns the marks of a response to a request for this URL. `team` owns the route.
+    /// Returns the marks of a response to a request for this URL. `owner` owns the route.
     pub(crate) fn of_response(
-        team: Option<&str>,
+        owner: Owner<'_>,
         route: &str,
         host: &str,
         path: &str,
@@ -93,7 +97,7 @@ impl Mark {
         let tags = tags.iter().map(|tag| Self::tag(tag));
         [Self::route(route), page]
             .into_iter()
-            .chain(team.map(|team| page.within_team(team)))
+            .chain(owner.team().map(|_| page.within(owner)))
             .chain(prefixes)
             .chain(tags)
             .collect()
@@ -219,7 +223,7 @@ mod tests {
     use super::*;
 
     fn marks(path: &str) -> Box<[Mark]> {
-        Mark::of_response(None, "r", "a.example", path, &["red".to_owned()])
+        Mark::of_response(Owner::Platform, "r", "a.example", path, &["red".to_owned()])
     }
 
     #[test]

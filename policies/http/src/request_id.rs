@@ -69,7 +69,7 @@ impl PolicyType for RequestId {
                 "needs another header: X-Request-Id is only accepted from trusted proxies";
             violations.add("accept", message.to_owned());
         }
-        if !is_default && context.team().is_some() {
+        if !is_default && context.owner().team().is_some() {
             let message = "a team can only use X-Request-Id, because the id replaces the header \
                            before required policies read it";
             violations.add("header", message.to_owned());

@@ -119,13 +119,13 @@ fn survives_revert(
                 return false;
             };
             // The revert restores the old names and aliases, and deletes the new groups.
-            let team = before.owner(name.as_str()).team();
-            let was_free = |name: &str| before.consumer(team, name).is_none();
+            let owner = before.owner(name.as_str());
+            let was_free = |name: &str| before.consumer(owner, name).is_none();
             let is_new = |group: &Name| {
                 config.groups.contains_key(group) && !before.groups.contains_key(group)
             };
             // The open change may have created or deleted the consumer's team.
-            let keeps_owner = before.owner(name.as_str()) == config.owner(name.as_str());
+            let keeps_owner = owner == config.owner(name.as_str());
             keeps_owner
                 && was_free(name.as_str())
                 && consumer.aliases.iter().all(|alias| was_free(alias))

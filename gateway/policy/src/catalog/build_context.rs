@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use expression::Scope;
 use gateway_core::message::secrets;
-use model::{Config, Name};
+use model::{Config, Name, Owner};
 use serde_json::{Map, Value};
 
 use crate::{CompiledPolicy, catalog::compiler::Compiler, stats::PolicyStats};
@@ -43,9 +43,10 @@ pub struct BuildContext<'a> {
 }
 
 impl BuildContext<'_> {
-    /// Returns the team that owns the policy.
-    pub fn team(&self) -> Option<&str> {
-        self.config?.owner(self.name.as_str()).team()
+    /// Returns the owner of the policy.
+    pub fn owner(&self) -> Owner<'_> {
+        self.config
+            .map_or(Owner::Platform, |config| config.owner(self.name.as_str()))
     }
 
     /// True for requests from gwctl. No browser gets the response, so sessions must stay valid.

@@ -8,7 +8,7 @@ use gateway_core::{
     message::{oauth::ProviderOutage, preflight, reason::Reason, refusal::Refusal},
     support::DIAGNOSTIC,
 };
-use model::{Name, owner::team_prefix};
+use model::{Name, Owner, Scope, owner::team_prefix};
 
 use crate::{
     BuildContext, CONSUMER_HEADER, Declaration, Dependence, Exchange, Policy, Shadow, Stage,
@@ -35,8 +35,8 @@ pub struct CompiledPolicy {
     /// True if the declaration does not tell caches how the policy changes a request. The chain
     /// then compares the request with a [`Snapshot`] from before the policy.
     needs_snapshot: bool,
-    /// The team that owns the policy.
-    team: Option<Box<str>>,
+    /// The scope of the policy's owner.
+    scope: Scope,
     /// True for a type that decides what a caller may do.
     authorizes: bool,
 }
@@ -71,7 +71,7 @@ impl CompiledPolicy {
             counts_reasons: policy_type.is_some_and(|policy_type| {
                 matches!(policy_type.stage, Stage::Authenticate | Stage::Authorize)
             }),
-            team: context.team().map(Box::from),
+            scope: context.owner().scope(),
             authorizes: policy_type
                 .is_some_and(|policy_type| policy_type.stage == Stage::Authorize),
         }
@@ -123,15 +123,15 @@ impl CompiledPolicy {
         // The exchange can outlive the policy, so the team's name is borrowed from the route. On
         // another owner's route, the name is empty, and the policy finds nobody.
         let route: &'e Name = exchange.route;
-        exchange.directory.team =
-            self.team
-                .as_deref()
-                .map(|team| match team_prefix(route.as_str()) {
-                    Some(prefix) if prefix == team => prefix,
-                    _ => "",
-                });
+        exchange.directory.owner = match self.scope.team() {
+            None => Owner::Platform,
+            Some(team) => {
+                let prefix = team_prefix(route.as_str()).filter(|prefix| *prefix == team.as_str());
+                Owner::Team(prefix.unwrap_or_default())
+            }
+        };
 
-        if self.authorizes && self.team.is_none() {
+        if self.authorizes && self.scope.is_all() {
             return exchange.directory.hide_foreign(&mut exchange.caller);
         }
         None

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use futures::future::BoxFuture;
-use model::{Code, Config, Name, Sso, cluster::Role, sso::SsoGrant};
+use model::{Code, Config, Name, Owner, Sso, cluster::Role, sso::SsoGrant};
 
 /// Checks logins against the `sso` objects of a config. `client` is the sender's address, for
 /// limits.
@@ -82,11 +82,11 @@ pub struct Verified {
 }
 
 impl Verified {
-    /// Returns the highest role that the grants give to a login for `team`, or for the platform.
-    pub fn role(&self, team: Option<&Name>) -> Option<Role> {
+    /// Returns the highest role that the grants give to a login for this team or for the platform.
+    pub fn role(&self, owner: Owner<'_>) -> Option<Role> {
         self.grants
             .iter()
-            .filter_map(|grant| grant.role_for(team))
+            .filter_map(|grant| grant.role_for(owner))
             .max()
     }
 }

@@ -1,7 +1,7 @@
 //! Config look-ups for policies.
 
 use base::{clock::Timestamp, hash_secret::HashSecret};
-use model::{Config, Consumer, Name, key::StoredKey};
+use model::{Config, Consumer, Name, Owner, key::StoredKey};
 
 use super::caller::{AccessToken, Caller};
 
@@ -26,8 +26,8 @@ pub trait Directory {
     /// True if the token was revoked.
     fn is_revoked(&self, token: &AccessToken) -> bool;
 
-    /// The consumer with this name or alias, of this team or else of the platform.
-    fn consumer(&self, team: Option<&str>, name_or_alias: &str) -> Option<(&Name, &Consumer)>;
+    /// The consumer of this owner with this name or alias.
+    fn consumer(&self, owner: Owner<'_>, name_or_alias: &str) -> Option<(&Name, &Consumer)>;
 
     /// The secret for hashing rate limit keys. It is the same on all nodes.
     fn rate_secret(&self) -> HashSecret;
@@ -38,15 +38,18 @@ pub trait Directory {
 #[derive(Clone, Copy)]
 pub struct ScopedDirectory<'a> {
     all: &'a dyn Directory,
-    /// The team that owns the running policy.
-    pub(crate) team: Option<&'a str>,
+    /// The owner of the running policy.
+    pub(crate) owner: Owner<'a>,
 }
 
 impl<'a> ScopedDirectory<'a> {
     /// Creates the directory of the platform.
     #[inline]
     pub(crate) fn new(all: &'a dyn Directory) -> Self {
-        Self { all, team: None }
+        Self {
+            all,
+            owner: Owner::Platform,
+        }
     }
 
     /// Returns the API key with this credential.
@@ -67,17 +70,17 @@ impl<'a> ScopedDirectory<'a> {
     /// Returns the consumer with this name or alias.
     #[inline]
     pub fn consumer(&self, name_or_alias: &str) -> Option<(&'a Name, &'a Consumer)> {
-        self.all.consumer(self.team, name_or_alias)
+        self.all.consumer(self.owner, name_or_alias)
     }
 
     /// Returns the name of the group with this name or alias.
     pub fn group(&self, name_or_alias: &str) -> Option<&'a Name> {
-        self.all.config().group(self.team, name_or_alias)
+        self.all.config().group(self.owner, name_or_alias)
     }
 
-    /// Returns the team that owns the object with this name.
-    pub fn team_of<'n>(&self, name: &'n Name) -> Option<&'n str> {
-        self.all.config().owner(name.as_str()).team()
+    /// Returns the owner of the object with this name.
+    pub fn owner_of<'n>(&self, name: &'n Name) -> Owner<'n> {
+        self.all.config().owner(name.as_str())
     }
 
     /// See [`Directory::record_use`].
@@ -127,6 +130,6 @@ impl<'a> ScopedDirectory<'a> {
 
     #[inline]
     fn includes(&self, name: &Name) -> bool {
-        self.all.config().belongs_to(self.team, name)
+        self.all.config().belongs_to(self.owner, name)
     }
 }

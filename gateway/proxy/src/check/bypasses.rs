@@ -288,7 +288,7 @@ fn invent_probes<'p>(plan: &'p Plan, way: &'p Way<'p>, target_path: &str) -> Vec
             .hosts()
             .any(|pattern| HostPattern::new(pattern).contains(host))
     });
-    hosts.retain(|host| route.serves(plan.router.team_of(host, &path)));
+    hosts.retain(|host| route.serves(plan.router.owner_of(host, &path)));
 
     let mut probes = Vec::new();
     for host in hosts {

@@ -140,7 +140,7 @@ impl<'p> Claim<'p> {
 
     /// False if the shares of the teams keep the requests for this host and path from the route.
     pub(super) fn serves(&self, host: &str, path: &str) -> bool {
-        self.route.serves(self.plan.router.team_of(host, path))
+        self.route.serves(self.plan.router.owner_of(host, path))
     }
 
     /// Returns the hosts on which both claims may get requests.

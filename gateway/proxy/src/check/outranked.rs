@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use gateway_core::message::matcher::Head;
 use model::{
-    Kind, Name,
+    Kind, Name, Owner,
     api::{LossCause, LossKind, Unprotected},
 };
 
@@ -55,7 +55,7 @@ pub(super) fn find(
         }
         competitors.retain(|Claim { route, .. }| {
             (error.is_some() || route.spec().policies != *policies)
-                && (team.is_none() || route.serves(team))
+                && (team.is_none() || route.serves(Owner::from_team(team)))
         });
         let has_selected_competitor = competitors.iter().copied().any(is_selected);
 

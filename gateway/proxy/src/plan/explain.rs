@@ -290,9 +290,9 @@ impl Plan {
         examined.truncate(CANDIDATES_MAX);
         examined.sort_by(ExaminedMatch::cmp_precedence);
 
-        let team = self.router.team_of(head.host, head.path);
+        let owner = self.router.owner_of(head.host, head.path);
         for candidate in &mut examined {
-            candidate.failure = candidate.explain_mismatch(head, team, role);
+            candidate.failure = candidate.explain_mismatch(head, owner, role);
         }
 
         // The first match wins. Later ones are outranked.
@@ -316,9 +316,9 @@ impl Plan {
 
 impl ExaminedMatch<'_> {
     /// Returns why the request does not fit this match, or `None` if it does.
-    fn explain_mismatch(&self, head: &Head<'_>, team: Option<&Name>, role: Role) -> Option<String> {
-        if !self.route.serves(team) {
-            return Some(format!("the request belongs to {}", Owner::from_team(team)));
+    fn explain_mismatch(&self, head: &Head<'_>, owner: Owner<'_>, role: Role) -> Option<String> {
+        if !self.route.serves(owner) {
+            return Some(format!("the request belongs to {owner}"));
         }
         if !self.route.is_attached(head) {
             let listener = head.arrival.listener.as_str();

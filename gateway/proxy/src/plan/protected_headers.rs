@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use gateway_core::message::headers::{self, HopInfo, Trust};
 use http::{HeaderMap, HeaderName};
 use imbl::OrdMap;
-use model::{Config, Name, owner::team_prefix};
+use model::{Config, Name, Owner, Scope};
 use policy::Declaration;
 
 use crate::plan::{Action, CompiledRoute, Matched, Plan};
@@ -33,28 +33,28 @@ pub(crate) struct ProtectedHeaders {
 /// A protected header that the config sets in requests.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct SetHeader {
-    /// The team whose object sets the header. `None` for the platform.
-    team: Option<String>,
+    /// The routes on which the header is dropped: those of the team that sets it, or else all.
+    scope: Scope,
     /// In lower case, and with `-` for all punctuation.
     name: String,
 }
 
 impl SetHeader {
     /// Returns `None` for a header that is not protected.
-    fn new(team: Option<&str>, name: &str) -> Option<Self> {
+    fn new(owner: Owner<'_>, name: &str) -> Option<Self> {
         let name = name
             .to_ascii_lowercase()
             .replace(|char: char| !char.is_ascii_alphanumeric(), "-");
         if !headers::is_protected(&name) || headers::describes_address(&name) {
             return None;
         }
-        let team = team.map(str::to_owned);
-        Some(Self { team, name })
+        let scope = owner.scope();
+        Some(Self { scope, name })
     }
 
-    fn any(team: Option<&str>) -> Self {
+    fn any(owner: Owner<'_>) -> Self {
         Self {
-            team: team.map(str::to_owned),
+            scope: owner.scope(),
             name: ANY_NAME.to_owned(),
         }
     }
@@ -143,12 +143,12 @@ impl ProtectedHeaders {
     ) {
         let mut set = BTreeSet::new();
         for (name, policy) in policies {
-            let team = team_prefix(name.as_str()).filter(|team| config.teams.contains_key(*team));
+            let owner = config.owner(name.as_str());
             for header in policy.set_headers() {
-                set.extend(SetHeader::new(team, header.as_str()));
+                set.extend(SetHeader::new(owner, header.as_str()));
             }
             if policy.changes_any_request_header {
-                set.insert(SetHeader::any(team));
+                set.insert(SetHeader::any(owner));
             }
         }
         self.set_by_policies = Arc::new(set);
@@ -186,14 +186,14 @@ impl ProtectedHeaders {
             return false;
         }
 
-        let is_set_by = |team: Option<&str>| {
-            let is_named = SetHeader::new(team, name.as_str()).is_some_and(|header| {
+        let is_set_by = |owner: Owner<'_>| {
+            let is_named = SetHeader::new(owner, name.as_str()).is_some_and(|header| {
                 self.set_by_policies.contains(&header) || self.set_by_routes.contains_key(&header)
             });
-            is_named || (is_credential && self.set_by_policies.contains(&SetHeader::any(team)))
+            is_named || (is_credential && self.set_by_policies.contains(&SetHeader::any(owner)))
         };
-        let team = route.team().map(Name::as_str);
-        let is_set = is_set_by(None) || (team.is_some() && is_set_by(team));
+        let owner = Owner::from_team(route.team());
+        let is_set = is_set_by(Owner::Platform) || (owner != Owner::Platform && is_set_by(owner));
         is_set && !is_consumed(name, route, policies)
     }
 }
@@ -210,14 +210,14 @@ fn set_by_route(route: &CompiledRoute) -> BTreeSet<SetHeader> {
         .flat_map(|compose| compose.steps.values())
         .flat_map(|step| &step.headers);
 
-    let team = route.team().map(Name::as_str);
+    let owner = Owner::from_team(route.team());
     std::iter::once(&spec.request.headers)
         .chain(splits)
         .chain(mirrors)
         .flat_map(|changes| changes.set.iter().chain(&changes.add))
         .chain(in_steps)
         .filter(|(_, value)| value.secret().is_none())
-        .filter_map(|(name, _)| SetHeader::new(team, name))
+        .filter_map(|(name, _)| SetHeader::new(owner, name))
         .collect()
 }
 

@@ -265,10 +265,10 @@ impl Router {
         matches_path: impl Fn(&Arc<CompiledRoute>, &PathPattern) -> bool,
     ) -> Option<(&Arc<CompiledRoute>, usize)> {
         let segments = Segments::new(head.path);
-        let team = self.team_of(head.host, head.path);
+        let owner = self.owner_of(head.host, head.path);
         let fits = |candidate: &Candidate| {
             let matcher = candidate.matcher();
-            candidate.route.serves(team)
+            candidate.route.serves(owner)
                 && matches_path(&candidate.route, &matcher.path)
                 && candidate.route.is_attached(head)
                 && matcher.matches_other_conditions(head, reading)

@@ -179,7 +179,7 @@ impl Plan {
         // A route that could get this very spelling has lost it by its priority.
         others.retain(|other| {
             !other.pattern().matches(sent)
-                || !other.route.serves(self.router.team_of(head.host, sent))
+                || !other.route.serves(self.router.owner_of(head.host, sent))
         });
         others.extend(self.more_specific_cases(head, matched, reading));
 
@@ -212,8 +212,8 @@ impl Plan {
 
     /// True if a team owns this very spelling, as with the share `/Pay`, and the route is another's.
     fn belongs_to_other_team(&self, head: &Head<'_>, route: &CompiledRoute) -> bool {
-        let owner = self.router.team_of(head.host, head.path);
-        let team = owner.and_then(|name| self.config.teams.get(name));
+        let owner = self.router.owner_of(head.host, head.path);
+        let team = owner.team().and_then(|name| self.config.teams.get(name));
         let mut shares = team.into_iter().flat_map(|team| team.spec.shares());
         !route.serves(owner)
             && shares.any(|share| {
@@ -385,7 +385,7 @@ impl Plan {
             // An open route makes no exception if its own spelling lies outside its team's shares.
             if !route.belongs_to_platform()
                 && let Some(proper) = pattern.proper_spelling(head.path)
-                && !route.serves(self.router.team_of(head.host, &proper))
+                && !route.serves(self.router.owner_of(head.host, &proper))
                 && !self.has_more_protections(Matched::new(route, 0), matched)
             {
                 return false;

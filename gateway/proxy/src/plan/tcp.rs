@@ -13,7 +13,7 @@ use gateway_core::{
 };
 use imbl::OrdMap;
 use model::{
-    Name,
+    Name, Owner,
     controller::{KubernetesOrigin, OriginRank},
     route,
     tcp_route::PROXY_TLS,
@@ -72,7 +72,8 @@ impl CompiledTcpRoute {
     /// False if the route is from Kubernetes, and a connection to the host can carry the requests
     /// of another owner.
     pub(crate) fn may_take(&self, host: &str, router: &Router) -> bool {
-        self.spec.kubernetes.is_none() || router.has_whole_host(self.team.as_ref(), host)
+        let owner = Owner::from_team(self.team.as_ref());
+        self.spec.kubernetes.is_none() || router.has_whole_host(owner, host)
     }
 }
 

@@ -17,7 +17,7 @@ impl Plan {
     pub(crate) fn is_in_scope(&self, head: &Head<'_>, scope: &Scope) -> bool {
         let normalised = path::normalise(head.path);
         let path = normalised.as_deref().unwrap_or(head.path);
-        scope.is_all() || self.router.team_of(head.host, path) == scope.team()
+        scope.is_all() || self.router.owner_of(head.host, path) == scope.owner()
     }
 }
 
@@ -36,9 +36,10 @@ pub(crate) fn visible_name(name: &Name, scope: &Scope) -> Name {
 }
 
 /// Returns a violation as a team may read it. The errors of its own objects name no foreign ones.
-pub(crate) fn redact(violation: Violation, team: &Name) -> Violation {
+pub(crate) fn redact(violation: Violation, scope: &Scope) -> Violation {
     // The path begins with the kind and the name, as in `routes.pay.cards`.
-    if violation.path.split('.').nth(1) == Some(team.as_str()) {
+    let (_, object) = violation.path.split_once('.').unwrap_or_default();
+    if scope.includes(object) {
         return violation;
     }
     Violation {

@@ -51,8 +51,8 @@ impl CallerId {
     /// True if the caller would still be accepted with the same credential.
     fn has_access(&self, directory: &dyn Directory, now: Timestamp) -> bool {
         if let Some(name) = &self.consumer {
-            let team = directory.config().owner(name.as_str()).team();
-            let consumer = directory.consumer(team, name.as_str());
+            let owner = directory.config().owner(name.as_str());
+            let consumer = directory.consumer(owner, name.as_str());
             if consumer.is_none_or(|(_, consumer)| consumer.disabled) {
                 return false;
             }

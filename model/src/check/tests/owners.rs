@@ -425,6 +425,6 @@ fn names_of_teams_do_not_conflict_with_aliases() {
 #[test]
 fn an_outdated_config_does_not_take_the_consumers_of_a_new_team_for_the_platforms() {
     let merged = valid_config().with_callers_of(&with_owners());
-    assert!(merged.consumer(None, "c").is_some());
-    assert!(merged.consumer(None, "pay.c").is_none());
+    assert!(merged.consumer(Owner::Platform, "c").is_some());
+    assert!(merged.consumer(Owner::Platform, "pay.c").is_none());
 }

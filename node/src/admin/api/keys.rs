@@ -297,10 +297,10 @@ fn find_imported(
 
 /// Returns a warning if no route has a policy of the consumer's owner that accepts API keys.
 fn unused_key_warnings(catalog: &Catalog, config: &Config, consumer: &Name) -> Vec<String> {
-    let team = config.owner(consumer.as_str()).team();
+    let owner = config.owner(consumer.as_str());
     let mut key_policies = BTreeSet::new();
     for (name, entry) in &config.policies {
-        if config.belongs_to(team, name)
+        if config.belongs_to(owner, name)
             && let Some(declared) = catalog.credentials(name, &entry.spec)
             && declared.accepts_api_keys
         {

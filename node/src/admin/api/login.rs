@@ -90,9 +90,10 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
     })?;
 
     let label = label(&verified.sso, &verified.who);
-    let role = verified.role(team.as_ref());
+    let owner = Owner::from_team(team.as_ref());
+    let role = verified.role(owner);
     let Some((entry, role)) = config.sso.get(&verified.sso).zip(role) else {
-        let text = describe_missing_grant(&verified, &label, team.as_ref());
+        let text = describe_missing_grant(&verified, &label, owner);
         return Err(refuse(&node, &call, Some(&label), Code::Denied, text));
     };
     // Only a client with a grant for the team learns whether that team exists.
@@ -138,14 +139,13 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
 }
 
 /// Returns the error for a login without a role. It names only teams of the client's own grants.
-fn describe_missing_grant(verified: &Verified, label: &str, team: Option<&Name>) -> String {
+fn describe_missing_grant(verified: &Verified, label: &str, owner: Owner<'_>) -> String {
     let sso = &verified.sso;
     let Some(granted) = verified.grants.iter().find_map(|grant| grant.team.as_ref()) else {
         return format!(
             "no grant of the sso {sso} is true for {label}: ask an admin of the cluster"
         );
     };
-    let owner = Owner::from_team(team);
     format!("the sso {sso} grants {label} no role for {owner}: use `gwctl login --team {granted}`")
 }
 

@@ -49,7 +49,7 @@ impl Allow {
             (Kind::Consumer, &self.consumers),
         ] {
             for name in names {
-                if config.belongs_to(Some(team), name) || config.uses(owner, kind).contains(name) {
+                if config.belongs_to(owner, name) || config.uses(owner, kind).contains(name) {
                     continue;
                 }
                 let message = format!(

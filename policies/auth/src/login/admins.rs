@@ -394,7 +394,9 @@ mod tests {
 
     fn highest_granted_role(sso: &Sso, claims: &Value) -> Option<Role> {
         let name = Name::new("corp").unwrap();
-        identify_admin(&name, sso, claims).unwrap().role(None)
+        identify_admin(&name, sso, claims)
+            .unwrap()
+            .role(model::Owner::Platform)
     }
 
     #[test]
@@ -426,7 +428,9 @@ mod tests {
                 "{given}"
             );
             assert_eq!(
-                login.and_then(|login| login.role(None)).is_some(),
+                login
+                    .and_then(|login| login.role(model::Owner::Platform))
+                    .is_some(),
                 name == Some("a@b"),
                 "{given}"
             );

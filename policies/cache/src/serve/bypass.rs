@@ -8,6 +8,7 @@ use cache_engine::{
     tags,
 };
 use http::{Method, Response, header};
+use model::Scope;
 use policy::{
     Exchange, ResponseBody, ResponseFacts, ResponseHook, Verdict,
     message::{grpc::Call, header_map::AppendLine},
@@ -30,7 +31,7 @@ impl Cache {
         if !is_safe && !is_grpc {
             exchange.hooks.on_response(Invalidate {
                 cache: self.node.clone(),
-                team: exchange.directory.team_of(exchange.route).map(Box::from),
+                scope: exchange.directory.owner_of(exchange.route).scope(),
                 host: exchange.host.into(),
                 path: exchange.path.into(),
             });
@@ -80,9 +81,9 @@ impl Cache {
 #[derive(Debug)]
 struct Invalidate {
     cache: Arc<NodeCache>,
-    /// The team that owns the route. Its targets and steps can name any URL, so only the team's own
+    /// The scope of the route's owner. A team's targets and steps can name any URL, so only its own
     /// responses are removed.
-    team: Option<Box<str>>,
+    scope: Scope,
     host: Box<str>,
     path: Box<str>,
 }
@@ -107,10 +108,8 @@ impl ResponseHook for Invalidate {
             }
         }
 
-        for mut mark in marks {
-            if let Some(team) = &self.team {
-                mark = mark.within_team(team);
-            }
+        for mark in marks {
+            let mark = mark.within(self.scope.owner());
             self.cache.purges.add(mark, PurgeKind::Hard);
             // If the queue is full, the other nodes keep the page until it expires.
             if let Some(announcements) = self.cache.changed_pages.get() {

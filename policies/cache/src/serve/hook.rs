@@ -24,7 +24,7 @@ use cache_engine::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use http_body::Body;
-use model::Name;
+use model::{Name, Scope};
 use panics::Operation;
 use policy::{
     Dependence, ResponseBody, ResponseFacts, ResponseHook,
@@ -59,8 +59,8 @@ pub(super) struct StoreResponse {
     pub(super) policy: Arc<Cache>,
     pub(super) request: Request,
     pub(super) route: Name,
-    /// The team that owns the route.
-    pub(super) team: Option<Box<str>>,
+    /// The scope of the route's owner.
+    pub(super) scope: Scope,
     pub(super) host: Box<str>,
     pub(super) path: Box<str>,
     pub(super) method: Method,
@@ -421,8 +421,8 @@ impl StoreResponse {
         // The target may treat `x_a` like `x-a`, so vary on such spellings too.
         let spellings: Vec<HeaderName> = other_spellings(&self.headers, &vary).cloned().collect();
         vary.extend(spellings);
-        let team = self.team.as_deref();
-        let marks = Mark::of_response(team, self.route.as_str(), &self.host, &self.path, &tags);
+        let owner = self.scope.owner();
+        let marks = Mark::of_response(owner, self.route.as_str(), &self.host, &self.path, &tags);
         Ok(Accepted {
             storable,
             vary,

@@ -97,7 +97,7 @@ impl StoreResponse {
             policy: self.policy.clone(),
             request: self.request.clone(),
             route: self.route.clone(),
-            team: self.team.clone(),
+            scope: self.scope.clone(),
             host: self.host.clone(),
             path: self.path.clone(),
             method: self.method.clone(),

@@ -1,6 +1,6 @@
 //! Which requests the routes of each owner may take (ADR 0150).
 
-use model::Name;
+use model::{Name, Owner};
 
 use super::CompiledRoute;
 
@@ -19,9 +19,9 @@ impl CompiledRoute {
             .is_none_or(|rare| rare.team.is_none() && !rare.is_generated)
     }
 
-    /// True if the route may take the requests of this team, or the requests of no team for `None`.
+    /// True if the route may take the requests of this owner.
     #[inline]
-    pub(crate) fn serves(&self, team: Option<&Name>) -> bool {
-        self.belongs_to_platform() || self.team() == team
+    pub(crate) fn serves(&self, owner: Owner<'_>) -> bool {
+        self.belongs_to_platform() || Owner::from_team(self.team()) == owner
     }
 }

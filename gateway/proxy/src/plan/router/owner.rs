@@ -27,7 +27,7 @@ impl Router {
         address: &Address,
         head: &Head<'_>,
     ) -> bool {
-        let team = self.team_of(head.host, &address.paths);
+        let owner = self.owner_of(head.host, &address.paths);
         let keys = iter::once(head.host)
             .chain(self.wildcard_keys(head.host))
             .chain([ANY_HOST_KEY]);
@@ -38,7 +38,7 @@ impl Router {
                     candidate.matcher().coverage(address.method.as_ref(), head);
                 match condition_coverage.min(*path_coverage) {
                     Coverage::None => {}
-                    _ if !candidate.route.is_attached(head) || !candidate.route.serves(team) => {}
+                    _ if !candidate.route.is_attached(head) || !candidate.route.serves(owner) => {}
                     _ if !candidate.belongs_to(route) => return false,
                     Coverage::Part => {}
                     Coverage::All => return true,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use gateway_core::message::path;
-use model::{Name, Objects, Team, team::Shares};
+use model::{Objects, Owner, Team, team::Shares};
 
 use super::Router;
 
@@ -13,23 +13,25 @@ impl Router {
         self.shares = (!teams.is_empty()).then(|| Arc::new(Shares::new(teams)));
     }
 
-    /// Returns the team of a request. `path` has no dot segments.
+    /// Returns the team of a request, or else the platform. `path` has no dot segments.
     ///
     /// All readings of a path have the same team. Otherwise a route with `raw_path` could take
     /// `//pay` or `/pay%2Fcards` from the team that owns `/pay`.
     #[inline]
-    pub(crate) fn team_of(&self, host: &str, path: &str) -> Option<&Name> {
-        let shares = self.shares.as_ref()?;
+    pub(crate) fn owner_of(&self, host: &str, path: &str) -> Owner<'_> {
+        let Some(shares) = &self.shares else {
+            return Owner::Platform;
+        };
         if path::has_readings(shares.deciding_part(path)) {
-            return shares.team_of(host, &path::fully_decoded(path));
+            return Owner::from_team(shares.team_of(host, &path::fully_decoded(path)));
         }
-        shares.team_of(host, path)
+        Owner::from_team(shares.team_of(host, path))
     }
 
-    /// True if all requests for a host belong to this team, or to no team for `None`.
-    pub(crate) fn has_whole_host(&self, team: Option<&Name>, host: &str) -> bool {
+    /// True if all requests for a host belong to this owner.
+    pub(crate) fn has_whole_host(&self, owner: Owner<'_>, host: &str) -> bool {
         self.shares
             .as_ref()
-            .is_none_or(|shares| shares.has_whole_host(team, host))
+            .is_none_or(|shares| shares.has_whole_host(owner, host))
     }
 }
