@@ -32,9 +32,9 @@ pub(super) fn refused(failure: Failure, method: &Method, path: &str, is_local: b
         ("unauthenticated", _) if path.starts_with("/v1/login") => failure,
         // Requests over the local socket need no admin token, so the refused token is a join token.
         ("unauthenticated", _) if !is_local => failure.hint(
-            "with single sign-on, log in again: gwctl login. Otherwise, to create a new token, \
-             run this on the machine of a node: gwctl --socket DIR/admin.sock token create --role \
-             admin --label NAME",
+            "with single sign-on, log in again: gwctl login. A team gets a new token from the \
+             platform. An admin can create one on the machine of a node: gwctl --socket \
+             DIR/admin.sock token create --role admin --label NAME",
         ),
         // If a part of the object is missing, such as a target, the message names the right
         // command.

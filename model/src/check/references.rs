@@ -366,7 +366,7 @@ fn missing_object_message(
         Kind::Schema => {
             format!("there is no schema {name}: store it with `gwctl schema set {name} -f FILE`")
         }
-        Kind::RuleSet => {
+        Kind::RuleSet if scope.is_all() => {
             format!(
                 "there is no rule set {name}: store it with `gwctl rule-set set {name} -f FILE`"
             )

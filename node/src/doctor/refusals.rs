@@ -288,7 +288,7 @@ fn describe_policy(mut limited: Vec<LimitedRoute>) -> Option<FoundProblem> {
     if let Some(address) = only_address {
         next += &format!(
             ". Nearly all refused requests come from {address}. If that is a load balancer or a \
-             proxy, add it to the setting trusted_proxies"
+             proxy, an admin of the nodes must add it to the setting trusted_proxies"
         );
     }
 

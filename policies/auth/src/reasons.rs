@@ -74,6 +74,7 @@ policy::declare_reasons! {
     SESSION_MISSING "session_missing" "unauthenticated" Client,
     /// The identity provider did not let the person in, or its answer can't be used.
     /// Next: The log of the node has the cause.
+    /// Teams: Ask the platform.
     LOGIN_FAILED "login_failed" "denied" Client,
     /// A browser has logged in several times within a minute, and its session does not count.
     /// Next: The page names the cause, such as blocked cookies.

@@ -5,5 +5,6 @@ policy::declare_reasons! {
     /// error or an invalid answer.
     /// Next: Check the processor and its upstream. See
     /// docs/reference/policies/ext-proc.md#failures.
+    /// Teams: Ask the platform.
     PROCESSOR_FAILED "processor_failed" "unavailable" Server,
 }

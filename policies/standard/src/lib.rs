@@ -172,6 +172,28 @@ mod tests {
     }
 
     #[test]
+    fn no_next_step_for_teams_needs_a_closed_command_or_a_node() {
+        standard();
+        let team = model::Scope::new(model::Name::new("pay").ok());
+        for reason in policy::Reason::all() {
+            let next = reason.help_for(&team).next;
+            for closed in [
+                "route try",
+                "undrain",
+                "gwctl revocation",
+                "gwctl certificate",
+                "node's log",
+                "The log",
+                "settings.md",
+                "_memory",
+                "trusted_proxies",
+            ] {
+                assert!(!next.contains(closed), "{}: {next}", reason.as_str());
+            }
+        }
+    }
+
+    #[test]
     fn each_reason_is_the_fault_that_its_code_suggests_or_a_known_exception() {
         standard();
         let of_client = ["over_budget", "token_key_new"];

@@ -13,5 +13,6 @@ policy::declare_reasons! {
     /// response.
     /// Next: Correct the target or the schema. The node's log at the level `debug` names the
     /// location.
+    /// Teams: Compare the schema with the response of the target, and correct one of them.
     CONTRACT_BROKEN_BY_TARGET "contract_broken_by_target" "bad_gateway" Server,
 }

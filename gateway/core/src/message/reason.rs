@@ -3,7 +3,7 @@
 
 use std::sync::OnceLock;
 
-use model::api::ReasonHelp;
+use model::{Scope, api::ReasonHelp};
 pub use traffic::Fault;
 
 /// The maximum number of reasons that policy types can add.
@@ -26,7 +26,8 @@ pub struct Definition {
 
 /// Declares reasons of a policy type as constants, and `ALL` with all of them for [`Reason::add`].
 /// Each row has the constant, the name in logs and metrics, the `code` that clients get, and the
-/// [`Fault`]. Its doc comment is for users: the meaning, and after `Next:` what to do.
+/// [`Fault`]. Its doc comment is for users: the meaning, and after `Next:` what to do. If a team
+/// can't do that, add its next step after `Teams:`.
 #[macro_export]
 macro_rules! declare_reasons {
     ($($(#[doc = $help:literal])+ $constant:ident $name:literal $code:literal $fault:ident,)*) => {
@@ -90,12 +91,15 @@ reasons! {
     Invalid "invalid" "invalid" Client,
     /// The URL is too long.
     /// Next: Raise `target_bytes_max`, or send less in the query.
+    /// Teams: Send less in the query, or ask the platform for a higher limit.
     TargetTooLong "target_too_long" "target_too_long" Client,
     /// The request has too many or too large headers.
     /// Next: Raise `headers_max` or `head_bytes_max`. Often the cause is a cookie that grows.
+    /// Teams: Look for a cookie that grows, or ask the platform for a higher limit.
     HeadersTooLarge "headers_too_large" "headers_too_large" Client,
     /// The body exceeds a `body-limit` policy or `body_bytes_max`.
     /// Next: Raise the limit for this route.
+    /// Teams: Raise the limit of your policy. For any other limit, ask the platform.
     BodyTooLarge "body_too_large" "body_too_large" Client,
     /// The client speaks a version of HTTP other than 1.0, 1.1 and 2.
     /// Next: Correct the client.
@@ -121,6 +125,7 @@ reasons! {
     /// `introspect`.
     /// Next: If many clients get it, raise `body_memory`, `request_memory` or the limit of open
     /// files. For the queues, add a rate limit by address. See docs/reference/tls.md#open-requests.
+    /// Teams: If many clients get it, ask the platform.
     OverBudget "over_budget" "unavailable" Client,
     // Problems with the route.
     /// No route takes the request.
@@ -138,6 +143,7 @@ reasons! {
     OriginDenied "origin_denied" "denied" Client,
     /// The identity provider can't be reached, or the cluster can't store a logout.
     /// Next: The log has the cause. Check `issuer`, `tls` and firewalls.
+    /// Teams: Ask the platform.
     KeysUnavailable "keys_unavailable" "unavailable" Server,
     /// The consumer is disabled.
     /// Next: Enable it if it may call again.
@@ -159,15 +165,19 @@ reasons! {
     ScopeMissing "scope_missing" "denied" Client,
     /// The service of a `forward-auth` policy gave no answer, or a 5xx.
     /// Next: Look at the service and its upstream: `gwctl targets`.
+    /// Teams: Ask the platform.
     AuthUnavailable "auth_unavailable" "unavailable" Server,
     /// A `transform` policy can't change the body: it is not valid JSON, or lacks a member that an
     /// expression needs.
     /// Next: Send the same body with `gwctl route try`. The log has the reason at the level
     /// `debug`. See docs/reference/gwctl.md#try-a-route.
+    /// Teams: Compare the policy with the body, which `gwctl tap --body 4KiB` shows.
     TransformFailed "transform_failed" "transform_failed" Server,
     /// The service of a `soap` policy reports an error.
     /// Next: If the service blames the client, the problem document has its text. The log has the
     /// fault at the level `debug`.
+    /// Teams: If the service blames the client, the problem document has its text. Otherwise, read
+    /// the log of the service.
     SoapFault "soap_fault" "soap_fault" Server,
     /// The service of a `transcode` policy reports an error.
     /// Next: The problem document has its text, its gRPC status and its details.
@@ -175,17 +185,22 @@ reasons! {
     /// A policy with an adaptive limit protects a slow upstream. Or `body_memory` has no room for a
     /// response or a step.
     /// Next: Look for the cause in the upstream, or raise `body_memory`.
+    /// Teams: Look for the cause in the upstream. If it is fast, ask the platform.
     Overloaded "overloaded" "unavailable" Server,
     /// The node can't reach a majority, so it can't know which API keys were revoked.
     /// Next: Repair the cluster: `gwctl cluster status`. Stop the node if it was removed.
+    /// Teams: Ask the platform.
     Isolated "isolated" "unavailable" Unreachable,
     /// A policy waited longer than a minute for something that it needs, such as an answer.
     /// Next: Shorten the timeouts of the upstream that the policy asks.
+    /// Teams: Ask the platform.
     PolicyTimeout "policy_timeout" "timeout" Server,
     // Problems with the upstream.
     /// No target of the upstream has a known address, or all targets are drained or not ready.
     /// Next: `gwctl targets` says why. Check the DNS, the registry or the hosts that register
     /// themselves, or end a drain with `gwctl upstream undrain`.
+    /// Teams: `gwctl targets` says why. Check the DNS or the service. To end a drain, ask the
+    /// platform.
     NoTarget "no_target" "unavailable" Unreachable,
     /// The upstream has as many requests or connections as its `limits` allow.
     /// Next: Raise the limits, or add targets.
@@ -202,21 +217,27 @@ reasons! {
     /// The target's certificate is not trusted, has expired, or has another name.
     /// Next: Set the CA or the name in `tls` of the upstream. The node's log has the details. See
     /// docs/reference/upstreams.md#tls-and-mtls-to-targets.
+    /// Teams: Set the CA or the name in `tls` of the upstream. See docs/reference/upstreams.md#tls-
+    /// and-mtls-to-targets.
     TargetCertificate "target_certificate" "bad_gateway" Server,
     /// The TLS handshake with the target failed.
     /// Next: Check `tls` of the upstream. The node's log has the details.
+    /// Teams: Check `tls` of the upstream.
     TargetTls "target_tls" "bad_gateway" Server,
     /// The target speaks another protocol than the upstream is set to, for example only HTTP/2.
     /// Next: Set `protocol` or `tls` of the upstream. The log says which.
+    /// Teams: Set `protocol` or `tls` of the upstream.
     WrongProtocol "wrong_protocol" "bad_gateway" Server,
     /// The node has no file descriptors, ports or memory for another connection.
     /// Next: Raise the limit of open files. See docs/reference/settings.md#file-descriptors.
+    /// Teams: Ask the platform.
     OutOfSockets "out_of_sockets" "bad_gateway" Server,
     /// The target closed the connection before it answered.
     /// Next: Look for crashes in the target. If it closes idle connections early, allow retries.
     TargetClosed "target_closed" "bad_gateway" Server,
     /// The target's response breaks a rule of HTTP.
     /// Next: Repair the target. The node's log at the level `debug` names the rule.
+    /// Teams: Repair the target. The platform can find the rule in the log of the node.
     InvalidResponse "invalid_response" "bad_gateway" Server,
     /// The target did not answer within `timeout.response`, or stopped in the middle for longer
     /// than `timeout.idle`.
@@ -237,6 +258,7 @@ reasons! {
     /// The node has no config yet, because it is in no cluster, is joining one, or can't use the
     /// cluster's config.
     /// Next: `/readyz` of the node says why. Let the load balancer check it.
+    /// Teams: Ask the platform.
     NoConfig "no_config" "unavailable" Server,
     /// The route has a policy of a type that was removed.
     /// Next: Remove the policy from the route. `gwctl doctor` names it. See
@@ -244,10 +266,12 @@ reasons! {
     PolicyRemoved "policy_removed" "unavailable" Server,
     /// A part of the gateway that the request needs is missing. This should not happen.
     /// Next: Please report it.
+    /// Teams: Ask the platform.
     Internal "internal" "unavailable" Server,
     /// A bug has ended the request: status 500, or an aborted response. Other requests are not
     /// affected.
     /// Next: Please report the log line `an operation has panicked`.
+    /// Teams: Ask the platform.
     Panic "panic" "internal" Server,
 }
 
@@ -314,10 +338,21 @@ impl Reason {
 
     /// Returns the meaning and the next step, for `gwctl`, the console and the docs.
     pub fn help(self) -> ReasonHelp {
+        self.help_for(&Scope::ALL)
+    }
+
+    /// Like [`Self::help`], with a next step that a caller with this scope can take.
+    pub fn help_for(self, scope: &Scope) -> ReasonHelp {
         let Definition {
             name, code, help, ..
         } = self.definition();
         let (meaning, next) = help.split_once(" Next: ").unwrap_or((help, ""));
+        let (for_platform, for_teams) = next.split_once(" Teams: ").unwrap_or((next, next));
+        let next = if scope.is_all() {
+            for_platform
+        } else {
+            for_teams
+        };
         ReasonHelp {
             reason: name.to_owned(),
             code: code.to_owned(),

@@ -22,6 +22,8 @@ endpoints!(list, get, reasons);
 
 /// The maximum length of a filter, in bytes. No name or id is longer.
 const FILTER_BYTES_MAX: usize = 256;
+/// The cause that a team gets if a shared or required policy has refused its request.
+const FOREIGN_CAUSE: &str = "the policy belongs to the platform: for its rules, ask the platform";
 
 async fn list(node: Arc<Node>, call: Call<ListFailedRequests>) -> Answer<FailedRequests> {
     reply::json(&find(&node, &call.caller.scope, call.parameters.clone()).await?)
@@ -54,9 +56,10 @@ async fn get(node: Arc<Node>, call: Call<GetFailedRequest>) -> Answer<FailedRequ
     )))
 }
 
-async fn reasons(_: Arc<Node>, _: Call<ListReasons>) -> Answer<Items<ReasonHelp>> {
+async fn reasons(_: Arc<Node>, call: Call<ListReasons>) -> Answer<Items<ReasonHelp>> {
+    let scope = &call.caller.scope;
     reply::json(&Items {
-        items: Reason::all().map(Reason::help).collect(),
+        items: Reason::all().map(|reason| reason.help_for(scope)).collect(),
     })
 }
 
@@ -85,7 +88,7 @@ async fn find(
             // The cause describes the rules of the policy, which a team may be unable to read.
             let policy = request.policy.as_deref();
             if policy.is_some_and(|policy| !scope.includes(policy)) {
-                request.cause = None;
+                request.cause = Some(FOREIGN_CAUSE.to_owned());
             }
             items.push(FailedRequest { node_id, ..request });
         }

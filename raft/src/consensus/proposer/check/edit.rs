@@ -73,9 +73,11 @@ impl ProjectedState<'_> {
             return Ok(());
         }
 
-        let reason = format!(
-            "the config is frozen by {by}: {reason}. To allow changes again: gwctl cluster unfreeze"
-        );
+        let advice = match edit.sender() {
+            Owner::Team(_) => "Try again later, or ask the platform",
+            _ => "To allow changes again: gwctl cluster unfreeze",
+        };
+        let reason = format!("the config is frozen by {by}: {reason}. {advice}");
         Err(Error::Refused {
             code: Code::Unavailable,
             reason,
