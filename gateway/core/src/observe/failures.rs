@@ -108,7 +108,7 @@ impl FailureRecorder {
 #[cfg(test)]
 mod tests {
     use http::{HeaderMap, HeaderValue, StatusCode};
-    use model::{Name, Revision};
+    use model::{Name, Owner, Revision};
 
     use super::*;
     use crate::{
@@ -285,6 +285,23 @@ mod tests {
         assert_eq!(recorder.pending.borrow().len(), PENDING_MAX);
         drop(reading);
         assert_eq!(ids(&recorder, r#"{"limit": 2}"#), "aa");
+    }
+
+    #[test]
+    fn a_team_finds_the_requests_without_a_route_in_its_share() {
+        let recorder = FailureRecorder::new(Arc::default());
+        for owner in [Owner::Team("web"), Owner::Team("pay"), Owner::Platform] {
+            let mut trail = Trail::default();
+            trail.set_head("GET", owner.team().unwrap_or("none"), "/");
+            trail.set_owner(owner);
+            recorder.keep(&trail, &Outcome::default());
+        }
+
+        let filter = ListFailedRequests::default();
+        let found = recorder.shared.list(&filter, &Owner::Team("pay").scope());
+        let urls: Vec<_> = found.iter().map(|one| one.url.as_deref()).collect();
+        assert_eq!(urls, [Some("http://pay/")]);
+        assert_eq!(recorder.shared.list(&filter, &Scope::ALL).len(), 3);
     }
 
     #[test]

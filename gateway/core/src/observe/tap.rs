@@ -300,7 +300,7 @@ impl Tap {
     /// Queues a request if it meets the condition, and if the tap's limits allow it.
     fn record(&self, line: &Line<'_>) {
         // This comes first, so that a condition never runs on the requests of other owners.
-        if !self.filter.scope.includes(line.route().unwrap_or_default()) {
+        if !line.trail.is_in_scope(&self.filter.scope) {
             return;
         }
         if self.when.as_ref().is_some_and(|when| !when.matches(line)) {

@@ -22,6 +22,7 @@ use gateway_core::message::{
     reading::{Ambiguous, Reading},
 };
 use http::Method;
+use model::Owner;
 
 use crate::plan::{Action, CompiledRoute, Matched, Plan};
 
@@ -92,6 +93,19 @@ pub(super) struct PreflightRoute<'p, 'h> {
     path: Cow<'h, str>,
 }
 
+/// Returns the path that a refused request was meant for, or `None` if hidden dot segments or
+/// invalid bytes leave that open. A guess could show the request to the wrong team.
+fn intended_path(sent: &str) -> Option<String> {
+    match path::normalise(sent) {
+        Ok(path) => Some(path.into_owned()),
+        Err(BadPath::Escape) => {
+            let escaped = sent.replace('%', "%25");
+            Some(RawPath::read(&escaped).ok()?.equivalent)
+        }
+        Err(_) => Some(RawPath::read(sent).ok()?.equivalent),
+    }
+}
+
 impl Plan {
     /// Finds the route of a request. `sent` is the path as the client has sent it. Also returns the
     /// path for the target. `reading` must be the first reading of the request.
@@ -114,19 +128,9 @@ impl Plan {
 
     /// Returns the route that a refused request was meant for. `head` has the path as the client
     /// has sent it. The route is only for records: it must not serve the request.
-    ///
-    /// Returns `None` if hidden dot segments or invalid bytes leave open where the path leads,
-    /// because a guess could show the request to the wrong team.
     #[cold]
     pub(crate) fn intended_route(&self, head: &Head<'_>) -> Option<&Arc<CompiledRoute>> {
-        let path = match path::normalise(head.path) {
-            Ok(path) => path.into_owned(),
-            Err(BadPath::Escape) => {
-                let escaped = head.path.replace('%', "%25");
-                RawPath::read(&escaped).ok()?.equivalent
-            }
-            Err(_) => RawPath::read(head.path).ok()?.equivalent,
-        };
+        let path = intended_path(head.path)?;
         let announced = preflight::requested_method(head.method, head.headers)
             .and_then(|method| Method::from_bytes(method.as_bytes()).ok());
         let intended = Head {
@@ -136,6 +140,19 @@ impl Plan {
         };
         let matched = with_time_limit(REFUSED_REGEX_TIME_MAX, || self.route(&intended))??;
         Some(matched.route)
+    }
+
+    /// Returns the team in whose share a request without a route lies, or else the platform. `head`
+    /// has the path as the client has sent it.
+    #[cold]
+    pub(crate) fn intended_owner(&self, head: &Head<'_>) -> Owner<'_> {
+        if self.config.teams.is_empty() {
+            return Owner::Platform;
+        }
+        match intended_path(head.path) {
+            Some(path) => self.router.owner_of(head.host, &path),
+            None => Owner::Platform,
+        }
     }
 
     /// Routes a CORS preflight like the request that it announces. Returns `None` if the request

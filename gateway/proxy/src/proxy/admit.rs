@@ -97,9 +97,11 @@ impl<'a> Flow<'a> {
             .plan
             .find(&request, raw_path, &mut reading)
             .map_err(|why| {
-                // After these errors, a second search would find nothing, or be slow again.
-                if !matches!(why, Unrouted::NoRoute | Unrouted::TooSlow) {
-                    self.record_intended_route(head);
+                match why {
+                    Unrouted::NoRoute => self.record_owner(&request),
+                    // A second search would be slow again.
+                    Unrouted::TooSlow => {}
+                    _ => self.record_intended_route(head),
                 }
                 self.unrouted_error(&request, why)
             })?;
@@ -140,9 +142,16 @@ impl<'a> Flow<'a> {
             arrival: self.connection.arrival(),
         };
         let plan = self.plan;
-        if let Some(route) = plan.intended_route(&request) {
-            self.record_route(route, &head.headers);
+        match plan.intended_route(&request) {
+            Some(route) => self.record_route(route, &head.headers),
+            None => self.record_owner(&request),
         }
+    }
+
+    /// Attributes a request without a route to the team in whose share it lies.
+    fn record_owner(&mut self, head: &Head<'_>) {
+        let owner = self.plan.intended_owner(head);
+        self.ending.record.trail.set_owner(owner);
     }
 
     /// Offers a routed request to the sampler.

@@ -160,7 +160,7 @@ pub(super) enum Item<'e> {
 /// The line of a finished request.
 #[derive(Debug)]
 pub struct Line<'e> {
-    pub(super) trail: &'e Trail,
+    pub(crate) trail: &'e Trail,
     pub(crate) details: &'e Details,
     pub(super) outcome: &'e Outcome,
     /// The end of the request. The clock is read only if the request is recorded.
@@ -191,11 +191,6 @@ impl<'e> Line<'e> {
     /// Returns the end of the request.
     pub(super) fn time(&self) -> Timestamp {
         *self.time.get_or_init(Timestamp::now)
-    }
-
-    /// Returns the name of the route, if one has matched.
-    pub(crate) fn route(&self) -> Option<&'e str> {
-        self.trail.route()
     }
 
     /// True for a response with a server error.

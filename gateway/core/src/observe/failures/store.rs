@@ -1,5 +1,5 @@
-//! Keeps failed requests in bounded memory. Requests with the same route, consumer, reason and
-//! status form a group. The largest group loses its oldest requests first, so a flood displaces
+//! Keeps failed requests in bounded memory. Requests with the same route or team, consumer, reason
+//! and status form a group. The largest group loses its oldest requests first, so a flood displaces
 //! only itself.
 
 use std::{
@@ -245,6 +245,7 @@ impl FailureStore {
     pub(super) fn add(&mut self, failure: Arc<Failure>) {
         let key = self.hasher.hash_one((
             failure.route(),
+            failure.trail.text(&failure.trail.team),
             failure.consumer(),
             failure.reason(),
             failure.outcome.status,
@@ -301,13 +302,13 @@ impl FailureStore {
         }
     }
 
-    /// Returns the newest requests of each group that match the filter, for routes in the scope.
+    /// Returns the newest requests of each group that match the filter, and are in the scope.
     pub(super) fn find(&self, filter: &ListFailedRequests, scope: &Scope) -> Vec<Arc<Failure>> {
         let mut selected = Vec::new();
         for Group { failures, .. } in self.groups.values() {
             // Apart from the id, the filter reads only fields that the whole group shares.
             if let Some(oldest) = failures.front()
-                && scope.includes(oldest.route())
+                && oldest.trail.is_in_scope(scope)
                 && oldest.is_selected(filter)
             {
                 let matching = failures

@@ -13,7 +13,7 @@ use std::{
 };
 
 use http::{HeaderMap, HeaderValue, StatusCode, header, request::Parts};
-use model::{Name, Revision};
+use model::{Name, Owner, Revision, Scope};
 use traffic::{Variant, Verdict};
 
 use crate::{
@@ -56,6 +56,8 @@ pub struct Trail {
     pub(crate) path: Span,
     is_https: bool,
     pub(crate) route: Span,
+    /// The team whose share has the request. Only set for a request without a route.
+    pub(crate) team: Span,
     pub(crate) consumer: Span,
     /// The policy that has refused or failed the request.
     pub(crate) policy: Span,
@@ -257,6 +259,14 @@ impl Trail {
         self.get(&self.route)
     }
 
+    /// True if a caller with this scope may see the request: by its route, or else by its share.
+    pub(crate) fn is_in_scope(&self, scope: &Scope) -> bool {
+        match self.route() {
+            Some(route) => scope.includes(route),
+            None => scope.is_all() || scope.owner().team() == self.get(&self.team),
+        }
+    }
+
     /// True if the request was refused or has failed.
     #[inline]
     pub fn has_failed(&self, outcome: &Outcome) -> bool {
@@ -295,6 +305,11 @@ impl Trail {
     pub fn set_route(&mut self, route: &Name, label: RouteLabel) {
         self.route = self.push(route.as_str());
         self.route_label = label;
+    }
+
+    /// Records the owner of a request that has no route.
+    pub fn set_owner(&mut self, owner: Owner<'_>) {
+        self.team = self.push(owner.team().unwrap_or_default());
     }
 
     /// Records the consumer that sent the request.
