@@ -46,7 +46,11 @@ Examples:
         url: String,
     },
     /// Show how each node uses its cache.
-    Stats,
+    Stats {
+        /// Count only the requests of this policy. A team must name one of its policies.
+        #[arg(long)]
+        policy: Option<Name>,
+    },
 }
 
 /// The responses to purge.
@@ -87,7 +91,7 @@ impl Command {
                 purge(global, &client, &request, &write_options).await
             }
             Self::Explain { url } => explain(global, &client, url).await,
-            Self::Stats => show_stats(global, &client).await,
+            Self::Stats { policy } => show_stats(global, &client, policy).await,
         }
     }
 }
@@ -113,9 +117,9 @@ async fn explain(global: &Global, client: &Client, url: String) -> Result<(), Fa
     })
 }
 
-async fn show_stats(global: &Global, client: &Client) -> Result<(), Failure> {
+async fn show_stats(global: &Global, client: &Client, policy: Option<Name>) -> Result<(), Failure> {
     let (report, names) = client
-        .with_node_names(client.call(&GetCacheReport { policy: None }))
+        .with_node_names(client.call(&GetCacheReport { policy }))
         .await?;
     output::print(global.output, &report, |report| {
         format_stats(report, &names)
@@ -249,6 +253,19 @@ fn usage_row(node: String, usage: &CacheUsage) -> [String; 6] {
     } else {
         format!("{:.1} %", hits as f64 * 100.0 / requests as f64)
     };
+
+    // The node has no cache, or the caller is a team.
+    if usage.bytes_max == 0 {
+        let empty = String::new;
+        return [
+            node,
+            requests.to_string(),
+            hit_ratio,
+            empty(),
+            empty(),
+            empty(),
+        ];
+    }
 
     let used = usage.bytes.div_ceil(MEBIBYTE);
     let capacity = usage.bytes_max.div_ceil(MEBIBYTE);

@@ -11,8 +11,9 @@ crate::operations! {
     /// Show how the nodes use their caches.
     GetCacheReport {
         /// Count only the requests of this policy. All policies share the memory and the pages.
+        /// A team must name one of its policies, and gets 0 for the shared numbers.
         pub policy: Option<Name>,
-    }: GET "/v1/cache", Viewer => 200 CacheReport;
+    }: GET "/v1/cache", Viewer => 200 CacheReport, admits_teams = true;
 
     /// Show the cached responses for a URL, or why nothing is cached.
     GetStoredPages {
@@ -68,7 +69,7 @@ pub struct CacheReport {
 }
 
 /// How a node uses its cache.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct CacheUsage {
     /// The memory of stored responses, in bytes.
     pub bytes: u64,

@@ -12,7 +12,7 @@ crate::operations! {
     GetPolicyStats {
         /// Only this policy.
         pub policy: Option<Name>,
-    }: GET "/v1/policy-stats", Viewer => 200 PolicyStatsReport;
+    }: GET "/v1/policy-stats", Viewer => 200 PolicyStatsReport, admits_teams = true;
 
     /// Show the rate limits that are used most, by node.
     GetLimits {
@@ -23,7 +23,7 @@ crate::operations! {
         pub policy: Option<Name>,
         /// Only the keys that count the requests of this consumer.
         pub consumer: Option<Name>,
-    }: GET "/v1/limits", Viewer => 200 LimitReport;
+    }: GET "/v1/limits", Viewer => 200 LimitReport, admits_teams = true;
 
     /// Show how much of each quota is used, by node.
     GetQuotas {

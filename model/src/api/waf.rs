@@ -12,13 +12,13 @@ crate::operations! {
     ExplainAttack {
         /// The id of the request.
         pub id: String,
-    }: GET "/v1/waf/requests/{id}", Viewer => 200 AttackReports;
+    }: GET "/v1/waf/requests/{id}", Viewer => 200 AttackReports, admits_teams = true;
 
     /// Suggest exceptions that would let recent requests pass the firewall.
     ListWafExceptions {
         /// Only exceptions for this policy.
         pub policy: Option<Name>,
-    }: GET "/v1/waf/exceptions", Viewer => 200 SuggestedExceptions;
+    }: GET "/v1/waf/exceptions", Viewer => 200 SuggestedExceptions, admits_teams = true;
 }
 
 /// What firewalls have found in a request.

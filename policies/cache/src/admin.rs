@@ -8,7 +8,7 @@ use std::{convert::Infallible, sync::Arc};
 
 use http::StatusCode;
 use model::{
-    Code, Name, Purge, Scope,
+    Code, Kind, Name, Purge, Scope,
     api::{
         CacheReport, CacheUsage, GetCacheReport, GetStoredPages, PurgeCache, PurgeRequest,
         PurgeResult, StoredPage, StoredPages,
@@ -174,16 +174,32 @@ fn parse_purges(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
 async fn report_usage(call: Call<GetCacheReport>) -> Result<CacheReport, Failure> {
     let policy = call.parameters.policy;
     let config = call.cluster.config();
+    let scope = call.caller.scope().clone();
     if let Some(name) = &policy
-        && !config.policies.contains_key(name)
+        && !(config.policies.contains_key(name) && config.is_visible(&scope, Kind::Policy, name))
     {
         return Err(Failure::new(
             Code::NotFound,
             format!("there is no policy {name}"),
         ));
     }
+    if policy.is_none() && !scope.is_all() {
+        let detail = "all owners share the cache, so a team must name its policy with --policy";
+        return Err(Failure::new(Code::Denied, detail));
+    }
 
-    let Answers { answers, silent } = call.cluster.ask_all(&GetCacheUsage { policy }).await;
+    let Answers {
+        mut answers,
+        silent,
+    } = call.cluster.ask_all(&GetCacheUsage { policy }).await;
+    if !scope.is_all() {
+        for usage in answers.values_mut() {
+            *usage = CacheUsage {
+                requests: std::mem::take(&mut usage.requests),
+                ..CacheUsage::default()
+            };
+        }
+    }
     Ok(CacheReport {
         nodes: answers,
         silent,

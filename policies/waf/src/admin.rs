@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc};
 
 use model::{
-    Code, Config, Name,
+    Code, Config, Name, Scope,
     api::{
         AttackReport, AttackReports, ExplainAttack, ListWafExceptions, ReportedFinding,
         SuggestedException, SuggestedExceptions,
@@ -37,6 +37,9 @@ impl Question for GetAttacks {
 #[derive(Serialize, Deserialize)]
 struct SuggestExceptions {
     policy: Option<Name>,
+    /// Nodes of 0.3.0 ignore the scope, so the sender must also apply it.
+    #[serde(default, skip_serializing_if = "Scope::is_all")]
+    scope: Scope,
 }
 
 impl Question for SuggestExceptions {
@@ -48,8 +51,8 @@ pub(crate) fn add_responders(responders: &mut Responders, log: &Arc<AttackLog>) 
     responders.add(log, |log, GetAttacks { request_id }| async move {
         Ok::<_, Infallible>(log.explain(&request_id))
     });
-    responders.add(log, |log, SuggestExceptions { policy }| async move {
-        Ok::<_, Infallible>(log.suggest(policy.as_ref()))
+    responders.add(log, |log, SuggestExceptions { policy, scope }| async move {
+        Ok::<_, Infallible>(log.suggest(policy.as_ref(), &scope))
     });
 }
 
@@ -63,12 +66,20 @@ async fn explain(call: Call<ExplainAttack>) -> Result<AttackReports, Failure> {
         silent,
     } = call.cluster.ask_all(&question).await;
 
+    // The findings of a shared policy describe its rules, which a team can't read.
+    let scope = call.caller.scope();
+    for reports in answers.values_mut() {
+        reports.retain(|report| scope.includes(report.policy.as_str()));
+    }
     answers.retain(|_, reports| !reports.is_empty());
     if answers.is_empty() {
         let mut detail = format!(
             "no firewall has found anything in the request {request_id}, or it is too old: each \
              node keeps the last 10,000 findings"
         );
+        if !scope.is_all() {
+            detail.push_str("; for the findings of a policy of the platform, ask the platform");
+        }
         for id in silent {
             let node = call.cluster.name_of(id);
             detail.push_str(&format!("; node {node} did not answer"));
@@ -91,16 +102,23 @@ async fn explain(call: Call<ExplainAttack>) -> Result<AttackReports, Failure> {
 
 async fn exceptions(call: Call<ListWafExceptions>) -> Result<SuggestedExceptions, Failure> {
     let policy = call.parameters.policy.clone();
+    let scope = call.caller.scope();
     if let Some(name) = &policy {
-        check_firewall_exists(&call.cluster.config(), name)?;
+        check_firewall_exists(&call.cluster.config(), scope, name)?;
     }
 
-    let question = SuggestExceptions { policy };
+    let question = SuggestExceptions {
+        policy,
+        scope: scope.clone(),
+    };
     let Answers {
         mut answers,
         silent,
     } = call.cluster.ask_all(&question).await;
 
+    for suggestions in answers.values_mut() {
+        suggestions.retain(|suggestion| scope.includes(suggestion.policy.as_str()));
+    }
     if !call.caller.role().may_see_values() {
         for suggestion in answers.values_mut().flatten() {
             hide_in_target(&mut suggestion.target);
@@ -112,12 +130,12 @@ async fn exceptions(call: Call<ListWafExceptions>) -> Result<SuggestedExceptions
     })
 }
 
-/// Fails unless the config has a `waf` policy with this name.
-fn check_firewall_exists(config: &Config, name: &Name) -> Result<(), Failure> {
+/// Fails unless the scope has a `waf` policy with this name.
+fn check_firewall_exists(config: &Config, scope: &Scope, name: &Name) -> Result<(), Failure> {
     let firewalls: Vec<&str> = config
         .policies
         .iter()
-        .filter(|(_, policy)| policy.spec.kind == "waf")
+        .filter(|(name, policy)| policy.spec.kind == "waf" && scope.includes(name.as_str()))
         .map(|(name, _)| name.as_str())
         .collect();
     if firewalls.contains(&name.as_str()) {

@@ -40,9 +40,17 @@ async fn report(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
     };
     let member = &*node.member()?;
     let view = &member.limits;
-    let names = find_names(member, &selection).await;
-    let rate_limits = view.most_used(rows_max, |rule| rule.window().is_some(), &selection, &names);
-    let concurrency_limits = view.most_used(rows_max, Rule::is_in_flight, &selection, &names);
+    let scope = &call.caller.scope;
+    let names = find_names(member, scope, &selection).await;
+    let rate_limits = view.most_used(
+        rows_max,
+        |rule| rule.window().is_some(),
+        scope,
+        &selection,
+        &names,
+    );
+    let concurrency_limits =
+        view.most_used(rows_max, Rule::is_in_flight, scope, &selection, &names);
 
     let config = member.consensus.config().borrow().clone();
     let mut items: Vec<_> = rate_limits
@@ -56,7 +64,7 @@ async fn report(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
         .map(|used| to_concurrency_item(used, view.me()))
         .collect();
     if items.is_empty() && in_flight.is_empty() {
-        check_names(member, &call.caller.scope, &selection)?;
+        check_names(member, scope, &selection)?;
     }
     if !call.caller.role.may_see_values() {
         for item in &mut items {
@@ -98,14 +106,19 @@ pub(super) fn check_names(
 }
 
 /// Asks all nodes for the names of the selected keys, because a node only knows the names of the
-/// keys that it has counted itself. Without a selection, that would be too many.
-async fn find_names(member: &Member, selection: &KeySelection) -> HashMap<Key, KeyName> {
-    if *selection == KeySelection::default() {
+/// keys that it has counted itself. The keys of all owners would be too many.
+async fn find_names(
+    member: &Member,
+    scope: &model::Scope,
+    selection: &KeySelection,
+) -> HashMap<Key, KeyName> {
+    if scope.is_all() && *selection == KeySelection::default() {
         return HashMap::new();
     }
 
     let question = FindKeys {
         selection: selection.clone(),
+        scope: scope.clone(),
         of_quotas: false,
     };
     let answers = member.ask(&question).await.answers;

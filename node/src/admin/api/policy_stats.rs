@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use model::api::{GetPolicyStats, PolicyStatsReport};
+use model::{
+    Kind,
+    api::{GetPolicyStats, PolicyStatsReport},
+};
 
 use super::objects;
 use crate::{
@@ -20,10 +23,9 @@ async fn report(node: Arc<Node>, call: Call<GetPolicyStats>) -> Answer<PolicySta
         ..
     } = call;
     let config = objects::config(&node, &call).await?;
-    if let Some(name) = &policy
-        && !config.policies.contains_key(name)
-    {
-        return Err(Refusal::not_found(format!("there is no policy {name}")));
+    let scope = &call.caller.scope;
+    if let Some(name) = &policy {
+        Refusal::unless_visible(&config, scope, Kind::Policy, name)?;
     }
 
     let member = &*node.member()?;
@@ -41,5 +43,9 @@ async fn report(node: Arc<Node>, call: Call<GetPolicyStats>) -> Answer<PolicySta
             *sum.reasons.entry(reason).or_default() += count;
         }
     }
+    // A shared policy also counts the requests of other owners.
+    report
+        .policies
+        .retain(|name, _| scope.includes(name.as_str()));
     reply::json(&report)
 }

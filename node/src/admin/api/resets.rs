@@ -163,6 +163,7 @@ async fn find_keys(
 ) -> Vec<QuotaUsage> {
     let question = FindKeys {
         selection: selection.clone(),
+        scope: model::Scope::ALL,
         of_quotas: limit_type == LimitType::Quota,
     };
     let answers = member.ask(&question).await.answers;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use limits::{Rule, Timestamp, Usage};
-use model::{api::KeySelection, usage::QuotaUsage};
+use model::{Scope, api::KeySelection, usage::QuotaUsage};
 use serde::{Deserialize, Serialize};
 
 use super::{View, quotas::describe};
@@ -20,6 +20,9 @@ const COUNTED_S_MAX: u64 = 2 * Rule::WINDOW_MAX.as_secs();
 #[derive(Serialize, Deserialize)]
 pub(crate) struct FindKeys {
     pub(crate) selection: KeySelection,
+    /// Nodes of 0.3.0 ignore the scope, so the sender must also apply it.
+    #[serde(default, skip_serializing_if = "Scope::is_all")]
+    pub(crate) scope: Scope,
     /// True selects quotas, and false selects rate limits with long windows or debts.
     pub(crate) of_quotas: bool,
 }
@@ -30,8 +33,11 @@ impl FindKeys {
         let rule = usage.rule;
         if self.of_quotas {
             rule.period().is_some_and(|period| period.ends_at() > now)
-        } else {
+        } else if self.scope.is_all() {
             rule.has_long_window() || usage.debt.is_some()
+        } else {
+            // A team sees no key without its name, so it needs the names of short windows too.
+            rule.period().is_none()
         }
     }
 }
@@ -58,6 +64,7 @@ impl View {
                 return;
             }
             if let Some(name) = name
+                && question.scope.includes(&name.limit.policy)
                 && question.selection.matches(&name.limit.policy, &name.by)
             {
                 keys.push(describe(usage.key, usage.rule, name));

@@ -81,10 +81,13 @@ fn unreported(counters: &Counters) -> Vec<QuotaUsage> {
 }
 
 fn usage_by_node(counters: &Counters) -> Vec<(u64, u64)> {
-    let most_used =
-        counters
-            .view
-            .most_used(1, |_| true, &KeySelection::default(), &Default::default());
+    let most_used = counters.view.most_used(
+        1,
+        |_| true,
+        &model::Scope::ALL,
+        &KeySelection::default(),
+        &Default::default(),
+    );
     most_used.items[0]
         .by_node
         .iter()

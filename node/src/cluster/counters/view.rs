@@ -12,7 +12,7 @@ use std::{
 };
 
 use limits::{Key, KeyName, Lag, Limiter, Node, Process, Rule, Timestamp, Usage};
-use model::{NodeId, Usage as CommittedUsage, api::KeySelection, usage::NodeProcess};
+use model::{NodeId, Scope, Usage as CommittedUsage, api::KeySelection, usage::NodeProcess};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 
@@ -163,20 +163,28 @@ impl View {
     }
 
     /// Returns the `count` most used keys of the selection whose rule is wanted. A key without a
-    /// name matches only the empty selection. `remote_names` are the names of selected keys on
-    /// other nodes.
+    /// name matches only the empty selection of the platform. `remote_names` are the names of
+    /// selected keys on other nodes.
+    ///
+    /// A team gets only the keys of its own policies, because a shared policy also counts the
+    /// requests of other owners.
     pub(crate) fn most_used(
         &self,
         count: usize,
         is_wanted: impl Fn(Rule) -> bool,
+        scope: &Scope,
         selection: &KeySelection,
         remote_names: &HashMap<Key, KeyName>,
     ) -> MostUsed {
-        let selects_all = *selection == KeySelection::default();
+        let selects_all = scope.is_all() && *selection == KeySelection::default();
+        let matches = |name: &KeyName| {
+            scope.includes(&name.limit.policy) && selection.matches(&name.limit.policy, &name.by)
+        };
         let mut selected = Vec::new();
         self.limiter.for_each_key(Timestamp::now(), |usage, name| {
-            let matches = name.is_some_and(|name| selection.matches(&name.limit.policy, &name.by));
-            let is_selected = selects_all || matches || remote_names.contains_key(&usage.key);
+            let is_selected = selects_all
+                || name.is_some_and(matches)
+                || remote_names.get(&usage.key).is_some_and(matches);
             if is_selected && is_wanted(usage.rule) {
                 selected.push(usage);
             }

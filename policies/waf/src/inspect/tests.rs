@@ -233,7 +233,9 @@ fn credentials_in_other_values_are_hidden() {
             "{target}"
         );
         assert!(
-            attacks.suggest(None)[0].descriptions.is_empty(),
+            attacks.suggest(None, &model::Scope::ALL)[0]
+                .descriptions
+                .is_empty(),
             "the message quotes the request"
         );
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use http::HeaderValue;
-use model::{Name, api::SuggestedException, credential::HIDDEN};
+use model::{Name, Scope, api::SuggestedException, credential::HIDDEN};
 
 use super::{AttackLog, Entry};
 
@@ -34,16 +34,17 @@ impl Matches {
 }
 
 impl AttackLog {
-    /// Returns the exceptions that would let the recent requests pass, or only those for this
-    /// policy.
-    pub(crate) fn suggest(&self, policy: Option<&Name>) -> Vec<SuggestedException> {
+    /// Returns the exceptions that would let the recent requests pass the policies in the scope, or
+    /// only this policy.
+    pub(crate) fn suggest(&self, policy: Option<&Name>, scope: &Scope) -> Vec<SuggestedException> {
         let mut by_target = BTreeMap::<(Name, String), Matches>::new();
         for entry in self.entries() {
-            if policy.is_some_and(|policy| entry.inspection.policy != *policy) {
+            let name = &entry.inspection.policy;
+            if !scope.includes(name.as_str()) || policy.is_some_and(|policy| policy != name) {
                 continue;
             }
             let target = generalize_array_indexes(&entry.finding.target);
-            let key = (entry.inspection.policy.clone(), target);
+            let key = (name.clone(), target);
             by_target.entry(key).or_default().add(&entry);
         }
 
