@@ -5,7 +5,7 @@
 //! latency on a route.
 //!
 //! A new check needs a row in `ProblemKind` and in [`CHECKS`]. Only `settings` compares the answers
-//! of several nodes.
+//! of several nodes. `teams` decides what a team learns of its problems.
 
 mod backups;
 mod canaries;
@@ -31,6 +31,7 @@ mod settings;
 mod sinks;
 mod stored;
 mod targets;
+mod teams;
 mod unprotected;
 
 use std::{

@@ -324,7 +324,7 @@ fn has_recent_gossip(member: &Member, id: NodeId) -> bool {
 
 /// Collects the input of a round: the cluster's problems, members and recent reverts.
 async fn observe(node: &Node, member: &Member) -> Observation {
-    let mut report = doctor::report(node, member).await;
+    let mut report = doctor::report(node, member, &model::Scope::ALL).await;
     for problem in &mut report.problems {
         message::name_finders(problem, report.nodes.len(), |id| member.name_of(id));
     }

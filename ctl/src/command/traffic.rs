@@ -167,7 +167,7 @@ impl Traffic {
         let includes_now = self.to.is_none();
         let shows_problems = includes_now && !matches!(global.output, Format::Json | Format::Csv);
         let fetch_problems = Box::pin(async {
-            if shows_problems && !client.acts_as_team().await? {
+            if shows_problems {
                 related_problems(client, &query).await
             } else {
                 Ok(Vec::new())

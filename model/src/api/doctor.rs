@@ -7,12 +7,12 @@ use crate::{Name, NodeId, Revision, rollout::Reason};
 
 crate::operations! {
     /// List the problems of the cluster, each with the next step.
-    ListProblems: GET "/v1/problems", Viewer => 200 ProblemReport;
+    ListProblems: GET "/v1/problems", Viewer => 200 ProblemReport, admits_teams = true;
     /// End the problem of a route's traffic: its present traffic counts as usual from now on.
     AcceptTraffic {
         /// The name of the route.
         pub route: Name,
-    }: POST "/v1/problems/{route}/accept", Operator => 204;
+    }: POST "/v1/problems/{route}/accept", Operator => 204, admits_teams = true;
 
     /// Send a test notification to a sink of the type `webhook`.
     TestSink {

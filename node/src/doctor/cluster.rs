@@ -8,12 +8,16 @@ use std::{
 
 use base::clock::Timestamp;
 use model::{
-    NodeId,
+    NodeId, Revision, Scope,
     api::{FoundProblem, ProblemKind, ProblemReport},
     feature::supported_level,
 };
 
-use super::{CheckReport, Examine, settings::compare};
+use super::{
+    CheckReport, Examine,
+    settings::compare,
+    teams::{self, Authorship},
+};
 use crate::{
     cluster::{member::Member, questions::Answers},
     node::Node,
@@ -24,27 +28,46 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The maximum number of problems from one node. Merging them takes quadratic time.
 const PROBLEMS_MAX: usize = 500;
 
-/// Asks all nodes for their problems.
-pub(crate) async fn report(node: &Node, member: &Member) -> ProblemReport {
+/// Asks all nodes for their problems, and returns those that a caller with this scope may see.
+pub(crate) async fn report(node: &Node, member: &Member, scope: &Scope) -> ProblemReport {
     let Answers {
-        answers,
+        mut answers,
         mut silent,
     } = member.ask_within(&Examine, ANSWER_TIMEOUT).await;
     let scaled_in = member.scaled_in(node.settings.cluster_size);
     silent.retain(|id| !scaled_in.contains(id));
 
+    // This comes before the merge, which would mix the problems of several owners.
+    if !scope.is_all() {
+        restrict_to_team(&mut answers, member, scope);
+    }
     let mut problems = merge(&answers);
-    let now_ms = Timestamp::now().as_millis();
-    problems.extend(compare(&answers, now_ms, |id| member.name_of(id)));
+    let mut notes = Vec::from_iter(note_pending_check(&answers));
+    if scope.is_all() {
+        let now_ms = Timestamp::now().as_millis();
+        problems.extend(compare(&answers, now_ms, |id| member.name_of(id)));
+        notes.extend(advise_higher_level(member));
+    }
     problems.sort_by(compare_urgency);
-    let notes = [note_pending_check(&answers), advise_higher_level(member)];
 
     ProblemReport {
         problems,
         checks: ProblemKind::ALL.len(),
         nodes: answers.into_keys().collect(),
         silent,
-        notes: notes.into_iter().flatten().collect(),
+        notes,
+    }
+}
+
+/// Replaces the problems of each node by those that a team may see.
+fn restrict_to_team(answers: &mut BTreeMap<NodeId, CheckReport>, member: &Member, scope: &Scope) {
+    let past = member.consensus.past();
+    let authorship = |revision: Revision| Authorship::find(&past, scope, revision);
+    for report in answers.values_mut() {
+        report.problems = std::mem::take(&mut report.problems)
+            .into_iter()
+            .filter_map(|problem| teams::restrict(problem, scope, &past.config, &authorship))
+            .collect();
     }
 }
 
@@ -191,7 +214,7 @@ mod tests {
             ..FoundProblem::new(ProblemKind::ErrorsUp, "", "", "", "")
         };
         let cause = FoundProblem {
-            revision: Some(model::Revision(7)),
+            revision: Some(Revision(7)),
             impact: Some(model::api::Impact {
                 symptom: model::rollout::Reason::ClientErrors,
                 usual: 0.0,

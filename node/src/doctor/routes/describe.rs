@@ -354,6 +354,13 @@ pub(super) fn details(config: &Config, catalog: &Catalog, harm: &Harm, now_s: u6
         return String::new();
     };
 
+    // The team of a consumer gets these details, and can't read a policy of the platform.
+    if let Some(consumer) = harm.consumer.as_deref()
+        && !config.owner(consumer).scope().includes(policy.as_str())
+    {
+        return String::new();
+    }
+
     let used = Dependencies::new(config, catalog).used_by(Kind::Policy, &policy);
     let upstreams = used
         .iter()

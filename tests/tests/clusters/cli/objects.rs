@@ -261,7 +261,7 @@ fn everyday_commands_of_a_team_send_no_refused_request() {
     assert!(refused["items"].as_array().unwrap().is_empty(), "{refused}");
 
     gwctl.fails("console --no-browser --context pay", 7, "closed to teams");
-    gwctl.fails("doctor --team pay", 7, "closed to teams");
+    gwctl.fails("audit --team pay", 7, "closed to teams");
 }
 
 #[test]

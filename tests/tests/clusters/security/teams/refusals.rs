@@ -220,7 +220,7 @@ fn closed_commands_are_denied_and_foreign_objects_do_not_exist() {
 
     for command in [
         "audit",
-        "doctor",
+        "cache stats",
         "certificate list",
         "team delete pay",
         "route list --team web",
@@ -261,6 +261,10 @@ fn closed_commands_are_denied_and_foreign_objects_do_not_exist() {
         "requests",
         "targets",
         "usage",
+        "limits",
+        "traffic",
+        "top --once",
+        "waf tune",
         "rollout status",
         "route explain GET http://api.example/shop",
     ] {

@@ -1,0 +1,181 @@
+//! Decides what a team learns of a problem (ADR 0150).
+//!
+//! The texts and numbers of a problem can describe any of its routes, its subject and its revision.
+//! So a team gets them only if it owns all of these. Otherwise it gets a *summary*: a fixed text
+//! with its own routes.
+
+#[cfg(test)]
+mod tests;
+
+use gateway_proxy::Reason;
+use model::{
+    Config, Kind, Name, Revision, Scope,
+    api::{FoundProblem, ProblemKind},
+};
+use raft::Past;
+
+use super::list_names;
+use crate::blame::change_of;
+
+/// How a revision relates to a team.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Authorship {
+    /// Another owner has made it.
+    Foreign,
+    /// The team has made it.
+    Own,
+    /// The team has changed a match. The measured harm then includes the 4xx responses of other
+    /// owners' routes, which may have got the requests.
+    OwnMove,
+}
+
+impl Authorship {
+    /// Looks up a revision. It counts as foreign if the history no longer has it.
+    pub(super) fn find(past: &Past, scope: &Scope, revision: Revision) -> Self {
+        if !past.is_change_of(scope.owner(), revision) {
+            return Self::Foreign;
+        }
+        match change_of(past, revision) {
+            Some(change) if !change.moves_requests() => Self::Own,
+            _ => Self::OwnMove,
+        }
+    }
+}
+
+/// Returns a problem as the team of this scope may see it, or `None` if it does not harm the team.
+pub(super) fn restrict(
+    mut problem: FoundProblem,
+    scope: &Scope,
+    config: &Config,
+    authorship: &dyn Fn(Revision) -> Authorship,
+) -> Option<FoundProblem> {
+    let own_revision = problem
+        .revision
+        .filter(|revision| authorship(*revision) != Authorship::Foreign);
+    let is_own = own_revision == problem.revision
+        && problem
+            .routes
+            .iter()
+            .all(|route| scope.includes(route.as_str()))
+        && has_own_subject(&problem, scope, config, authorship);
+    if is_own {
+        problem.next = adapt_advice(problem.next, scope);
+        return Some(problem);
+    }
+
+    problem
+        .routes
+        .retain(|route| scope.includes(route.as_str()));
+    let mut summary = if problem.routes.is_empty() {
+        summarize_cluster_fault(&problem)?
+    } else {
+        summarize_routes(&problem, own_revision)
+    };
+    summary.severity = problem.severity;
+    summary.since_ms = problem.since_ms;
+    summary.ended_ms = problem.ended_ms;
+    summary.nodes = problem.nodes;
+    Some(summary)
+}
+
+/// True if the subject is an object or a revision of the team. A new kind of problem has no such
+/// subject until it is listed here.
+fn has_own_subject(
+    problem: &FoundProblem,
+    scope: &Scope,
+    config: &Config,
+    authorship: &dyn Fn(Revision) -> Authorship,
+) -> bool {
+    let subject = problem.subject.as_str();
+    match problem.problem {
+        ProblemKind::TargetsOut
+        | ProblemKind::TargetsHeld
+        | ProblemKind::LimitRefuses
+        | ProblemKind::RouteBypassed
+        | ProblemKind::CanaryFailed
+        | ProblemKind::CanaryWaits => scope.includes(subject),
+        ProblemKind::ErrorsUp => match subject.split_once(' ') {
+            Some(("revision", number)) => number
+                .parse::<u64>()
+                .is_ok_and(|number| authorship(Revision(number)) == Authorship::Own),
+            Some(("route" | "upstream" | "policy" | "consumer", name)) => scope.includes(name),
+            _ => false,
+        },
+        ProblemKind::ConfigStuck => is_own_field(subject, scope, config),
+        _ => false,
+    }
+}
+
+/// True if a path such as `routes.pay.cards.hosts` leads into an object of the team.
+fn is_own_field(path: &str, scope: &Scope, config: &Config) -> bool {
+    let (plural, rest) = path.split_once('.').unwrap_or_default();
+    let kind = Kind::ALL.into_iter().find(|kind| kind.plural() == plural);
+    let Some((kind, team)) = kind.zip(scope.team()) else {
+        return false;
+    };
+    // `routes.pay.hosts` can also be a field of the platform's route `pay`.
+    scope.includes(rest) && config.get(kind, team).is_none()
+}
+
+/// Replaces the next step of a reason by the one for teams.
+fn adapt_advice(mut next: String, scope: &Scope) -> String {
+    for reason in Reason::all() {
+        let advice = reason.help().next;
+        if !advice.is_empty() && next.contains(&advice) {
+            next = next.replace(&advice, &reason.help_for(scope).next);
+        }
+    }
+    next
+}
+
+/// Summarizes a problem whose routes are all the team's.
+fn summarize_routes(problem: &FoundProblem, own_revision: Option<Revision>) -> FoundProblem {
+    let (fault, command) = match problem.problem {
+        ProblemKind::ErrorsUp => ("errors or latency have risen", "gwctl requests"),
+        ProblemKind::LimitRefuses => ("a limit refuses most requests", "gwctl requests"),
+        ProblemKind::TargetsOut => ("targets are unavailable", "gwctl requests"),
+        ProblemKind::NameUnresolved => ("the name of a target can't be resolved", "gwctl targets"),
+        ProblemKind::ProviderDown => ("an identity provider fails", "gwctl requests"),
+        ProblemKind::RouteBypassed => ("requests get past a protection", "gwctl route list"),
+        ProblemKind::HandshakesFail | ProblemKind::CertificateEnds => {
+            ("a certificate fails", "gwctl traffic")
+        }
+        _ => ("there is a problem", "gwctl traffic"),
+    };
+    let names: Vec<String> = problem.routes.iter().map(Name::to_string).collect();
+    let noun = if names.len() == 1 { "route" } else { "routes" };
+    let mut what = format!("{fault} on {noun} {}", list_names(&names));
+
+    let next = match own_revision {
+        Some(revision) => {
+            what += &format!(", just after revision {revision}");
+            format!("{command}. To undo the change: gwctl revert {revision}")
+        }
+        None => format!("{command}. If the cause is not in your objects, ask the platform"),
+    };
+    let clients = "of these routes may be affected";
+    FoundProblem {
+        routes: problem.routes.clone(),
+        revision: own_revision,
+        ..FoundProblem::new(problem.problem, "", what, clients, next)
+    }
+}
+
+/// Summarizes a fault that can harm the clients of any owner. Returns `None` for other problems.
+fn summarize_cluster_fault(problem: &FoundProblem) -> Option<FoundProblem> {
+    // With a subject, some kinds are about a single object.
+    let is_of_node = problem.subject.is_empty();
+    let what = match problem.problem {
+        ProblemKind::NoQuorum => "the cluster or one of its nodes can't store changes",
+        ProblemKind::NodeDown => "a node does not answer",
+        ProblemKind::NodeCrashed => "a node has crashed",
+        ProblemKind::FloatingIpDown => "an address of the cluster is unavailable",
+        ProblemKind::LimitsCutOff => "some nodes don't share their rate limits",
+        ProblemKind::ConfigStuck if is_of_node => "a node serves an outdated config",
+        ProblemKind::LimitRefuses if is_of_node => "a node refuses most new connections",
+        _ => return None,
+    };
+    let clients = "of any route may be affected";
+    let next = "ask the platform";
+    Some(FoundProblem::new(problem.problem, "", what, clients, next))
+}

@@ -1,0 +1,120 @@
+use model::Op;
+
+use super::*;
+
+const OWN: Revision = Revision(1);
+const OWN_MOVE: Revision = Revision(2);
+const FOREIGN: Revision = Revision(3);
+
+/// Returns a problem whose texts have the marker `hush`.
+fn problem(kind: ProblemKind, subject: &str, routes: &[&str]) -> FoundProblem {
+    FoundProblem {
+        routes: routes.iter().map(|name| Name::new(name).unwrap()).collect(),
+        consumer: Name::new("hush").ok(),
+        ..FoundProblem::new(kind, subject, "hush", "hush", "hush")
+    }
+}
+
+fn show_in(config: &Config, problem: &FoundProblem) -> Option<FoundProblem> {
+    let authorship = |revision: Revision| match revision {
+        OWN => Authorship::Own,
+        OWN_MOVE => Authorship::OwnMove,
+        _ => Authorship::Foreign,
+    };
+    let scope = Scope::new(Name::new("pay").ok());
+    restrict(problem.clone(), &scope, config, &authorship)
+}
+
+fn show(problem: &FoundProblem) -> Option<FoundProblem> {
+    show_in(&Config::default(), problem)
+}
+
+fn has_marker(problem: &FoundProblem) -> bool {
+    format!("{problem:?}").contains("hush")
+}
+
+#[test]
+fn a_team_gets_its_own_problems_in_full() {
+    for own in [
+        problem(ProblemKind::TargetsOut, "pay.cards", &["pay.a"]),
+        problem(ProblemKind::TargetsOut, "pay.unused", &[]),
+        problem(ProblemKind::LimitRefuses, "pay.limit", &["pay.a", "pay.b"]),
+        problem(ProblemKind::ErrorsUp, "consumer pay.acme", &["pay.a"]),
+        problem(ProblemKind::ErrorsUp, "revision 1", &["pay.a"]),
+        problem(ProblemKind::ConfigStuck, "routes.pay.a.hosts", &[]),
+    ] {
+        assert_eq!(show(&own).as_ref(), Some(&own));
+    }
+}
+
+#[test]
+fn no_kind_of_problem_shows_details_that_involve_another_owner() {
+    for kind in ProblemKind::ALL.iter().copied().chain([ProblemKind::Other]) {
+        let blamed = FoundProblem {
+            revision: Some(FOREIGN),
+            ..problem(kind, "pay.cards", &["pay.a"])
+        };
+        for shared in [
+            problem(kind, "hush", &["pay.a"]),
+            problem(kind, "pay.cards", &["hush.a", "pay.a"]),
+            problem(kind, "node pay.hush", &["pay.a"]),
+            problem(kind, "revision 2", &["pay.a"]),
+            problem(kind, "revision 3", &["pay.a"]),
+            blamed,
+        ] {
+            let summary = show(&shared).unwrap();
+            assert!(!has_marker(&summary), "{summary:?}");
+            assert_eq!((summary.routes.len(), summary.revision), (1, None));
+        }
+
+        let foreign = show(&problem(kind, "hush.cards", &["hush.a"]));
+        assert!(!foreign.as_ref().is_some_and(has_marker), "{foreign:?}");
+    }
+}
+
+#[test]
+fn a_fault_of_the_cluster_appears_only_if_it_can_harm_the_team() {
+    for (kind, subject, is_shown) in [
+        (ProblemKind::NoQuorum, "cluster", true),
+        (ProblemKind::LimitRefuses, "", true),
+        (ProblemKind::LimitRefuses, "hush", false),
+        (ProblemKind::TargetsOut, "hush", false),
+        (ProblemKind::NameUnresolved, "pay.hush", false),
+        (ProblemKind::BackupFailed, "", false),
+    ] {
+        let shown = show(&problem(kind, subject, &[]));
+        assert_eq!(shown.is_some(), is_shown, "{kind:?}");
+    }
+}
+
+#[test]
+fn a_summary_keeps_a_revision_of_the_team() {
+    let moved = FoundProblem {
+        revision: Some(OWN_MOVE),
+        ..problem(ProblemKind::ErrorsUp, "revision 2", &["pay.a"])
+    };
+    let summary = show(&moved).unwrap();
+    assert_eq!(summary.revision, Some(OWN_MOVE));
+    assert!(summary.next.ends_with("gwctl revert 2"), "{summary:?}");
+}
+
+#[test]
+fn an_object_of_the_platform_with_the_name_of_the_team_stays_hidden() {
+    let config = Config::default().with_ops(&[Op::Put {
+        kind: Kind::Group,
+        name: Name::new("pay").unwrap(),
+        doc: "{}".as_bytes().to_vec().into(),
+    }]);
+    let stored = problem(ProblemKind::ConfigStuck, "groups.pay.aliases", &[]);
+    assert_eq!(show_in(&config, &stored), None);
+}
+
+#[test]
+fn a_team_gets_the_next_step_for_teams() {
+    let own = FoundProblem {
+        next: Reason::NoTarget.help().next,
+        ..problem(ProblemKind::ErrorsUp, "upstream pay.cards", &["pay.a"])
+    };
+    assert!(own.next.contains("undrain"));
+    assert!(!show(&own).unwrap().next.contains("undrain"));
+}
