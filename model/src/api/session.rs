@@ -10,7 +10,7 @@ crate::operations! {
     GetSession: GET "/v1/session", Public => 200 | 204 Session;
     /// Exchange an admin token for a session of 8 hours. The session consists of a cookie, and a
     /// key in the header `X-Phalanx-Session-Key`.
-    BeginSession: POST "/v1/session", Viewer => 200 Session;
+    BeginSession: POST "/v1/session", Viewer => 200 Session, admits_teams = true;
     /// Remove the session cookie from the browser.
     EndSession: DELETE "/v1/session", Public => 204;
 
