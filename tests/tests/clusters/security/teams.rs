@@ -1,5 +1,6 @@
 //! Teams share a cluster, and can't reach each other's objects or traffic.
 
+mod diagnosis;
 mod failover;
 mod leaks;
 mod recipe;

@@ -25,7 +25,7 @@ const TEAM_KINDS: [&str; 8] = [
 ];
 
 /// The platform finds the marker in these responses, so a team would have a chance to.
-const CONTROLS: [&str; 19] = [
+const CONTROLS: [&str; 24] = [
     "/v1/routes",
     "/v1/routes/husk.cards",
     "/v1/keys",
@@ -39,7 +39,12 @@ const CONTROLS: [&str; 19] = [
     "/v1/health/targets",
     "/v1/usage",
     "/v1/usage?policy=shared",
+    "/v1/limits",
+    "/v1/policy-stats",
+    "/v1/waf/exceptions",
+    "/v1/problems",
     "/v1/requests",
+    "/v1/requests?route=(none)",
     "/v1/traffic",
     "/v1/traffic?by=label:tier",
     "/v1/traffic/admitted",
@@ -93,7 +98,9 @@ fn check_open(site: &Site, method: &str, path: &str) -> Vec<String> {
         }
     }
 
-    if refusals.len() == requests.len() {
+    // Only minutes of traffic can open a problem that can be accepted.
+    let may_always_refuse = path == "/v1/problems/{route}/accept" && !requests.is_empty();
+    if refusals.len() == requests.len() && !may_always_refuse {
         problems.push(format!(
             "{method} {path} needs a case that succeeds: {refusals:#?}"
         ));
@@ -147,4 +154,58 @@ fn no_operation_shows_a_team_the_data_of_another_owner() {
     }
     assert!(problems.is_empty(), "{}", problems.join("\n\n"));
     assert_eq!(site.foreign_state(), before);
+}
+
+/// Numbers have no marker, so they are compared with the team's own traffic.
+#[test]
+fn totals_count_only_the_team() {
+    let site = Site::start();
+    let read = |target: &str| {
+        let (status, text) = site.send(&site.pay.token, "GET", &Request::new(target));
+        assert_eq!(status, 200, "{target}: {text}");
+        serde_json::from_str::<Value>(&text).unwrap()
+    };
+
+    // Each owner has one consumer with requests.
+    for target in ["/v1/limits", "/v1/usage"] {
+        until_true(&format!("{target} has all owners"), || {
+            site.read(target)["keys"].as_u64() >= Some(3)
+        });
+        assert_eq!(read(target)["keys"], 1, "{target}");
+    }
+
+    let stats = read("/v1/policy-stats");
+    let policies = stats["policies"].as_object().unwrap();
+    assert!(policies.contains_key("pay.cards"), "{stats}");
+    assert!(
+        policies.keys().all(|name| name.starts_with("pay.")),
+        "{stats}"
+    );
+
+    let cache = read("/v1/cache?policy=pay.pages");
+    for usage in cache["nodes"].as_object().unwrap().values() {
+        for field in ["bytes", "bytes_max", "pages", "evictions"] {
+            assert_eq!(usage[field], 0, "{field}");
+        }
+    }
+
+    until_true("the traffic is counted", || {
+        read("/v1/traffic")["total"]["requests"].as_u64() > Some(0)
+    });
+    let traffic = read("/v1/traffic");
+    let rows = traffic["rows"].as_array().unwrap();
+    let sum: u64 = rows
+        .iter()
+        .map(|row| row["requests"].as_u64().unwrap())
+        .sum();
+    assert_eq!(traffic["total"]["requests"], sum);
+}
+
+#[test]
+fn a_tap_has_the_requests_without_a_route_in_the_share() {
+    let site = Site::start();
+    let request = Request::new("/v1/tap");
+    let (_, lines) = site.send(&site.pay.token, "GET", &request);
+    assert!(lines.contains("/pay/wrong"), "{lines}");
+    assert!(!has_leak(&request, &lines), "{lines}");
 }

@@ -120,7 +120,7 @@ pub(super) fn requests(site: &Site, method: &str, path: &str) -> Vec<Request> {
         ("GET", "/v1/tap") => all.push(at("headers=true&body=1KiB&when=true")),
         ("GET", "/v1/requests") => {
             all = filters(path, &["route", "consumer"]);
-            all.extend(["status=4xx", "limit=1"].map(at));
+            all.extend(["status=4xx", "limit=1", "limit=1000", "route=(none)"].map(at));
             all.extend(others.map(|owner| at(&format!("id={}", owner.request_id))));
         }
         ("GET", "/v1/requests/{id}") => {
@@ -141,7 +141,28 @@ pub(super) fn requests(site: &Site, method: &str, path: &str) -> Vec<Request> {
         ("GET", "/v1/traffic/series") => all = filters(path, &["route", "consumer", "upstream"]),
         ("GET", "/v1/traffic/admitted") => all = filters(path, &["consumer"]),
         ("GET", "/v1/health/targets") => all = filters(path, &["upstream", "target"]),
-        ("GET", "/v1/usage") => all = filters(path, &["policy", "consumer"]),
+        ("GET", "/v1/usage" | "/v1/limits") => all = filters(path, &["policy", "consumer"]),
+        ("GET", "/v1/policy-stats" | "/v1/waf/exceptions") => {
+            all = filters(path, &["policy"]);
+            all.push(at("policy=pay.shield").expecting(200));
+            for name in ["hush.shield", "hush-shield", "shared"] {
+                all.push(at(&format!("policy={name}")).expecting(404));
+            }
+        }
+        ("GET", "/v1/waf/requests/{id}") => {
+            all.push(named(&site.pay.attack_id).expecting(200));
+            all.extend(others.map(|owner| named(&owner.attack_id).expecting(404)));
+        }
+        ("GET", "/v1/cache") => {
+            all.push(Request::new(path).expecting(403));
+            all.push(at("policy=pay.pages").expecting(200));
+            all.extend(FOREIGN.map(|name| at(&format!("policy={name}")).expecting(404)));
+        }
+        ("GET", "/v1/problems") | ("POST", "/v1/session") => all.push(Request::new(path)),
+        ("POST", "/v1/problems/{route}/accept") => {
+            all.push(named("pay.cards"));
+            all.extend(FOREIGN.map(|name| named(name).expecting(404)));
+        }
         _ if TEAM_KINDS.contains(&kind) => all = objects(site, method, path, kind),
         _ => {}
     }

@@ -61,6 +61,8 @@ pub(super) struct Owner {
     pub(super) key_id: String,
     /// The id of a request that its route has refused.
     pub(super) request_id: String,
+    /// The id of a request that its firewall has refused.
+    pub(super) attack_id: String,
 }
 
 impl Owner {
@@ -104,7 +106,11 @@ impl Owner {
         let last_change = write("PUT", &format!("routes/{prefix}idle"), idle);
 
         let refused = get(cluster, &format!("/{segment}/cards"), None).json();
+        let attack = format!("/{segment}/cards?{segment}-field=1%27%20or%201=1--");
+        let attacked = get(cluster, &attack, key["key"].as_str());
+        assert_eq!(attacked.status, 403);
         Self {
+            attack_id: text(&attacked.json()["request_id"]),
             token,
             segment,
             objects,
@@ -130,9 +136,12 @@ fn sections(prefix: &str, segment: &str, upstream: &Value) -> Value {
     let spare = format!("{prefix}spare");
     let monthly = format!("{prefix}monthly");
     let pages = format!("{prefix}pages");
+    let hourly = format!("{prefix}hourly");
+    let shield = format!("{prefix}shield");
+    let dead = format!("{prefix}dead");
     let protected = json!({
         "labels": {"tier": format!("{segment}-tier")},
-        "policies": [cards, monthly, "shared"],
+        "policies": [cards, monthly, hourly, shield, "shared"],
         "upstream": cards,
         "canary": {"upstream": "shared", "every": "1h"},
     });
@@ -142,18 +151,29 @@ fn sections(prefix: &str, segment: &str, upstream: &Value) -> Value {
         "canary": {"upstream": cards, "every": "1h"},
     });
     json!({
-        "upstreams": {&cards: upstream, &spare: upstream},
+        "upstreams": {
+            &cards: upstream,
+            &spare: upstream,
+            &dead: {"targets": [{"address": "127.0.0.1:1"}]},
+        },
         "groups": {&cards: {}, &spare: {}},
         "consumers": {&cards: {"groups": [cards]}, &spare: {}},
         "policies": {
             &cards: {"type": "api-key"},
             &spare: {"type": "api-key"},
             &monthly: quota(),
+            &hourly: {
+                "type": "rate-limit",
+                "by": "consumer",
+                "limit": {"requests": 100_000, "per": "1h"},
+            },
+            &shield: {"type": "waf", "shadow": false},
             &pages: {"type": "cache", "ttl": {"200": "1h"}},
         },
         "routes": {
             &cards: route(&format!("/{segment}/cards"), protected),
             &spare: route(&format!("/{segment}/spare"), cached),
+            &dead: route(&format!("/{segment}/dead"), json!({"upstream": dead})),
         },
     })
 }
@@ -206,7 +226,7 @@ impl Site {
         let first = document(json!({
             "teams": {
                 "pay": team(&["api.example/pay"]),
-                "hush": team(&[HOST, "api.example/pay/nested"]),
+                "hush": team(&[HOST, "hush.example", "api.example/pay/nested"]),
             },
             "upstreams": {"shared": upstream},
             "policies": {"shared": quota()},
@@ -239,6 +259,10 @@ impl Site {
                 assert_eq!(answer.status, expected, "{} at {segment}", sender.segment);
             }
             get(&self.cluster, &format!("/{segment}/spare"), None);
+            // After three failures in a row, the target is a problem.
+            for _ in 0..3 {
+                get(&self.cluster, &format!("/{segment}/dead"), None);
+            }
         }
         for path in [
             "/pay/inner/hush-path",
@@ -247,7 +271,11 @@ impl Site {
         ] {
             assert_eq!(get(&self.cluster, path, None).status, 200, "{path}");
         }
-        // No route has this host.
+        // These requests have no route. Only the first is in the share of `pay`.
+        assert_eq!(get(&self.cluster, "/pay/wrong", None).status, 404);
+        get(&self.cluster, "/pay/..%2fhush-path", None);
+        let other_share = [("host", "hush.example")];
+        http::get(self.cluster.nodes[0].proxy, "/pay/hush-path", &other_share).unwrap();
         http::get(self.cluster.nodes[0].proxy, "/pay/hush-path", &[]).unwrap();
     }
 
