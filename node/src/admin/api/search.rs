@@ -98,6 +98,29 @@ fn searchable_texts<'c>(
     Some(texts)
 }
 
+/// Keeps the objects of a route that the caller may know. A team sees which policies and upstreams
+/// of the platform its route has, but not the objects that these name. It could otherwise recover
+/// those names by searching for ever longer prefixes.
+fn visible_dependencies(
+    config: &Config,
+    scope: &Scope,
+    route_name: &Name,
+    mut used: Vec<(Kind, Name)>,
+) -> Vec<(Kind, Name)> {
+    if !scope.is_all()
+        && let Some(route) = config.routes.get(route_name)
+    {
+        let policies = config.policies_of(route_name, &route.spec).names();
+        used.retain(|(kind, name)| match kind {
+            _ if scope.includes(name.as_str()) => true,
+            Kind::Policy => policies.contains(&name),
+            Kind::Upstream => route.spec.calls().any(|call| call.upstream == name),
+            _ => false,
+        });
+    }
+    used
+}
+
 /// One term of a filter.
 #[derive(Debug, PartialEq)]
 enum Condition<'q> {
@@ -293,7 +316,8 @@ impl<'q> Search<'q> {
         let mut dependencies = Dependencies::new(config, catalog);
         for name in &names {
             let used = if self.kind == Kind::Route {
-                dependencies.objects_of(name.as_str())
+                let used = dependencies.objects_of(name.as_str());
+                visible_dependencies(config, scope, name, used)
             } else {
                 Vec::new()
             };

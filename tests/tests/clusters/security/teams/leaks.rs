@@ -1,6 +1,7 @@
 //! No operation of the admin API shows a team the data of another owner, or lets it change them.
 
 mod cases;
+mod search;
 mod site;
 
 use std::collections::BTreeSet;
