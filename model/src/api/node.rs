@@ -11,7 +11,8 @@ crate::operations! {
     CheckReadiness: GET "/readyz", Public => 200 ProbeResult;
     /// Get this document.
     GetOpenApi: GET "/openapi.json", Public => 200 Value;
-    /// List the policy types of this build, in the order in which they run.
+    /// List the policy types of this build, in the order in which they run. A team gets only the
+    /// types that it may have.
     ListPolicyTypes: GET "/v1/policy-types", Viewer => 200 super::Items<String>,
         admits_teams = true;
     /// Get the metrics in the text format of Prometheus.

@@ -129,13 +129,15 @@ async fn openapi(node: Arc<Node>, _: Call<GetOpenApi>) -> Answer<Value> {
     Ok(Reply::raw(reply::full_body(document.as_str())))
 }
 
-async fn policy_types(node: Arc<Node>, _: Call<ListPolicyTypes>) -> Answer<Items<String>> {
+async fn policy_types(node: Arc<Node>, call: Call<ListPolicyTypes>) -> Answer<Items<String>> {
+    let names: Vec<&str> = if call.caller.scope.is_all() {
+        let types = node.catalog.iter();
+        types.map(|policy_type| policy_type.name).collect()
+    } else {
+        node.catalog.types_for_teams()
+    };
     reply::json(&Items {
-        items: node
-            .catalog
-            .iter()
-            .map(|policy_type| policy_type.name.to_owned())
-            .collect(),
+        items: names.into_iter().map(str::to_owned).collect(),
     })
 }
 
