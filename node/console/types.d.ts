@@ -866,6 +866,7 @@ export type RouteTimeout = {
 export type Scheme = "http" | "https";
 
 export type Session = {
+  closed_operations?: Array<string>;
   context?: string;
   has_cookie: boolean;
   name: string;

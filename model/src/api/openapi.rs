@@ -61,6 +61,21 @@ pub fn openapi<'a>(
     })
 }
 
+/// Returns the operations that are closed to teams, each as its method and its path in the OpenAPI
+/// document.
+pub fn closed_to_teams<'a>(operations: impl IntoIterator<Item = &'a Signature>) -> Vec<String> {
+    let mut closed = Vec::new();
+    for Signature { declaration, .. } in operations {
+        for kind in kinds(declaration) {
+            let path = path_for(declaration, kind);
+            if declaration.role.is_some() && !declaration.admits_teams_at(&path) {
+                closed.push(format!("{} {path}", declaration.method));
+            }
+        }
+    }
+    closed
+}
+
 /// Returns the kinds of objects for which an operation is described. Each kind has its own path,
 /// because the schemas of the bodies differ. An operation without `{kind}` has the one entry
 /// `None`.

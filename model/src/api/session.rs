@@ -7,7 +7,7 @@ use crate::{Name, cluster::Role};
 
 crate::operations! {
     /// Show the name and the role of the caller. If the caller is unknown, the status is 204.
-    GetSession: GET "/v1/session", Public => 200 | 204 Session;
+    GetSession: GET "/v1/session", Public => 200 | 204 Session, admits_teams = true;
     /// Exchange an admin token for a session of 8 hours. The session consists of a cookie, and a
     /// key in the header `X-Phalanx-Session-Key`.
     BeginSession: POST "/v1/session", Viewer => 200 Session, admits_teams = true;
@@ -47,9 +47,12 @@ pub struct Session {
     pub name: String,
     /// The role of the caller.
     pub role: Role,
-    /// The team of the caller's token, if any.
+    /// The team that the caller acts as, by its token or the parameter `team`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub team: Option<Name>,
+    /// The operations that are closed to this team, as `GET /v1/certificates/{name}`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub closed_operations: Vec<String>,
     /// True if the caller has a session cookie, and so can log out.
     pub has_cookie: bool,
     /// The name of the context. Only `gwctl console` adds it.

@@ -5,9 +5,9 @@ use std::{sync::Arc, time::Duration};
 
 use base::clock::Timestamp;
 use http::{HeaderValue, StatusCode, header};
-use model::api::{BeginSession, EndSession, GetSession, ROLE_HEADER, Session};
+use model::api::{BeginSession, EndSession, GetSession, ROLE_HEADER, Session, closed_to_teams};
 
-use super::console;
+use super::{all_endpoints, console};
 use crate::{
     admin::server::{
         Answer, Call, Context, Refusal, Reply,
@@ -23,20 +23,20 @@ endpoints!(get, begin, end);
 const LIFETIME_S: u64 = 8 * 3_600;
 
 /// Without a session, the status is 204: not being logged in is not an error.
-async fn get(_: Arc<Node>, call: Call<GetSession>) -> Answer<Session> {
+async fn get(node: Arc<Node>, call: Call<GetSession>) -> Answer<Session> {
     let is_anonymous = call.caller.label.is_empty();
     if is_anonymous {
         return Ok(reply::empty().with_status(StatusCode::NO_CONTENT));
     }
     let has_cookie = bearer(&call.headers).is_none() && cookie(&call.headers).is_some();
-    describe(call.context, has_cookie)
+    describe(&node, call.context, has_cookie)
 }
 
 async fn begin(node: Arc<Node>, call: Call<BeginSession>) -> Answer<Session> {
     console::check_enabled(&node)?;
-    if call.headers.contains_key(ROLE_HEADER) {
+    if call.headers.contains_key(ROLE_HEADER) || call.common.team.is_some() {
         return Err(Refusal::denied(
-            "a session has all rights of its token: log in without X-Phalanx-Role",
+            "a session has all rights of its token: log in without X-Phalanx-Role and `team`",
         ));
     }
 
@@ -52,7 +52,7 @@ async fn begin(node: Arc<Node>, call: Call<BeginSession>) -> Answer<Session> {
     let issued = issue(&cluster, token, expires_at).ok_or_else(missing_token)?;
     let has_cookie = true;
     let reply = set_cookie(
-        describe(call.context, has_cookie)?,
+        describe(&node, call.context, has_cookie)?,
         &issued.cookie,
         LIFETIME_S,
     )?;
@@ -64,11 +64,18 @@ async fn end(_: Arc<Node>, _: Call<EndSession>) -> Answer<()> {
     set_cookie(reply::empty(), "", 0)
 }
 
-fn describe(call: Context, has_cookie: bool) -> Answer<Session> {
+fn describe(node: &Node, call: Context, has_cookie: bool) -> Answer<Session> {
+    let closed_operations = if call.caller.scope.is_all() {
+        Vec::new()
+    } else {
+        let endpoints = all_endpoints(&node.catalog);
+        closed_to_teams(endpoints.iter().map(|endpoint| &endpoint.signature))
+    };
     let session = Session {
         name: call.caller.label,
         role: call.caller.role,
         team: call.caller.scope.team().cloned(),
+        closed_operations,
         has_cookie,
         context: None,
     };

@@ -172,10 +172,12 @@ fn authorize(
         }
     };
 
-    // Public operations ignore the query.
-    let requested_team = match operation.role {
-        Some(_) => read_team(request)?,
-        None => None,
+    // Public operations ignore the query, but a known caller can ask for its session in a team.
+    let is_known = !caller.label.is_empty();
+    let requested_team = if operation.role.is_some() || (operation.admits_teams && is_known) {
+        read_team(request)?
+    } else {
+        None
     };
     let checked = check_role(&caller, request, operation)
         .and_then(|()| check_team(&caller, requested_team.as_ref(), request, operation));

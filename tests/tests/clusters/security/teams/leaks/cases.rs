@@ -56,6 +56,10 @@ pub(super) fn requests(site: &Site, method: &str, path: &str) -> Vec<Request> {
             all.extend(["hush", "husk"].map(|name| named(name).expecting(404)));
         }
         ("POST", "/v1/apply") => all = documents(site),
+        ("GET", "/v1/session") => {
+            all.push(Request::new(path).expecting(200));
+            all.extend(["team=hush", "team=husk"].map(|query| at(query).expecting(403)));
+        }
         ("POST", "/v1/explain") => all = explanations(site),
         ("GET", "/v1/config") => {
             all.push(at("format=yaml"));
