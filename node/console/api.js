@@ -1,7 +1,7 @@
 // A function for each operation of the admin API. All addresses are relative, because gwctl serves the page
 // below a path that nobody can guess.
 
-import { fixedRange } from "./state.js";
+import { fixedRange, ownTeam } from "./state.js";
 
 /** @import * as Api from "./types.d.ts" */
 
@@ -48,6 +48,8 @@ export class Failure extends Error {
  * @param {{query?: Query, body?: unknown, headers?: Record<string, string>}} options
  */
 async function request(method, path, { query = {}, body, headers = {} } = {}) {
+  // `gwctl console --team` adds this parameter itself, and the token of a team needs none.
+  if (ownTeam()) query = { ...query, team: undefined };
   const given = Object.entries(query).filter(([, value]) => value).map(([name, value]) => [name, `${value}`]);
   const address = `../v1/${path}${given.length ? "?" : ""}${new URLSearchParams(given)}`;
   const earlier = method === "GET" ? cached.get(address) : undefined;
@@ -229,6 +231,9 @@ export function remove(kind, name, options) {
 
 /** The JSON schemas of the config, by name. @returns {Promise<Record<string, Api.JsonSchema>>} */
 export const schemas = async () => (await get("../openapi.json")).components.schemas;
+
+/** The types of policies that the user may add. @returns {Promise<string[]>} */
+export const policyTypes = async () => (await get("policy-types")).items;
 
 /** @param {string} [policy] @returns {Promise<Api.PolicyStatsReport>} */
 export const policyStats = (policy) => get("policy-stats", { policy });

@@ -70,8 +70,17 @@ export function coalesce(task) {
 /** A parameter of the URL, or an empty text. @param {string} name */
 export const parameter = (name) => new URLSearchParams(location.search).get(name) ?? "";
 
+/** The team to which the session is limited. */
+export const ownTeam = () => known.session?.team;
+
 /** The team by which lists are filtered, if it exists. */
-export const chosenTeam = () => known.teams.get(parameter("team"))?.name;
+export const chosenTeam = () => ownTeam() ?? known.teams.get(parameter("team"))?.name;
+
+/** False if an operation is closed to the user's team. @param {string} operation as "GET /v1/audit" */
+export const mayCall = (operation) => !known.session?.closed_operations?.includes(operation);
+
+/** False for the name of an object of another owner, which a team can't read. @param {string} name */
+export const mayRead = (name) => !ownTeam() || name.startsWith(`${ownTeam()}.`);
 
 /**
  * The range that `from` and `to` of the URL name, in seconds since 1970. Without `to`, it ends now.

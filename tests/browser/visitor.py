@@ -62,12 +62,16 @@ class Visitor:
             if response.status == 200 and response.request.method != "DELETE" and re.fullmatch(pattern, path):
                 self.responses[name, response.url] = response
 
-    def open(self, query, title):
+    def go(self, query):
         """Follows a link. Only the first one loads the console."""
         if self.page.url.startswith(self.address):
             self.page.evaluate("query => { history.pushState(null, '', query); dispatchEvent(new Event('popstate')); }", query)
         else:
             self.page.goto(self.address + query)
+
+    def open(self, query, title):
+        """Follows a link, and waits for its page."""
+        self.go(query)
         expect(self.page).to_have_title(f"{title} – Phalanx")
         expect(self.page.locator("main")).not_to_have_attribute("aria-busy", "true")
 
@@ -112,10 +116,10 @@ class Visitor:
         self.page.keyboard.press("Escape")
         expect(self.page.locator("dialog")).to_have_count(0)
 
-    def take_screenshot(self, name):
+    def take_screenshot(self, name, full_page=False):
         """Saves the page for people to look at, if the variable SCREENSHOTS names a directory."""
         if directory := os.environ.get("SCREENSHOTS"):
-            self.page.screenshot(path=Path(directory, f"{name}.png"))
+            self.page.screenshot(path=Path(directory, f"{name}.png"), full_page=full_page)
 
     def check_barriers(self):
         """Runs axe in both colour schemes, and looks at the page with a zoom of 400 %."""

@@ -36,7 +36,8 @@ const OTHER_USER_MESSAGE: &str =
 #[command(before_help = "\
 Examples:
   gwctl console
-  gwctl console --read-only")]
+  gwctl console --read-only
+  gwctl console --team pay")]
 pub(crate) struct Console {
     /// Use the viewer role: change nothing, and show no credentials.
     #[arg(long)]
@@ -80,10 +81,6 @@ impl Console {
         // Fail early, instead of in the browser, if no node is reachable.
         client.download(&GetConsole {}).await?;
         client.call(&GetCluster {}).await?;
-        if client.acts_as_team().await? {
-            return Err(Failure::unauthenticated("the console is closed to teams")
-                .hint("use a token of the platform, without --team"));
-        }
 
         let (listener, port) = browser::listen().await?;
         let proxy = Proxy {

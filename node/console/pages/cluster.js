@@ -5,7 +5,7 @@ import { badge, card, copyable, heading, named } from "../parts/blocks.js";
 import { figures } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
 import { plural, relative } from "../parts/format.js";
-import { known, nodeName, timeRange } from "../state.js";
+import { known, mayCall, nodeName, timeRange } from "../state.js";
 import { tableCard } from "../parts/table.js";
 
 /** @import * as Api from "../types.d.ts" */
@@ -95,7 +95,7 @@ export async function load() {
         ...(known.problems.some(isFailedRenewal) ? [CERTIFICATE] : []),
       ],
     }),
-    card(
+    mayCall("POST /v1/cluster/tokens") && card(
       "Add a node",
       h(
         "div",

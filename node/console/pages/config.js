@@ -1,15 +1,26 @@
 // The lists of policies, certificates, and the objects that have no entry in the menu.
 
 import * as api from "../api.js";
-import { card, changeButton, heading, named, PLURALS, tabs, TEAM_KINDS } from "../parts/blocks.js";
+import {
+  card,
+  changeButton,
+  heading,
+  mayList,
+  mayWrite,
+  named,
+  pathOf,
+  PLURALS,
+  tabs,
+  TEAM_KINDS,
+} from "../parts/blocks.js";
 import { CHANGED } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
 import { count, gwctl, plural } from "../parts/format.js";
 import { loadCertificates, loadTokens } from "../parts/inventory.js";
 import { summary } from "../parts/objects.js";
-import { hasTeams, ownerColumn, ownerOf, teamFilter } from "../parts/owners.js";
+import { ownerColumn, ownerOf, teamFilter } from "../parts/owners.js";
 import { search, table } from "../parts/table.js";
-import { chosenTeam, parameter } from "../state.js";
+import { chosenTeam, known, parameter } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
 /** @import { Column } from "../parts/table.js" */
@@ -42,7 +53,8 @@ const ADDED_BY = {
   token: "gwctl token create",
 };
 
-const kind = () => Object.hasOwn(KINDS, parameter("kind")) ? parameter("kind") : "policy";
+const kind = () =>
+  Object.hasOwn(KINDS, parameter("kind")) && mayList(parameter("kind")) ? parameter("kind") : "policy";
 const team = () => TEAM_KINDS.includes(kind()) ? chosenTeam() : undefined;
 
 export const title = () => KINDS[kind()];
@@ -100,9 +112,8 @@ async function loadColumns(kind) {
 
 /** @param {string} kind */
 async function loadObjects(kind) {
-  const path = PLURALS[kind] ?? /** @type {keyof Api.Specs} */ (`${kind}s`);
   const [{ items, total }, columns] = await Promise.all([
-    api.list(path, { ...search(), team: team() }),
+    api.list(pathOf(kind), { ...search(), team: team() }),
     loadColumns(kind),
   ]);
   return () =>
@@ -129,7 +140,8 @@ export async function load() {
       : chosen === "token"
       ? loadTokens()
       : loadObjects(chosen));
-  const { team: _, ...withoutTeams } = TABS;
+  const hasTab = (/** @type {string} */ kind) =>
+    kind === "team" ? known.teams.size > 0 || kind === chosen : mayList(kind);
   const label = chosen === "policy" ? "Add a policy" : "Apply a document";
   return () => [
     heading(
@@ -138,9 +150,10 @@ export async function load() {
         ? ["To add one, use ", h("code", {}, ADDED_BY[chosen]), "."]
         : !TABS[chosen] && "Authentication, limits and other rules for the requests of routes.",
       TEAM_KINDS.includes(chosen) && teamFilter(),
-      PLURALS[chosen] && changeButton(label, (forms) => forms.editYaml(undefined, chosen), "primary"),
+      PLURALS[chosen] && mayWrite(chosen) &&
+        changeButton(label, (forms) => forms.editYaml(undefined, chosen), "primary"),
     ),
-    TABS[chosen] && tabs("config", hasTeams() || chosen === "team" ? TABS : withoutTeams, chosen),
+    TABS[chosen] && tabs("config", TABS, chosen, hasTab),
     card("", list()),
   ];
 }

@@ -29,7 +29,7 @@ export async function load() {
   const pairs = headers.map((line) => [line.split(":")[0].trim(), line.split(":").slice(1).join(":").trim()]);
   const result = url && await api.explain({ method: method(), url, headers: pairs, body }).catch((error) => {
     // The form must stay, so that the user can correct the error.
-    if (error instanceof api.Failure && error.status === 400) return error;
+    if (error instanceof api.Failure && [400, 403].includes(error.status)) return error;
     throw error;
   });
   return () => [

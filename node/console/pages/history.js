@@ -9,11 +9,14 @@ import { isByController, ownerColumn, ownerOfChange, teamFilter } from "../parts
 import { problemBadge, titleOf } from "../parts/problems.js";
 import { isReverted, verdictCell } from "../parts/rollouts.js";
 import { table } from "../parts/table.js";
-import { chosenTeam, link, parameter } from "../state.js";
+import { chosenTeam, link, mayCall, parameter } from "../state.js";
 
 const KINDS = { "": "Changes", audit: "Audit log", refused: "Refused requests" };
 
-const kind = () => ["audit", "refused"].includes(parameter("kind")) ? parameter("kind") : "";
+/** @param {string} kind */
+const hasTab = (kind) => !kind || mayCall(kind === "audit" ? "GET /v1/audit" : "GET /v1/audit/refused");
+
+const kind = () => ["audit", "refused"].filter(hasTab).find((kind) => kind === parameter("kind")) ?? "";
 
 export const docs = "docs/recipes/history.md";
 export const title = () => "History";
@@ -25,7 +28,7 @@ export async function load() {
   const list = await ({ audit, refused }[kind()] ?? changes)();
   return () => [
     heading("History", "Who has changed what, and what happened afterwards.", !kind() && teamFilter()),
-    tabs("history", KINDS, kind()),
+    tabs("history", KINDS, kind(), hasTab),
     card("", list()),
   ];
 }

@@ -5,7 +5,7 @@ import { badge, card, heading, legend, named, notice, revisionLink, withCode } f
 import { h } from "../parts/dom.js";
 import { count, duration, gwctl, relative, sentence } from "../parts/format.js";
 import { table } from "../parts/table.js";
-import { known, link, parameter } from "../state.js";
+import { known, link, ownTeam, parameter } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
 /** @import { Child } from "../parts/dom.js" */
@@ -50,12 +50,14 @@ function details(request) {
   const { route = "(none)", consumer, client, reason, policy, attempts, method, url } = request;
   const node = known.cluster?.members.find((member) => member.id === request.node_id);
   const source = attempts.length ? "from the target" : "from the route or a policy";
+  // The revision may be a change of another owner.
+  const revision = ownTeam() ? `revision ${request.revision}` : revisionLink(request.revision);
   const similar = link({ page: "requests", route, reason: reason ?? "(target)", status: request.status });
   /** @type {[string, Child][]} */
   const facts = [
     ["Ids", request.other_ids && [request.request_id, ...request.other_ids].join(", ")],
     ["Time", `${new Date(request.at_ms).toLocaleString()}, ${relative(request.at_ms / 1000)}`],
-    ["Node", [node?.name ?? `${request.node_id}`, ", with ", revisionLink(request.revision)]],
+    ["Node", [node?.name ?? `${request.node_id}`, ", with ", revision]],
     ["Request", h("code", {}, requestLine(request))],
     ["Route", named("route", route)],
     ["Caller", consumer ? [named("consumer", consumer), `, from ${client}`] : client],

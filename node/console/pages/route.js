@@ -19,7 +19,7 @@ import { withOwner } from "../parts/owners.js";
 import { problemList } from "../parts/problems.js";
 import { canaryCard } from "../parts/rollouts.js";
 import { table } from "../parts/table.js";
-import { nodeName, parameter, timeOptions, timeRange } from "../state.js";
+import { mayRead, nodeName, parameter, timeOptions, timeRange } from "../state.js";
 import { loadTargets, targetTable } from "./upstreams.js";
 
 /** @import * as Api from "../types.d.ts" */
@@ -47,9 +47,10 @@ export async function load() {
   const splits = spec.upstreams?.flatMap((split) => split.upstream ?? []);
   const upstreams = spec.upstream ? [spec.upstream] : [...new Set(splits)];
   if (spec.canary) upstreams.push(spec.canary.upstream);
+  const readable = upstreams.filter(mayRead);
   const calls = upstreams.length > 0 || spec.compose !== undefined;
   const [targets, byUpstream, byTarget] = await Promise.all([
-    loadTargets(upstreams),
+    loadTargets(readable),
     calls ? api.traffic({ ...query, by: "upstream" }) : undefined,
     calls ? api.traffic({ ...query, by: "target", limit: 300 }) : undefined,
   ]);
@@ -99,7 +100,7 @@ export async function load() {
         filter: { route: route.name },
       }),
     ),
-    upstreams.length > 0 && card("Targets", targetTable(targets)),
+    readable.length > 0 && card("Targets", targetTable(targets)),
     configAndHistory(route, history),
   ];
 }

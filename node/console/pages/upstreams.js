@@ -7,7 +7,7 @@ import { h } from "../parts/dom.js";
 import { count, gwctl, plural, span } from "../parts/format.js";
 import { ownerColumn, ownerOf, teamFilter } from "../parts/owners.js";
 import { table } from "../parts/table.js";
-import { chosenTeam, timeRange } from "../state.js";
+import { chosenTeam, mayCall, timeRange } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
 
@@ -101,6 +101,9 @@ function drainButton(target) {
   return changeButton(target.drain ? "Undrain" : "Drain", () => toggleDrain(target), "small", true);
 }
 
+/** @type {import("../parts/table.js").Column<Target>} */
+const ACTION = { name: "Action", style: "number", cell: drainButton };
+
 /**
  * The targets, and why sources provide none.
  * @param {{rows: Target[], empty: Api.EmptySource[]}} targets @param {string} [filter]
@@ -138,7 +141,7 @@ function rowTable(rows, filter) {
       { name: "Weight", field: "weight", style: "number", value: (row) => row.weight },
       { name: "Open", field: "open", style: "number", value: (row) => row.open_requests },
       ...figures(["requests", "errors", "p99"], (/** @type {Target} */ row) => row.traffic),
-      { name: "Action", style: "number", cell: drainButton },
+      ...(mayCall("POST /v1/upstreams/{name}/drain") ? [ACTION] : []),
     ],
   });
 }

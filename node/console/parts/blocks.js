@@ -1,6 +1,6 @@
 // The small pieces of which pages are made.
 
-import { chosenTeam, known, link } from "../state.js";
+import { chosenTeam, known, link, mayCall, mayRead } from "../state.js";
 import { h, svg } from "./dom.js";
 
 /** @import { Child } from "./dom.js" */
@@ -109,12 +109,19 @@ export function changeButton(label, begin, style = "", ignoresFreeze = false) {
     h("button", { type: "button", class: style, disabled, onclick }, label);
 }
 
-/** Links to the parts of a page. @param {string} chosen @param {Record<string, string>} titles @param {string} page */
-export function tabs(page, titles, chosen) {
-  return h(
+/**
+ * Links to the parts of a page, if the user has several.
+ * @param {string} page
+ * @param {Record<string, string>} titles
+ * @param {string} chosen
+ * @param {(kind: string) => boolean} isShown
+ */
+export function tabs(page, titles, chosen, isShown) {
+  const shown = Object.entries(titles).filter(([kind]) => isShown(kind));
+  return shown.length > 1 && h(
     "nav",
     { class: "tabs", "aria-label": "Parts of this page" },
-    Object.entries(titles).map(([kind, title]) =>
+    shown.map(([kind, title]) =>
       h(
         "a",
         { href: link({ page, kind, team: chosenTeam() }), "aria-current": kind === chosen && "page" },
@@ -139,6 +146,16 @@ export const PLURALS = {
   team: "teams",
 };
 
+/** The path of the objects of a kind, below /v1/. @param {string} kind */
+export const pathOf = (kind) =>
+  PLURALS[kind] ?? /** @type {keyof import("../types.d.ts").Specs} */ (`${kind}s`);
+
+/** False if the user's team can't list the objects of a kind. @param {string} kind */
+export const mayList = (kind) => mayCall(`GET /v1/${pathOf(kind)}`);
+
+/** False if the user's team can't write the objects of a kind. @param {string} kind */
+export const mayWrite = (kind) => mayCall(`PUT /v1/${pathOf(kind)}/{name}`);
+
 /** The kinds with a list whose objects a team can own. */
 export const TEAM_KINDS = ["route", "consumer", "upstream", "policy", "group", "secret", "schema"];
 
@@ -155,7 +172,8 @@ export function address(kind, name) {
 export function named(kind, name) {
   if (name === "(none)") return h("span", { class: "quiet" }, kind === "route" ? "no route" : "anonymous");
   const hasPage = PLURALS[kind] || OWN_PAGES.includes(kind);
-  return name.startsWith("(") || !hasPage ? name : h("a", { href: address(kind, name) }, name);
+  const isReadable = TEAM_KINDS.includes(kind) ? mayRead(name) : mayList(kind);
+  return name.startsWith("(") || !hasPage || !isReadable ? name : h("a", { href: address(kind, name) }, name);
 }
 
 /** @param {number} revision @param {string} text */

@@ -5,7 +5,7 @@ import { chosenTeam } from "../state.js";
 import { address, field, PLURALS, TEAM_KINDS, withCode } from "./blocks.js";
 import { Dialog, propose, textOf } from "./change.js";
 import { h } from "./dom.js";
-import { hasTeams, teamOptions } from "./owners.js";
+import { showsOwners, teamOptions } from "./owners.js";
 import { planDocument } from "./plans.js";
 import { yaml } from "./yaml.js";
 
@@ -106,7 +106,7 @@ async function edit(title, { kind, name, spec = {}, created }, hint, plan) {
   const schema = await schemaOf(kind, type);
   const fields = [
     field("YAML", numbered(["version: 1", ...lines]), `${hint} See ${DOCS[kind] ?? "docs/start/config.md"}.`),
-    hasTeams() && !created &&
+    showsOwners() && !created &&
     field(
       "Owner",
       h("select", { name: "team" }, teamOptions("Platform", defaultTeam(kind))),
@@ -132,13 +132,20 @@ function addExample(title, kind, spec) {
   });
 }
 
+/** The examples of a kind that the user may add. @param {string} kind */
+async function examplesOf(kind) {
+  const examples = (await schemaOf(kind))?.defaultSnippets;
+  const types = kind === "policy" ? await api.policyTypes().catch(() => undefined) : undefined;
+  return examples?.filter(({ label }) => !types || types.includes(label));
+}
+
 /**
  * Edits an object as YAML. Without one, the user chooses an example, if the schema has any for this kind.
  * @param {Api.Item} [item]
  * @param {string} kind of the new object
  */
 export async function editYaml(item, kind = "") {
-  const examples = item ? undefined : (await schemaOf(kind))?.defaultSnippets;
+  const examples = item ? undefined : await examplesOf(kind);
   if (!examples) return editDocument(item ?? { kind }, item);
   const title = `Add ${/^[aeiou]/.test(kind) ? "an" : "a"} ${kind}`;
   const dialog = new Dialog(title);

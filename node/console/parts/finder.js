@@ -1,10 +1,10 @@
 // The dialog of Ctrl-K: finds pages, objects and nodes, and what people paste: URLs, request ids and keys.
 
 import * as api from "../api.js";
-import { coalesce, go, known, link, nodeName } from "../state.js";
+import { coalesce, go, known, link, mayCall, mayRead, nodeName } from "../state.js";
 import { address, icon } from "./blocks.js";
 import { h, update } from "./dom.js";
-import { MENU } from "./frame.js";
+import { menuEntries } from "./frame.js";
 import { hosts, paths } from "./objects.js";
 
 /** @typedef {{kind: string, name: string, detail?: string, href: string}} Result */
@@ -16,7 +16,7 @@ const KEY_PREFIX = "gw_live_";
 
 /** @param {string} text @returns {Promise<Result[]>} */
 async function find(text) {
-  const pages = MENU.filter(([, title]) => title.toLowerCase().includes(text.toLowerCase()))
+  const pages = menuEntries().filter(([, title]) => title.toLowerCase().includes(text.toLowerCase()))
     .map(([page, name, , kind]) => ({ kind: "page", name, href: link({ page, kind }) }));
   if (!text) return pages;
   // A credential must not get into a URL.
@@ -69,11 +69,11 @@ async function findUrl(text) {
   if (!/^(https?:\/\/\w|[\w.-]+(:\d+)?\/)\S*$/.test(text)) return [];
   const url = /^https?:\/\//.test(text) ? text : `https://${text}`;
   if (!URL.canParse(url)) return [];
-  const { route } = await api.explain({ method: "GET", url, headers: [] }).catch(() => ({
-    route: undefined,
-  }));
+  const { route, status } = await api.explain({ method: "GET", url, headers: [] }).catch((error) => error);
+  // The URL belongs to another owner.
+  if (status === 403) return [];
   return [
-    ...(route
+    ...(route && mayRead(route)
       ? [{ kind: "route", name: route, detail: "matches this URL", href: address("route", route) }]
       : []),
     { kind: "explain", name: url, href: link({ page: "explain", url }) },
@@ -89,7 +89,7 @@ async function findObjects(text) {
     /** @type {const} */ (["consumers", "upstreams", "policies", "groups", "tcp_routes", "certificates"]);
   const [routes, ...others] = await Promise.all([
     api.list("routes", { q, limit: 8 }),
-    ...kinds.map((kind) => api.list(kind, { q, limit: 4 })),
+    ...kinds.filter((kind) => mayCall(`GET /v1/${kind}`)).map((kind) => api.list(kind, { q, limit: 4 })),
   ]);
   const result = (/** @type {{kind: string, name: string}} */ { kind, name }) => ({
     kind,

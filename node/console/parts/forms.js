@@ -1,8 +1,8 @@
 // The changes that the console can make.
 
 import * as api from "../api.js";
-import { chosenTeam, known, link } from "../state.js";
-import { address, field, PLURALS, withCode } from "./blocks.js";
+import { chosenTeam, known, link, mayRead, ownTeam } from "../state.js";
+import { address, field, pathOf, withCode } from "./blocks.js";
 import { checkbox, input, propose, select, textOf, wordsOf } from "./change.js";
 import { h } from "./dom.js";
 import { gwctl, plural } from "./format.js";
@@ -12,7 +12,7 @@ import { checkIsNew, effects, planDocument } from "./plans.js";
 export { showFailure } from "./change.js";
 export { editYaml } from "./editor.js";
 export { addException, finishCanary, purge, renew, steerCanary } from "./operations.js";
-import { belongsToController, hasTeams, teamOf } from "./owners.js";
+import { belongsToController, showsOwners, teamOf } from "./owners.js";
 
 /** @import * as Api from "../types.d.ts" */
 
@@ -52,21 +52,26 @@ const itemsOf = (kind, query) =>
  * @param {string | undefined} team
  */
 async function ownItems(kind, team, q = "") {
-  if (team || !hasTeams()) return itemsOf(kind, { q, team });
+  if (team || !showsOwners()) return itemsOf(kind, { q, team });
   // The admin API has no filter for the platform.
   const all = await itemsOf(kind, { q, limit: 10_000 });
   return all.filter((item) => !item.team && !belongsToController(item.name)).slice(0, CHOICES_MAX);
 }
 
 /**
- * The first objects that a route of a team, or of the platform, may name.
+ * The first objects that a route of a team, or of the platform, may name. Of the platform's objects, a team
+ * knows only the names.
  * @template {"policies" | "upstreams"} Kind
  * @param {Kind} kind
  * @param {string | undefined} team
+ * @returns {Promise<{name: string, spec?: Api.Specs[Kind]}[]>}
  */
 async function usableItems(kind, team) {
-  const uses = known.teams.get(team ?? "")?.spec.uses?.[kind]?.slice(0, CHOICES_MAX);
-  const lists = await Promise.all([ownItems(kind, team), uses ? itemsOf(kind, { q: `name=${uses}` }) : []]);
+  const uses = known.teams.get(team ?? "")?.spec.uses?.[kind]?.slice(0, CHOICES_MAX) ?? [];
+  const lists = await Promise.all([
+    ownItems(kind, team),
+    uses.some(mayRead) ? itemsOf(kind, { q: `name=${uses}` }) : uses.map((name) => ({ name })),
+  ]);
   return lists.flat();
 }
 
@@ -398,7 +403,7 @@ export function rotateKey({ name, spec: { consumer, label } }) {
 
 /** Deletes an object, or revokes a key. A consumer loses its keys in the same change. @param {Api.Item} item */
 export function remove({ kind, name, changed }) {
-  const [path, isKey] = [PLURALS[kind] ?? `${kind}s`, kind === "key"];
+  const [path, isKey] = [pathOf(kind), kind === "key"];
   const hasPage = ["route", "consumer", "upstream"].includes(kind);
   propose(`${isKey ? "Revoke" : "Delete"} ${noun(kind)} ${name}`, undefined, async () => {
     const planned = effects(await api.remove(path, name));
@@ -419,8 +424,8 @@ export function remove({ kind, name, changed }) {
 }
 
 /** @param {"revert" | "rollback"} how @param {number} revision @param {string} [team] the team to roll back */
-export function undo(how, revision, team) {
-  const owner = team ? ` team ${team}` : hasTeams() ? " the platform" : "";
+export function undo(how, revision, team = ownTeam()) {
+  const owner = team ? ` team ${team}` : showsOwners() ? " the platform" : "";
   const title = how === "revert"
     ? `Revert revision ${revision}`
     : `Roll back${owner} to revision ${revision}`;

@@ -2,7 +2,7 @@
 
 import * as api from "../api.js";
 import { chosenTeam, known, link, nodeName, parameter } from "../state.js";
-import { badge, copyable, icon, notice } from "./blocks.js";
+import { badge, copyable, icon, mayList, notice } from "./blocks.js";
 import { h } from "./dom.js";
 import { plural, sentence } from "./format.js";
 import { worstTone } from "./problems.js";
@@ -12,7 +12,7 @@ import { lastVerdict, openChange } from "./rollouts.js";
 /** @import { Child } from "./dom.js" */
 
 /** The page, title and icon of each entry, and for config the kind. @type {[string, string, Parameters<typeof icon>[0], string?][]} */
-export const MENU = [
+const MENU = [
   ["", "Overview", "overview"],
   ["routes", "Routes", "routes"],
   ["consumers", "Consumers", "consumers"],
@@ -34,6 +34,9 @@ const PARENTS = {
   object: "config",
   request: "requests",
 };
+
+/** The entries of the menu that the user can open. */
+export const menuEntries = () => MENU.filter(([, , , kind]) => !kind || mayList(kind));
 
 export const openFinder = async () => (await import("./finder.js")).open();
 
@@ -90,7 +93,7 @@ function menu() {
     h(
       "div",
       {},
-      MENU.map((entry) => {
+      menuEntries().map((entry) => {
         const [page, title, picture, kind] = entry;
         const attributes = {
           href: link({ page, kind, team: chosenTeam() }),
@@ -139,7 +142,13 @@ function tools() {
     ),
     rangeSelect(),
     session &&
-      h("span", { class: "user" }, session.name, " ", h("span", { class: "quiet" }, `(${session.role})`)),
+      h(
+        "span",
+        { class: "user" },
+        session.name,
+        " ",
+        h("span", { class: "quiet" }, `(${session.role}${session.team ? `, team ${session.team}` : ""})`),
+      ),
     session?.has_cookie && h("button", { onclick: logOut }, "Log out"),
   );
 }

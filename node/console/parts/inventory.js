@@ -5,7 +5,7 @@ import { known } from "../state.js";
 import { badge, changeButton } from "./blocks.js";
 import { h } from "./dom.js";
 import { plural, relative, sentence, span, time } from "./format.js";
-import { hasTeams } from "./owners.js";
+import { showsOwners } from "./owners.js";
 import { table } from "./table.js";
 
 /** @import * as Api from "../types.d.ts" */
@@ -135,7 +135,7 @@ export async function loadTokens() {
           field: "role",
           value: ({ role, uses_left = 0 }) => role ?? `joins ${plural(uses_left, "more node")}`,
         },
-        ...hasTeams() ? [team] : [],
+        ...showsOwners() ? [team] : [],
         {
           name: "Expiry",
           field: "expiry",

@@ -1,6 +1,6 @@
 // Describes objects of the config.
 
-import { card, changeButton, joined, named } from "./blocks.js";
+import { card, changeButton, joined, mayWrite, named } from "./blocks.js";
 import { EVENT } from "./columns.js";
 import { h } from "./dom.js";
 import { belongsToController } from "./owners.js";
@@ -79,9 +79,9 @@ export function summary(spec, length = 90) {
 /** The object in Kubernetes from which a route was generated. @param {Api.Route} route */
 export const origin = ({ kubernetes }) => kubernetes ? [`from ${kubernetes.kind} ${kubernetes.name}`] : [];
 
-/** The buttons that every object has, unless a controller owns it. @param {Api.Item} item */
+/** The buttons that every object has, unless a controller owns it or the user's team can't write it. @param {Api.Item} item */
 export function actions(item) {
-  if (belongsToController(item.name)) return [];
+  if (belongsToController(item.name) || !mayWrite(item.kind)) return [];
   return [
     changeButton("Edit YAML", (forms) => forms.editYaml(item)),
     changeButton("Delete", (forms) => forms.remove(item)),

@@ -1,7 +1,7 @@
 // The daily work with firewalls, caches, certificates and canaries.
 
 import * as api from "../api.js";
-import { known } from "../state.js";
+import { known, ownTeam } from "../state.js";
 import { copyable, field, notice, withCode } from "./blocks.js";
 import { checkbox, input, perform, propose, select, textOf } from "./change.js";
 import { h } from "./dom.js";
@@ -25,7 +25,9 @@ export function addException(item, { rules, target }) {
 
 /** Purges cached responses on all nodes. @param {string[]} routes the routes that the form offers */
 export function purge(routes) {
-  const kinds = [["url", "URL"], ["prefix", "URL prefix"], ["tag", "Tag"], ["route", "Route"]];
+  // URLs and tags can belong to any owner.
+  const ofPlatform = ownTeam() ? [] : [["url", "URL"], ["prefix", "URL prefix"], ["tag", "Tag"]];
+  const kinds = [...ofPlatform, ["route", "Route"]];
   const names = input("names", { required: true, list: "routes" });
   const offered = h("datalist", { id: "routes" });
   const kind = select("kind", kinds);

@@ -1,6 +1,6 @@
-// Shows who owns an object, and filters by team. A cluster without teams shows none of this.
+// Shows who owns an object, and filters by team. A user who sees only one owner gets none of this.
 
-import { adjust, chosenTeam, known } from "../state.js";
+import { adjust, chosenTeam, known, ownTeam } from "../state.js";
 import { badge, named } from "./blocks.js";
 import { h } from "./dom.js";
 
@@ -9,7 +9,8 @@ import { h } from "./dom.js";
 /** No team can have these names, because they have capital letters. */
 const [PLATFORM, CONTROLLER] = ["Platform", "Kubernetes"];
 
-export const hasTeams = () => known.teams.size > 0;
+/** True if the user sees the objects of the platform and of teams. */
+export const showsOwners = () => known.teams.size > 0 && !ownTeam();
 
 /** The team that owns an object with this name, which need not exist. */
 export const teamOf = (name = "") =>
@@ -34,11 +35,11 @@ const ownerLink = (owner) =>
 /** The title of a page, followed by the owner. @param {string} title */
 export const withOwner = (title, owner = ownerOf({ name: title })) => [
   title,
-  hasTeams() && [" ", badge("plain", [PLATFORM, CONTROLLER].includes(owner) ? owner : `Team ${owner}`)],
+  showsOwners() && [" ", badge("plain", [PLATFORM, CONTROLLER].includes(owner) ? owner : `Team ${owner}`)],
 ];
 
 /**
- * The column with the owner of a row, if the cluster has teams.
+ * The column with the owner of a row, if the user sees several owners.
  * @template Row
  * @param {(row: Row) => string} value
  * @param {string} [field] only for tables that the browser sorts
@@ -46,7 +47,7 @@ export const withOwner = (title, owner = ownerOf({ name: title })) => [
  */
 export function ownerColumn(value, field) {
   const cell = (/** @type {Row} */ row) => ownerLink(value(row));
-  return hasTeams() ? [{ name: "Owner", field, style: "short", isMinor: true, value, cell }] : [];
+  return showsOwners() ? [{ name: "Owner", field, style: "short", isMinor: true, value, cell }] : [];
 }
 
 /** @param {string} none the text for no team @param {string | undefined} chosen */
@@ -60,6 +61,6 @@ export function teamFilter() {
   const chosen = chosenTeam() ?? "";
   const oninput = (/** @type {Event} */ event) =>
     adjust({ team: /** @type {HTMLSelectElement} */ (event.target).value, rows: undefined }, "query");
-  return hasTeams() &&
+  return showsOwners() &&
     h("select", { "aria-label": "Team", "data-value": chosen, oninput }, teamOptions("All owners", chosen));
 }

@@ -1,6 +1,7 @@
 // Asks the node what a form would change.
 
 import * as api from "../api.js";
+import { ownTeam } from "../state.js";
 import { PLURALS } from "./blocks.js";
 
 /** @import * as Api from "../types.d.ts" */
@@ -14,7 +15,7 @@ import { PLURALS } from "./blocks.js";
  * @param {string} [team] the team that owns all objects in the document
  * @returns {Promise<Plan>}
  */
-export async function planDocument(document, commands, item, team = item?.team) {
+export async function planDocument(document, commands, item, team = item?.team ?? ownTeam()) {
   const result = await api.apply(document, team);
   // After the plan, so that no change slips through: `base` guards against later ones.
   if (item) await checkIsUnchanged(item);

@@ -147,6 +147,8 @@ function cache(report, routes) {
       (outcomes ?? Object.keys(requests)).reduce((sum, one) => sum + (requests[one] ?? 0), 0)
     );
   const [all, hits] = [requests(undefined), requests(HITS)];
+  const used = sum((usage) => usage.bytes);
+  const capacity = sum((usage) => usage.bytes_max);
   const mebibytes = (/** @type {number} */ bytes) => count(Math.ceil(bytes / 2 ** 20));
   return card(
     "Cache",
@@ -157,8 +159,9 @@ function cache(report, routes) {
       Bypassed: count(requests(["bypass"])),
     }),
     remark(
-      `${SINCE} All cache policies together use ${mebibytes(sum((usage) => usage.bytes))} of `,
-      `${mebibytes(sum((usage) => usage.bytes_max))} MiB. `,
+      `${SINCE} `,
+      // A team does not learn how much memory all owners use.
+      capacity > 0 && `All cache policies together use ${mebibytes(used)} of ${mebibytes(capacity)} MiB. `,
       changeButton("Purge", (forms) => forms.purge(routes), "", true),
     ),
   );

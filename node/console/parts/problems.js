@@ -1,7 +1,7 @@
 // Shows the problems that the nodes report, in their order. The console looks for none itself.
 
 import * as api from "../api.js";
-import { link, nodeName, reload } from "../state.js";
+import { link, nodeName, ownTeam, reload } from "../state.js";
 import { address, badge, changeButton, joined, named, revisionLink, withCode } from "./blocks.js";
 import { h } from "./dom.js";
 import { percent, plural, sentence, time } from "./format.js";
@@ -65,8 +65,11 @@ const TITLES = {
   Other: (_, { what }) => what,
 };
 
+/** A team gets the problems of other owners without a subject, so only their texts are useful. @param {Api.FoundProblem} problem */
+const kindOf = ({ problem, subject }) => ownTeam() && !subject ? "Other" : problem;
+
 /** @param {Api.FoundProblem} problem */
-export const titleOf = (problem) => TITLES[problem.problem](problem.subject ?? "", problem);
+export const titleOf = (problem) => TITLES[kindOf(problem)](problem.subject ?? "", problem);
 
 /** The tone of the worst of some open problems. @param {Api.FoundProblem[]} open */
 export const worstTone = (open) => open.some(({ severity }) => severity === "critical") ? "bad" : "warn";
@@ -149,7 +152,7 @@ function figures(problem, change) {
 
 /** The node's own sentences, which open on request. @param {Api.FoundProblem} problem */
 function details(problem) {
-  const hasButtons = problem.revision || WITH_BUTTONS.includes(problem.problem);
+  const hasButtons = problem.revision || WITH_BUTTONS.includes(kindOf(problem));
   return h(
     "details",
     {},
@@ -163,6 +166,7 @@ function details(problem) {
 /** @param {Api.FoundProblem} problem @param {Api.Event[]} events @param {string} [route] */
 function item(problem, events, route = problem.routes?.[0]) {
   const { revision, impact, consumer, subject, routes = [] } = problem;
+  const kind = kindOf(problem);
   const event = revision ? events.find((event) => event.revision === revision) : undefined;
   const undo = event && undoOf(event, events)?.revision;
   /** @param {string} text @param {import("../state.js").Changes} changes */
@@ -184,13 +188,13 @@ function item(problem, events, route = problem.routes?.[0]) {
     h(
       "div",
       { class: "actions" },
-      problem.problem === "TargetsOut" && button("Targets", { page: "upstreams", q: `upstream=${subject}` }),
-      ["CertificateEnds", "HandshakesFail"].includes(problem.problem) && subject &&
+      kind === "TargetsOut" && button("Targets", { page: "upstreams", q: `upstream=${subject}` }),
+      ["CertificateEnds", "HandshakesFail"].includes(kind) && subject &&
         h("a", { class: "button", href: address("certificate", subject) }, "Certificate"),
-      problem.problem.startsWith("Canary") && button("Canary", { page: "route", name: subject }),
-      OF_CLUSTER.includes(problem.problem) && button("Cluster", { page: "cluster" }),
+      kind.startsWith("Canary") && button("Canary", { page: "route", name: subject }),
+      OF_CLUSTER.includes(kind) && button("Cluster", { page: "cluster" }),
       impact && button("Example requests", { page: "requests", route, consumer }),
-      problem.problem === "ErrorsUp" && isOpen(problem) &&
+      kind === "ErrorsUp" && isOpen(problem) &&
         changeButton("Accept", (forms) => accept().then(reload, forms.showFailure), "", true),
       revision && isOpen(problem) && !undo &&
         changeButton("Revert", (forms) => forms.undo("revert", revision), "primary"),

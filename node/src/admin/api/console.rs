@@ -220,12 +220,30 @@ mod tests {
     }
 
     #[test]
+    fn the_operations_that_the_console_names_exist() {
+        let document = crate::admin::api::openapi_document(&policies_standard::standard());
+        let texts = FILES
+            .iter()
+            .map(|(_, content)| std::str::from_utf8(content).unwrap());
+        let operations: Vec<(&str, &str)> = texts
+            .flat_map(|text| text.split('"'))
+            .filter_map(|literal| literal.split_once(" /v1/"))
+            .filter(|(method, _)| ["GET", "POST", "PUT", "DELETE"].contains(method))
+            .collect();
+        assert!(!operations.is_empty());
+        for (method, path) in operations {
+            let operation = &document["paths"][format!("/v1/{path}")][method.to_lowercase()];
+            assert!(operation.is_object(), "{method} /v1/{path}");
+        }
+    }
+
+    #[test]
     fn all_files_together_are_small() {
         let bytes: usize = PREPARED
             .iter()
             .map(|file| file.gzip.as_ref().unwrap().len())
             .sum();
-        assert!(bytes < 103_000, "{bytes} bytes");
+        assert!(bytes < 104_000, "{bytes} bytes");
     }
 
     #[test]

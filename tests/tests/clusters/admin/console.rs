@@ -467,6 +467,55 @@ fn single_sign_on_works_in_a_browser() {
     );
 }
 
+#[test]
+#[ignore = "needs Chromium and Playwright: run `cargo xtask test`"]
+fn a_team_finds_the_causes_of_its_errors_in_a_browser() {
+    let cluster = Cluster::form(1);
+    let origin = Origin::start();
+    let description = json!({
+        "gwctl": gwnode().with_file_name("gwctl"),
+        "admin": cluster.nodes[0].admin_tls.to_string(),
+        "ca": cluster.formed["ca_certificate"],
+        "token": cluster.formed["admin_token"],
+        "proxy": cluster.nodes[0].proxy.to_string(),
+        "origin": origin.address.to_string(),
+    });
+    run_script("teams.py", &description);
+}
+
+#[test]
+fn a_session_names_the_operations_that_are_closed_to_its_team() {
+    let cluster = Cluster::form(1);
+    let admin = cluster.admin(0);
+    admin.must("PUT", "/v1/teams/pay", &json!({"owns": ["pay.example"]}));
+
+    let of_platform = admin.must("GET", "/v1/session", &Value::Null);
+    assert_eq!(of_platform.get("closed_operations"), None);
+    let of_team = admin.must("GET", "/v1/session?team=pay", &Value::Null);
+    let closed = of_team["closed_operations"].as_array().unwrap();
+    assert!(closed.contains(&json!("PUT /v1/teams/{name}")), "{of_team}");
+    assert!(
+        !closed.contains(&json!("GET /v1/teams/{name}")),
+        "{of_team}"
+    );
+
+    let ca = cluster.formed["ca_certificate"].as_str().unwrap();
+    let address = cluster.nodes[0].admin_tls;
+    let host = address.ip().to_string();
+    let status = |method: &str, path: &str, headers: &[(&str, &str)]| {
+        let answer = over_tls((address, &host, ca), true, (method, path), headers);
+        answer.unwrap().status
+    };
+    // An unauthenticated client does not learn which teams exist.
+    for path in ["/v1/session?team=pay", "/v1/session?team=web"] {
+        assert_eq!(status("GET", path, &[]), 204);
+    }
+    // The cookie would have the rights of the platform.
+    let bearer = format!("Bearer {}", cluster.formed["admin_token"].as_str().unwrap());
+    let headers = [("authorization", bearer.as_str())];
+    assert_eq!(status("POST", "/v1/session?team=pay", &headers), 403);
+}
+
 /// Runs the function `steps` of `tests/browser/console.py` against a new cluster.
 fn run_in_a_browser(steps: &str) {
     let cluster = Cluster::form(3);

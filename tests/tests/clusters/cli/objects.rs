@@ -260,7 +260,6 @@ fn everyday_commands_of_a_team_send_no_refused_request() {
     let refused = gwctl.json("audit --refused");
     assert!(refused["items"].as_array().unwrap().is_empty(), "{refused}");
 
-    gwctl.fails("console --no-browser --context pay", 7, "closed to teams");
     gwctl.fails("audit --team pay", 7, "closed to teams");
 }
 
