@@ -80,7 +80,7 @@ class Owner:
                 keys: {"type": "api-key"},
                 limit: {"type": "rate-limit", "by": "consumer", "limit": {"requests": 10, "per": "1d"}},
                 pages: {"type": "cache", "ttl": {"200": "1h"}},
-                shield: {"type": "waf"},
+                shield: {"type": "waf", "shadow": False},
             },
             consumers={acme: {}, globex: {}},
             routes={
@@ -213,7 +213,7 @@ def finds_a_dead_target(ana, pay):
     ana.check_barriers()
     ana.take_screenshot("trouble-overview", full_page=True)
     ana.press("Targets", "link")
-    expect(ana.page.get_by_role("row").filter(has_text=DEAD_TARGET)).to_contain_text("refused")
+    expect(ana.page.get_by_role("row").filter(has_text=DEAD_TARGET)).to_contain_text("could not connect")
     ana.take_screenshot("trouble-dead-target")
 
 
@@ -319,6 +319,7 @@ with sync_playwright() as playwright:
 
     ana = Visitor(browser, f"https://{CLUSTER['admin']}/console/")
     ana.page.goto(ana.address)
+    ana.sees("Admin token")
     ana.write("Admin token", pay.caller["PHALANX_TOKEN"])
     ana.press("Log in")
     ana.sees("pay-dev (operator, team pay)")

@@ -1,5 +1,6 @@
 // Columns and cells that several tables have.
 
+import { mayRead } from "../state.js";
 import { examplesLink, joined, named, revisionLink } from "./blocks.js";
 import { h } from "./dom.js";
 import { count, duration, percent, plural, relative, time } from "./format.js";
@@ -112,7 +113,8 @@ export const CHANGED = {
   field: "changed",
   style: "number",
   isMinor: true,
-  cell: (item) => revisionLink(item.changed, `#${item.changed}`),
+  // A team can't open the change of its own definition, which the platform has made.
+  cell: ({ name, changed }) => mayRead(name) ? revisionLink(changed, `#${changed}`) : `#${changed}`,
 };
 
 /** The objects of an event, as "route orders, upstream orders". @param {Api.Event} event */
