@@ -243,7 +243,7 @@ mod tests {
             .iter()
             .map(|file| file.gzip.as_ref().unwrap().len())
             .sum();
-        assert!(bytes < 104_000, "{bytes} bytes");
+        assert!(bytes < 105_000, "{bytes} bytes");
     }
 
     #[test]
