@@ -13,7 +13,7 @@ import { wholeMinutes } from "../../node/console/parts/range.js";
 import { closest } from "../../node/console/pages/explain.js";
 import { arrange } from "../../node/console/parts/table.js";
 import { yaml } from "../../node/console/parts/yaml.js";
-import { coalesce } from "../../node/console/state.js";
+import { coalesce, known } from "../../node/console/state.js";
 
 const text = (lines) => lines.map((line) => line.sign + line.text).join("|");
 
@@ -156,7 +156,14 @@ Deno.test("the title of a problem comes from its fields, and not from its senten
   );
   assert.equal(titleOf({ problem: "CertificateEnds", subject: "www" }), "Certificate www needs renewal");
   assert.equal(titleOf({ problem: "CertificateEnds" }), "A node can't renew its certificate");
-  assert.equal(titleOf({ problem: "Other", what: "of a newer node" }), "of a newer node");
+  assert.equal(titleOf({ problem: "Other", what: "of a newer node" }), "Of a newer node");
+});
+
+Deno.test("a team gets the text of a problem without a subject as its title", () => {
+  known.session = { team: "pay" };
+  const title = titleOf({ problem: "NodeDown", what: "a node does not answer" });
+  known.session = undefined;
+  assert.equal(title, "A node does not answer");
 });
 
 Deno.test("an upstream has the problems of its targets, names and errors", () => {

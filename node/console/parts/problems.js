@@ -62,7 +62,7 @@ const TITLES = {
   FewFiles: () => "The limit of open files is too low",
   ClockOff: (id) => `The clock of ${nodeName(id)} differs`,
   SettingsDiffer: (name) => `The setting ${name} differs between nodes`,
-  Other: (_, { what }) => what,
+  Other: (_, { what }) => what.charAt(0).toUpperCase() + what.slice(1),
 };
 
 /** A team gets the problems of other owners without a subject, so only their texts are useful. @param {Api.FoundProblem} problem */
@@ -193,7 +193,8 @@ function item(problem, events, route = problem.routes?.[0]) {
         h("a", { class: "button", href: address("certificate", subject) }, "Certificate"),
       kind.startsWith("Canary") && button("Canary", { page: "route", name: subject }),
       OF_CLUSTER.includes(kind) && button("Cluster", { page: "cluster" }),
-      impact && button("Example requests", { page: "requests", route, consumer }),
+      (impact || kind === "Other" && route) &&
+        button("Example requests", { page: "requests", route, consumer }),
       kind === "ErrorsUp" && isOpen(problem) &&
         changeButton("Accept", (forms) => accept().then(reload, forms.showFailure), "", true),
       revision && isOpen(problem) && !undo &&
