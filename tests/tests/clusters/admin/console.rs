@@ -487,7 +487,8 @@ fn a_team_finds_the_causes_of_its_errors_in_a_browser() {
 fn a_session_names_the_operations_that_are_closed_to_its_team() {
     let cluster = Cluster::form(1);
     let admin = cluster.admin(0);
-    admin.must("PUT", "/v1/teams/pay", &json!({"owns": ["pay.example"]}));
+    let team = json!({"owns": ["pay.example"]});
+    admin.must("PUT", "/v1/teams/pay?wait=all", &team);
 
     let of_platform = admin.must("GET", "/v1/session", &Value::Null);
     assert_eq!(of_platform.get("closed_operations"), None);
