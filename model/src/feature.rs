@@ -17,6 +17,8 @@ pub const KEPT_COUNTS_LEVEL: u32 = 3;
 pub const LARGE_USAGE_LEVEL: u32 = 3;
 /// The level from which an event names the consumer of each API key.
 pub const KEY_CONSUMER_LEVEL: u32 = 3;
+/// The level from which no owner can use up the history, or the allowed number of objects.
+pub const PER_OWNER_LEVEL: u32 = 3;
 
 /// The beginning of the reason with which a change is refused because a member is not known to
 /// support its level. Nodes recognize the refusal by this text, so it must not change.

@@ -203,6 +203,7 @@ export type DeregisterResult = {
 };
 
 export type DiffReport = {
+  consumers_since?: Revision;
   counts: Counts;
   from: Revision;
   steps: Array<ObjectChange>;
@@ -377,6 +378,7 @@ export type HeaderChanges = {
 };
 
 export type HistoryReport = {
+  consumers_since?: Revision;
   items: Array<Event>;
   revision: Revision;
   since: Revision;

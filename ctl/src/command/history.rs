@@ -250,6 +250,11 @@ fn describe(report: &HistoryReport, now_ms: u64) -> String {
             report.since
         ));
     }
+    if let Some(since) = report.consumers_since {
+        text.push_str(&format!(
+            "The history of consumers begins with revision {since}\n"
+        ));
+    }
     text
 }
 
@@ -287,10 +292,11 @@ fn describe_diff(diff: &DiffReport) -> String {
     let DiffReport {
         from,
         to,
+        consumers_since,
         counts,
         steps,
     } = diff;
-    match counts.total() {
+    let mut text = match counts.total() {
         0 => format!("Nothing differs between the revisions {from} and {to}\n"),
         total => {
             let steps = changes::steps(steps, *counts, |_| true);
@@ -301,7 +307,13 @@ fn describe_diff(diff: &DiffReport) -> String {
             };
             format!("{steps}{objects} between the revisions {from} and {to}\n")
         }
+    };
+    if let Some(since) = consumers_since {
+        text.push_str(&format!(
+            "Consumers are left out, because their history begins with revision {since}\n"
+        ));
     }
+    text
 }
 
 #[cfg(test)]
@@ -341,6 +353,7 @@ mod tests {
         let mut report = HistoryReport {
             revision: Revision(42),
             since: Revision(7),
+            consumers_since: Some(Revision(30)),
             unconfirmed: None,
             items: vec![
                 event(42, &[("upstream", "orders")], "new orders target"),
@@ -352,6 +365,7 @@ REVISION  TIME    BY   CHANGED                 MESSAGE
 42        5m ago  ana  upstream orders         new orders target
 41        5m ago  ana  2 routes, tcp-route db  release 2.14
 The history begins with revision 7
+The history of consumers begins with revision 30
 ";
         assert_eq!(describe(&report, 1_300_000), want);
 
@@ -382,6 +396,7 @@ The history begins with revision 7
         let report = HistoryReport {
             revision: Revision(43),
             since: Revision(0),
+            consumers_since: None,
             unconfirmed: None,
             items,
         };

@@ -103,6 +103,9 @@ pub struct HistoryReport {
     pub revision: Revision,
     /// The oldest revision whose config is known.
     pub since: Revision,
+    /// The oldest revision whose consumers are known, if that is later than `since`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consumers_since: Option<Revision>,
     /// The change that is reverted unless somebody confirms it. `/v1/rollouts` has guarded changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unconfirmed: Option<UnconfirmedChange>,
@@ -142,6 +145,9 @@ pub struct DiffReport {
     pub from: Revision,
     /// The second revision.
     pub to: Revision,
+    /// If present, consumers are left out, because they are only known from this revision on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consumers_since: Option<Revision>,
     /// The number of objects that differ.
     pub counts: Counts,
     /// The objects that differ, at most 10,000.

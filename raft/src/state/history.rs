@@ -12,6 +12,7 @@
 //! that change the history add the keys of the affected records to `touched`, so that the caller
 //! can write these records to the store.
 
+mod budgets;
 mod controllers;
 mod owners;
 mod past;
@@ -28,7 +29,7 @@ use model::{
     api::Verb,
     config::StoredObject,
     event::{Action, Event, OBJECTS_MAX, Subject},
-    feature::KEY_CONSUMER_LEVEL,
+    feature::{KEY_CONSUMER_LEVEL, PER_OWNER_LEVEL},
 };
 use serde::{Deserialize, Serialize};
 
@@ -36,14 +37,14 @@ pub(crate) use self::records::HistoryKey;
 use self::retention::{PER_ROLE_LEVEL, Pool, Pools};
 pub use self::{owners::BaseCondition, past::Past, unconfirmed::Unconfirmed};
 
-/// How many changes of the config can be undone. The same number of revisions by controllers is
-/// kept in addition.
+/// How many changes of the config can be undone. As many revisions by controllers are kept in
+/// addition, and from [`PER_OWNER_LEVEL`] on as many changes of only consumers.
 pub const CHANGES_MAX: usize = 1_000;
 /// Maximum total size of old versions, in bytes. The newest change can always be undone.
 const OLD_BYTES_MAX: u64 = 64 << 20;
 /// How many events of one role are kept, besides the events of changes that can be undone.
 pub const EVENTS_MAX: u64 = 10_000;
-/// Maximum size of one role's events, in bytes. The newest [`CHANGES_MAX`] events are always kept.
+/// Maximum size of one role's events, in bytes. Sinks can always get the newest [`CHANGES_MAX`].
 const EVENT_BYTES_MAX: u64 = 32 << 20;
 /// The memory overhead of an old version or of an object in an event, besides its texts, in bytes.
 const OVERHEAD_BYTES: u64 = 100;
@@ -64,8 +65,13 @@ pub struct History {
     changes: OrdMap<Revision, u64>,
     /// The size of the old versions of `changes`.
     bytes: u64,
-    /// The events by role, for the retention limits.
+    /// The events by role, for the limits below [`PER_OWNER_LEVEL`].
     pools: Pools,
+    /// The events by owner, for the limits from that level on.
+    budgets: budgets::Budgets,
+    /// The newest dropped change of only consumers, by team. The platform has the empty name. This
+    /// is a record of its own, because the head has no room for a second list of all teams.
+    consumers_since: BTreeMap<String, Revision>,
     /// The revisions by controllers, which have limits of their own.
     by_controllers: controllers::Revisions,
 }
@@ -73,7 +79,7 @@ pub struct History {
 /// The history fields that share the head record.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Head {
-    /// The oldest revision whose config is known.
+    /// The newest dropped change of any owner.
     since: Revision,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     unconfirmed: Option<Unconfirmed>,
@@ -160,7 +166,7 @@ impl Applied<'_> {
 }
 
 impl History {
-    /// The oldest revision whose config is known.
+    /// The oldest revision at which all objects are known, except consumers.
     pub fn since(&self) -> Revision {
         self.head.since
     }
@@ -258,7 +264,7 @@ impl History {
             ..*applied
         };
         self.add_event(&applied, (objects, objects_total), Some(revision), touched);
-        self.forget_deleted_teams(after, touched);
+        self.forget_deleted_teams(after, applied.level, touched);
         self.follow_sinks(after, touched);
     }
 
@@ -281,14 +287,24 @@ impl History {
             objects_total,
             revision,
         };
+        touched.push(HistoryKey::Event(number));
+
+        if applied.level >= PER_OWNER_LEVEL {
+            if let Some(budget) = self.budget_of(&event) {
+                self.make_room(budget, touched);
+            }
+            self.insert_event(event);
+            self.drop_controller_revisions(touched);
+            return;
+        }
+
+        // Nodes of version 0.3.0 apply the same log, and must drop the same records.
         let pool = if applied.level >= PER_ROLE_LEVEL {
             Pool::Role(event.action.role)
         } else {
             Pool::All
         };
         self.insert_event(event);
-        touched.push(HistoryKey::Event(number));
-
         self.drop_changes(touched);
         self.drop_controller_revisions(touched);
         self.drop_excess_events(pool, touched);
@@ -304,6 +320,7 @@ impl History {
             }
             _ => self.pools.insert(&event),
         }
+        self.assign_budget(&event);
         self.events.insert(event.number, Arc::new(event));
     }
 
@@ -324,6 +341,9 @@ impl History {
             self.bytes += bytes;
         }
         self.old.insert((revision, kind, name), old);
+        if let Some(event) = self.event_of(revision).cloned() {
+            self.assign_budget(&event);
+        }
     }
 
     /// True if there are too many changes, or they are too large. A single change may have any
@@ -336,7 +356,7 @@ impl History {
     /// Drops the oldest changes until the others are within the limits.
     fn drop_changes(&mut self, touched: &mut Vec<HistoryKey>) {
         while self.exceeds_change_limits() {
-            let Some((revision, bytes)) = self.changes.get_min().copied() else {
+            let Some((revision, _)) = self.changes.get_min().copied() else {
                 return;
             };
             // The open change must stay revertible.
@@ -346,11 +366,18 @@ impl History {
                 return;
             }
 
-            self.changes.remove(&revision);
-            self.bytes -= bytes;
-            self.drop_old_versions(revision, touched);
-            self.advance_since(revision);
-            touched.push(HistoryKey::Head);
+            self.advance_since(revision, touched);
+            self.drop_change(revision, touched);
+        }
+    }
+
+    /// Drops the old versions of a change. Its event stays.
+    fn drop_change(&mut self, revision: Revision, touched: &mut Vec<HistoryKey>) {
+        let bytes = self.changes.remove(&revision).unwrap_or(0);
+        self.bytes -= bytes;
+        self.drop_old_versions(revision, touched);
+        if let Some(event) = self.event_of(revision).cloned() {
+            self.assign_budget(&event);
         }
     }
 
@@ -377,6 +404,7 @@ impl History {
         }
         if let Some(event) = self.events.remove(&number) {
             self.pools.remove(&event);
+            self.budgets.remove(&event);
             touched.push(HistoryKey::Event(number));
         }
     }

@@ -214,6 +214,7 @@ async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport>
     let report = HistoryReport {
         revision: past.config.revision,
         since: past.since(scope.owner()),
+        consumers_since: past.consumers_since(scope.owner()),
         unconfirmed: unconfirmed.map(|open| UnconfirmedChange {
             revision: open.change.revision,
             author: open.change.author,
@@ -258,10 +259,14 @@ async fn diff(node: Arc<Node>, call: Call<GetDiff>) -> Answer<DiffReport> {
     let from = call.parameters.from;
     let to = call.parameters.to.unwrap_or(past.config.revision);
     let view = View::new(&node, &call.caller, &past.config);
-    let (counts, steps) = steps::compare(view, &past.between(call.caller.scope.owner(), from, to)?);
+    let owner = call.caller.scope.owner();
+    let (counts, steps) = steps::compare(view, &past.between(owner, from, to)?);
     reply::json(&DiffReport {
         from,
         to,
+        consumers_since: past
+            .consumers_since(owner)
+            .filter(|since| from.min(to) < *since),
         counts,
         steps,
     })
@@ -283,10 +288,12 @@ impl Undo {
         past: &Past,
         owner: Owner<'_>,
         revision: Revision,
+        keep: &[Kind],
     ) -> Result<(Vec<Op>, Vec<Difference>), raft::Error> {
         if self == Self::Rollback {
-            let ops = past.rollback(owner, revision)?;
-            let differences = past.between(owner, past.config.revision, revision)?;
+            let ops = past.rollback(owner, revision, keep)?;
+            let mut differences = past.between(owner, past.config.revision, revision)?;
+            differences.retain(|difference| !keep.contains(&difference.kind));
             return Ok((ops, differences));
         }
 
@@ -397,9 +404,8 @@ async fn undo(
         if undo == Undo::Revert {
             check_visible(&past, &call.caller.scope, revision)?;
         }
-        let (mut ops, mut differences) = undo.plan(&past, call.caller.scope.owner(), revision)?;
-        ops.retain(|op| !keep.contains(&op.kind()));
-        differences.retain(|difference| !keep.contains(&difference.kind));
+        let (mut ops, differences) =
+            undo.plan(&past, call.caller.scope.owner(), revision, &keep)?;
         keys::delete_expired(&past.config, &mut ops);
         undo.check_keys(&past.config, &ops, revision)?;
 

@@ -1,7 +1,7 @@
 //! The history as one owner sees it. The changes of other owners neither conflict with its base
 //! revision, nor make that revision too old.
 
-use model::{Config, Kind, Name, Op, Owner, Revision};
+use model::{Config, Kind, Name, Op, Owner, Revision, feature::PER_OWNER_LEVEL, team::TEAMS_MAX};
 
 use super::{History, HistoryKey, Past, first_key};
 use crate::state::EPOCH_STRIDE;
@@ -37,6 +37,13 @@ impl Past {
         self.history.newest_dropped(owner).max(created)
     }
 
+    /// Returns the oldest revision at which the consumers of this owner are known, if that is later
+    /// than [`Self::since`].
+    pub fn consumers_since(&self, owner: Owner<'_>) -> Option<Revision> {
+        let since = self.history.newest_dropped_of(owner, Kind::Consumer);
+        (since > self.since(owner)).then_some(since)
+    }
+
     fn creation_of(&self, owner: Owner<'_>) -> Revision {
         let Some(team) = owner.team() else {
             return Revision::default();
@@ -54,7 +61,15 @@ impl Past {
     /// True if the condition holds for the current config. It does not if the history has dropped a
     /// change of the owner that is newer than the base.
     pub fn fulfills(&self, condition: &BaseCondition<'_>) -> bool {
-        let known = self.history.newest_dropped(condition.owner)..=self.config.revision;
+        let covers_consumers = !condition.keep.contains(&Kind::Consumer)
+            || condition.ops.iter().any(|op| op.kind() == Kind::Consumer);
+        let oldest = if covers_consumers {
+            self.history
+                .newest_dropped_of(condition.owner, Kind::Consumer)
+        } else {
+            self.history.newest_dropped(condition.owner)
+        };
+        let known = oldest..=self.config.revision;
         // A restore from a backup may have lost the changes that the base includes.
         let is_same_epoch = condition.base.0 / EPOCH_STRIDE == known.end().0 / EPOCH_STRIDE;
         if !known.contains(&condition.base) || !is_same_epoch {
@@ -75,27 +90,66 @@ impl History {
         }
     }
 
-    /// Records that the change of this revision was dropped.
-    pub(super) fn advance_since(&mut self, revision: Revision) {
+    /// Returns the newest dropped change that may have changed an object of this owner and kind.
+    pub(super) fn newest_dropped_of(&self, owner: Owner<'_>, kind: Kind) -> Revision {
+        let any_kind = self.newest_dropped(owner);
+        match self.consumers_since.get(owner.team().unwrap_or_default()) {
+            Some(consumers) if kind == Kind::Consumer => any_kind.max(*consumers),
+            _ => any_kind,
+        }
+    }
+
+    /// Records that the change of this revision is dropped.
+    pub(super) fn advance_since(&mut self, revision: Revision, touched: &mut Vec<HistoryKey>) {
         let team = self
             .event_of(revision)
             .and_then(|event| event.action.team.clone());
+        let head = &mut self.head;
         match team {
             Some(team) => {
-                self.head.platform_since.get_or_insert(self.head.since);
-                self.head.teams_since.insert(team, revision);
+                head.platform_since.get_or_insert(head.since);
+                head.teams_since.insert(team, revision);
             }
-            None => self.head.platform_since = None,
+            None => head.platform_since = (revision < head.since).then_some(revision),
         }
-        self.head.since = revision;
+        head.since = head.since.max(revision);
+        touched.push(HistoryKey::Head);
     }
 
-    pub(super) fn forget_deleted_teams(&mut self, config: &Config, touched: &mut Vec<HistoryKey>) {
+    /// Records that an owner's change of only consumers is dropped.
+    pub(super) fn advance_consumers_since(
+        &mut self,
+        owner: Owner<'_>,
+        revision: Revision,
+        touched: &mut Vec<HistoryKey>,
+    ) {
+        let team = owner.team().unwrap_or_default();
+        self.consumers_since.insert(team.to_owned(), revision);
+        touched.push(HistoryKey::ConsumersSince);
+    }
+
+    /// Keeps the lists of teams small enough for their records. From [`PER_OWNER_LEVEL`] on, a
+    /// deleted team stays while there is room, because a revert may bring it back.
+    pub(super) fn forget_deleted_teams(
+        &mut self,
+        config: &Config,
+        level: u32,
+        touched: &mut Vec<HistoryKey>,
+    ) {
         let teams = &mut self.head.teams_since;
         let count = teams.len();
-        teams.retain(|team, _| config.teams.contains_key(team));
+        if level < PER_OWNER_LEVEL || count > TEAMS_MAX {
+            teams.retain(|team, _| config.teams.contains_key(team));
+        }
         if teams.len() != count {
             touched.push(HistoryKey::Head);
+        }
+
+        // The platform has an entry too.
+        if self.consumers_since.len() > TEAMS_MAX + 1 {
+            self.consumers_since
+                .retain(|team, _| team.is_empty() || config.teams.contains_key(team.as_str()));
+            touched.push(HistoryKey::ConsumersSince);
         }
     }
 }

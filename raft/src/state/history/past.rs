@@ -2,14 +2,15 @@
 //! revisions, and the operations that undo changes.
 
 use std::{
+    cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
 use model::{
-    Code, Config, Kind, Name, Op, Owner, Revision,
+    Code, Config, Kind, Name, Op, Owner, Revision, Scope,
     config::{Difference, StoredObject},
-    event::Event,
+    event::{Event, Subject, Verb},
     usage::NodeProcess,
 };
 
@@ -75,14 +76,63 @@ impl Past {
         Ok(())
     }
 
+    /// Checks that the consumers of the owner are known at this revision. `advice` ends the error.
+    fn check_consumers(
+        &self,
+        owner: Owner<'_>,
+        revision: Revision,
+        advice: &str,
+    ) -> Result<(), Error> {
+        match self.consumers_since(owner) {
+            Some(since) if revision < since => Err(not_found(format!(
+                "the consumers at revision {revision} are not known any more: their history begins \
+                 with revision {since}. {advice}"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that no dropped change has replaced an object of this revision. The result of a
+    /// change is only stored as the old version of the next change.
+    fn check_results(&self, revision: Revision) -> Result<(), Error> {
+        let later_versions = LazyCell::new(|| self.versions_at(None, revision));
+        let event = self.history.event_of(revision);
+        let keys = first_key(revision)..first_key(revision.next());
+        for ((_, kind, name), _) in self.history.old.range(keys) {
+            let owner = self.config.owner(name.as_str());
+            if owner.is_controller() || self.history.newest_dropped_of(owner, *kind) < revision {
+                continue;
+            }
+
+            let next = later_versions.get(&(*kind, name.clone())).cloned();
+            let deletion = Subject {
+                verb: Some(Verb::Delete),
+                ..Subject::object(*kind, name)
+            };
+            let is_known = match next.unwrap_or_else(|| self.config.get(*kind, name)) {
+                Some(result) => result.changed == revision,
+                None => event.is_some_and(|event| event.objects.contains(&deletion)),
+            };
+            if !is_known {
+                return Err(not_found(format!(
+                    "{kind} {name} may have changed after revision {revision}, in a change that \
+                     the history has dropped. Change the objects by hand, or see `gwctl rollback`"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Checks that the changes of this revision are known.
     fn check_change(&self, revision: Revision) -> Result<(), Error> {
         if self.history.has_diff(revision) {
-            return Ok(());
+            return self.check_results(revision);
         }
-        self.check_revision(Owner::Platform, revision)?;
+        let event = self.history.event_of(revision);
+        let owner = event.map_or(Owner::Platform, |event| event.owner());
+        self.check_revision(owner, revision)?;
 
-        let since = self.history.since();
+        let since = self.since(owner);
         let reason = if revision <= since {
             format!(
                 "the change that made revision {revision} is not known: the history begins with \
@@ -90,9 +140,9 @@ impl Past {
             )
         } else {
             format!(
-                "revision {revision} has changed no object of a document. Changes of keys, \
-                 certificates, secrets and files can't be undone, and of controllers only the \
-                 last {CHANGES_MAX} revisions are known"
+                "the history has no old objects for revision {revision}. Changes of keys, \
+                 certificates, secrets and files can't be undone. Of all changes of consumers, \
+                 and of all by controllers, only {CHANGES_MAX} are known"
             )
         };
         Err(not_found(reason))
@@ -122,12 +172,36 @@ impl Past {
     /// The history does not have this revision.
     pub fn at(&self, owner: Owner<'_>, revision: Revision) -> Result<Config, Error> {
         self.check_revision(owner, revision)?;
+        self.check_consumers(owner, revision, "`gwctl diff` shows the other objects")?;
+
+        // The history may have dropped the creation of a team's objects. Without their team, they
+        // would pass for the platform's.
+        let versions = self.versions_at(None, revision);
         let mut config = self.config.clone();
-        for ((kind, name), old) in self.versions_at(None, revision) {
+        for ((kind, name), old) in &versions {
+            if *kind == Kind::Team && old.is_none() {
+                self.remove_objects_of(name, &mut config);
+            }
+        }
+        for ((kind, name), old) in versions {
+            let old = old.filter(|old| old.created <= revision);
             restore_object(&mut config, kind, name, old);
         }
         config.revision = revision;
         Ok(config)
+    }
+
+    /// Removes a team, with its current objects in documents, from `config`.
+    fn remove_objects_of(&self, team: &Name, config: &mut Config) {
+        if !self.config.teams.contains_key(team) {
+            return;
+        }
+        let scope = Scope::new(Some(team.clone()));
+        for kind in Kind::ALL.into_iter().filter(|kind| kind.is_in_documents()) {
+            for name in self.config.visible_names(&scope, kind) {
+                config.remove(kind, &name);
+            }
+        }
     }
 
     /// Returns the config that a process may give its data plane.
@@ -158,7 +232,8 @@ impl Past {
         config
     }
 
-    /// Returns the objects of an owner that differ between two revisions.
+    /// Returns the objects of an owner that differ between two revisions. Consumers are left out if
+    /// a revision is older than [`Self::consumers_since`].
     ///
     /// # Errors
     /// The history does not have `from` or `to`.
@@ -170,7 +245,12 @@ impl Past {
     ) -> Result<Vec<Difference>, Error> {
         self.check_revision(owner, from)?;
         self.check_revision(owner, to)?;
-        Ok(self.differences(Some(owner), from, to))
+
+        let mut differences = self.differences(Some(owner), from, to);
+        if Some(from.min(to)) < self.consumers_since(owner) {
+            differences.retain(|difference| difference.kind != Kind::Consumer);
+        }
+        Ok(differences)
     }
 
     fn differences(
@@ -217,13 +297,25 @@ impl Past {
         Ok(self.differences(None, Revision(revision.0 - 1), revision))
     }
 
-    /// Returns the operations that restore the objects of an owner to this revision.
+    /// Returns the operations that restore the objects of an owner to this revision, except the
+    /// kinds in `keep`.
     ///
     /// # Errors
     /// The history does not have this revision.
-    pub fn rollback(&self, owner: Owner<'_>, revision: Revision) -> Result<Vec<Op>, Error> {
+    pub fn rollback(
+        &self,
+        owner: Owner<'_>,
+        revision: Revision,
+        keep: &[Kind],
+    ) -> Result<Vec<Op>, Error> {
         self.check_revision(owner, revision)?;
-        self.restore(owner, self.versions_at(Some(owner), revision))
+        if !keep.contains(&Kind::Consumer) {
+            self.check_consumers(owner, revision, "Add `--keep consumers`")?;
+        }
+
+        let mut versions = self.versions_at(Some(owner), revision);
+        versions.retain(|(kind, _), _| !keep.contains(kind));
+        self.restore(owner, versions)
     }
 
     /// Returns the operations that undo the changes of this revision.

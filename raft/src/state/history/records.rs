@@ -18,6 +18,8 @@ pub(crate) enum HistoryKey {
     /// The record with the beginning of the history, the unconfirmed change and the positions of
     /// sinks.
     Head,
+    /// The record with the beginning of each owner's history of consumers.
+    ConsumersSince,
     /// The event with this number.
     Event(u64),
     /// The version of an object before this revision.
@@ -25,6 +27,7 @@ pub(crate) enum HistoryKey {
 }
 
 const HEAD: u8 = b'a';
+const CONSUMERS_SINCE: u8 = b'c';
 const EVENT: u8 = b'e';
 const OLD: u8 = b'o';
 
@@ -32,6 +35,7 @@ impl HistoryKey {
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         match self {
             Self::Head => vec![HEAD],
+            Self::ConsumersSince => vec![CONSUMERS_SINCE],
             Self::Event(number) => [&[EVENT][..], &number.to_be_bytes()].concat(),
             Self::Old(revision, kind, name) => [
                 &[OLD][..],
@@ -45,8 +49,10 @@ impl HistoryKey {
 
     fn parse(key: &[u8]) -> Result<Self, BadRecord> {
         let (tag, rest) = key.split_first().ok_or(journal::BadRecord::Short)?;
-        if *tag == HEAD && rest.is_empty() {
-            return Ok(Self::Head);
+        match (*tag, rest) {
+            (HEAD, []) => return Ok(Self::Head),
+            (CONSUMERS_SINCE, []) => return Ok(Self::ConsumersSince),
+            _ => {}
         }
 
         let (number, rest) = rest
@@ -77,6 +83,9 @@ impl History {
     pub(crate) fn payload(&self, key: &HistoryKey) -> Option<Vec<u8>> {
         match key {
             HistoryKey::Head => self.has_head().then(|| json(&self.head)),
+            HistoryKey::ConsumersSince => {
+                (!self.consumers_since.is_empty()).then(|| json(&self.consumers_since))
+            }
             HistoryKey::Event(number) => self.events.get(number).map(|event| json(&**event)),
             HistoryKey::Old(revision, kind, name) => {
                 match self.old.get(&(*revision, *kind, name.clone()))? {
@@ -91,18 +100,21 @@ impl History {
     /// All keys, in their order in the store.
     pub(crate) fn keys(&self) -> impl Iterator<Item = HistoryKey> {
         let head = self.has_head().then_some(HistoryKey::Head).into_iter();
+        let consumers_since =
+            (!self.consumers_since.is_empty()).then_some(HistoryKey::ConsumersSince);
         let events = self.events.keys().map(|number| HistoryKey::Event(*number));
         let old = self
             .old
             .keys()
             .map(|(revision, kind, name)| HistoryKey::Old(*revision, *kind, name.clone()));
-        head.chain(events).chain(old)
+        head.chain(consumers_since).chain(events).chain(old)
     }
 
     /// Adds a record.
     pub(crate) fn load(&mut self, key: &[u8], payload: &[u8]) -> Result<(), BadRecord> {
         match HistoryKey::parse(key)? {
             HistoryKey::Head => self.head = read_json(payload)?,
+            HistoryKey::ConsumersSince => self.consumers_since = read_json(payload)?,
             HistoryKey::Event(_) => self.insert_event(read_json(payload)?),
             HistoryKey::Old(revision, kind, name) => {
                 let old = if payload.is_empty() {

@@ -1,5 +1,5 @@
-//! The limits of the audit log. Each role has its own, so that it can't displace the events of
-//! another role. The cluster's own events count as one more role.
+//! The limits of the audit log below feature level 3. Each role has its own, so that it can't
+//! displace the events of another role. The cluster's own events count as one more role.
 
 use std::collections::BTreeMap;
 

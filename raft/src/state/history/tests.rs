@@ -1,3 +1,4 @@
+mod budgets;
 mod owners;
 
 use std::collections::BTreeMap;
@@ -144,7 +145,7 @@ fn every_revision_can_be_restored_with_its_bytes_and_ages() {
             "revision {revision}"
         );
         let mut config = past.config.clone();
-        let ops = past.rollback(Owner::Platform, *revision).unwrap();
+        let ops = past.rollback(Owner::Platform, *revision, &[]).unwrap();
         config.apply(&Change {
             base: config.revision,
             ops,
@@ -278,7 +279,7 @@ fn only_objects_in_documents_have_old_versions() {
     assert_eq!(log.history.event_of(issued).unwrap().objects, [key]);
     assert!(
         log.past()
-            .rollback(Owner::Platform, Revision(1))
+            .rollback(Owner::Platform, Revision(1), &[])
             .unwrap()
             .is_empty()
     );
@@ -505,7 +506,7 @@ fn a_busy_controller_pushes_out_only_its_own_revisions() {
     assert_eq!(past.history.old.len(), CHANGES_MAX + 2);
     assert!(past.history.event_of(issued).is_some());
     assert_eq!(
-        past.rollback(Owner::Platform, first).unwrap(),
+        past.rollback(Owner::Platform, first, &[]).unwrap(),
         [put(Kind::Upstream, "a", 1)]
     );
     assert_eq!(past.revert(second).unwrap(), [put(Kind::Upstream, "a", 1)]);

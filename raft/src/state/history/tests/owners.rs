@@ -1,9 +1,9 @@
 use super::*;
 
-const PAY: Owner<'_> = Owner::Team("pay");
-const WEB: Owner<'_> = Owner::Team("web");
+pub(super) const PAY: Owner<'_> = Owner::Team("pay");
+pub(super) const WEB: Owner<'_> = Owner::Team("web");
 
-fn put_empty(kind: Kind, object: &str) -> Op {
+pub(super) fn put_empty(kind: Kind, object: &str) -> Op {
     Op::Put {
         kind,
         name: name(object),
@@ -12,7 +12,7 @@ fn put_empty(kind: Kind, object: &str) -> Op {
 }
 
 /// Returns a log in which the platform, `pay` and `web` have one upstream each.
-fn with_teams() -> Log {
+pub(super) fn with_teams() -> Log {
     let mut log = Log::default();
     log.change(vec![
         put_empty(Kind::Team, "pay"),
@@ -98,7 +98,7 @@ fn rollbacks_and_diffs_have_the_objects_of_one_owner() {
     let past = log.past();
     for (owner, upstream) in [(Owner::Platform, "a"), (PAY, "pay.a")] {
         assert_eq!(
-            past.rollback(owner, base).unwrap(),
+            past.rollback(owner, base, &[]).unwrap(),
             [put(Kind::Upstream, upstream, 1)]
         );
         assert_eq!(
