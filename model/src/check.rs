@@ -11,6 +11,7 @@ mod boundaries;
 mod canary;
 mod certificate;
 mod compose;
+mod counts;
 mod floating_ip;
 pub mod foreign_syntax;
 mod health;
@@ -36,6 +37,7 @@ mod variables;
 use std::fmt;
 
 pub use self::boundaries::boundaries;
+pub use self::counts::exceeds_shared_counts;
 pub use self::floating_ip::{AdvertisedFloatingIp, floating_ips_of_members, member_addresses};
 pub use self::overlap::DUPLICATE_MATCH;
 pub use self::ownership::{foreign_objects, ownership};
@@ -46,30 +48,7 @@ pub use self::roles::{NeedsAdmin, operator_edit, target_change};
 pub use self::target_host::{NamedTarget, target_without_host};
 pub use self::text::{PROTECTED_HEADERS, is_dns_name, is_hop_by_hop, regex_error};
 pub use crate::violation::VIOLATIONS_MAX;
-use crate::{
-    Change, Config, Kind, Name, Op, PolicyCatalog, Violation, file_set,
-    floating_ip::FLOATING_IPS_MAX, named_secret, registry::REGISTRIES_MAX,
-    requirement::REQUIREMENTS_MAX, revocation, schema, sink, sso, team::TEAMS_MAX,
-};
-
-/// The maximum number of objects of most kinds.
-const OBJECTS_MAX: usize = 1_000_000;
-
-/// Returns the maximum number of objects of a kind.
-fn count_max(kind: Kind) -> usize {
-    match kind {
-        Kind::Secret => named_secret::SECRETS_MAX,
-        Kind::Revocation => revocation::REVOCATIONS_MAX,
-        Kind::Schema | Kind::RuleSet => file_set::SETS_MAX,
-        Kind::Sink => sink::SINKS_MAX,
-        Kind::Requirement => REQUIREMENTS_MAX,
-        Kind::FloatingIp => FLOATING_IPS_MAX,
-        Kind::Sso => sso::SSO_MAX,
-        Kind::Registry => REGISTRIES_MAX,
-        Kind::Team => TEAMS_MAX,
-        _ => OBJECTS_MAX,
-    }
-}
+use crate::{Change, Config, Kind, Name, Op, PolicyCatalog, Violation, schema};
 
 /// Collects violations.
 #[derive(Default)]
@@ -222,19 +201,7 @@ fn check_relations(
     tcp_route::check_upstreams(after, change, violations);
     overlap::check(after, change, violations);
     alias::check(after, change, violations);
-
-    for kind in Kind::ALL {
-        let count = after.count(kind);
-        let plural = kind.plural();
-        let count_max = count_max(kind);
-        if count > count_max {
-            violations.object = plural.to_owned();
-            violations.add(
-                "",
-                format!("there would be {count} {plural}, but at most {count_max} are allowed"),
-            );
-        }
-    }
+    counts::check(after, change, violations);
 }
 
 /// Checks the syntax of a route, without the objects that it names. The paths of the violations

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub const PACKED_BYTES_MAX: usize = 8 << 20;
 /// The maximum number of bytes of all files in a set.
 pub const UNPACKED_BYTES_MAX: usize = 16 << 20;
-/// The maximum number of sets of one kind in a cluster.
+/// The maximum number of sets of one kind and one owner.
 pub const SETS_MAX: usize = 64;
 
 /// Files with names and contents. The data plane packs and unpacks them.

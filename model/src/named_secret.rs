@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::redacted::Secret;
 
-/// The maximum number of secrets in a cluster.
+/// The maximum number of secrets of one owner.
 pub const SECRETS_MAX: usize = 1_000;
 
 /// A secret, for example the client secret of an identity provider. It is replicated and stored,

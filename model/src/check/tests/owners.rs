@@ -1,7 +1,12 @@
 //! The rules that keep the platform, teams and controllers apart.
 
 use super::*;
-use crate::{Owner, Scope, document::Document, suggest, team::Shares};
+use crate::{
+    Owner, Scope,
+    document::Document,
+    suggest,
+    team::{Shares, TEAMS_MAX},
+};
 
 const PAY: Owner<'_> = Owner::Team("pay");
 
@@ -427,4 +432,33 @@ fn an_outdated_config_does_not_take_the_consumers_of_a_new_team_for_the_platform
     let merged = valid_config().with_callers_of(&with_owners());
     assert!(merged.consumer(Owner::Platform, "c").is_some());
     assert!(merged.consumer(Owner::Platform, "pay.c").is_none());
+}
+
+#[test]
+fn each_owner_may_have_the_maximum_number_of_objects() {
+    for (kind, count_max, spec) in [
+        (
+            Kind::Schema,
+            crate::file_set::SETS_MAX,
+            json!({"packed": ""}),
+        ),
+        (
+            Kind::Secret,
+            crate::named_secret::SECRETS_MAX,
+            json!({"value": "x"}),
+        ),
+    ] {
+        let ops: Vec<Op> = (0..count_max)
+            .map(|number| put(kind, &format!("web.s{number}"), &spec))
+            .collect();
+        let full = with_owners().with_ops(&ops);
+        assert!(!exceeds_shared_counts(&full));
+
+        for (name, is_refused) in [("s", false), ("pay.s", false), ("web.s", true)] {
+            let one_more = change(&full, vec![put(kind, name, &spec)]);
+            let violations = check(&full, &one_more);
+            assert_eq!(violations.len(), usize::from(is_refused), "{violations:?}");
+            assert!(exceeds_shared_counts(&full.with_ops(&one_more.ops)));
+        }
+    }
 }

@@ -7,7 +7,7 @@ mod edit;
 use model::{
     Code, Config, Kind, Name, NodeId, Revision, Scope,
     cluster::{Cluster, ClusterChange, Role},
-    feature::FeatureLevel,
+    feature::{FeatureLevel, PER_OWNER_LEVEL},
 };
 
 use super::{Job, Proposal};
@@ -373,7 +373,7 @@ impl ProjectedState<'_> {
         proposal: &Proposal,
         levels: &Levels,
     ) -> Result<(FeatureLevel, Config), Error> {
-        let level = match proposal {
+        let mut level = match proposal {
             Proposal::Request(request) => self.admission.feature_level(&request.command),
             Proposal::Edit(edit) => edit.feature_level(self.admission),
         };
@@ -383,6 +383,10 @@ impl ProjectedState<'_> {
             Proposal::Request(_) => self.config.clone(),
             Proposal::Edit(edit) => self.check_edit(edit)?,
         };
+        if level.level < PER_OWNER_LEVEL && model::check::exceeds_shared_counts(&config_after) {
+            level = FeatureLevel::from_number(PER_OWNER_LEVEL.into());
+            levels.check(&level, self.cluster)?;
+        }
         Ok((level, config_after))
     }
 }
