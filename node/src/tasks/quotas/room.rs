@@ -7,12 +7,15 @@ use base::clock::Timestamp;
 use limits::Period;
 use model::{
     Config, Usage,
+    owner::team_prefix,
     usage::{KEYS_MAX, QuotaUsage, consumer_in},
 };
 
 /// The maximum number of a policy's keys that clients can invent. A policy with that many leaves
 /// room for as many of another policy.
 pub(crate) const INVENTED_KEYS_MAX: usize = KEYS_MAX / 3;
+/// The maximum number of keys of all policies of one team.
+const TEAM_KEYS_MAX: usize = KEYS_MAX / 2;
 
 /// Decides which new keys enter the store, and which stored keys leave it for them.
 pub(crate) struct Room<'u> {
@@ -151,7 +154,7 @@ impl<'u> Room<'u> {
     /// True if a share may get a further key without the loss of any usage.
     fn may_grow(&self, owner: &Owner) -> bool {
         let needed = self.keys - self.obsolete.len();
-        if needed >= self.capacity {
+        if needed >= self.capacity || self.full_team(&owner.1).is_some() {
             return false;
         }
 
@@ -161,10 +164,29 @@ impl<'u> Room<'u> {
         owner.0 == Origin::Admin || (own < INVENTED_KEYS_MAX && needed + own < KEYS_MAX)
     }
 
+    /// Returns the team of a policy, if that team may have no further keys.
+    fn full_team<'p>(&self, policy: &'p str) -> Option<&'p str> {
+        let team = self.config.owner(policy).team()?;
+        let mut keys = 0;
+        for origin in [Origin::Client, Origin::Admin] {
+            // The slash follows the dot in ASCII.
+            let policies = (origin, format!("{team}."))..(origin, format!("{team}/"));
+            for (_, share) in self.shares.range(policies) {
+                keys += share.keys();
+            }
+        }
+        (keys >= TEAM_KEYS_MAX).then_some(team)
+    }
+
     /// Deletes a key in favor of a new key of this share. Returns false if none may be deleted.
     fn displace(&mut self, owner: &Owner) -> bool {
-        let invented = self.shares.iter_mut().filter(|((origin, _), share)| {
-            owner.0 == Origin::Admin && *origin == Origin::Client && !share.stored.is_empty()
+        let full_team = self.full_team(&owner.1);
+        let invented = self.shares.iter_mut().filter(|((origin, policy), share)| {
+            let is_within_reach = full_team.is_none() || full_team == team_prefix(policy);
+            owner.0 == Origin::Admin
+                && *origin == Origin::Client
+                && !share.stored.is_empty()
+                && is_within_reach
         });
         let victim = match invented.max_by_key(|(_, share)| share.keys()) {
             Some((_, largest)) => largest.stored.pop(),
@@ -261,6 +283,29 @@ mod tests {
         assert_eq!(Vec::from_iter(room.full_policies()), ["free"]);
         assert!((60_000..INVENTED_KEYS_MAX).all(|_| room.take("paid", "")));
         assert!(room.into_deletions().is_empty());
+    }
+
+    #[test]
+    fn the_consumers_of_one_team_leave_room_for_other_owners() {
+        let put = |kind, name: &str, doc: &str| Op::Put {
+            kind,
+            name: Name::new(name).unwrap(),
+            doc: doc.as_bytes().into(),
+        };
+        let config = config().with_ops(&[
+            put(Kind::Team, "web", "{}"),
+            put(Kind::Policy, "web.a", r#"{"type":"quota"}"#),
+            put(Kind::Policy, "web.b", r#"{"type":"quota"}"#),
+        ]);
+        let mut usage = Usage::default();
+        usage.insert(current(1, "free", 1));
+        usage.insert(current(2, "web.b", 1));
+
+        let mut room = Room::new(&usage, &config, KEYS_MAX, NOW);
+        assert!((0..TEAM_KEYS_MAX).all(|_| room.take("web.a", "consumer web.c")));
+        assert!(!room.take("web.b", "consumer web.c"));
+        assert!(room.take("paid", "consumer acme"));
+        assert_eq!(room.into_deletions(), [2]);
     }
 
     #[test]
