@@ -1,9 +1,9 @@
 //! Finds the recent revisions that may have caused a regression.
 
-use std::{cell::LazyCell, sync::Arc};
+use std::{cell::LazyCell, collections::BTreeMap, sync::Arc};
 
 use base::clock::Timestamp;
-use model::{Dependencies, Kind, Name, Revision};
+use model::{Dependencies, Kind, Name, Revision, event::Event};
 use raft::Past;
 use traffic::{Regression, Responses, SLICE};
 use verdict::Change;
@@ -18,7 +18,7 @@ use crate::{
 const DELAY_MAX_S: u64 = 120;
 /// The maximum time that it takes to detect a regression, in seconds.
 const DETECTION_MAX_S: u64 = 90;
-/// The maximum number of recent revisions that are examined.
+/// The maximum number of recent revisions of one owner that are examined.
 const REVISIONS_MAX: usize = 64;
 /// This many requests between a revision and a regression show that the revision has worked.
 const SERVED_MIN: u64 = 10;
@@ -37,18 +37,18 @@ struct ActiveRoute {
     objects: Vec<(Kind, Name)>,
 }
 
-/// Returns the newest revisions, each with its time in seconds since the Unix epoch. Revisions of
-/// controllers are counted separately, so that they hide no other revision.
-fn revisions(past: &Past) -> impl Iterator<Item = (u64, Revision)> {
-    let mut by_controllers = 0_usize;
-    let mut by_admins = 0_usize;
-    past.history.events().filter_map(move |event| {
+/// Returns the newest revisions, each with its time in seconds since the Unix epoch. The revisions
+/// of each owner are counted separately, and so are sign-ups, so that they hide no other revision.
+fn revisions<'e>(
+    events: impl Iterator<Item = &'e Arc<Event>>,
+) -> impl Iterator<Item = (u64, Revision)> {
+    let customer_kinds = [Kind::Consumer, Kind::Key].map(Kind::singular);
+    let mut counts = BTreeMap::new();
+    events.filter_map(move |event| {
         let revision = event.revision?;
-        let count = if event.is_by_controller() {
-            &mut by_controllers
-        } else {
-            &mut by_admins
-        };
+        let mut kinds = event.objects.iter().map(|object| object.kind.as_str());
+        let is_sign_up = kinds.all(|kind| customer_kinds.contains(&kind));
+        let count = counts.entry((event.owner(), is_sign_up)).or_insert(0_usize);
         *count += 1;
         (*count <= REVISIONS_MAX).then_some((event.at_ms / 1_000, revision))
     })
@@ -60,7 +60,8 @@ pub(super) fn recent_changes(node: &Node, past: &Past, now_s: u64) -> Vec<Recent
     let active = LazyCell::new(|| active_routes(node, past, from_s));
 
     let mut changes = Vec::new();
-    for (at_s, revision) in revisions(past).take_while(|(at_s, _)| *at_s >= from_s) {
+    for (at_s, revision) in revisions(past.history.events()).take_while(|(at_s, _)| *at_s >= from_s)
+    {
         let Some(change) = change_of(past, revision) else {
             continue;
         };
@@ -127,7 +128,7 @@ pub(super) fn find_change(
     let Regression { harm, since, .. } = regression;
     let is_rate_limited = harm.failure.policy.is_some() && harm.failure.status == Some(429);
     // A new rate limit serves requests until its burst is used up, so its effect may come later.
-    let timely = revisions(past).filter(|(at_s, _)| {
+    let timely = revisions(past.history.events()).filter(|(at_s, _)| {
         is_just_before(*at_s, regression, series)
             || (is_rate_limited && (*at_s..=at_s + DELAY_MAX_S).contains(&since.as_secs()))
     });
@@ -143,4 +144,43 @@ pub(super) fn find_change(
                 have_targets_changed(node, past, upstream, change.revision)
             })
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use model::event::{Action, Subject};
+
+    use super::*;
+
+    fn event(revision: u64, team: &str, kind: Kind) -> Arc<Event> {
+        let team = Name::new(team).unwrap();
+        Arc::new(Event {
+            number: revision,
+            at_ms: 0,
+            author: String::new(),
+            objects: vec![Subject::object(kind, &team)],
+            objects_total: 1,
+            revision: Some(Revision(revision)),
+            action: Action {
+                team: Some(team),
+                ..Action::of_cluster("PUT", String::new())
+            },
+        })
+    }
+
+    #[test]
+    fn neither_sign_ups_nor_other_teams_hide_a_change() {
+        for (team, kind) in [
+            ("pay", Kind::Consumer),
+            ("pay", Kind::Key),
+            ("web", Kind::Route),
+        ] {
+            let mut events = vec![event(1, "pay", Kind::Route)];
+            events.extend((2..100).map(|revision| event(revision, team, kind)));
+
+            let examined: Vec<_> = revisions(events.iter().rev()).collect();
+            assert_eq!(examined.len(), REVISIONS_MAX + 1);
+            assert_eq!(examined.last(), Some(&(0, Revision(1))));
+        }
+    }
 }
