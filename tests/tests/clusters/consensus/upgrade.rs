@@ -187,6 +187,30 @@ fn counts_are_kept_from_level_3_on_which_the_upgrade_alone_does_not_raise() {
     assert_eq!(rotate(&cluster)["keeps_counts"], true);
 }
 
+#[test]
+fn more_schemas_than_one_owner_may_have_need_level_3() {
+    let name = "PHALANX_FEATURE_LEVEL";
+    let environment = BTreeMap::from([(name.to_owned(), "2".to_owned())]);
+    let mut cluster = Cluster::form_of(gwnode(), environment, 1);
+    let schema = json!({"files": {"s.json": r#"{"type": "object"}"#}});
+    cluster.admin(0).must("PUT", "/v1/teams/web", &json!({}));
+    for number in 0..64 {
+        let target = format!("/v1/schemas/web.s{number}");
+        cluster.admin(0).must("PUT", &target, &schema);
+    }
+    let answer = cluster.admin(0).ask("PUT", "/v1/schemas/s", &schema);
+    let refusal = answer.expect("the node responds").json().to_string();
+    assert!(refusal.contains("needs version 0.4.0"), "{refusal}");
+
+    let node = &mut cluster.nodes[0];
+    assert!(node.stop().success(), "the node shuts down gracefully");
+    node.environment.remove(name);
+    node.start();
+    until_true("the node is ready", || cluster.admin(0).is_ready());
+    cluster.admin(0).must("PUT", "/v1/schemas/s", &schema);
+    assert_eq!(cluster.admin(0).status()["feature_level"], 3);
+}
+
 fn an_older_node_can_t_join(cluster: &mut Cluster) {
     cluster.add();
     let body = json!({"address": cluster.nodes[0].peer.to_string(), "token": cluster.token()});
