@@ -201,22 +201,16 @@ async fn route(
     // Public operations ignore the query. They also ignore the body, except for logins.
     let is_public = operation.role.is_none();
     let bytes_max = operation.body_bytes_max_at(request.uri().path());
-    let length = announced_length(&body);
-    let has_authenticated_body = !is_public && length != Some(0);
-    let _memory_permit = if has_authenticated_body {
-        // A body of unknown length is assumed to have the maximum size.
-        Some(memory::for_body(length.unwrap_or(bytes_max).min(bytes_max)).await?)
-    } else {
-        None
-    };
+    let has_authenticated_body = !is_public && body.size_hint().upper() != Some(0);
     let _login_permit = if operation.is_login {
         Some(admit_login(node, origin)?)
     } else {
         None
     };
 
+    let mut reservation = memory::BODIES.empty_reservation();
     let body = if !is_public {
-        read_body(body, bytes_max, body_bytes).await?
+        read_body(body, bytes_max, body_bytes, Some(&mut reservation)).await?
     } else if operation.is_login {
         read_login(body, bytes_max, body_bytes).await?
     } else {
@@ -293,11 +287,6 @@ fn find_endpoint(
     ))
 }
 
-/// Returns the length of the body, if the client has declared it.
-fn announced_length(body: &Incoming) -> Option<usize> {
-    usize::try_from(body.size_hint().upper()?).ok()
-}
-
 /// Turns the response into a 304 if the client has cached this version (RFC 9110, section 13.1.2).
 fn omit_if_unmodified(response: &mut Response<Body>, cached_etag: &header::HeaderValue) {
     if response.headers().get(header::ETAG) == Some(cached_etag) {
@@ -329,7 +318,8 @@ async fn read_login(
     bytes_max: usize,
     received: &AtomicU64,
 ) -> Result<Bytes, Refusal> {
-    let read = tokio::time::timeout(LOGIN_BODY_TIMEOUT, read_body(body, bytes_max, received)).await;
+    let reading = read_body(body, bytes_max, received, None);
+    let read = tokio::time::timeout(LOGIN_BODY_TIMEOUT, reading).await;
     read.map_err(|_| Refusal::invalid("the body of a login must arrive within 10 s"))?
 }
 
@@ -409,9 +399,9 @@ async fn read_body(
     mut body: Incoming,
     bytes_max: usize,
     received: &AtomicU64,
+    mut reservation: Option<&mut memory::BodyReservation<'static>>,
 ) -> Result<Bytes, Refusal> {
-    let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-    let mut buffer: Vec<u8> = Vec::with_capacity(announced.min(bytes_max));
+    let mut buffer: Vec<u8> = Vec::new();
     loop {
         let data = match body.frame().await {
             // Trailers count as empty data.
@@ -421,6 +411,9 @@ async fn read_body(
         };
         if buffer.len() + data.len() > bytes_max {
             break;
+        }
+        if let Some(reservation) = &mut reservation {
+            reservation.grow_to(buffer.len() + data.len()).await?;
         }
         received.fetch_add(data.len() as u64, Ordering::Relaxed);
         buffer.extend_from_slice(&data);

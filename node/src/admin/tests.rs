@@ -10,7 +10,10 @@ use http_body_util::Full;
 use hyper_util::rt::TokioIo;
 use rustix::process::{Signal, getpid, kill_process};
 use serde_json::{Value, json};
-use tokio::net::UnixStream;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::UnixStream,
+};
 
 use super::*;
 
@@ -451,10 +454,23 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
         );
     }
 
+    // Uploads whose bytes don't arrive block no other upload.
+    let mut stalled = Vec::new();
+    for _ in 0..4 {
+        let mut stream = UnixStream::connect(data.join("admin.sock")).await.unwrap();
+        let head = "POST /v1/apply HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue\r\n\
+                    transfer-encoding: chunked\r\n\r\n";
+        stream.write_all(head.as_bytes()).await.unwrap();
+        let mut status_line = [0; 12];
+        stream.read_exact(&mut status_line).await.unwrap();
+        assert_eq!(&status_line, b"HTTP/1.1 100");
+        stalled.push(stream);
+    }
     let too_large = ask(&data, Method::POST, "/v1/explain", &[], long)
         .await
         .unwrap();
     assert_eq!(too_large.0, StatusCode::PAYLOAD_TOO_LARGE);
+    drop(stalled);
 
     let wrong = ask(&data, Method::DELETE, "/v1/cluster", &[], Value::Null)
         .await

@@ -107,7 +107,7 @@ impl Endpoint {
         }
 
         let _memory = if declaration.has_document {
-            Some(memory::for_document(body.len()).await?)
+            memory::for_document(body.len()).await?
         } else {
             None
         };
