@@ -57,8 +57,21 @@ use crate::{node::Node, os::descriptors::Descriptors};
 /// The time limit for a request, including the time that it waits for other nodes. It restarts
 /// while the body arrives, or while large changes are transferred between nodes or worked on.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
-/// How many handlers may compute at once. More would take the CPU from Raft and from clients.
+/// How many handlers of one [`Lane`] may compute at once. More would take the CPU from Raft and
+/// from clients.
 const HANDLER_THREADS_MAX: usize = 8;
+/// The paths below `/v1` at which access is granted and revoked.
+const ACCESS_RESOURCES: [&str; 9] = [
+    "cluster",
+    "consumers",
+    "issuers",
+    "keys",
+    "login",
+    "revocations",
+    "sso",
+    "teams",
+    "tokens",
+];
 /// How much of an oversized body is read and discarded before the error response is sent.
 const DISCARDED_BYTES_MAX: usize = 64 << 20;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
@@ -242,7 +255,7 @@ async fn route(
     let mut response = if is_public {
         handling.await?
     } else {
-        poll_blocking(handling).await?
+        poll_blocking(Lane::for_request(&operation.method, uri.path()), handling).await?
     };
     if operation.method == Method::GET {
         if !is_public {
@@ -323,12 +336,40 @@ async fn read_login(
     read.map_err(|_| Refusal::invalid("the body of a login must arrive within 10 s"))?
 }
 
+/// A group of handlers with its own threads, so that reads and revocations wait for no compilation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Lane {
+    /// Changes, previews and trials, which may compile objects.
+    Compiling,
+    /// Reads, and the changes that grant or revoke access.
+    Quick,
+}
+
+impl Lane {
+    fn for_request(method: &Method, path: &str) -> Self {
+        let resource = path.split('/').nth(2).unwrap_or_default();
+        if *method == Method::GET || ACCESS_RESOURCES.contains(&resource) {
+            Self::Quick
+        } else {
+            Self::Compiling
+        }
+    }
+
+    fn threads(self) -> &'static Semaphore {
+        static COMPILING: Semaphore = Semaphore::const_new(HANDLER_THREADS_MAX);
+        static QUICK: Semaphore = Semaphore::const_new(HANDLER_THREADS_MAX);
+        match self {
+            Self::Compiling => &COMPILING,
+            Self::Quick => &QUICK,
+        }
+    }
+}
+
 /// Runs a future without holding a worker of the runtime. The work of a handler grows with the
 /// config, and the workers also send Raft's heartbeats. A future that waits holds no thread.
-async fn poll_blocking<F: Future + Unpin>(mut future: F) -> F::Output {
-    static THREADS: Semaphore = Semaphore::const_new(HANDLER_THREADS_MAX);
+async fn poll_blocking<F: Future + Unpin>(lane: Lane, mut future: F) -> F::Output {
     loop {
-        let permit = THREADS.acquire().await;
+        let permit = lane.threads().acquire().await;
         // Poll exactly once, so that no permit is held while the future waits.
         let poll_once =
             poll_fn(|context| Poll::Ready(block_in_place(|| Pin::new(&mut future).poll(context))));

@@ -71,11 +71,14 @@ async fn until(data: &Path, path: &str, status: StatusCode) -> Got {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn other_tasks_run_while_a_handler_computes() {
-    let handler = poll_blocking(Box::pin(async {
-        let (sender, heartbeat) = std::sync::mpsc::channel();
-        tokio::spawn(async move { sender.send(()) });
-        heartbeat.recv_timeout(Duration::from_secs(60))
-    }));
+    let handler = poll_blocking(
+        Lane::Quick,
+        Box::pin(async {
+            let (sender, heartbeat) = std::sync::mpsc::channel();
+            tokio::spawn(async move { sender.send(()) });
+            heartbeat.recv_timeout(Duration::from_secs(60))
+        }),
+    );
     tokio::spawn(handler).await.unwrap().unwrap();
 }
 
@@ -88,16 +91,41 @@ async fn only_a_few_handlers_compute_at_once_and_waiting_ones_do_not_count() {
     ));
     let handlers = (0..HANDLERS).map(|_| {
         let shared = shared.clone();
-        tokio::spawn(poll_blocking(Box::pin(async move {
-            let (all_wait, computing) = &*shared;
-            all_wait.wait().await;
-            let _computing = computing.try_acquire().expect("few handlers compute");
-            for _ in 0..1_000 {
-                std::thread::yield_now();
-            }
-        })))
+        tokio::spawn(poll_blocking(
+            Lane::Compiling,
+            Box::pin(async move {
+                let (all_wait, computing) = &*shared;
+                all_wait.wait().await;
+                let _computing = computing.try_acquire().expect("few handlers compute");
+                for _ in 0..1_000 {
+                    std::thread::yield_now();
+                }
+            }),
+        ))
     });
     futures::future::try_join_all(handlers).await.unwrap();
+}
+
+#[test]
+fn revocations_share_no_threads_with_handlers_that_compile() {
+    for (method, path, lane) in [
+        (Method::DELETE, "/v1/keys/a", Lane::Quick),
+        (Method::DELETE, "/v1/tokens/a", Lane::Quick),
+        (Method::DELETE, "/v1/login", Lane::Quick),
+        (Method::GET, "/v1/keys", Lane::Quick),
+        (Method::PUT, "/v1/consumers/a", Lane::Quick),
+        (Method::POST, "/v1/revocations", Lane::Quick),
+        (Method::POST, "/v1/apply", Lane::Compiling),
+        (Method::POST, "/v1/rollback", Lane::Compiling),
+        (Method::PUT, "/v1/routes/keys", Lane::Compiling),
+        (Method::DELETE, "/v1/routes/a", Lane::Compiling),
+    ] {
+        assert_eq!(Lane::for_request(&method, path), lane, "{method} {path}");
+    }
+    assert!(!std::ptr::eq(
+        Lane::Quick.threads(),
+        Lane::Compiling.threads()
+    ));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

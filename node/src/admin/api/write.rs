@@ -233,7 +233,7 @@ async fn write_as(
         action: Action::of_cluster(request, String::new()),
     };
     let changing = Box::pin(change(node, &call, ops, Vec::new(), Some(base)));
-    crate::admin::poll_blocking(changing).await
+    crate::admin::poll_blocking(crate::admin::Lane::Compiling, changing).await
 }
 
 /// Makes a change, and waits for the nodes that the client named. The result lists the nodes that
