@@ -10,7 +10,11 @@ use serde_json::Value;
 use crate::{
     AccessList, Certificate, Config, Consumer, Kind, Name, Op, Policy, PolicyCatalog,
     cluster::{AdminToken, Login},
+    policy::NoPolicyTypes,
 };
+
+/// The maximum number of objects in a quick revocation, apart from API keys.
+const QUICK_OBJECTS_MAX: usize = 100;
 
 impl Config {
     /// True if the `sso` of a login exists, and has not changed since. Its team must exist too.
@@ -61,6 +65,51 @@ impl Config {
             Op::Delete { kind, name } => self.delete_only_revokes(*kind, name, now),
             Op::SetCreated { .. } => false,
         }
+    }
+
+    /// True if the operations only revoke access, and are few and need no compilation. Such a
+    /// change overtakes slower ones (docs/adr/0069).
+    pub fn is_quick_revocation(&self, ops: &[Op]) -> bool {
+        let object_count = ops.iter().filter(|op| op.kind() != Kind::Key).count();
+        let is_quick = |op: &Op| match op.kind() {
+            Kind::Policy | Kind::Certificate => false,
+            // This ends the tokens and logins of the team.
+            Kind::Team => matches!(op, Op::Delete { .. }),
+            // At the epoch no revocation has expired, so deleting one never counts.
+            _ => self.only_revokes_access(op, &NoPolicyTypes, Timestamp::EPOCH),
+        };
+        !ops.is_empty() && object_count <= QUICK_OBJECTS_MAX && ops.iter().all(is_quick)
+    }
+
+    /// True if the object exists, and somebody loses access if it is deleted or disabled.
+    pub fn grants_access(&self, kind: Kind, name: &Name) -> bool {
+        match kind {
+            Kind::Consumer => self
+                .consumers
+                .get(name)
+                .is_some_and(|entry| !entry.spec.disabled),
+            Kind::Key | Kind::Sso | Kind::Team => self.get(kind, name).is_some(),
+            _ => false,
+        }
+    }
+
+    /// Returns the objects that [grant access](Self::grants_access), and whose revocation these
+    /// operations would undo if they came after it.
+    pub fn revocable_objects(&self, ops: &[Op]) -> Vec<(Kind, Name)> {
+        let mut objects = Vec::new();
+        for op in ops {
+            if let Op::Put { kind, name, .. } = op
+                && self.grants_access(*kind, name)
+                && !self.only_revokes_access(op, &NoPolicyTypes, Timestamp::EPOCH)
+            {
+                objects.push((*kind, name.clone()));
+            }
+        }
+        // Without their team, its new objects would belong to the platform.
+        if !self.is_quick_revocation(ops) {
+            objects.extend(self.team_of_change(ops).map(|team| (Kind::Team, team)));
+        }
+        objects
     }
 
     fn delete_only_revokes(&self, kind: Kind, name: &Name, now: Timestamp) -> bool {
@@ -310,6 +359,57 @@ mod tests {
             &Types,
             Timestamp::from_secs(100)
         ));
+    }
+
+    #[test]
+    fn only_small_revocations_that_compile_nothing_are_quick() {
+        let config = Config::default().with_ops(&[
+            put(Kind::Consumer, "a", "{}"),
+            put(Kind::Policy, "a", r#"{"type":"ip","deny":[]}"#),
+        ]);
+        let is_quick = |ops: &[Op]| config.is_quick_revocation(ops);
+        assert!(is_quick(&[put(
+            Kind::Consumer,
+            "a",
+            r#"{"disabled":true}"#
+        )]));
+        assert!(is_quick(&[delete(Kind::Team, "a")]));
+        assert!(is_quick(&vec![
+            delete(Kind::Key, "a");
+            QUICK_OBJECTS_MAX + 1
+        ]));
+
+        assert!(!is_quick(&[]));
+        assert!(!is_quick(&[put(Kind::Team, "a", "{}")]));
+        assert!(!is_quick(&[
+            delete(Kind::Key, "a"),
+            delete(Kind::Route, "a")
+        ]));
+        assert!(!is_quick(&[put(
+            Kind::Policy,
+            "a",
+            r#"{"type":"ip","deny":["10.0.0.1"]}"#
+        )]));
+        assert!(!is_quick(&vec![
+            delete(Kind::Consumer, "a");
+            QUICK_OBJECTS_MAX + 1
+        ]));
+    }
+
+    #[test]
+    fn a_change_depends_on_its_team_and_on_the_enabled_consumers_that_it_writes() {
+        let config = Config::default().with_ops(&[
+            put(Kind::Team, "pay", "{}"),
+            put(Kind::Consumer, "pay.on", "{}"),
+            put(Kind::Consumer, "pay.off", r#"{"disabled":true}"#),
+        ]);
+        let ops = ["pay.on", "pay.off", "pay.new"].map(|name| put(Kind::Consumer, name, "{}"));
+        let expected = [(Kind::Consumer, "pay.on"), (Kind::Team, "pay")]
+            .map(|(kind, name)| (kind, Name::new(name).unwrap()));
+        assert_eq!(config.revocable_objects(&ops), expected);
+
+        let disable = put(Kind::Consumer, "pay.on", r#"{"disabled":true}"#);
+        assert!(config.revocable_objects(&[disable]).is_empty());
     }
 
     #[test]

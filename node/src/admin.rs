@@ -210,6 +210,7 @@ async fn route(
     action.role = Some(caller.role);
     action.team = caller.scope.team().cloned();
     action.token_id.clone_from(&caller.token_id);
+    let config_at_arrival = node.config.borrow().clone();
 
     // Public operations ignore the query. They also ignore the body, except for logins.
     let is_public = operation.role.is_none();
@@ -248,6 +249,7 @@ async fn route(
         common: CommonParameters::default(),
         headers,
         action,
+        config_at_arrival,
     };
     let handling = pin!(endpoint.handle(node.clone(), context, path_values, query, body));
 

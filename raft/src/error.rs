@@ -32,6 +32,12 @@ pub enum Error {
     /// No leader has a quorum. Nothing was proposed.
     #[error("no quorum: no leader is supported by a majority of the voters. Nothing was changed")]
     NoQuorum,
+    /// The leader has a quorum, but had no time for the change. Nothing was proposed.
+    #[error(
+        "the leader is busy with the check of other changes. Nothing was changed: try again later, \
+         or with a longer timeout"
+    )]
+    Busy,
     /// There was no answer in time. The change may have happened, or may still happen.
     #[error(
         "no answer within {0:?}: the change may have happened, or may still happen. To find out, \
@@ -73,6 +79,7 @@ impl Error {
             | Self::TooOld(_)
             | Self::Io { .. }
             | Self::NoQuorum
+            | Self::Busy
             | Self::Fatal(_) => Code::Unavailable,
             Self::TimedOut(_) => Code::Timeout,
             Self::Invalid(_) => Code::Invalid,

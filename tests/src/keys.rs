@@ -335,7 +335,7 @@ fn outcome_of(answer: &Answer) -> Outcome {
     ) {
         (200..300, Some(revision), _) => Outcome::Committed(revision),
         (404, _, Some("not_found")) => Outcome::NotFound,
-        (503, _, Some("no_quorum" | "disk" | "draining" | "not_formed" | "removed")) => {
+        (503, _, Some("no_quorum" | "busy" | "disk" | "draining" | "not_formed" | "removed")) => {
             Outcome::Rejected(text())
         }
         _ => Outcome::Unknown(text()),

@@ -35,7 +35,7 @@ impl Written {
                 self.acknowledged
                     .insert(name, body["revision"].as_u64().expect("a revision"));
             }
-            (503, Some("no_quorum" | "disk")) => self.unchanged.push(name),
+            (503, Some("no_quorum" | "busy" | "disk")) => self.unchanged.push(name),
             (504, Some("unknown_outcome")) => self.unknown.push(name),
             (status, _) => panic!("{status} {body}"),
         }

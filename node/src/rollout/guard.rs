@@ -399,7 +399,7 @@ pub(super) async fn find_obstacle_to_expiry(node: &Node, member: &Member) -> Opt
 /// True if a person has ended the guard first, or the next round may succeed.
 fn is_transient(error: &Error) -> bool {
     match error {
-        Error::NoQuorum | Error::TimedOut(_) | Error::Conflict { .. } => true,
+        Error::NoQuorum | Error::Busy | Error::TimedOut(_) | Error::Conflict { .. } => true,
         Error::Refused { code, .. } => *code == Code::Conflict,
         _ => false,
     }

@@ -7,7 +7,7 @@ use model::{
     event::Action, feature::FeatureLevel, policy::NoPolicyTypes, rollout::Guard,
 };
 
-use crate::state::types::Command;
+use crate::{Error, state::types::Command};
 
 /// Checks changes on the leader before they are proposed. Implemented by the rest of the node.
 pub trait Admission: Send + Sync + 'static {
@@ -68,6 +68,9 @@ pub struct Edit {
     pub ops: Vec<Op>,
     /// Objects that must be in an expected state. Otherwise the edit fails with a conflict.
     pub expect: Vec<Expect>,
+    /// The [`Config::revocable_objects`] at the time of the request. The edit fails with a conflict
+    /// if one of them was revoked since.
+    pub unrevoked: Vec<(Kind, Name)>,
     /// The revision for which the edit was planned, if any. It conflicts with later changes of its
     /// owner's objects in documents. The edit of a controller conflicts with any later revision.
     pub base: Option<Revision>,
@@ -108,6 +111,21 @@ impl Edit {
     /// True if the cluster may revert the change by itself.
     pub(crate) fn is_tentative(&self) -> bool {
         self.confirm_within.is_some() || self.guard.is_some()
+    }
+
+    /// Fails if the edit would undo a revocation that has overtaken it.
+    pub(crate) fn check_unrevoked(&self, config: &Config) -> Result<(), Error> {
+        for (kind, name) in &self.unrevoked {
+            if !config.grants_access(*kind, name) {
+                return Err(Error::Conflict {
+                    what: format!(
+                        "{kind} {name} was deleted or disabled after this change was sent"
+                    ),
+                    current: config.revision,
+                });
+            }
+        }
+        Ok(())
     }
 
     /// True for a revert or rollback, whose objects come from the history.

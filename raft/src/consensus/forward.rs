@@ -41,6 +41,9 @@ pub(crate) enum ForwardError {
     /// proposed.
     #[error("the node is not the leader, or can't commit yet")]
     NotReady,
+    /// The leader checks other changes, and has not begun this one. Nothing was proposed.
+    #[error("the leader is busy")]
+    Busy,
     /// The call was sent, but no answer arrived. The change may have happened.
     #[error("the leader did not answer")]
     Lost,
@@ -48,6 +51,9 @@ pub(crate) enum ForwardError {
 
 /// The failure code of a node that is not the leader, or can't commit yet.
 const NOT_READY: &str = "not_ready";
+/// The reason with which [`NOT_READY`] means [`ForwardError::Busy`]. A node of 0.3.0 ignores it,
+/// and retries.
+const BUSY: &str = "busy";
 /// The failure code for an outcome that the leader does not know.
 const LOST: &str = "lost";
 /// The failure code of a leader without a majority.
@@ -154,9 +160,15 @@ impl LeaderClient {
             name: expect.name.to_string(),
             changed: expect.changed.map(|revision| revision.0),
         });
+        let unrevoked = edit.unrevoked.iter().map(|(kind, name)| proto::Expect {
+            kind: kind.plural().to_owned(),
+            name: name.to_string(),
+            changed: None,
+        });
         let mut content = proto::ChangeRequest {
             ops: edit.ops.iter().map(Into::into).collect(),
             expect: expect.collect(),
+            unrevoked: unrevoked.collect(),
             ..Default::default()
         };
         if content.encoded_len() > INLINE_BYTES_MAX {
@@ -275,6 +287,10 @@ impl LeaderClient {
 pub(crate) fn read_change(request: proto::ChangeRequest) -> Result<Edit, convert::Error> {
     let ops = request.ops.into_iter().map(TryInto::try_into);
     let expect = request.expect.iter().map(read_expect);
+    let unrevoked = request
+        .unrevoked
+        .iter()
+        .map(|object| read_expect(object).map(|object| (object.kind, object.name)));
     let keep = request
         .keep
         .iter()
@@ -291,6 +307,7 @@ pub(crate) fn read_change(request: proto::ChangeRequest) -> Result<Edit, convert
     Ok(Edit {
         ops: ops.collect::<Result<_, _>>()?,
         expect: expect.collect::<Result<_, _>>()?,
+        unrevoked: unrevoked.collect::<Result<_, _>>()?,
         base: request.base.map(Revision),
         keep: keep.collect::<Result<_, _>>()?,
         author: request.author,
@@ -319,6 +336,7 @@ pub(crate) fn encode_failure(error: &ForwardError) -> proto::Failure {
     };
     match error {
         ForwardError::NotReady => with_code(NOT_READY, String::new()),
+        ForwardError::Busy => with_code(NOT_READY, BUSY.to_owned()),
         ForwardError::Lost | ForwardError::Failed(Error::TimedOut(_)) => {
             with_code(LOST, String::new())
         }
@@ -357,6 +375,7 @@ fn read_failure(failure: proto::Failure) -> ForwardError {
     }
 
     let error = match code.as_str() {
+        NOT_READY if reason == BUSY => return ForwardError::Busy,
         NOT_READY => return ForwardError::NotReady,
         LOST => return ForwardError::Lost,
         NO_QUORUM => Error::NoQuorum,
@@ -428,6 +447,9 @@ mod tests {
             read_failure(encode_failure(&ForwardError::NotReady)),
             ForwardError::NotReady
         ));
+        let busy = encode_failure(&ForwardError::Busy);
+        assert_eq!(busy.code, NOT_READY, "0.3.0 knows this code");
+        assert!(matches!(read_failure(busy), ForwardError::Busy));
         assert!(matches!(
             read_failure(encode_failure(&ForwardError::Lost)),
             ForwardError::Lost

@@ -71,6 +71,7 @@ impl Forward for Service {
                 Ok((uploaded, permit)) => {
                     message.ops = uploaded.ops;
                     message.expect = uploaded.expect;
+                    message.unrevoked = uploaded.unrevoked;
                     permit
                 }
                 // The caller uploads the change again.

@@ -15,6 +15,9 @@ const LEADER_WAIT_MAX: Duration = Duration::from_secs(5);
 const RETRY_BACKOFF: Duration = Duration::from_millis(25);
 /// The timeout of one attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A busy leader is called again only if this much time is left. Otherwise its answer could be
+/// late, and the outcome would be unknown.
+const BUSY_ATTEMPT_MIN: Duration = Duration::from_secs(2);
 
 impl Consensus {
     /// Runs `call` with the leader, or with `None` if this node is the leader, until it returns a
@@ -52,6 +55,11 @@ impl Consensus {
                     leader_deadline = next_leader_deadline(deadline);
                 }
                 Err(ForwardError::NotReady) => {}
+                Err(ForwardError::Busy) if time_until(deadline) >= BUSY_ATTEMPT_MIN => {
+                    leader_deadline = next_leader_deadline(deadline);
+                }
+                Err(ForwardError::Busy) if self.status().quorum => break Error::Busy,
+                Err(ForwardError::Busy) => break Error::NoQuorum,
                 Err(ForwardError::Lost) => {
                     may_have_happened = true;
                     leader_deadline = next_leader_deadline(deadline);
@@ -72,7 +80,9 @@ impl Consensus {
         };
 
         match error {
-            Error::NoQuorum | Error::Fatal(_) if may_have_happened => Err(Error::TimedOut(timeout)),
+            Error::NoQuorum | Error::Busy | Error::Fatal(_) if may_have_happened => {
+                Err(Error::TimedOut(timeout))
+            }
             error => Err(error),
         }
     }

@@ -4,10 +4,14 @@
 //! [`Proposer::submit`] queues a [`Job`]. [`Worker::propose`] checks a batch of jobs, and
 //! [`Worker::commit`] hands the valid ones to openraft. On each node, openraft then calls
 //! `storage/log.rs` to write the entries, and `storage/state_machine.rs` to apply them.
+//!
+//! A check can take long, because it compiles the change. So revocations have a queue of their own,
+//! and are committed in the meantime (docs/adr/0069).
 
 mod check;
 
 use std::{
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -16,7 +20,7 @@ use std::{
 };
 
 use futures::StreamExt;
-use model::{Change, Config, NodeId, Outcome, Revision, event::Action};
+use model::{Change, Config, NodeId, Op, Outcome, Revision, cluster::ClusterChange, event::Action};
 use openraft::{
     Instant as _, Raft,
     async_runtime::WatchReceiver,
@@ -34,11 +38,11 @@ use crate::{
     Error,
     consensus::{Admission, Edit, forward::ForwardError, levels::Levels, removal::Attendance},
     runtime::blocking,
-    state::types::{LogId, Request, Response, Types},
+    state::types::{Command, LogId, Request, Response, Types},
     storage::state_machine::StateMachine,
 };
 
-/// Maximum number of jobs in the queue.
+/// Maximum number of jobs in each queue.
 const QUEUE_MAX: usize = 1_024;
 /// Maximum number of jobs that are proposed together.
 const BATCH_MAX: usize = 256;
@@ -65,6 +69,24 @@ impl Proposal {
         self.action()
             .map(|action| action.token_id.as_str())
             .filter(|id| !id.is_empty())
+    }
+
+    /// True if the proposal only revokes access, and its check is quick.
+    fn is_quick_revocation(&self, config: &Config) -> bool {
+        match self {
+            Self::Edit(edit) => {
+                let is_plain = !edit.is_tentative() && edit.reverts_unconfirmed.is_none();
+                is_plain && config.is_quick_revocation(&edit.ops)
+            }
+            Self::Request(request) => matches!(
+                request.command,
+                Command::Cluster(
+                    ClusterChange::DeleteAdminToken { .. }
+                        | ClusterChange::DeleteJoinToken { .. }
+                        | ClusterChange::Remove { .. }
+                )
+            ),
+        }
     }
 }
 
@@ -113,8 +135,12 @@ fn try_claim(claimed: &AtomicBool) -> bool {
 
 /// A handle to the proposer task.
 pub(crate) struct Proposer {
-    jobs: mpsc::Sender<Job>,
+    changes: mpsc::Sender<Job>,
+    revocations: mpsc::Sender<Job>,
+    state_machine: StateMachine,
     admission: Arc<dyn Admission>,
+    /// True while the worker checks a batch of `changes`.
+    is_checking: Arc<AtomicBool>,
 }
 
 /// The result of committing a batch of requests.
@@ -136,6 +162,9 @@ struct Worker {
     /// The last log id when a commit wait last timed out. Until it is applied, checks would run
     /// against a stale state.
     in_flight: Option<LogId>,
+    changes: mpsc::Receiver<Job>,
+    revocations: mpsc::Receiver<Job>,
+    is_checking: Arc<AtomicBool>,
 }
 
 impl Proposer {
@@ -149,10 +178,15 @@ impl Proposer {
         lease: Duration,
         stop: CancellationToken,
     ) -> (Self, impl Future<Output = ()>) {
-        let (jobs, queue) = mpsc::channel(QUEUE_MAX);
+        let (change_sender, changes) = mpsc::channel(QUEUE_MAX);
+        let (revocation_sender, revocations) = mpsc::channel(QUEUE_MAX);
+        let is_checking = Arc::new(AtomicBool::new(false));
         let handle = Self {
-            jobs,
+            changes: change_sender,
+            revocations: revocation_sender,
+            state_machine: state_machine.clone(),
             admission: admission.clone(),
+            is_checking: is_checking.clone(),
         };
         let worker = Worker {
             raft,
@@ -161,8 +195,18 @@ impl Proposer {
             admission,
             lease,
             in_flight: None,
+            changes,
+            revocations,
+            is_checking,
         };
-        (handle, worker.run(queue, stop))
+        let task = async move {
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => {}
+                () = Box::pin(worker.run()) => {}
+            }
+        };
+        (handle, task)
     }
 
     /// Returns the validator that decides whether an edit may be proposed.
@@ -211,8 +255,21 @@ impl Proposer {
         conditions: Conditions,
         timeout: Duration,
     ) -> Result<Response, ForwardError> {
+        let config = self.state_machine.config().borrow().clone();
+        let queue = if proposal.is_quick_revocation(&config) {
+            &self.revocations
+        } else {
+            &self.changes
+        };
+        drop(config);
+
         let deadline = Instant::now() + timeout;
-        let (answer, answer_receiver) = oneshot::channel();
+        // A busy leader answers early, so that the answer reaches a follower before it gives up.
+        let busy_deadline = deadline - timeout / 10;
+        let was_checking = self.is_checking.load(Ordering::Relaxed);
+        let is_busy = || was_checking || self.is_checking.load(Ordering::Relaxed);
+
+        let (answer, mut answer_receiver) = oneshot::channel();
         let claimed = Arc::new(AtomicBool::new(false));
         let job = Job {
             proposal,
@@ -222,14 +279,22 @@ impl Proposer {
             answer,
         };
 
-        let sent = tokio::time::timeout_at(deadline, self.jobs.send(job)).await;
+        let sent = tokio::time::timeout_at(busy_deadline, queue.send(job)).await;
         match sent {
             Ok(Ok(())) => {}
             Ok(Err(_closed)) => return Err(Error::Fatal("this node is stopping".into()).into()),
+            Err(_elapsed) if is_busy() => return Err(ForwardError::Busy),
             Err(_elapsed) => return Err(ForwardError::NotReady),
         }
 
-        if let Ok(Ok(answer)) = tokio::time::timeout_at(deadline, answer_receiver).await {
+        let mut answered = tokio::time::timeout_at(busy_deadline, &mut answer_receiver).await;
+        if answered.is_err() {
+            if is_busy() && try_claim(&claimed) {
+                return Err(ForwardError::Busy);
+            }
+            answered = tokio::time::timeout_at(deadline, answer_receiver).await;
+        }
+        if let Ok(Ok(answer)) = answered {
             return answer;
         }
 
@@ -244,24 +309,31 @@ impl Proposer {
 }
 
 impl Worker {
-    async fn run(mut self, mut queue: mpsc::Receiver<Job>, stop: CancellationToken) {
-        let mut jobs = Vec::new();
+    /// Serves both queues in turn, so that neither starves. Returns if they are closed.
+    async fn run(mut self) {
         loop {
-            // Jobs that conflicted because the leadership changed are retried before new ones.
-            if jobs.is_empty() {
-                tokio::select! {
-                    biased;
-                    () = stop.cancelled() => return,
-                    received = queue.recv_many(&mut jobs, BATCH_MAX) => if received == 0 { return },
-                }
-                self.claim_jobs(&mut jobs);
+            let mut jobs = Vec::new();
+            let mut revocations = Vec::new();
+            let received = tokio::select! {
+                biased;
+                count = self.changes.recv_many(&mut jobs, BATCH_MAX) => count,
+                count = self.revocations.recv_many(&mut revocations, BATCH_MAX) => count,
+            };
+            if received == 0 {
+                return;
             }
 
-            let proposing = self.propose(std::mem::take(&mut jobs));
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => return,
-                retry = proposing => jobs = retry,
+            while revocations.len() < BATCH_MAX
+                && let Ok(job) = self.revocations.try_recv()
+            {
+                revocations.push(job);
+            }
+            self.propose_revocations(revocations).await;
+
+            self.claim_jobs(&mut jobs);
+            // Jobs that must be checked again come before new ones.
+            while self.may_propose(&mut jobs) {
+                jobs = self.propose(jobs).await;
             }
         }
     }
@@ -304,30 +376,136 @@ impl Worker {
         is_leader && is_up_to_date && has_quorum
     }
 
-    /// Checks and proposes these jobs. Returns the jobs that must be checked again.
-    async fn propose(&mut self, jobs: Vec<Job>) -> Vec<Job> {
+    /// True if there are jobs, and this node can propose them. Otherwise their callers retry.
+    fn may_propose(&self, jobs: &mut Vec<Job>) -> bool {
         if !self.is_ready() {
-            for job in jobs {
+            for job in jobs.drain(..) {
                 job.reply(Err(ForwardError::NotReady));
             }
-            return Vec::new();
         }
+        !jobs.is_empty()
+    }
 
+    fn term(&self) -> u64 {
+        let metrics = self.raft.metrics();
+        metrics.borrow_watched().current_term
+    }
+
+    /// Runs [`check()`] on another thread. After an error the jobs are dropped, so their callers
+    /// report an unknown outcome.
+    fn run_check(
+        &self,
+        jobs: Vec<Job>,
+        overtaking: Option<Vec<Op>>,
+    ) -> impl Future<Output = Result<CheckedBatch, Error>> + use<> {
         let state_machine = self.state_machine.clone();
         let admission = self.admission.clone();
         let levels = self.levels.clone();
-        let checking = blocking::run(move || check(jobs, &state_machine, &levels, &*admission));
-        let Ok(batch) = checking.await else {
-            // The jobs were dropped, so their callers report an unknown outcome.
+        blocking::run(move || {
+            check(
+                jobs,
+                overtaking.as_deref(),
+                &state_machine,
+                &levels,
+                &*admission,
+            )
+        })
+    }
+
+    /// Claims, checks and proposes these revocations. Returns the operations of the valid ones.
+    async fn propose_revocations(&mut self, mut jobs: Vec<Job>) -> Vec<Op> {
+        let mut ops = Vec::new();
+        self.claim_jobs(&mut jobs);
+        while self.may_propose(&mut jobs) {
+            let Ok(batch) = self.run_check(jobs, None).await else {
+                break;
+            };
+            for (_, request) in &batch.admitted {
+                if let Command::Change(change) = &request.command {
+                    ops.extend_from_slice(&change.ops);
+                }
+            }
+            jobs = self.conclude(batch).await;
+        }
+        ops
+    }
+
+    /// Checks and proposes these jobs. Revocations overtake them during the check. Returns the jobs
+    /// that must be checked again.
+    async fn propose(&mut self, jobs: Vec<Job>) -> Vec<Job> {
+        let term = self.term();
+        let mut checking = pin!(self.run_check(jobs, None));
+        let mut overtaking: Option<Vec<Op>> = None;
+
+        self.is_checking.store(true, Ordering::Relaxed);
+        let checked = loop {
+            let mut revocations = Vec::new();
+            let received = tokio::select! {
+                biased;
+                checked = &mut checking => break checked,
+                count = self.revocations.recv_many(&mut revocations, BATCH_MAX) => count,
+            };
+            if received == 0 {
+                return Vec::new();
+            }
+            let ops = self.propose_revocations(revocations).await;
+            overtaking.get_or_insert_default().extend(ops);
+        };
+        self.is_checking.store(false, Ordering::Relaxed);
+
+        match (checked, overtaking) {
+            (Ok(batch), None) => self.conclude(batch).await,
+            (Ok(batch), Some(ops)) => self.propose_overtaken(batch, ops, term).await,
+            (Err(_), _) => Vec::new(),
+        }
+    }
+
+    /// Checks a batch again after the revocations with the operations `overtaking`, and proposes
+    /// it. Nothing overtakes this check, so revocations can't starve a change. The first check has
+    /// begun in `term`.
+    async fn propose_overtaken(
+        &mut self,
+        first: CheckedBatch,
+        overtaking: Vec<Op>,
+        term: u64,
+    ) -> Vec<Job> {
+        if !self.is_ready() {
+            return first.into_jobs();
+        }
+
+        let jobs: Vec<Job> = first.admitted.into_iter().map(|(job, _)| job).collect();
+        let job_count = jobs.len();
+        let Ok(mut batch) = self.run_check(jobs, Some(overtaking)).await else {
             return Vec::new();
         };
+
+        // A refusal may depend on a job that has dropped out.
+        if batch.admitted.len() == job_count {
+            batch.refused.extend(first.refused);
+        } else {
+            batch
+                .unchecked
+                .extend(first.refused.into_iter().map(|(job, _)| job));
+        }
+        // Another leader may have committed more than revocations.
+        if self.term() != term {
+            return batch.into_jobs();
+        }
+        self.conclude(batch).await
+    }
+
+    /// Commits the valid jobs of a batch, and answers the invalid ones. Returns the jobs that must
+    /// be checked again.
+    async fn conclude(&mut self, batch: CheckedBatch) -> Vec<Job> {
         let CheckedBatch {
             admitted,
             refused,
+            unchecked,
             revision,
         } = batch;
 
-        let outcome = self.commit(admitted).await;
+        let mut outcome = self.commit(admitted).await;
+        outcome.retry.extend(unchecked);
         if refused.is_empty() {
             return outcome.retry;
         }

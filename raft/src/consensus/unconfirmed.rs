@@ -258,6 +258,7 @@ fn to_error(error: ForwardError) -> Error {
     match error {
         ForwardError::Failed(error) => error,
         ForwardError::NotReady => Error::NoQuorum,
+        ForwardError::Busy => Error::Busy,
         ForwardError::Lost => Error::TimedOut(TIMEOUT),
     }
 }

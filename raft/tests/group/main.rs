@@ -6,6 +6,7 @@ mod lifecycle;
 mod limits;
 mod peer_port;
 mod removal;
+mod revocations;
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -220,6 +221,20 @@ impl Running {
         members: PublicKeys,
         settings: Settings,
     ) -> Self {
+        let admission = Arc::new(NoBadNames);
+        Self::start_with(ca, id, dir, address, members, settings, admission).await
+    }
+
+    /// Starts a node that checks changes with `admission`.
+    async fn start_with(
+        ca: &Ca,
+        id: u64,
+        dir: &Path,
+        address: Option<SocketAddr>,
+        members: PublicKeys,
+        settings: Settings,
+        admission: Arc<dyn Admission>,
+    ) -> Self {
         let address = address.unwrap_or_else(reserve_address);
         let listener = tokio::net::TcpListener::bind(address).await.unwrap();
         let identity = Identity {
@@ -231,16 +246,9 @@ impl Running {
         let key = ca.key(dir);
         let storage = open_storage(dir).await;
         let tls = ca.tls(id, &key);
-        let consensus = Consensus::start(
-            storage,
-            identity,
-            &tls,
-            members,
-            Arc::new(NoBadNames),
-            settings,
-        )
-        .await
-        .unwrap();
+        let consensus = Consensus::start(storage, identity, &tls, members, admission, settings)
+            .await
+            .unwrap();
         let stop = CancellationToken::new();
         let served = consensus.clone();
         let stopping = stop.clone();

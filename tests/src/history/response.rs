@@ -55,7 +55,7 @@ pub(crate) fn outcome(action: &Action, answer: &Answer, prefix: &str) -> Outcome
             Outcome::NotFound
         }
         (Action::Write { .. }, 409 | 412, Some("conflict")) => Outcome::ConditionFailed,
-        (_, 503, Some("no_quorum" | "disk" | "draining" | "not_formed" | "removed")) => {
+        (_, 503, Some("no_quorum" | "busy" | "disk" | "draining" | "not_formed" | "removed")) => {
             Outcome::Rejected(text())
         }
         (Action::Read(_) | Action::ReadAll, 500.., _) => Outcome::Rejected(text()),

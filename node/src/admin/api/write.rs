@@ -231,6 +231,7 @@ async fn write_as(
         },
         headers: HeaderMap::new(),
         action: Action::of_cluster(request, String::new()),
+        config_at_arrival: node.config.borrow().clone(),
     };
     let changing = Box::pin(change(node, &call, ops, Vec::new(), Some(base)));
     crate::admin::poll_blocking(crate::admin::Lane::Compiling, changing).await
@@ -312,6 +313,7 @@ async fn commit_and_wait(
     let must_await_revocation = call.common.wait.is_none() && revokes_access(node, &edit.ops);
 
     let edit = Edit {
+        unrevoked: call.config_at_arrival.revocable_objects(&edit.ops),
         author: call.caller.label.clone(),
         idempotency_key: options.idempotency_key(),
         action: options.action(),
@@ -450,8 +452,9 @@ fn find_early_warnings(node: &Node, member: &Member, ops: &[Op]) -> Vec<String> 
 fn revokes_access(node: &Node, ops: &[Op]) -> bool {
     ops.iter().any(|op| {
         let config = node.config.borrow();
+        let deletes_team = op.kind() == Kind::Team && matches!(op, Op::Delete { .. });
         // At the epoch no revocation has expired, so deleting one never counts.
-        config.only_revokes_access(op, &node.catalog, Timestamp::EPOCH)
+        deletes_team || config.only_revokes_access(op, &node.catalog, Timestamp::EPOCH)
     })
 }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use http::{HeaderMap, Response};
 use model::{
+    Config,
     api::{
         self, CommonParameters, Operation, ParseRequestError, PathValues, RequestBody, Signature,
     },
@@ -27,6 +28,8 @@ pub(crate) struct Context {
     pub(crate) headers: HeaderMap,
     /// The request for the history, with its default message.
     pub(crate) action: Action,
+    /// The config when the head of the request arrived. A write undoes no later revocation.
+    pub(crate) config_at_arrival: Arc<Config>,
 }
 
 /// An authorized, parsed request for the operation `O`.

@@ -199,6 +199,7 @@ impl From<raft::Error> for Refusal {
             raft::Error::NoQuorum => {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, "no_quorum", detail)
             }
+            raft::Error::Busy => Self::new(StatusCode::SERVICE_UNAVAILABLE, "busy", detail),
             raft::Error::TimedOut(_) => {
                 Self::new(StatusCode::GATEWAY_TIMEOUT, "unknown_outcome", detail)
             }

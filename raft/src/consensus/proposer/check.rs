@@ -5,7 +5,7 @@
 mod edit;
 
 use model::{
-    Code, Config, Kind, Name, NodeId, Revision, Scope,
+    Code, Config, Kind, Name, NodeId, Op, Revision, Scope,
     cluster::{Cluster, ClusterChange, Role},
     feature::{FeatureLevel, PER_OWNER_LEVEL},
 };
@@ -32,8 +32,19 @@ pub(super) struct CheckedBatch {
     /// it. Their callers get the error only after those jobs are committed, because until then the
     /// error may be wrong.
     pub(super) refused: Vec<(Job, Error)>,
+    /// Jobs that need another full check, because an earlier job has dropped out of the batch.
+    pub(super) unchecked: Vec<Job>,
     /// The revision of the config after all admitted requests are applied.
     pub(super) revision: Revision,
+}
+
+impl CheckedBatch {
+    /// Discards the results.
+    pub(super) fn into_jobs(self) -> Vec<Job> {
+        let admitted = self.admitted.into_iter().map(|(job, _)| job);
+        let refused = self.refused.into_iter().map(|(job, _)| job);
+        admitted.chain(refused).chain(self.unchecked).collect()
+    }
 }
 
 /// Why a job is not proposed.
@@ -70,13 +81,19 @@ struct ProjectedState<'a> {
     before_open: Option<Config>,
     /// The config and its history before this batch.
     past: Past,
+    /// See [`check`].
+    overtaking: Option<&'a [Op]>,
     admission: &'a dyn Admission,
 }
 
 /// Checks each job against the config as changed by the jobs before it. Answers jobs whose outcome
 /// is already known from an earlier attempt.
+///
+/// With `overtaking`, all jobs have passed this check together, and only revocations with these
+/// operations were committed since. Then all rules apply again, but nothing is compiled.
 pub(super) fn check(
     jobs: Vec<Job>,
+    overtaking: Option<&[Op]>,
     state_machine: &StateMachine,
     levels: &Levels,
     admission: &dyn Admission,
@@ -105,12 +122,18 @@ pub(super) fn check(
         deleted_tokens: Vec::new(),
         admits_node: false,
         waiting,
+        overtaking,
         admission,
     };
 
     let mut admitted = Vec::with_capacity(jobs.len());
     let mut refused = Vec::new();
-    for job in jobs {
+    let mut unchecked = Vec::new();
+    for (index, job) in jobs.into_iter().enumerate() {
+        if overtaking.is_some() && admitted.len() < index {
+            unchecked.push(job);
+            continue;
+        }
         if let Some(outcome) = recorded_outcome(&job.proposal, state_machine) {
             job.reply(outcome.map_err(ForwardError::Failed));
             continue;
@@ -125,6 +148,7 @@ pub(super) fn check(
     CheckedBatch {
         admitted,
         refused,
+        unchecked,
         revision: projected.config.revision,
     }
 }

@@ -213,7 +213,7 @@ fn refusal_code<T>(result: Result<T, ForwardError>) -> Option<model::Code> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn changes_are_refused_behind_the_deletion_of_their_token() {
+async fn queued_changes_are_refused_after_the_deletion_of_their_token() {
     let (group, leader, _) = form_pair().await;
     let token = AdminToken {
         digest: String::new(),
@@ -259,7 +259,7 @@ async fn changes_are_refused_behind_the_deletion_of_their_token() {
         id: "t".into(),
     }));
 
-    // The first four are in one batch.
+    // All four are queued together, and the deletion overtakes the first change.
     let (before, _, behind, edited) = tokio::join!(
         biased;
         change(),
@@ -267,8 +267,7 @@ async fn changes_are_refused_behind_the_deletion_of_their_token() {
         change(),
         leader.proposer().change(edit, Conditions::default(), LONG)
     );
-    before.unwrap();
-    for result in [behind, edited, change().await] {
+    for result in [before, behind, edited, change().await] {
         assert_eq!(refusal_code(result), Some(model::Code::Unauthenticated));
     }
     group.net.close();

@@ -144,6 +144,7 @@ impl Simulation {
         Edit {
             ops: write.ops.iter().map(op).chain(padding).collect(),
             expect: expect.collect(),
+            unrevoked: Vec::new(),
             base: write.base,
             author: "sim".into(),
             idempotency_key: percent(50).then(|| format!("key-{}", self.values.get())),

@@ -42,7 +42,11 @@ impl ProjectedState<'_> {
             self.check_freeze(edit)?;
             self.check_unconfirmed(edit)?;
         }
+        edit.check_unrevoked(&self.config)?;
         self.check_expectations(edit)?;
+        if let Some(revocations) = self.overtaking {
+            return self.check_overtaken(edit, revocations);
+        }
 
         let change = Change {
             base: self.config.revision,
@@ -62,6 +66,25 @@ impl ProjectedState<'_> {
             Ok(after) if violations.is_empty() => Ok(after),
             _ => Err(Error::Invalid(violations)),
         }
+    }
+
+    /// Returns the config with an edit that was valid before these revocations. The result is
+    /// valid if the revocations would also be valid after the edit.
+    fn check_overtaken(&self, edit: &Edit, revocations: &[Op]) -> Result<Config, Error> {
+        let after = catch_panic(|| self.config.with_ops(&edit.ops))?;
+        let change = Change {
+            base: after.revision,
+            ops: revocations.to_vec(),
+        };
+        let catalog = self.admission.catalog();
+        let violations = catch_panic(|| model::check::check_restored(&after, &change, catalog))?;
+        if violations.is_empty() || edit.reverts_unconfirmed.is_some() {
+            return Ok(after);
+        }
+        Err(Error::Conflict {
+            what: "this change needs an object that was deleted after the change was sent".into(),
+            current: self.config.revision,
+        })
     }
 
     /// Fails if the config is frozen, unless the edit reverts the open change or revokes access.
@@ -201,9 +224,10 @@ impl ProjectedState<'_> {
 
     /// True if no change since `base` conflicts with the edit: see [`Edit::base`].
     fn accepts_base(&self, edit: &Edit, base: Revision) -> bool {
-        // The objects of a controller also depend on the objects of the platform.
+        // The objects of a controller also depend on the objects of the platform. Revocations
+        // that have overtaken the edit don't count, or a team could keep it from ever passing.
         if edit.sender().is_controller() {
-            return base == self.config.revision;
+            return base == self.config.revision || self.overtaking.is_some();
         }
 
         // The platform may be changing the objects of a team.
