@@ -10,6 +10,8 @@ use serde_json::Value;
 use crate::{
     AccessList, Certificate, Config, Consumer, Kind, Name, Op, Policy, PolicyCatalog,
     cluster::{AdminToken, Login},
+    key::KeyChange,
+    objects::Diff,
     policy::NoPolicyTypes,
 };
 
@@ -110,6 +112,59 @@ impl Config {
             objects.extend(self.team_of_change(ops).map(|team| (Kind::Team, team)));
         }
         objects
+    }
+
+    /// Returns this config without the access that `newer` has revoked. Unlike
+    /// [`Self::with_callers_of`], it takes no new callers, because they may need the other objects
+    /// of `newer`.
+    #[must_use]
+    pub fn with_revocations_of(&self, newer: &Self) -> Self {
+        let mut revoked = Self {
+            revocations: newer.revocations.clone(),
+            ..self.clone()
+        };
+        let mut take = |kind: Kind, name: &Name| {
+            revoked.remove(kind, name);
+            if let Some(stored) = newer.get(kind, name) {
+                revoked.insert(kind, name.clone(), stored);
+            }
+        };
+
+        for change in self.keys.changes(&newer.keys) {
+            if let KeyChange::Removed(key) = change
+                && !newer.grants_access(Kind::Key, &key.name())
+            {
+                take(Kind::Key, &key.name());
+            }
+        }
+        for diff in self.consumers.diff(&newer.consumers) {
+            let is_revoked = match diff {
+                Diff::Put(_, old, new) => old.is_some() && new.spec.disabled,
+                Diff::Removed(name, old) => {
+                    !old.spec.disabled && !newer.has_successor(name, &old.spec)
+                }
+            };
+            if is_revoked {
+                take(Kind::Consumer, diff.name());
+            }
+        }
+        for diff in self.rotating_keys.diff(&newer.rotating_keys) {
+            let (Diff::Removed(name, key) | Diff::Put(name, _, key)) = diff;
+            // The keys of a changed policy may not fit its old version.
+            let policy = &key.spec.policy;
+            if self.get(Kind::Policy, policy) == newer.get(Kind::Policy, policy) {
+                take(Kind::RotatingKey, name);
+            }
+        }
+        revoked
+    }
+
+    /// True if a deleted consumer was only renamed: another one has its name or an alias of it.
+    fn has_successor(&self, name: &Name, deleted: &Consumer) -> bool {
+        let owner = self.owner(name.as_str());
+        let aliases = deleted.aliases.iter().map(String::as_str);
+        let mut names = aliases.chain([name.as_str()]);
+        names.any(|name| self.consumer(owner, name).is_some())
     }
 
     fn delete_only_revokes(&self, kind: Kind, name: &Name, now: Timestamp) -> bool {
@@ -410,6 +465,39 @@ mod tests {
 
         let disable = put(Kind::Consumer, "pay.on", r#"{"disabled":true}"#);
         assert!(config.revocable_objects(&[disable]).is_empty());
+    }
+
+    #[test]
+    fn an_older_config_takes_the_revocations_of_a_newer_one_but_no_grants() {
+        let digest = "0".repeat(64);
+        let key =
+            format!(r#"{{"consumer":"a","digest":"{digest}","hint":"abcd","issued_at_s":1}}"#);
+        let revocation = r#"{"issuer":"i","tokens":"all","issued_before_s":9,"ends_at_s":100}"#;
+        let old = Config::default().with_ops(&[
+            put(Kind::Consumer, "a", "{}"),
+            put(Kind::Consumer, "deleted", "{}"),
+            put(Kind::Consumer, "enabled", r#"{"disabled":true}"#),
+            put(Kind::Consumer, "renamed", r#"{"aliases":["x"]}"#),
+            put(Kind::Key, "old", &key),
+        ]);
+        let newer = old.with_ops(&[
+            put(Kind::Consumer, "a", r#"{"disabled":true}"#),
+            delete(Kind::Consumer, "deleted"),
+            put(Kind::Consumer, "enabled", "{}"),
+            delete(Kind::Consumer, "renamed"),
+            put(Kind::Consumer, "new", r#"{"aliases":["x"]}"#),
+            delete(Kind::Key, "old"),
+            put(Kind::Key, "new", &key),
+            put(Kind::Revocation, "a", revocation),
+        ]);
+
+        let merged = old.with_revocations_of(&newer);
+        assert_eq!(merged.revision, old.revision);
+        assert_eq!(merged.count(Kind::Key), 0);
+        assert_eq!(merged.count(Kind::Revocation), 1);
+        let mut enabled = merged.names(Kind::Consumer);
+        enabled.retain(|name| merged.grants_access(Kind::Consumer, name));
+        assert_eq!(enabled, [Name::new("renamed").unwrap()]);
     }
 
     #[test]

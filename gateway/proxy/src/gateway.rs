@@ -6,6 +6,7 @@
 
 mod availability;
 mod explain;
+mod revocations;
 pub mod trial;
 mod watching;
 
@@ -36,7 +37,7 @@ use model::{
     cluster::Role,
     tcp_route::PROXY_TLS,
 };
-use panics::{Operation, STACK_BYTES};
+use panics::{Operation, Panic, STACK_BYTES};
 use policy::{Catalog, InstalledPolicies, StartContext, StateMap};
 use prometheus::{
     IntCounter,
@@ -102,6 +103,7 @@ pub struct Gateway {
     settings: Arc<Settings>,
     plan: Arc<ArcSwap<Plan>>,
     installed: watch::Receiver<Installed>,
+    revoked: watch::Receiver<Revision>,
     sources: Arc<Sources>,
     worker_metrics: Vec<Arc<Metrics>>,
     started_at: Timestamp,
@@ -130,6 +132,7 @@ impl Gateway {
         let first_config = config.borrow_and_update().clone();
         let installer = Installer::new(plan.clone(), sources.clone(), registry)?;
         let installed = installer.publish.subscribe();
+        let revoked = installer.revoked.subscribe();
 
         let (running, shutdown) = watch::channel(());
         let dns_metrics = sources::DnsMetrics::new(registry)?;
@@ -180,6 +183,7 @@ impl Gateway {
             settings,
             plan,
             installed,
+            revoked,
             sources,
             worker_metrics,
             started_at,
@@ -213,6 +217,11 @@ impl Gateway {
     /// Returns the state of the config, as a channel that reports changes.
     pub fn installed(&self) -> watch::Receiver<Installed> {
         self.installed.clone()
+    }
+
+    /// Returns the newest revision whose revocations took effect before it was installed.
+    pub fn revoked(&self) -> watch::Receiver<Revision> {
+        self.revoked.clone()
     }
 
     /// Returns the table of the sources of targets.
@@ -471,6 +480,8 @@ struct Installer {
     sources: Arc<Sources>,
     /// Reports the result of each installation to [`Gateway::installed`].
     publish: watch::Sender<Installed>,
+    /// See [`Gateway::revoked`].
+    revoked: watch::Sender<Revision>,
     failures: IntCounter,
     /// The revision that could not be installed, or 0 while the latest config is installed.
     failed_revision: GenericGauge<AtomicU64>,
@@ -495,6 +506,7 @@ impl Installer {
             plan,
             sources,
             publish,
+            revoked: watch::Sender::new(Revision::default()),
             failures,
             failed_revision,
         })
@@ -508,6 +520,8 @@ impl Installer {
     ) -> Result<(), Error> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
+            .thread_name(INSTALL_THREAD)
+            .thread_stack_size(STACK_BYTES)
             .build()
             .map_err(Error::Worker)?;
         let mut changes = self.sources.changes();
@@ -521,7 +535,7 @@ impl Installer {
                     // If the config channel is closed, the last config stays in use.
                     Ok(()) = config.changed() => {
                         let newest = config.borrow_and_update().clone();
-                        self.install(&newest);
+                        self.install_while_revoking(newest, &config, Plan::install).await;
                     }
                     Ok(()) = changes.changed() => self.refresh(),
                     () = tokio::time::sleep(delay.unwrap_or_default()), if delay.is_some() => {
@@ -596,10 +610,22 @@ impl Installer {
     /// Installs a config. If that fails or panics, the previous Plan stays in use.
     fn install(&self, config: &Config) {
         let old = self.plan.load_full();
-        let (error, panic_location) = match panics::catch(|| old.install(config)) {
+        self.finish_install(config, panics::catch(|| old.install(config)), None);
+    }
+
+    /// Activates the result of compiling `config`, or reports its error. `overtaking` is a config
+    /// whose revocations have taken effect in the meantime.
+    fn finish_install(
+        &self,
+        config: &Config,
+        compiled: Result<Result<Plan, CompileError>, Panic>,
+        overtaking: Option<&Config>,
+    ) {
+        let old = self.plan.load_full();
+        let (error, panic_location) = match compiled {
             Ok(Ok(new)) => {
                 let revision = new.revision();
-                self.activate(&old, new);
+                self.activate(&old, revocations::carry_over(&old, new, overtaking));
                 self.failed_revision.set(0);
                 self.publish.send_replace(Installed::new(revision));
                 return;
@@ -633,7 +659,7 @@ impl Installer {
         // the callers of the new one.
         let fallback = panics::catch(|| old.install(&old.config().with_callers_of(config)));
         if let Ok(Ok(new)) = fallback {
-            self.activate(&old, new);
+            self.activate(&old, revocations::carry_over(&old, new, overtaking));
         }
     }
 }

@@ -29,6 +29,9 @@ pub(crate) const ALL_MEMBERS: usize = usize::MAX;
 pub(crate) enum Goal {
     /// Its data plane has installed this revision.
     Installed(Revision),
+    /// Its data plane refuses the callers that this revision has revoked. It may still be
+    /// compiling an earlier change.
+    Revoked(Revision),
     /// Its policy types have applied the purges up to this number.
     Purged(u64),
     /// Its limiter has applied this number of resets to a key.
@@ -62,6 +65,16 @@ async fn reach(node: &Node, goal: Goal) -> Result<(), BoxError> {
                 .clone()
                 .wait_for(|installed| *installed >= revision)
                 .await?;
+        }
+        Goal::Revoked(revision) => {
+            let mut installed = node.installed.clone();
+            let mut revoked = node.with_gateway(Gateway::revoked)?;
+            while *installed.borrow() < revision && *revoked.borrow() < revision {
+                tokio::select! {
+                    changed = installed.changed() => changed?,
+                    changed = revoked.changed() => changed?,
+                }
+            }
         }
         Goal::Purged(number) => {
             node.purged
@@ -109,8 +122,14 @@ pub(crate) async fn for_members(
     limit: Duration,
 ) -> Vec<NodeId> {
     let wait = |id: NodeId| async move {
+        let mut goal = goal;
         // Another member that can't be reached may be restarting.
         while member.ask_one(id, &AwaitGoal(goal), limit).await.is_err() {
+            // A member of 0.3.0 does not know this goal.
+            if let Goal::Revoked(revision) = goal {
+                goal = Goal::Installed(revision);
+                continue;
+            }
             if id == member.identity.node_id {
                 return None;
             }

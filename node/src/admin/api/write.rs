@@ -311,6 +311,14 @@ async fn commit_and_wait(
     let mut warnings = find_early_warnings(node, member, &edit.ops);
     let needed_keys = rotation::needed_keys(&node.catalog, &edit.ops);
     let must_await_revocation = call.common.wait.is_none() && revokes_access(node, &edit.ops);
+    let is_quick_revocation = node.config.borrow().is_quick_revocation(&edit.ops);
+    let goal = |revision| {
+        if is_quick_revocation {
+            Goal::Revoked(revision)
+        } else {
+            Goal::Installed(revision)
+        }
+    };
 
     let edit = Edit {
         unrevoked: call.config_at_arrival.revocable_objects(&edit.ops),
@@ -328,7 +336,7 @@ async fn commit_and_wait(
         // Followers learn of a commit only after the leader. If the leader failed right after its
         // answer, they would accept the revoked credential until the next election has ended (ADR
         // 0069).
-        wait::briefly(member, Goal::Installed(revision), REVOCATION_WAIT).await;
+        wait::briefly(member, goal(revision), REVOCATION_WAIT).await;
     }
     options.timeout = allowance.extend(options.timeout);
 
@@ -345,7 +353,7 @@ async fn commit_and_wait(
             ),
         }
     }
-    let lagging = wait_for(node, member, &options, Goal::Installed(usable_revision)).await;
+    let lagging = wait_for(node, member, &options, goal(usable_revision)).await;
 
     if options.wait == WaitFor::All {
         let cluster = member.consensus.cluster();
