@@ -97,7 +97,7 @@ pub fn check_applied(
     let scope = Scope::new(Some(team));
     let redacted: BTreeSet<Violation> = violations
         .into_iter()
-        .map(|violation| teams::redact(violation, &scope))
+        .map(|violation| teams::redact(violation, &scope, [config, after]))
         .collect();
     redacted.into_iter().collect()
 }

@@ -75,6 +75,30 @@ impl Config {
         }
     }
 
+    /// True if a path such as `routes.pay.cards.hosts` certainly leads into an object in the scope.
+    pub fn is_visible_path(&self, scope: &Scope, path: &str) -> bool {
+        let Some(team) = scope.team() else {
+            return true;
+        };
+        let (plural, rest) = path.split_once('.').unwrap_or_default();
+        let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.plural() == plural) else {
+            return false;
+        };
+        let Some(namesake) = self.get(kind, team) else {
+            return scope.includes(rest);
+        };
+
+        // `routes.pay.hosts` can also be a field of the platform's route `pay`.
+        let field = rest.split(['.', '[']).nth(1).unwrap_or_default();
+        let fields: serde_json::Value = serde_json::from_slice(&namesake.doc).unwrap_or_default();
+        if fields.get(field).is_some() {
+            return false;
+        }
+        std::iter::successors(Some(rest), |name| Some(name.rsplit_once('.')?.0))
+            .filter_map(|name| Name::new(name).ok())
+            .any(|name| scope.includes(name.as_str()) && self.get(kind, &name).is_some())
+    }
+
     /// Returns the sorted names of the objects of this kind that are visible in the scope.
     pub fn visible_names<'c>(
         &'c self,

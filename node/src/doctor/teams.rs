@@ -9,7 +9,7 @@ mod tests;
 
 use gateway_proxy::Reason;
 use model::{
-    Config, Kind, Name, Revision, Scope,
+    Config, Name, Revision, Scope,
     api::{FoundProblem, ProblemKind},
 };
 use raft::Past;
@@ -101,20 +101,9 @@ fn has_own_subject(
             Some(("route" | "upstream" | "policy" | "consumer", name)) => scope.includes(name),
             _ => false,
         },
-        ProblemKind::ConfigStuck => is_own_field(subject, scope, config),
+        ProblemKind::ConfigStuck => config.is_visible_path(scope, subject),
         _ => false,
     }
-}
-
-/// True if a path such as `routes.pay.cards.hosts` leads into an object of the team.
-fn is_own_field(path: &str, scope: &Scope, config: &Config) -> bool {
-    let (plural, rest) = path.split_once('.').unwrap_or_default();
-    let kind = Kind::ALL.into_iter().find(|kind| kind.plural() == plural);
-    let Some((kind, team)) = kind.zip(scope.team()) else {
-        return false;
-    };
-    // `routes.pay.hosts` can also be a field of the platform's route `pay`.
-    scope.includes(rest) && config.get(kind, team).is_none()
 }
 
 /// Replaces the next step of a reason by the one for teams.

@@ -1,7 +1,7 @@
 //! Keeps the objects and requests of other owners out of the reports for a team (ADR 0150).
 
 use gateway_core::message::{matcher::Head, path};
-use model::{Name, Scope, Violation, api::ExplainRequest};
+use model::{Config, Name, Scope, Violation, api::ExplainRequest};
 
 use crate::plan::{Plan, explain::ParsedRequest};
 
@@ -36,10 +36,13 @@ pub(crate) fn visible_name(name: &Name, scope: &Scope) -> Name {
 }
 
 /// Returns a violation as a team may read it. The errors of its own objects name no foreign ones.
-pub(crate) fn redact(violation: Violation, scope: &Scope) -> Violation {
-    // The path begins with the kind and the name, as in `routes.pay.cards`.
-    let (_, object) = violation.path.split_once('.').unwrap_or_default();
-    if scope.includes(object) {
+/// `configs` are the configs before and after the change, which may create or delete the object.
+pub(crate) fn redact(violation: Violation, scope: &Scope, configs: [&Config; 2]) -> Violation {
+    let path = &violation.path;
+    if configs
+        .iter()
+        .any(|config| config.is_visible_path(scope, path))
+    {
         return violation;
     }
     Violation {

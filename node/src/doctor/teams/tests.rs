@@ -1,4 +1,4 @@
-use model::Op;
+use model::{Kind, Op};
 
 use super::*;
 

@@ -313,3 +313,26 @@ fn a_team_protects_a_path_in_another_case_and_with_a_slash() {
     let route = plan.explain(&get("api.example/PAY/old/")).route;
     assert_eq!(route.unwrap().as_str(), "pay.closed");
 }
+
+#[test]
+fn a_team_reads_no_error_of_a_platform_object_with_the_name_of_the_team() {
+    let before = Config::default().with_ops(&[route("pay", "/", &[]), route("pay.old", "/", &[])]);
+    let after = before.with_ops(&[route("pay.cards", "/", &[]), route("pay.hosts", "/", &[])]);
+    for (path, is_shown) in [
+        ("routes.pay", false),
+        ("routes.pay.hosts", false),
+        ("routes.pay.match[0].path", false),
+        ("routes.pay.upstream", false),
+        ("routes.web.cards", false),
+        ("routes.pay.old", true),
+        ("routes.pay.cards.hosts[0]", true),
+        ("upstreams.pay.targets", true),
+    ] {
+        let violation = Violation {
+            path: path.to_owned(),
+            message: "marker".to_owned(),
+        };
+        let shown = redact(violation, &pay(), [&before, &after]);
+        assert_eq!(shown.message == "marker", is_shown, "{path}");
+    }
+}
