@@ -14,8 +14,8 @@ use model::{
 /// The maximum number of a policy's keys that clients can invent. A policy with that many leaves
 /// room for as many of another policy.
 pub(crate) const INVENTED_KEYS_MAX: usize = KEYS_MAX / 3;
-/// The maximum number of keys of all policies of one team.
-const TEAM_KEYS_MAX: usize = KEYS_MAX / 2;
+/// The last free keys of the store. A team that has half of the store leaves them to other owners.
+const RESERVED_KEYS: usize = KEYS_MAX / 10;
 
 /// Decides which new keys enter the store, and which stored keys leave it for them.
 pub(crate) struct Room<'u> {
@@ -166,6 +166,10 @@ impl<'u> Room<'u> {
 
     /// Returns the team of a policy, if that team may have no further keys.
     fn full_team<'p>(&self, policy: &'p str) -> Option<&'p str> {
+        if self.keys - self.obsolete.len() < KEYS_MAX - RESERVED_KEYS {
+            return None;
+        }
+
         let team = self.config.owner(policy).team()?;
         let mut keys = 0;
         for origin in [Origin::Client, Origin::Admin] {
@@ -175,7 +179,7 @@ impl<'u> Room<'u> {
                 keys += share.keys();
             }
         }
-        (keys >= TEAM_KEYS_MAX).then_some(team)
+        (keys >= KEYS_MAX / 2).then_some(team)
     }
 
     /// Deletes a key in favor of a new key of this share. Returns false if none may be deleted.
@@ -286,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn the_consumers_of_one_team_leave_room_for_other_owners() {
+    fn one_team_gets_all_of_the_store_except_a_reserve_for_other_owners() {
         let put = |kind, name: &str, doc: &str| Op::Put {
             kind,
             name: Name::new(name).unwrap(),
@@ -302,7 +306,12 @@ mod tests {
         usage.insert(current(2, "web.b", 1));
 
         let mut room = Room::new(&usage, &config, KEYS_MAX, NOW);
-        assert!((0..TEAM_KEYS_MAX).all(|_| room.take("web.a", "consumer web.c")));
+        let free = KEYS_MAX - RESERVED_KEYS - usage.key_count();
+        assert!((0..free).all(|_| room.take("web.a", "consumer web.c")));
+        assert!(room.deletions.is_empty());
+
+        // As in a full store, a consumer replaces an invented key, but only one of its own team.
+        assert!(room.take("web.a", "consumer web.c"));
         assert!(!room.take("web.b", "consumer web.c"));
         assert!(room.take("paid", "consumer acme"));
         assert_eq!(room.into_deletions(), [2]);
