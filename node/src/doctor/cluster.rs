@@ -8,7 +8,7 @@ use std::{
 
 use base::clock::Timestamp;
 use model::{
-    NodeId, Revision, Scope,
+    Name, NodeId, Revision, Scope,
     api::{FoundProblem, ProblemKind, ProblemReport},
     feature::supported_level,
 };
@@ -16,6 +16,7 @@ use model::{
 use super::{
     CheckReport, Examine,
     settings::compare,
+    take_in_turns,
     teams::{self, Authorship},
 };
 use crate::{
@@ -41,6 +42,17 @@ pub(crate) async fn report(node: &Node, member: &Member, scope: &Scope) -> Probl
     if !scope.is_all() {
         restrict_to_team(&mut answers, member, scope);
     }
+    let config = node.config.borrow().clone();
+    for report in answers.values_mut() {
+        let found = std::mem::take(&mut report.problems);
+        report.problems = take_in_turns(found, PROBLEMS_MAX, &config, |problem| {
+            problem
+                .routes
+                .first()
+                .map_or(problem.subject.as_str(), Name::as_str)
+        });
+    }
+
     let mut problems = merge(&answers);
     let mut notes = Vec::from_iter(note_pending_check(&answers));
     if scope.is_all() {
@@ -121,7 +133,7 @@ fn compare_urgency(left: &FoundProblem, right: &FoundProblem) -> Ordering {
 fn merge(answers: &BTreeMap<NodeId, CheckReport>) -> Vec<FoundProblem> {
     let mut problems: Vec<&FoundProblem> = answers
         .values()
-        .flat_map(|report| report.problems.iter().take(PROBLEMS_MAX))
+        .flat_map(|report| &report.problems)
         .collect();
 
     // Unexplained errors go last, so that they can be merged into a cause that another node has
@@ -210,7 +222,7 @@ mod tests {
     #[test]
     fn the_problem_of_one_consumer_explains_no_other() {
         let unexplained = |consumer: &str| FoundProblem {
-            consumer: model::Name::new(consumer).ok(),
+            consumer: Name::new(consumer).ok(),
             ..FoundProblem::new(ProblemKind::ErrorsUp, "", "", "", "")
         };
         let cause = FoundProblem {
@@ -252,7 +264,7 @@ mod tests {
                 peak: share,
                 harmed_per_s,
             }),
-            routes: vec![model::Name::new("orders").unwrap()],
+            routes: vec![Name::new("orders").unwrap()],
             ..problem(ProblemKind::ErrorsUp).critical()
         };
         let busy = harmful(0.4, 200.0);

@@ -7,7 +7,7 @@ use model::{
     api::{FoundProblem, ProblemKind},
 };
 
-use super::{CheckContext, list_names};
+use super::{CheckContext, list_names, take_in_turns};
 
 /// The maximum number of upstreams that are reported.
 const UPSTREAMS_MAX: usize = 50;
@@ -16,12 +16,14 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
     let Ok(plan) = context.node.with_gateway(Gateway::plan) else {
         return Vec::new();
     };
-    plan.config()
+    let problems = plan
+        .config()
         .upstreams
         .keys()
-        .filter_map(|name| check_upstream(&plan, name))
-        .take(UPSTREAMS_MAX)
-        .collect()
+        .filter_map(|name| check_upstream(&plan, name));
+    take_in_turns(problems, UPSTREAMS_MAX, plan.config(), |problem| {
+        problem.subject.as_str()
+    })
 }
 
 fn check_upstream(plan: &Plan, name: &Name) -> Option<FoundProblem> {

@@ -15,6 +15,7 @@ use super::{
     dependents::Dependents,
     list_names,
     revisions::{Revisions, blame, has_name},
+    take_in_turns,
     targets::is_stale,
 };
 
@@ -52,9 +53,11 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
 
     let dependents = Dependents::new(&context.node.catalog, plan.config());
     let revisions = Revisions::new(context);
-    by_subject
+    let reported = take_in_turns(by_subject, REPORTED_MAX, plan.config(), |(_, uses)| {
+        uses.first().map_or("", |usage| usage.upstream.as_str())
+    });
+    reported
         .iter()
-        .take(REPORTED_MAX)
         .filter_map(|(subject, uses)| diagnose(subject, uses, &dependents, &revisions))
         .collect()
 }

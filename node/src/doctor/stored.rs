@@ -12,7 +12,7 @@ use model::{
 };
 use parking_lot::Mutex;
 
-use super::CheckContext;
+use super::{CheckContext, take_in_turns};
 use crate::{cluster::admission, node::Node};
 
 /// The kinds with rules that a release may tighten. The others are numerous or large.
@@ -151,8 +151,10 @@ impl Progress {
                 clients,
             ));
         }
-        problems.truncate(PROBLEMS_MAX);
-        problems
+        // The subject is a path, in which the name follows the kind.
+        take_in_turns(problems, PROBLEMS_MAX, config, |problem| {
+            problem.subject.split_once('.').unwrap_or_default().1
+        })
     }
 
     /// Remembers the objects with violations, or all objects if the list of violations is cut off.

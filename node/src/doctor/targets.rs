@@ -13,6 +13,7 @@ use super::{
     dependents::Dependents,
     list_names,
     revisions::{Revisions, blame, has_name},
+    take_in_turns,
 };
 use crate::blame::have_targets_changed;
 
@@ -69,14 +70,15 @@ fn find_problems(
     let Ok(plan) = context.node.with_gateway(Gateway::plan) else {
         return Vec::new();
     };
-    let outages: Vec<Outage<'_>> = plan
+    let outages = plan
         .config()
         .upstreams
         .keys()
         .filter_map(|name| find_outage(&plan, name))
-        .filter(is_wanted)
-        .take(UPSTREAMS_MAX)
-        .collect();
+        .filter(is_wanted);
+    let outages = take_in_turns(outages, UPSTREAMS_MAX, plan.config(), |outage| {
+        outage.upstream.as_str()
+    });
     if outages.is_empty() {
         return Vec::new();
     }

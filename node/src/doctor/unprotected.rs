@@ -6,7 +6,7 @@ use model::{
     api::{FoundProblem, LossKind, ProblemKind},
 };
 
-use super::CheckContext;
+use super::{CheckContext, take_in_turns};
 
 /// The maximum number of pairs of routes that are reported.
 const PAIRS_MAX: usize = 50;
@@ -37,7 +37,7 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
 fn find(plan: &Plan) -> Vec<FoundProblem> {
     let mut losses = plan.unprotected();
     losses.retain(|loss| loss.kind != LossKind::Unknown);
-    losses.truncate(PAIRS_MAX);
+    let losses = take_in_turns(losses, PAIRS_MAX, plan.config(), |loss| loss.to.as_str());
 
     let mut problems = Vec::new();
     for loss in losses {
