@@ -49,8 +49,8 @@ fn unreachable_body_limits(
             .and_then(|policy| policy.declaration().body_bytes_max);
         if limit.is_some_and(|limit| limit > node_limit) {
             warnings.push(format!(
-                "policy {name}: the setting body_bytes_max already refuses bodies above {}: raise \
-                 it",
+                "policy {name}: the setting body_bytes_max already refuses bodies above {}: lower \
+                 `max`, or ask an admin of the nodes to raise the setting",
                 size::format(node_limit)
             ));
         }
@@ -254,7 +254,7 @@ mod tests {
             (
                 Kind::Policy,
                 json!({"type": "body-limit", "max": "2KiB"}),
-                "above 1KiB",
+                "above 1KiB: lower `max`, or ask an admin",
             ),
             (
                 Kind::Policy,

@@ -208,7 +208,7 @@ mod tests {
             ),
             (slots("x-real-ip"), "a", "trusted_proxies"),
             (slots("x-consumer"), "a", ""),
-            (rule, "a", "pass_headers"),
+            (rule, "a", "Use another header. Or ask an admin"),
         ] {
             let route = json!({
                 "match": [{"headers": {matched: {"present": true}}}],

@@ -89,7 +89,7 @@ impl DropReason {
         }
     }
 
-    /// Returns the reason and the way out.
+    /// Returns the reason and the way out. Teams read it too, and can't change a setting.
     pub(crate) fn describe(self) -> &'static str {
         match self {
             Self::HopByHop => "it is only for the connection to the gateway",
@@ -102,17 +102,18 @@ impl DropReason {
                  trusted_identity_proxies may send it"
             }
             Self::Identity => {
-                "it can assert an identity. Add it to the setting pass_headers, or the proxy that \
-                 sends it to trusted_identity_proxies"
+                "it can assert an identity. Use another header. Or ask an admin of the nodes to \
+                 add it to the setting pass_headers, or its proxy to trusted_identity_proxies"
             }
             Self::Spelling => "targets can mistake it for another header. Use `-` in its name",
             Self::Punctuation => {
-                "its name has `_` or other punctuation. Use `-`, or turn on the setting \
-                 underscores_in_headers"
+                "its name has `_` or other punctuation. Use `-`, or ask an admin of the nodes to \
+                 turn on the setting underscores_in_headers"
             }
             Self::SetByConfig => {
                 "a policy or route can set it, so targets may trust it. Set another header there. \
-                 For a credential, you can also add the name to the setting pass_headers"
+                 For a credential, you can also ask an admin of the nodes to add the name to the \
+                 setting pass_headers"
             }
         }
     }

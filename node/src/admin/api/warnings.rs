@@ -165,8 +165,9 @@ fn missing_listener(settings: &Settings, op: &Op) -> Option<String> {
                 .filter_map(|rule| rule.port)
                 .find(|port| !may_listen_on(settings, *port))?;
             Some(format!(
-                "node {node} does not listen on port {missing}, which route {name} matches: add \
-                 the port to --proxy or --proxy-tls, write the node's own port, or match the scheme"
+                "node {node} does not listen on port {missing}, which route {name} matches: write \
+                 the node's own port, match the scheme, or ask an admin of the nodes to add the \
+                 port to --proxy or --proxy-tls"
             ))
         }
         Kind::TcpRoute => {
