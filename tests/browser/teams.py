@@ -166,6 +166,8 @@ def sees_only_what_a_team_can_use(ana):
     expect(main.locator("tbody td:first-child")).to_have_text([re.compile(r"^pay\.")] * 4)
     expect(main).not_to_contain_text(re.compile("owner", re.I))
     expect(ana.page.locator(".menu")).not_to_contain_text("Certificates")
+    ana.open("?page=route&name=pay.cards", "pay.cards")
+    expect(main).to_contain_text("ids (required)")
     ana.open("?page=config&kind=group", "Groups")
     expect(main.locator(".tabs a")).to_have_text(["Groups", "Secrets", "Schemas", "Teams"])
     for query, title, absent in [
