@@ -266,6 +266,14 @@ def finds_a_bad_change_and_reverts_it(ana, pay):
     assert send("/pay/refunds")[0] == 200
 
 
+def sees_a_gap_in_the_history(ana):
+    report = {"revision": 40, "since": 0, "consumers_since": 30, "items": []}
+    ana.page.route("**/v1/history?*", lambda request: request.fulfill(json=report))
+    ana.open("?page=history", "History")
+    ana.sees("The history of consumers begins with revision 30")
+    ana.page.unroute("**/v1/history?*")
+
+
 def changes_its_objects(ana, name):
     ana.open("?page=routes", "Routes")
     ana.begin("Add a route")
@@ -308,6 +316,7 @@ with sync_playwright() as playwright:
         finds_a_wrong_path(ana, pay)
         follows_every_link(ana, pay)
         finds_a_bad_change_and_reverts_it(ana, pay)
+        sees_a_gap_in_the_history(ana)
         changes_its_objects(ana, "fees")
         ana.context.close()
 

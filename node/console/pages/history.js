@@ -43,7 +43,9 @@ async function changes() {
     problem: problems.find(({ revision }) => revision && revision === event.revision),
   }));
   const [revision, when, who, why, changed] = EVENT;
-  return () =>
+  const since = history.consumers_since;
+  return () => [
+    !!since && h("p", { class: "inside quiet" }, `The history of consumers begins with revision ${since}.`),
     table({
       label: "Changes",
       rows,
@@ -73,7 +75,8 @@ async function changes() {
             changeButton("Revert", (forms) => forms.undo("revert", event.revision ?? 0), "small"),
         },
       ],
-    });
+    }),
+  ];
 }
 
 async function audit() {
