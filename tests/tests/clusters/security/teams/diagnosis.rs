@@ -99,3 +99,55 @@ fn a_team_finds_the_causes_of_failures_and_undoes_its_change() {
     }
     wait_for_status(&cluster, "/pay/open", None, 200);
 }
+
+#[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
+fn a_team_accepts_only_a_problem_that_harms_no_other_owner() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cluster, platform) = formed(dir.path());
+    let dead = json!({"targets": [{"address": "127.0.0.1:1"}]});
+    let team = json!({
+        "owns": ["api.example/pay"],
+        "targets": ["127.0.0.0/8"],
+        "uses": {"upstreams": ["shared"]},
+    });
+    apply(
+        &platform,
+        json!({
+            "teams": {"pay": team},
+            "upstreams": {"shared": dead},
+            "routes": {"site": route("/site", json!({"upstream": "shared"}))},
+        }),
+    );
+    let pay = log_in(&cluster, &platform, "pay");
+    apply(
+        &pay,
+        json!({
+            "upstreams": {"pay.cards": dead},
+            "routes": {
+                "pay.cards": route("/pay/cards", json!({"upstream": "pay.cards"})),
+                "pay.bills": route("/pay/bills", json!({"upstream": "shared"})),
+            },
+        }),
+    );
+
+    let has_incident = |name: &str| {
+        problems(&platform).iter().any(|problem| {
+            let routes = problem["routes"].as_array();
+            problem["impact"].is_object() && routes.is_some_and(|all| all.contains(&json!(name)))
+        })
+    };
+    until_true("each route has an incident", || {
+        for path in ["/site", "/pay/cards", "/pay/bills"].repeat(5) {
+            get(&cluster, path, None);
+        }
+        ["site", "pay.cards", "pay.bills"]
+            .into_iter()
+            .all(has_incident)
+    });
+
+    pay.fails("doctor --accept pay.bills", 7, "also concerns other owners");
+    pay.must("doctor --accept pay.cards");
+    assert!(!has_incident("pay.cards"));
+    assert!(has_incident("pay.bills"));
+}

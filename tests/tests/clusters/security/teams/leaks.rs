@@ -99,7 +99,7 @@ fn check_open(site: &Site, method: &str, path: &str) -> Vec<String> {
         }
     }
 
-    // Only minutes of traffic can open a problem that can be accepted.
+    // A problem that can be accepted needs lasting traffic. A slow test in `diagnosis` has one.
     let may_always_refuse = path == "/v1/problems/{route}/accept" && !requests.is_empty();
     if refusals.len() == requests.len() && !may_always_refuse {
         problems.push(format!(
