@@ -7,7 +7,10 @@ use gateway_proxy::Gateway;
 use model::{NodeId, Revision};
 use raft::Past;
 use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
 use super::Node;
 use crate::cluster::{
@@ -67,14 +70,8 @@ async fn reach(node: &Node, goal: Goal) -> Result<(), BoxError> {
                 .await?;
         }
         Goal::Revoked(revision) => {
-            let mut installed = node.installed.clone();
-            let mut revoked = node.with_gateway(Gateway::revoked)?;
-            while *installed.borrow() < revision && *revoked.borrow() < revision {
-                tokio::select! {
-                    changed = installed.changed() => changed?,
-                    changed = revoked.changed() => changed?,
-                }
-            }
+            let revoked = node.with_gateway(Gateway::revoked)?;
+            until_revoked(node.installed.clone(), revoked, revision).await?;
         }
         Goal::Purged(number) => {
             node.purged
@@ -94,6 +91,21 @@ async fn reach(node: &Node, goal: Goal) -> Result<(), BoxError> {
             while !is_served(node, member.consensus.past())? {
                 installed.changed().await?;
             }
+        }
+    }
+    Ok(())
+}
+
+/// Returns once a revision is installed, or its revocations have taken effect before that.
+async fn until_revoked(
+    mut installed: watch::Receiver<Revision>,
+    mut revoked: watch::Receiver<Revision>,
+    revision: Revision,
+) -> Result<(), watch::error::RecvError> {
+    while *installed.borrow() < revision && *revoked.borrow() < revision {
+        tokio::select! {
+            changed = installed.changed() => changed?,
+            changed = revoked.changed() => changed?,
         }
     }
     Ok(())
@@ -195,4 +207,28 @@ pub(crate) async fn briefly(member: &Member, goal: Goal, limit: Duration) -> Vec
 /// Waits briefly until all members serve the committed state.
 pub(crate) async fn until_served(member: &Member) {
     briefly(member, Goal::Served, SERVED_TIMEOUT).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_revocation_is_reached_with_or_before_its_installation() {
+        for is_overtaking in [false, true] {
+            let (install, installed) = watch::channel(Revision(1));
+            let (revoke, revoked) = watch::channel(Revision(0));
+            let mut waiting = Box::pin(until_revoked(installed, revoked, Revision(3)));
+
+            install.send_replace(Revision(2));
+            revoke.send_replace(Revision(2));
+            assert!(waiting.as_mut().now_or_never().is_none());
+
+            let first = if is_overtaking { &revoke } else { &install };
+            first.send_replace(Revision(3));
+            assert!(matches!(waiting.now_or_never(), Some(Ok(()))));
+        }
+    }
 }

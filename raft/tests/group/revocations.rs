@@ -189,16 +189,18 @@ async fn a_change_is_refused_if_its_token_is_deleted_during_its_check() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_busy_leader_says_that_it_is_busy() {
+async fn a_busy_leader_says_that_it_is_busy_also_through_a_follower() {
     let mut pair = Pair::start().await;
     let slow = pair.begin_slow(edit("orders")).await;
 
-    let changing = pair
-        .leader
-        .consensus
-        .change(edit("more"), Duration::from_millis(500));
-    let refused = changing.await;
-    assert!(matches!(refused, Err(Error::Busy)), "{refused:?}");
+    // The leader's answer has a tenth of the timeout to reach the follower.
+    for (node, timeout) in [
+        (&pair.leader, Duration::from_millis(500)),
+        (&pair.follower, Duration::from_secs(5)),
+    ] {
+        let refused = node.consensus.change(edit("more"), timeout).await;
+        assert!(matches!(refused, Err(Error::Busy)), "{refused:?}");
+    }
 
     pair.release.send(()).unwrap();
     applied(slow.await.unwrap());
