@@ -33,7 +33,7 @@ const itself = (row) => row;
 
 export async function load() {
   const query = { route: title(), since: timeRange() };
-  const [route, listed, series, consumers, statuses, reasons, nodes, report, history] = await Promise.all([
+  const [route, { items }, series, consumers, statuses, reasons, nodes, report, history] = await Promise.all([
     api.object("routes", query.route),
     // Only a list has the required policies.
     api.list("routes", { q: `name=${query.route}` }),
@@ -57,7 +57,7 @@ export async function load() {
     calls ? api.traffic({ ...query, by: "target", limit: 300 }) : undefined,
   ]);
   const problems = report.problems.filter((problem) => problem.routes?.includes(route.name));
-  const policies = policiesOf(listed.items[0] ?? route).map(({ name, note }) => [named("policy", name), note]);
+  const policies = policiesOf(items[0] ?? route).map(({ name, note }) => [named("policy", name), note]);
   return () => [
     heading(
       withOwner(route.name),
