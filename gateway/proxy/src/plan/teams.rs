@@ -1,7 +1,7 @@
 //! Keeps the objects and requests of other owners out of the reports for a team (ADR 0150).
 
 use gateway_core::message::{matcher::Head, path};
-use model::{Config, Name, Scope, Violation, api::ExplainRequest};
+use model::{Config, Kind, Name, Scope, Violation, api::ExplainRequest};
 
 use crate::plan::{Plan, explain::ParsedRequest};
 
@@ -39,10 +39,14 @@ pub(crate) fn visible_name(name: &Name, scope: &Scope) -> Name {
 /// `configs` are the configs before and after the change, which may create or delete the object.
 pub(crate) fn redact(violation: Violation, scope: &Scope, configs: [&Config; 2]) -> Violation {
     let path = &violation.path;
-    if configs
+    // A path such as `schemas` stands for the number of the team's objects of that kind.
+    let is_count = Kind::ALL
+        .into_iter()
+        .any(|kind| kind.plural() == path.as_str());
+    let is_visible = configs
         .iter()
-        .any(|config| config.is_visible_path(scope, path))
-    {
+        .any(|config| config.is_visible_path(scope, path));
+    if is_count || is_visible {
         return violation;
     }
     Violation {

@@ -324,6 +324,7 @@ fn a_team_reads_no_error_of_a_platform_object_with_the_name_of_the_team() {
         ("routes.pay.match[0].path", false),
         ("routes.pay.upstream", false),
         ("routes.web.cards", false),
+        ("routes", true),
         ("routes.pay.old", true),
         ("routes.pay.cards.hosts[0]", true),
         ("upstreams.pay.targets", true),
