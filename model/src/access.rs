@@ -75,8 +75,6 @@ impl Config {
         let object_count = ops.iter().filter(|op| op.kind() != Kind::Key).count();
         let is_quick = |op: &Op| match op.kind() {
             Kind::Policy | Kind::Certificate => false,
-            // This ends the tokens and logins of the team.
-            Kind::Team => matches!(op, Op::Delete { .. }),
             // At the epoch no revocation has expired, so deleting one never counts.
             _ => self.only_revokes_access(op, &NoPolicyTypes, Timestamp::EPOCH),
         };
@@ -428,14 +426,13 @@ mod tests {
             "a",
             r#"{"disabled":true}"#
         )]));
-        assert!(is_quick(&[delete(Kind::Team, "a")]));
         assert!(is_quick(&vec![
             delete(Kind::Key, "a");
             QUICK_OBJECTS_MAX + 1
         ]));
 
         assert!(!is_quick(&[]));
-        assert!(!is_quick(&[put(Kind::Team, "a", "{}")]));
+        assert!(!is_quick(&[delete(Kind::Team, "a")]));
         assert!(!is_quick(&[
             delete(Kind::Key, "a"),
             delete(Kind::Route, "a")
