@@ -187,6 +187,20 @@ pub fn check_restored(
     violations.list
 }
 
+/// Like [`check_applied`], for a change that was valid before some
+/// [quick revocations](Config::is_quick_revocation). These can only have deleted an object that the
+/// change refers to, or have added objects.
+pub fn check_overtaken(
+    after: &Config,
+    change: &Change,
+    catalog: &dyn PolicyCatalog,
+) -> Vec<Violation> {
+    let mut violations = Violations::default();
+    references::check(after, change, catalog, &mut violations);
+    counts::check(after, change, &mut violations);
+    violations.list
+}
+
 /// Checks the rules between objects, and the number of objects.
 fn check_relations(
     after: &Config,

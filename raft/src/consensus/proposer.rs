@@ -20,7 +20,7 @@ use std::{
 };
 
 use futures::StreamExt;
-use model::{Change, Config, NodeId, Op, Outcome, Revision, cluster::ClusterChange, event::Action};
+use model::{Change, Config, NodeId, Outcome, Revision, cluster::ClusterChange, event::Action};
 use openraft::{
     Instant as _, Raft,
     async_runtime::WatchReceiver,
@@ -396,46 +396,31 @@ impl Worker {
     fn run_check(
         &self,
         jobs: Vec<Job>,
-        overtaking: Option<Vec<Op>>,
+        is_overtaken: bool,
     ) -> impl Future<Output = Result<CheckedBatch, Error>> + use<> {
         let state_machine = self.state_machine.clone();
         let admission = self.admission.clone();
         let levels = self.levels.clone();
-        blocking::run(move || {
-            check(
-                jobs,
-                overtaking.as_deref(),
-                &state_machine,
-                &levels,
-                &*admission,
-            )
-        })
+        blocking::run(move || check(jobs, is_overtaken, &state_machine, &levels, &*admission))
     }
 
-    /// Claims, checks and proposes these revocations. Returns the operations of the valid ones.
-    async fn propose_revocations(&mut self, mut jobs: Vec<Job>) -> Vec<Op> {
-        let mut ops = Vec::new();
+    /// Claims, checks and proposes these revocations.
+    async fn propose_revocations(&mut self, mut jobs: Vec<Job>) {
         self.claim_jobs(&mut jobs);
         while self.may_propose(&mut jobs) {
-            let Ok(batch) = self.run_check(jobs, None).await else {
-                break;
+            let Ok(batch) = self.run_check(jobs, false).await else {
+                return;
             };
-            for (_, request) in &batch.admitted {
-                if let Command::Change(change) = &request.command {
-                    ops.extend_from_slice(&change.ops);
-                }
-            }
             jobs = self.conclude(batch).await;
         }
-        ops
     }
 
     /// Checks and proposes these jobs. Revocations overtake them during the check. Returns the jobs
     /// that must be checked again.
     async fn propose(&mut self, jobs: Vec<Job>) -> Vec<Job> {
         let term = self.term();
-        let mut checking = pin!(self.run_check(jobs, None));
-        let mut overtaking: Option<Vec<Op>> = None;
+        let mut checking = pin!(self.run_check(jobs, false));
+        let mut is_overtaken = false;
 
         self.is_checking.store(true, Ordering::Relaxed);
         let checked = loop {
@@ -448,34 +433,28 @@ impl Worker {
             if received == 0 {
                 return Vec::new();
             }
-            let ops = self.propose_revocations(revocations).await;
-            overtaking.get_or_insert_default().extend(ops);
+            self.propose_revocations(revocations).await;
+            is_overtaken = true;
         };
         self.is_checking.store(false, Ordering::Relaxed);
 
-        match (checked, overtaking) {
-            (Ok(batch), None) => self.conclude(batch).await,
-            (Ok(batch), Some(ops)) => self.propose_overtaken(batch, ops, term).await,
-            (Err(_), _) => Vec::new(),
+        match checked {
+            Ok(batch) if is_overtaken => self.propose_overtaken(batch, term).await,
+            Ok(batch) => self.conclude(batch).await,
+            Err(_) => Vec::new(),
         }
     }
 
-    /// Checks a batch again after the revocations with the operations `overtaking`, and proposes
-    /// it. Nothing overtakes this check, so revocations can't starve a change. The first check has
-    /// begun in `term`.
-    async fn propose_overtaken(
-        &mut self,
-        first: CheckedBatch,
-        overtaking: Vec<Op>,
-        term: u64,
-    ) -> Vec<Job> {
+    /// Checks a batch again after revocations, and proposes it. Nothing overtakes this check, so
+    /// revocations can't starve a change. The first check has begun in `term`.
+    async fn propose_overtaken(&mut self, first: CheckedBatch, term: u64) -> Vec<Job> {
         if !self.is_ready() {
             return first.into_jobs();
         }
 
         let jobs: Vec<Job> = first.admitted.into_iter().map(|(job, _)| job).collect();
         let job_count = jobs.len();
-        let Ok(mut batch) = self.run_check(jobs, Some(overtaking)).await else {
+        let Ok(mut batch) = self.run_check(jobs, true).await else {
             return Vec::new();
         };
 

@@ -5,7 +5,7 @@
 mod edit;
 
 use model::{
-    Code, Config, Kind, Name, NodeId, Op, Revision, Scope,
+    Code, Config, Kind, Name, NodeId, Revision, Scope,
     cluster::{Cluster, ClusterChange, Role},
     feature::{FeatureLevel, PER_OWNER_LEVEL},
 };
@@ -82,18 +82,18 @@ struct ProjectedState<'a> {
     /// The config and its history before this batch.
     past: Past,
     /// See [`check`].
-    overtaking: Option<&'a [Op]>,
+    is_overtaken: bool,
     admission: &'a dyn Admission,
 }
 
 /// Checks each job against the config as changed by the jobs before it. Answers jobs whose outcome
 /// is already known from an earlier attempt.
 ///
-/// With `overtaking`, all jobs have passed this check together, and only revocations with these
-/// operations were committed since. Then all rules apply again, but nothing is compiled.
+/// With `is_overtaken`, all jobs have passed this check together, and only revocations were
+/// committed since. Then the jobs are authorised again, but nothing is compiled.
 pub(super) fn check(
     jobs: Vec<Job>,
-    overtaking: Option<&[Op]>,
+    is_overtaken: bool,
     state_machine: &StateMachine,
     levels: &Levels,
     admission: &dyn Admission,
@@ -122,7 +122,7 @@ pub(super) fn check(
         deleted_tokens: Vec::new(),
         admits_node: false,
         waiting,
-        overtaking,
+        is_overtaken,
         admission,
     };
 
@@ -130,7 +130,7 @@ pub(super) fn check(
     let mut refused = Vec::new();
     let mut unchecked = Vec::new();
     for (index, job) in jobs.into_iter().enumerate() {
-        if overtaking.is_some() && admitted.len() < index {
+        if is_overtaken && admitted.len() < index {
             unchecked.push(job);
             continue;
         }

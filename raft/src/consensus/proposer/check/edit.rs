@@ -44,14 +44,16 @@ impl ProjectedState<'_> {
         }
         edit.check_unrevoked(&self.config)?;
         self.check_expectations(edit)?;
-        if let Some(revocations) = self.overtaking {
-            return self.check_overtaken(edit, revocations);
-        }
 
         let change = Change {
             base: self.config.revision,
             ops: edit.ops.clone(),
         };
+        // The check of an automatic revert is quick, and never fails.
+        if self.is_overtaken && edit.reverts_unconfirmed.is_none() {
+            return self.check_overtaken(&change);
+        }
+
         let checked = catch_panic(|| edit.check(self.admission, &self.config, &change))?;
         let mut violations = checked.as_ref().err().cloned().unwrap_or_default();
 
@@ -68,21 +70,16 @@ impl ProjectedState<'_> {
         }
     }
 
-    /// Returns the config with an edit that was valid before these revocations. The result is
-    /// valid if the revocations would also be valid after the edit.
-    fn check_overtaken(&self, edit: &Edit, revocations: &[Op]) -> Result<Config, Error> {
-        let after = catch_panic(|| self.config.with_ops(&edit.ops))?;
-        let change = Change {
-            base: after.revision,
-            ops: revocations.to_vec(),
-        };
+    /// Returns the config with a change that was valid before revocations have overtaken it.
+    fn check_overtaken(&self, change: &Change) -> Result<Config, Error> {
+        let after = catch_panic(|| self.config.with_ops(&change.ops))?;
         let catalog = self.admission.catalog();
-        let violations = catch_panic(|| model::check::check_restored(&after, &change, catalog))?;
-        if violations.is_empty() || edit.reverts_unconfirmed.is_some() {
+        let violations = catch_panic(|| model::check::check_overtaken(&after, change, catalog))?;
+        let Some(violation) = violations.first() else {
             return Ok(after);
-        }
+        };
         Err(Error::Conflict {
-            what: "this change needs an object that was deleted after the change was sent".into(),
+            what: format!("a revocation has overtaken this change ({violation})"),
             current: self.config.revision,
         })
     }
@@ -227,7 +224,7 @@ impl ProjectedState<'_> {
         // The objects of a controller also depend on the objects of the platform. Revocations
         // that have overtaken the edit don't count, or a team could keep it from ever passing.
         if edit.sender().is_controller() {
-            return base == self.config.revision || self.overtaking.is_some();
+            return base == self.config.revision || self.is_overtaken;
         }
 
         // The platform may be changing the objects of a team.
