@@ -98,9 +98,9 @@ impl Config {
     pub fn revocable_objects(&self, ops: &[Op]) -> Vec<(Kind, Name)> {
         let mut objects = Vec::new();
         for op in ops {
-            if let Op::Put { kind, name, .. } = op
+            if let Op::Put { kind, name, doc } = op
                 && self.grants_access(*kind, name)
-                && !self.only_revokes_access(op, &NoPolicyTypes, Timestamp::EPOCH)
+                && !is_disabled_consumer(*kind, doc)
             {
                 objects.push((*kind, name.clone()));
             }
@@ -201,6 +201,10 @@ impl Config {
             _ => false,
         }
     }
+}
+
+fn is_disabled_consumer(kind: Kind, doc: &[u8]) -> bool {
+    kind == Kind::Consumer && serde_json::from_slice::<Consumer>(doc).is_ok_and(|new| new.disabled)
 }
 
 /// True if the consumer is disabled, and gains nothing. Leaving a group is not enough, because a
@@ -462,6 +466,10 @@ mod tests {
 
         let disable = put(Kind::Consumer, "pay.on", r#"{"disabled":true}"#);
         assert!(config.revocable_objects(&[disable]).is_empty());
+
+        let doc = r#"{"disabled":true,"labels":{"plan":"none"}}"#;
+        let relabel = put(Kind::Consumer, "pay.on", doc);
+        assert_eq!(config.revocable_objects(&[relabel]), expected[1..]);
     }
 
     #[test]

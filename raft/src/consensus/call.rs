@@ -51,10 +51,6 @@ impl Consensus {
     /// Fails if the change is invalid, conflicts or is refused, or if there is no quorum. After
     /// [`Error::TimedOut`], the outcome is unknown.
     pub async fn change(&self, mut edit: Edit, timeout: Duration) -> Result<Outcome, Error> {
-        // The leader checks this too, unless it runs 0.3.0.
-        let config = self.config().borrow().clone();
-        edit.check_unrevoked(&config)?;
-
         // If the answer is lost, the retry uses the same key, so the change can't happen twice.
         edit.idempotency_key.get_or_insert_with(random_key);
         let edit = &edit;

@@ -149,6 +149,22 @@ async fn an_overtaken_change_neither_undoes_a_revocation_nor_uses_a_deleted_obje
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retry_gets_the_outcome_of_its_change_even_after_a_revocation() {
+    let pair = Pair::start().await;
+    let relabel = Edit {
+        idempotency_key: Some("once".into()),
+        unrevoked: vec![(Kind::Consumer, Name::new("a").unwrap())],
+        ..edit_with(vec![put_consumer("a", r#"{"labels":{"plan":"gold"}}"#)])
+    };
+    let revision = applied(pair.leader.consensus.change(relabel.clone(), LONG).await);
+    pair.revoke(delete_consumer("a")).await;
+
+    let retried = pair.leader.consensus.change(relabel, LONG).await;
+    assert_eq!(applied(retried), revision);
+    pair.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_is_refused_if_its_token_is_deleted_during_its_check() {
     let mut pair = Pair::start().await;
     let token = AdminToken {
