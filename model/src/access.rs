@@ -137,7 +137,8 @@ impl Config {
         }
         for diff in self.consumers.diff(&newer.consumers) {
             let is_revoked = match diff {
-                Diff::Put(_, old, new) => old.is_some() && new.spec.disabled,
+                // A new consumer counts too: a token may be valid without one.
+                Diff::Put(_, _, new) => new.spec.disabled,
                 Diff::Removed(name, old) => {
                     !old.spec.disabled && !newer.has_successor(name, &old.spec)
                 }
@@ -148,21 +149,26 @@ impl Config {
         }
         for diff in self.rotating_keys.diff(&newer.rotating_keys) {
             let (Diff::Removed(name, key) | Diff::Put(name, _, key)) = diff;
-            // The keys of a changed policy may not fit its old version.
+            // A policy that is deleted, or gets another type, needs its keys until it is replaced.
             let policy = &key.spec.policy;
-            if self.get(Kind::Policy, policy) == newer.get(Kind::Policy, policy) {
+            if let Some(old) = self.policies.get(policy)
+                && let Some(new) = newer.policies.get(policy)
+                && old.spec.kind == new.spec.kind
+            {
                 take(Kind::RotatingKey, name);
             }
         }
         revoked
     }
 
-    /// True if a deleted consumer was only renamed: another one has its name or an alias of it.
+    /// True if a deleted consumer was only renamed: an enabled one has its name or an alias of it.
     fn has_successor(&self, name: &Name, deleted: &Consumer) -> bool {
         let owner = self.owner(name.as_str());
         let aliases = deleted.aliases.iter().map(String::as_str);
-        let mut names = aliases.chain([name.as_str()]);
-        names.any(|name| self.consumer(owner, name).is_some())
+        aliases
+            .chain([name.as_str()])
+            .filter_map(|name| self.consumer(owner, name))
+            .any(|(_, successor)| !successor.disabled)
     }
 
     fn delete_only_revokes(&self, kind: Kind, name: &Name, now: Timestamp) -> bool {
@@ -503,6 +509,45 @@ mod tests {
         let mut enabled = merged.names(Kind::Consumer);
         enabled.retain(|name| merged.grants_access(Kind::Consumer, name));
         assert_eq!(enabled, [Name::new("renamed").unwrap()]);
+    }
+
+    #[test]
+    fn an_older_config_refuses_a_consumer_that_was_created_or_renamed_and_then_disabled() {
+        let old = Config::default().with_ops(&[put(Kind::Consumer, "a", r#"{"aliases":["x"]}"#)]);
+        let newer = old.with_ops(&[
+            delete(Kind::Consumer, "a"),
+            put(Kind::Consumer, "b", r#"{"aliases":["x"],"disabled":true}"#),
+            put(Kind::Consumer, "c", r#"{"disabled":true}"#),
+        ]);
+
+        let merged = old.with_revocations_of(&newer);
+        for name in ["x", "c"] {
+            let (_, consumer) = merged.consumer(crate::Owner::Platform, name).unwrap();
+            assert!(consumer.disabled, "{name}");
+        }
+    }
+
+    #[test]
+    fn an_older_config_takes_the_rotated_keys_of_a_changed_policy_but_not_of_a_deleted_one() {
+        let key = r#"{"policy":"p","algorithm":"ES256","value":"00","used_from_s":1}"#;
+        let old = Config::default().with_ops(&[
+            put(Kind::Policy, "p", r#"{"type":"token-issuer","host":"a"}"#),
+            put(Kind::RotatingKey, "stolen", key),
+        ]);
+        let rotated = old.with_ops(&[
+            put(Kind::Policy, "p", r#"{"type":"token-issuer","host":"b"}"#),
+            delete(Kind::RotatingKey, "stolen"),
+            put(Kind::RotatingKey, "new", key),
+        ]);
+        let deleted = old.with_ops(&[
+            delete(Kind::Policy, "p"),
+            delete(Kind::RotatingKey, "stolen"),
+        ]);
+
+        for (newer, expected) in [(rotated, "new"), (deleted, "stolen")] {
+            let keys = old.with_revocations_of(&newer).names(Kind::RotatingKey);
+            assert_eq!(keys, [Name::new(expected).unwrap()]);
+        }
     }
 
     #[test]
