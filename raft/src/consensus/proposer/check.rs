@@ -90,7 +90,7 @@ struct ProjectedState<'a> {
 /// is already known from an earlier attempt.
 ///
 /// With `is_overtaken`, all jobs have passed this check together, and only revocations were
-/// committed since. Then the jobs are authorised again, but nothing is compiled.
+/// committed since. Then the jobs are authorized again, but nothing is compiled.
 pub(super) fn check(
     jobs: Vec<Job>,
     is_overtaken: bool,
