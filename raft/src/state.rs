@@ -388,7 +388,7 @@ impl State {
 
         let event = event_context(request, &self.cluster);
         self.history
-            .add_event(&event, (subjects, total), None, touched);
+            .add_event(&event, (subjects, total), None, &self.config, touched);
     }
 
     /// Deletes the tokens whose team these applied operations have deleted, and the logins whose

@@ -263,7 +263,13 @@ impl History {
             action: Some(&action),
             ..*applied
         };
-        self.add_event(&applied, (objects, objects_total), Some(revision), touched);
+        self.add_event(
+            &applied,
+            (objects, objects_total),
+            Some(revision),
+            after,
+            touched,
+        );
         self.forget_deleted_teams(after, applied.level, touched);
         self.follow_sinks(after, touched);
     }
@@ -275,6 +281,7 @@ impl History {
         applied: &Applied<'_>,
         (objects, objects_total): (Vec<Subject>, usize),
         revision: Option<Revision>,
+        config: &Config,
         touched: &mut Vec<HistoryKey>,
     ) {
         let number = self.newest_number() + 1;
@@ -291,7 +298,7 @@ impl History {
 
         if applied.level >= PER_OWNER_LEVEL {
             if let Some(budget) = self.budget_of(&event) {
-                self.make_room(budget, touched);
+                self.make_room(budget, config, touched);
             }
             self.insert_event(event);
             self.drop_controller_revisions(touched);

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use model::{Kind, Name, cluster::Role, event::Event};
+use model::{Config, Kind, Name, cluster::Role, event::Event};
 
 use super::{
     CHANGES_MAX, EVENT_BYTES_MAX, EVENTS_MAX, History, HistoryKey, OLD_BYTES_MAX, event_size,
@@ -40,6 +40,24 @@ struct Records {
     bytes: u64,
 }
 
+/// The sum of the records that count for one owner.
+#[derive(Default)]
+struct Total {
+    count: usize,
+    bytes: u64,
+    /// The number of the oldest event.
+    oldest: Option<u64>,
+}
+
+impl Total {
+    fn add(&mut self, records: &Records) {
+        self.count += records.sizes.len();
+        self.bytes += records.bytes;
+        let oldest = records.sizes.get_min().map(|(number, _)| *number);
+        self.oldest = self.oldest.into_iter().chain(oldest).min();
+    }
+}
+
 /// An index of the events by budget and team. It is not stored, because the records determine it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Budgets(OrdMap<(Budget, Option<Name>), Records>);
@@ -67,14 +85,24 @@ impl Budgets {
         }
     }
 
-    /// Returns the records of each owner in a budget.
-    fn by_owner(&self, budget: Budget) -> Vec<&Records> {
+    /// Returns the total of each owner in a budget. All deleted teams count as one owner. Otherwise
+    /// their last records would stay forever, and would in the end fill the budget.
+    fn by_owner(&self, budget: Budget, config: &Config) -> Vec<Total> {
+        let mut totals = Vec::new();
+        let mut of_deleted_teams = Total::default();
         let first: (Budget, Option<Name>) = (budget, None);
-        self.0
-            .range(first..)
-            .take_while(|(key, _)| key.0 == budget)
-            .map(|(_, records)| records)
-            .collect()
+        for (key, records) in self.0.range(first..).take_while(|(key, _)| key.0 == budget) {
+            let team = key.1.as_ref();
+            if team.is_some_and(|team| !config.teams.contains_key(team)) {
+                of_deleted_teams.add(records);
+            } else {
+                let mut total = Total::default();
+                total.add(records);
+                totals.push(total);
+            }
+        }
+        totals.push(of_deleted_teams);
+        totals
     }
 }
 
@@ -114,8 +142,13 @@ impl History {
     }
 
     /// Drops records until a budget has room for one more, which may then have any size.
-    pub(super) fn make_room(&mut self, budget: Budget, touched: &mut Vec<HistoryKey>) {
-        while let Some(event) = self.next_to_drop(budget) {
+    pub(super) fn make_room(
+        &mut self,
+        budget: Budget,
+        config: &Config,
+        touched: &mut Vec<HistoryKey>,
+    ) {
+        while let Some(event) = self.next_to_drop(budget, config) {
             let Some(revision) = event.revision.filter(|revision| self.can_undo(*revision)) else {
                 self.drop_event(event.number, touched);
                 continue;
@@ -127,28 +160,28 @@ impl History {
                 self.advance_since(revision, touched);
             }
             // The event stays in the audit log.
-            self.make_room(Budget::Events(event.action.role), touched);
+            self.make_room(Budget::Events(event.action.role), config, touched);
             self.drop_change(revision, touched);
         }
     }
 
     /// Returns the oldest event of the owner that has the most, if the budget is full. Returns
     /// `None` while that event is needed, so that no other owner loses a record instead.
-    fn next_to_drop(&self, budget: Budget) -> Option<Arc<Event>> {
-        let owners = self.budgets.by_owner(budget);
-        let count: usize = owners.iter().map(|records| records.sizes.len()).sum();
-        let bytes: u64 = owners.iter().map(|records| records.bytes).sum();
+    fn next_to_drop(&self, budget: Budget, config: &Config) -> Option<Arc<Event>> {
+        let owners = self.budgets.by_owner(budget, config);
+        let count: usize = owners.iter().map(|total| total.count).sum();
+        let bytes: u64 = owners.iter().map(|total| total.bytes).sum();
         if !budget.is_full(count, bytes) {
             return None;
         }
 
         let is_too_large = budget.is_full(0, bytes);
         let largest = if is_too_large {
-            owners.iter().max_by_key(|records| records.bytes)?
+            owners.iter().max_by_key(|total| total.bytes)?
         } else {
-            owners.iter().max_by_key(|records| records.sizes.len())?
+            owners.iter().max_by_key(|total| total.count)?
         };
-        let (number, _) = largest.sizes.get_min().copied()?;
+        let number = largest.oldest?;
         let event = self.events.get(&number)?;
 
         let is_needed = if let Budget::Events(_) = budget {

@@ -345,8 +345,13 @@ fn old_changes_and_events_are_dropped_and_the_records_follow() {
         action: Some(&action),
     };
     for _ in 0..EVENTS_MAX {
-        log.history
-            .add_event(&applied, (Vec::new(), 0), None, &mut log.touched);
+        log.history.add_event(
+            &applied,
+            (Vec::new(), 0),
+            None,
+            &log.config,
+            &mut log.touched,
+        );
     }
     assert_eq!(
         log.history.events.len() as u64,
@@ -364,7 +369,13 @@ fn old_changes_and_events_are_dropped_and_the_records_follow() {
     );
 
     for log_of in [&mut log.history, &mut loaded] {
-        log_of.add_event(&applied, (Vec::new(), 0), None, &mut Vec::new());
+        log_of.add_event(
+            &applied,
+            (Vec::new(), 0),
+            None,
+            &log.config,
+            &mut Vec::new(),
+        );
     }
     assert_eq!(
         records(&loaded),
@@ -389,6 +400,7 @@ fn large_events_are_dropped_early_unless_their_change_can_be_undone() {
             &applied,
             (objects.clone(), OBJECTS_MAX),
             None,
+            &log.config,
             &mut log.touched,
         );
     }
@@ -559,7 +571,8 @@ fn from_its_feature_level_on_a_role_displaces_only_its_own_events() {
             author: "ana",
             action: Some(&action),
         };
-        history.add_event(&applied, (Vec::new(), 0), None, &mut Vec::new());
+        let config = Config::default();
+        history.add_event(&applied, (Vec::new(), 0), None, &config, &mut Vec::new());
     };
 
     for level in [1, PER_ROLE_LEVEL] {

@@ -37,7 +37,7 @@ fn reloaded(history: &History) -> History {
 }
 
 /// Adds an action of a team's operator.
-fn act(history: &mut History, team: &str) {
+fn act(history: &mut History, config: &Config, team: &str) {
     let action = Action {
         role: Some(Role::Operator),
         team: Some(name(team)),
@@ -49,7 +49,7 @@ fn act(history: &mut History, team: &str) {
         author: "ana",
         action: Some(&action),
     };
-    history.add_event(&applied, (Vec::new(), 0), None, &mut Vec::new());
+    history.add_event(&applied, (Vec::new(), 0), None, config, &mut Vec::new());
 }
 
 #[test]
@@ -70,6 +70,26 @@ fn from_its_feature_level_on_a_full_history_drops_from_the_owner_that_has_the_mo
         assert_eq!(past.history.changes.len(), CHANGES_MAX);
         assert!(reason(past.rollback(WEB, changed, &[])).contains("is not known any more"));
     }
+}
+
+#[test]
+fn deleted_teams_do_not_fill_the_history_for_good() {
+    let mut log = per_owner();
+    let changed = log.change(vec![put(Kind::Upstream, "pay.a", 2)]);
+    log.change(vec![put(Kind::Upstream, "pay.b", 1)]);
+    log.change(vec![put(Kind::Upstream, "pay.c", 1)]);
+    for number in 0..FLOOD / 2 {
+        let team = format!("t{number}");
+        let upstream = format!("{team}.a");
+        log.change(vec![put_empty(Kind::Team, &team)]);
+        log.change(vec![put(Kind::Upstream, &upstream, 1)]);
+        log.change(vec![delete(&upstream)]);
+        log.change(vec![Op::Delete {
+            kind: Kind::Team,
+            name: name(&team),
+        }]);
+    }
+    assert!(log.history.can_undo(changed));
 }
 
 #[test]
@@ -183,10 +203,11 @@ fn the_config_before_the_open_change_stays_known() {
 
 #[test]
 fn a_team_displaces_only_its_own_audit_records() {
+    let config = with_teams().config;
     let mut history = History::default();
-    act(&mut history, "pay");
+    act(&mut history, &config, "pay");
     for _ in 0..EVENTS_MAX {
-        act(&mut history, "web");
+        act(&mut history, &config, "web");
     }
     assert!(history.events.contains_key(&1) && !history.events.contains_key(&2));
     assert_eq!(history.events.len() as u64, EVENTS_MAX);
@@ -194,16 +215,18 @@ fn a_team_displaces_only_its_own_audit_records() {
 
 #[test]
 fn a_sink_that_is_down_keeps_its_recent_records() {
+    let teams = ["a", "b", "c", "web"].map(|team| put_empty(Kind::Team, team));
+    let config = Config::default().with_ops(&teams);
     let mut history = History::default();
     for team in ["a", "b", "c"] {
         for _ in 0..EVENTS_MAX / 3 {
-            act(&mut history, team);
+            act(&mut history, &config, team);
         }
     }
     let delivered = history.newest_number();
     history.head.delivered.insert(name("siem"), delivered);
     for _ in 0..EVENTS_MAX / 2 {
-        act(&mut history, "web");
+        act(&mut history, &config, "web");
     }
     assert!(history.events.contains_key(&(delivered + 1)));
 }
