@@ -139,10 +139,12 @@ impl Judge<'_> {
         let rise = rows.values().find_map(|(row, measurement)| {
             let harm = measurement.find_rise()?;
             let rest = measurement.without_lockouts(|name| locked_out.contains(name));
-            let cause = if rest.find_rise().is_some() {
-                "the cause is unclear"
-            } else {
+            let cause = if rest.find_rise().is_none() {
                 INTENDED
+            } else if rest.without_busy_machines().find_rise().is_none() {
+                "the machine of a node was busy"
+            } else {
+                "the cause is unclear"
             };
             Some(describe_harm(&row.routes, &harm, Some(cause)))
         });

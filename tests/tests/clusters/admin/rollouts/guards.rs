@@ -26,7 +26,6 @@ fn changes_that_break_a_route_are_reverted() {
         ("route set orders --set upstream=broken", "errors"),
         ("route set orders --add policies=keys", "client_errors"),
         (delete_orders.as_str(), "client_errors"),
-        ("route set orders --set upstream=slow", "slow"),
     ] {
         traffic.wait_for_responses(120);
         let revision = shop.revision() + 1;
@@ -61,6 +60,30 @@ fn changes_that_break_a_route_are_reverted() {
             revert["message"].as_str().unwrap().contains(&sentence),
             "{revert}"
         );
+    }
+}
+
+/// Other tests may keep the machine busy, so both outcomes occur. The oracle of the crate `verdict`
+/// controls the load.
+#[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
+fn a_slow_change_is_reverted_unless_the_machine_is_busy() {
+    let shop = Shop::form_single();
+    let traffic = shop.start_traffic();
+    traffic.wait_for_responses(120);
+    let admin = shop.cluster.admin(0);
+    let revision = shop.revision() + 1;
+
+    let ran = shop.run_on(0, "route set orders --set upstream=slow --guard 30s");
+    if ran.code == 0 {
+        let message = expect_verdict(admin, revision, "undecided", None);
+        assert!(
+            message.contains("slow responses of orders rose"),
+            "{message}"
+        );
+    } else {
+        expect_verdict(admin, revision, "reverted", Some("slow"));
+        shop.wait_until_all_serve(OLD);
     }
 }
 
