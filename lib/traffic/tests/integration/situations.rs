@@ -446,7 +446,7 @@ impl Situation {
         }
     }
 
-    /// Decides as the leader does for a change that leaves the targets unchanged.
+    /// Decides as the leader does for a change that touches neither targets nor policies.
     fn judge(&self, nodes: &[Node], now_s: Option<u64>) -> Option<Harm> {
         let merge = |nodes: &[Node]| {
             let mut sum = Measurement::default();
@@ -455,16 +455,23 @@ impl Situation {
             }
             sum
         };
-        let harms = match self.rollout {
-            Rollout::Guard => merge(nodes).judge_change(None, now_s.map(Timestamp::from_secs)),
-            Rollout::OneNodeFirst => merge(&nodes[..1])
-                .judge_change(Some(&merge(&nodes[1..])), now_s.map(Timestamp::from_secs)),
-            Rollout::Canary => merge(nodes).judge_canary(false, now_s.map(Timestamp::from_secs)),
-            Rollout::LastStep => merge(nodes).judge_canary(true, now_s.map(Timestamp::from_secs)),
+        let changed = match self.rollout {
+            Rollout::OneNodeFirst => merge(&nodes[..1]),
+            _ => merge(nodes),
         };
-        harms
-            .into_iter()
-            .find(|harm| harm.doubt.is_none() && !harm.failure.is_unreachable)
+        let now = now_s.map(Timestamp::from_secs);
+        let harms = match self.rollout {
+            Rollout::Guard => changed.judge_change(None, now),
+            Rollout::OneNodeFirst => changed.judge_change(Some(&merge(&nodes[1..])), now),
+            Rollout::Canary => changed.judge_canary(false, now),
+            Rollout::LastStep => changed.judge_canary(true, now),
+        };
+        harms.into_iter().find(|harm| {
+            // The records of this model all have the revision 0.
+            let is_tied_to_change =
+                !harm.may_be_added || changed.has_failed_at_once(0, harm.symptom);
+            harm.doubt.is_none() && !harm.failure.is_unreachable && is_tied_to_change
+        })
     }
 }
 
