@@ -156,13 +156,12 @@ impl Harm {
         harms
             .iter()
             .filter(|harm| harm.symptom == self.symptom && harm.failure == self.failure)
-            .any(|harm| harm.doubt.is_none() && self.is_half_reached_by(harm))
+            .any(|harm| harm.doubt.is_none() && self.is_half_reached_by(harm.share))
     }
 
-    /// True if the share of `other` is at least halfway from this harm's usual share to its current
-    /// one.
-    pub(super) fn is_half_reached_by(&self, other: &Self) -> bool {
-        other.share * 2.0 >= self.usual + self.share
+    /// True if `share` is at least halfway from this harm's usual share to its current one.
+    pub(super) fn is_half_reached_by(&self, share: f64) -> bool {
+        share * 2.0 >= self.usual + self.share
     }
 
     /// Returns the responses in which the harm was found.

@@ -334,31 +334,26 @@ impl Measurement {
 
     /// True if this control group has the harm too, and `changed` does not have clearly more of it.
     fn fails_alike(&self, changed: &Responses, view: &View, harm: &Harm) -> bool {
-        let control = self.after.during_s(&view.times_s);
-        let changed = changed.during_s(&view.times_s);
-        let control_harms = compare_shares(&self.before, &control, Z_SCORE_OF_DOUBTS);
-
-        for control_harm in &control_harms {
-            if control_harm.symptom != harm.symptom {
-                continue;
-            }
-            // Harm to a single client counts only if the control group serves hardly any other
-            // client.
-            if let Some(Doubt::OneClient(client)) = &control_harm.doubt
-                && control.without(client).sum().good(harm.symptom) >= BASELINE_REQUESTS_MIN
-            {
-                continue;
-            }
-
-            if harm.is_half_reached_by(control_harm) {
-                return true;
-            }
-            let extra_harms = compare_shares(&control, &changed, Z_SCORE_OF_TOTALS);
-            if !confirms(&extra_harms, harm.symptom) {
-                return true;
+        let symptom = harm.symptom;
+        let mut control = self.after.during_s(&view.times_s);
+        // One address may provoke the symptom, so it only counts if there is hardly any other.
+        if let Some(worst) = control.worst_address(symptom) {
+            let others = control.without(&worst);
+            if others.sum().requests() >= BASELINE_REQUESTS_MIN {
+                control = others;
             }
         }
-        false
+
+        let [usual, current] = [&self.before, &control].map(|side| side.sum().proportion(symptom));
+        if !current.has_risen(symptom, usual, Z_SCORE_OF_DOUBTS) {
+            return false;
+        }
+        let changed = changed.during_s(&view.times_s);
+        harm.is_half_reached_by(current.share())
+            || !confirms(
+                &compare_shares(&control, &changed, Z_SCORE_OF_TOTALS),
+                symptom,
+            )
     }
 }
 
