@@ -106,6 +106,13 @@ fn intended_path(sent: &str) -> Option<String> {
     }
 }
 
+/// Returns the method of a request, or the method that it announces if it is a preflight.
+fn intended_method(head: &Head<'_>) -> Method {
+    preflight::requested_method(head.method, head.headers)
+        .and_then(|method| Method::from_bytes(method.as_bytes()).ok())
+        .unwrap_or_else(|| head.method.clone())
+}
+
 impl Plan {
     /// Finds the route of a request. `sent` is the path as the client has sent it. Also returns the
     /// path for the target. `reading` must be the first reading of the request.
@@ -131,14 +138,16 @@ impl Plan {
     #[cold]
     pub(crate) fn intended_route(&self, head: &Head<'_>) -> Option<&Arc<CompiledRoute>> {
         let path = intended_path(head.path)?;
-        let announced = preflight::requested_method(head.method, head.headers)
-            .and_then(|method| Method::from_bytes(method.as_bytes()).ok());
+        let method = intended_method(head);
         let intended = Head {
-            method: announced.as_ref().unwrap_or(head.method),
+            method: &method,
             path: &path,
             ..*head
         };
         let matched = with_time_limit(REFUSED_REGEX_TIME_MAX, || self.route(&intended))??;
+        if matched.route.team().is_some() && self.may_be_for_platform(head, &path) {
+            return None;
+        }
         Some(matched.route)
     }
 
@@ -149,10 +158,34 @@ impl Plan {
         if self.config.teams.is_empty() {
             return Owner::Platform;
         }
-        match intended_path(head.path) {
-            Some(path) => self.router.owner_of(head.host, &path),
-            None => Owner::Platform,
+        let Some(path) = intended_path(head.path) else {
+            return Owner::Platform;
+        };
+        let owner = self.router.owner_of(head.host, &path);
+        if owner == Owner::Platform || self.may_be_for_platform(head, &path) {
+            return Owner::Platform;
         }
+        owner
+    }
+
+    /// True if a route of the platform would serve a refused request with its `path` decoded, such
+    /// as `/pay/admin/a` for `/pay/admin%2Fa`. Also true if the search is too slow, because a team
+    /// can cause that with its regexes.
+    fn may_be_for_platform(&self, head: &Head<'_>, path: &str) -> bool {
+        let method = intended_method(head);
+        let decoded = path::fully_decoded(path);
+        let intended = Head {
+            method: &method,
+            path: &decoded,
+            ..*head
+        };
+        let search = || {
+            self.route(&intended).is_some_and(|matched| {
+                let served = self.choose_spelling(&intended, matched, &Reading::default());
+                served.unwrap_or(matched).route.belongs_to_platform()
+            })
+        };
+        with_time_limit(REFUSED_REGEX_TIME_MAX, search).unwrap_or(true)
     }
 
     /// Routes a CORS preflight like the request that it announces. Returns `None` if the request

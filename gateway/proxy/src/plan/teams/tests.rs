@@ -1,7 +1,8 @@
 //! Tests of routing with teams, and of what a team learns about other owners.
 
-use gateway_core::observe::samples::RecentRequest;
-use model::{Change, Config, Kind, Op, cluster::Role};
+use gateway_core::{message::matcher::Arrival, observe::samples::RecentRequest};
+use http::{HeaderMap, Method};
+use model::{Change, Config, Kind, Op, Owner, cluster::Role};
 use serde_json::json;
 
 use super::*;
@@ -58,6 +59,47 @@ fn no_spelling_of_a_path_leaves_its_share() {
     for path in ["/", "/payment", "/a%2Fpay", "//a"] {
         assert!(is_routed(path), "{path}");
     }
+}
+
+#[test]
+fn a_refused_request_for_a_route_of_the_platform_is_not_recorded_for_a_team() {
+    let without_own_route = plan_with(&[
+        put(Kind::Policy, "keys", &json!({"type": "api-key"})),
+        route("inner", "/pay/inner", &["keys"]),
+    ]);
+    let upstream = json!({"targets": [{"address": "a:1"}]});
+    let with_own_route = apply(
+        &without_own_route,
+        &[
+            put(Kind::Upstream, "pay.u", &upstream),
+            put(Kind::Route, "pay.all", &json!({"upstream": "pay.u"})),
+        ],
+    );
+    let headers = HeaderMap::new();
+    let is_for_pay = |plan: &Plan, path: &str| {
+        let head = Head {
+            method: &Method::GET,
+            host: "api.example",
+            path,
+            query: None,
+            headers: &headers,
+            arrival: Arrival::PLAIN,
+        };
+        match plan.intended_route(&head) {
+            Some(route) => route.team().is_some(),
+            None => plan.intended_owner(&head) == Owner::Team("pay"),
+        }
+    };
+
+    for plan in [&without_own_route, &with_own_route] {
+        for path in ["/pay/inner%2Fa", "/pay%2Finner", "/pay/inner;session=1"] {
+            assert!(!is_for_pay(plan, path), "{path}");
+        }
+        for path in ["/pay/other", "/pay/other%2Fa", "/pay/other;session=1"] {
+            assert!(is_for_pay(plan, path), "{path}");
+        }
+    }
+    assert!(!is_for_pay(&with_own_route, "/pay/Inner"));
 }
 
 #[test]

@@ -271,9 +271,11 @@ impl Site {
         ] {
             assert_eq!(get(&self.cluster, path, None).status, 200, "{path}");
         }
-        // These requests have no route. Only the first is in the share of `pay`.
+        // These requests have no route. Only the first is meant for `pay`.
         assert_eq!(get(&self.cluster, "/pay/wrong", None).status, 404);
         get(&self.cluster, "/pay/..%2fhush-path", None);
+        get(&self.cluster, "/pay/inner%2Fhush-path", None);
+        get(&self.cluster, "/pay/inner;hush-path", None);
         let other_share = [("host", "hush.example")];
         http::get(self.cluster.nodes[0].proxy, "/pay/hush-path", &other_share).unwrap();
         http::get(self.cluster.nodes[0].proxy, "/pay/hush-path", &[]).unwrap();
