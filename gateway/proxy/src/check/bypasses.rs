@@ -14,7 +14,7 @@ use std::{
 use gateway_core::message::matcher::Head;
 use http::Method;
 use model::{
-    Config, HostPattern, Kind, Name,
+    Config, HostPattern, Kind, Name, Owner,
     api::{LossCause, LossKind, Unprotected},
     cluster::Role,
     drain::canonical_address,
@@ -194,35 +194,34 @@ impl Report<'_> {
     fn compare(&mut self, probes: &[Probe<'_>], path: &str, tcp_route: Option<&Name>) {
         let view = self.view;
         for ((requirement, policy), guarded) in by_required_policy(view.plan, probes) {
-            let mut add = |guarded: &Probe<'_>,
-                           to: &Name,
-                           subject: String,
-                           advice: &str,
-                           examples| {
+            let describe = |guarded: &Probe<'_>, subject: &str| {
                 let Probe { way, request, .. } = guarded;
-                let message = format!(
+                format!(
                     "requirement {requirement}: {subject} reaches {path} of upstream {} without \
                      policy {policy}, which {request} needs",
                     way.upstream
-                );
-                let loss = Unprotected {
-                    policies: vec![policy.clone()],
-                    examples,
-                    ..Unprotected::new(&way.matched.route.name, to, LossKind::Policy)
-                };
-                let entry = self.losses.entry((requirement.clone(), to.clone()));
-                entry.or_insert(loss.explained(LossCause::Bypass, message, advice));
+                )
             };
+            let mut add =
+                |guarded: &Probe<'_>, to: &Name, message: String, advice: &str, examples| {
+                    let loss = Unprotected {
+                        policies: vec![policy.clone()],
+                        examples,
+                        ..Unprotected::new(&guarded.way.matched.route.name, to, LossKind::Policy)
+                    };
+                    let entry = self.losses.entry((requirement.clone(), to.clone()));
+                    entry.or_insert(loss.explained(LossCause::Bypass, message, advice));
+                };
 
             // A TCP route runs no policies, so it bypasses every guarded probe.
             if let Some(route) = tcp_route
                 && ((self.is_new)(Kind::TcpRoute, route) || guarded[0].way.is_new)
             {
-                let subject = format!("TCP route {route}");
+                let message = describe(guarded[0], &format!("TCP route {route}"));
                 add(
                     guarded[0],
                     route,
-                    subject,
+                    message,
                     "use an HTTP route instead",
                     Vec::new(),
                 );
@@ -233,7 +232,7 @@ impl Report<'_> {
                     matched,
                     request,
                     host,
-                    path,
+                    path: client_path,
                     ..
                 } = open;
                 let bypassed = guarded
@@ -245,14 +244,26 @@ impl Report<'_> {
                     && !view.routed(host, *matched).has_policy(view, policy)
                 {
                     let route = &matched.route.name;
+                    if is_foreign_path(view.plan, [bypassed, open], path) {
+                        let message = format!(
+                            "requirement {requirement}: route {route} reaches paths of upstream \
+                             {} without policy {policy}, which they need on route {}",
+                            bypassed.way.upstream, bypassed.matched.route.name
+                        );
+                        let advice = "let the requirement cover the route, or narrow the route";
+                        add(bypassed, route, message, advice, Vec::new());
+                        continue;
+                    }
+
                     let conditions = matched.route.matches[matched.index].describe(Role::Viewer);
                     let subject = format!("{request} (route {route}, {conditions})");
-                    let advice =
-                        format!("let the requirement cover {host}{path}, or narrow the route");
+                    let advice = format!(
+                        "let the requirement cover {host}{client_path}, or narrow the route"
+                    );
                     add(
                         bypassed,
                         route,
-                        subject,
+                        describe(bypassed, &subject),
                         &advice,
                         vec![open.example.clone()],
                     );
@@ -260,6 +271,30 @@ impl Report<'_> {
             }
         }
     }
+}
+
+/// True if both probes take routes of one team, and their path at the target comes from neither
+/// these routes nor the team's shares. It is then the path of a route or a requirement that the
+/// team can't read.
+fn is_foreign_path(plan: &Plan, probes: [&Probe<'_>; 2], path: &str) -> bool {
+    let [team, other_team] = probes.map(|probe| probe.matched.route.team());
+    if team.is_none() || team != other_team {
+        return false;
+    }
+
+    let mut prefixes = BTreeSet::from([""]);
+    let requirements = plan.config.requirements.values();
+    for share in requirements.flat_map(|entry| entry.spec.listed_shares()) {
+        let is_own = probes.iter().any(|probe| {
+            HostPattern::new(share.host).contains(probe.host)
+                && plan.router.owner_of(probe.host, share.prefix) == Owner::from_team(team)
+        });
+        if is_own {
+            prefixes.insert(share.prefix);
+        }
+    }
+    let ways = probes.iter().map(|probe| probe.way);
+    !target_paths(ways, &prefixes).contains(path)
 }
 
 /// Invents a request for each host on which this way leads to a path of the target.

@@ -270,3 +270,27 @@ fn only_a_change_that_can_open_a_way_gets_its_warning() {
     let shop = json!({"match": [{"path": {"prefix": "/shop"}}], "upstream": "u"});
     assert_warning(&apply(&mut config, json!({"routes": {"shop": shop}})), "");
 }
+
+#[test]
+fn a_bypass_between_the_routes_of_a_team_names_no_path_of_another_owner() {
+    let mut config = Config::default();
+    let platform = json!({
+        "teams": {"pay": {"owns": ["api/pay"], "uses": {"upstreams": ["u"]}}},
+        "upstreams": {"u": {"targets": [{"address": "10.0.0.1:80"}]}},
+        "policies": {"keys": {"type": "api-key"}},
+        "requirements": {"admin": {"for": ["api/pay/admin", "other/hush"], "policies": ["keys"]}},
+    });
+    apply(&mut config, platform);
+
+    let stripping = |from: &str| rewriting("api", json!({"prefix": from}), json!({"prefix": "/"}));
+    let mut routes = json!({"pay.a": stripping("/pay/admin"), "pay.b": stripping("/pay/b")});
+    let warnings = apply(&mut config.clone(), json!({"routes": routes}));
+    assert_warning(&warnings, "GET api/pay/b");
+
+    // This route takes all examples that the team's own paths provide.
+    let taken = ["/pay/b", "/pay/b/", "/pay/b/1"].map(|path| json!({"path": {"exact": path}}));
+    routes["pay.c"] = json!({"hosts": ["api"], "match": taken, "respond": {"status": 404}});
+    let warnings = apply(&mut config, json!({"routes": routes}));
+    assert_warning(&warnings, "route pay.b reaches paths of upstream u");
+    assert!(!warnings[0].contains("hush"), "{warnings:?}");
+}
