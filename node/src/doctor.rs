@@ -54,7 +54,7 @@ use traffic::SLICE;
 
 pub(crate) use self::{
     cluster::report,
-    routes::{Accept, ROUTES_MAX, RecentTraffic},
+    routes::{Accept, AcceptWithin, ROUTES_MAX, RecentTraffic},
     sinks::FailingWebhooks,
 };
 use self::{
@@ -152,11 +152,12 @@ impl Question for Examine {
     type Answer = CheckReport;
 }
 
-/// Adds the responders for [`Examine`], [`Accept`] and the queries for recent traffic.
+/// Adds the responders for [`Examine`], [`Accept`], [`AcceptWithin`] and [`RecentTraffic`].
 pub(crate) fn add_responders(responders: &mut Responders, doctor: &Arc<Doctor>, node: &Arc<Node>) {
     responders.add(&(doctor.clone(), node.clone()), respond);
     responders.add(&node.traffic, routes::respond);
     responders.add(&(doctor.clone(), node.clone()), routes::accept);
+    responders.add(&(doctor.clone(), node.clone()), routes::accept_within);
 }
 
 async fn respond(

@@ -23,7 +23,7 @@ use std::{
 };
 
 use base::clock::Timestamp;
-use model::{Config, NodeId, api::FoundProblem};
+use model::{Config, NodeId, Scope, api::FoundProblem};
 use raft::Past;
 use serde::{Deserialize, Serialize};
 use traffic::{Harm, NONE, OTHERS, Regression, Responses, SLICE, Symptom};
@@ -83,22 +83,35 @@ impl Question for Accept {
     type Answer = bool;
 }
 
-/// Answers [`Accept`]: ends the open incidents of the route.
+/// Like [`Accept`], but only for incidents whose routes are all in the scope. This is a question of
+/// its own, because nodes of 0.3.0 would ignore a new field.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct AcceptWithin {
+    pub(crate) route: String,
+    pub(crate) scope: Scope,
+}
+
+impl Question for AcceptWithin {
+    const NAME: &'static str = "accept_traffic_within";
+    type Answer = bool;
+}
+
+/// Answers [`Accept`].
 pub(super) async fn accept(
-    (doctor, node): (Arc<Doctor>, Arc<Node>),
+    state: (Arc<Doctor>, Arc<Node>),
     Accept(route): Accept,
 ) -> Result<bool, String> {
-    let mut incidents = doctor.incidents.lock();
-    let mut had_incident = false;
-    for incident in &mut incidents.0 {
-        if incident.is_open() && incident.group.routes.contains(&route) {
-            incident.is_accepted = true;
-            // Rounded down to whole seconds, like the other times of a regression.
-            incident.regression.ended_at = Some(Timestamp::from_secs(Timestamp::now().as_secs()));
-            had_incident = true;
-        }
-    }
+    let scope = Scope::ALL;
+    accept_within(state, AcceptWithin { route, scope }).await
+}
 
+/// Answers [`AcceptWithin`].
+pub(super) async fn accept_within(
+    (doctor, node): (Arc<Doctor>, Arc<Node>),
+    AcceptWithin { route, scope }: AcceptWithin,
+) -> Result<bool, String> {
+    let mut incidents = doctor.incidents.lock();
+    let had_incident = incidents.accept(&route, &scope);
     if had_incident {
         node.traffic.history().accept(&route);
     }
@@ -257,6 +270,32 @@ pub(super) async fn collect(
 impl Incidents {
     fn open(&self) -> impl Iterator<Item = &Incident> {
         self.0.iter().filter(|incident| incident.is_open())
+    }
+
+    /// Ends the open incidents of a route, unless one of them has a route outside the scope.
+    /// Returns `true` if any has ended.
+    fn accept(&mut self, route: &str, scope: &Scope) -> bool {
+        let has_route = |incident: &Incident| incident.group.routes.iter().any(|own| own == route);
+        let is_shared = self
+            .open()
+            .filter(|incident| has_route(incident))
+            .flat_map(|incident| &incident.group.routes)
+            .any(|name| !scope.includes(name));
+        if is_shared {
+            return false;
+        }
+
+        let mut had_incident = false;
+        for incident in &mut self.0 {
+            if incident.is_open() && has_route(incident) {
+                incident.is_accepted = true;
+                // Rounded down to whole seconds, like the other times of a regression.
+                let now = Timestamp::from_secs(Timestamp::now().as_secs());
+                incident.regression.ended_at = Some(now);
+                had_incident = true;
+            }
+        }
+        had_incident
     }
 
     /// Returns the open incidents whose traffic is known. Missing traffic would look like a

@@ -253,3 +253,22 @@ fn a_possible_scanner_is_blamed_on_a_revision_only_if_the_time_between_them_is_k
     let aged = whole.since(regression.since);
     assert!(!is_just_before(SINCE_S - 30, &regression, &aged));
 }
+
+#[test]
+fn a_team_accepts_no_incident_that_has_a_route_of_another_owner() {
+    let failing = series([1_800, 150, 300], [1_800, 750, 300]);
+    let traffic = answers(&[(1, "pay.a", &failing), (1, "web.a", &failing)]);
+    let incidents = |groups: &[&[&str]]| {
+        let open = |routes: &&[&str]| open_incident(group(routes, &[]), &traffic);
+        Incidents(groups.iter().map(open).collect())
+    };
+    let pay = Scope::new(model::Name::new("pay").ok());
+
+    let mut shared = incidents(&[&["pay.a", "web.a"]]);
+    assert!(!shared.accept("pay.a", &pay));
+    assert!(shared.accept("pay.a", &Scope::ALL));
+
+    let mut separate = incidents(&[&["pay.a"], &["web.a"]]);
+    assert!(separate.accept("pay.a", &pay));
+    assert_eq!(separate.watched(), BTreeSet::from(["web.a".to_owned()]));
+}

@@ -102,7 +102,7 @@ fn a_team_finds_the_causes_of_failures_and_undoes_its_change() {
 
 #[test]
 #[ignore = "waits for long timers: run `cargo xtask test`"]
-fn a_team_accepts_only_a_problem_that_harms_no_other_owner() {
+fn a_team_accepts_a_problem_only_for_its_own_routes() {
     let dir = tempfile::tempdir().unwrap();
     let (cluster, platform) = formed(dir.path());
     let dead = json!({"targets": [{"address": "127.0.0.1:1"}]});
@@ -146,8 +146,11 @@ fn a_team_accepts_only_a_problem_that_harms_no_other_owner() {
             .all(has_incident)
     });
 
-    pay.fails("doctor --accept pay.bills", 7, "also concerns other owners");
     pay.must("doctor --accept pay.cards");
     assert!(!has_incident("pay.cards"));
     assert!(has_incident("pay.bills"));
+
+    pay.must("doctor --accept pay.bills");
+    assert!(!has_incident("pay.bills"));
+    assert!(has_incident("site"));
 }
