@@ -10,7 +10,7 @@ use base::clock::Timestamp;
 use model::{
     Name, NodeId, Revision, Scope,
     api::{FoundProblem, ProblemKind, ProblemReport},
-    feature::supported_level,
+    feature::{PER_OWNER_LEVEL, supported_level},
 };
 
 use super::{
@@ -75,7 +75,12 @@ pub(crate) async fn report(node: &Node, member: &Member, scope: &Scope) -> Probl
 fn restrict_to_team(answers: &mut BTreeMap<NodeId, CheckReport>, member: &Member, scope: &Scope) {
     let past = member.consensus.past();
     let authorship = |revision: Revision| Authorship::find(&past, scope, revision);
-    for report in answers.values_mut() {
+    for (id, report) in answers {
+        if member.consensus.feature_level(*id) < Some(PER_OWNER_LEVEL) {
+            for problem in &mut report.problems {
+                teams::disown_consumer(problem);
+            }
+        }
         report.problems = std::mem::take(&mut report.problems)
             .into_iter()
             .filter_map(|problem| teams::restrict(problem, scope, &past.config, &authorship))

@@ -78,6 +78,14 @@ pub(super) fn restrict(
     Some(summary)
 }
 
+/// Makes a consumer's problem from a node of 0.3.0 belong to no team. Its text can name the servers
+/// of a policy of the platform.
+pub(super) fn disown_consumer(problem: &mut FoundProblem) {
+    if problem.subject.starts_with("consumer ") {
+        problem.subject.clear();
+    }
+}
+
 /// True if the subject is an object or a revision of the team. A new kind of problem has no such
 /// subject until it is listed here.
 fn has_own_subject(

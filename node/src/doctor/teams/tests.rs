@@ -88,6 +88,13 @@ fn a_fault_of_the_cluster_appears_only_if_it_can_harm_the_team() {
 }
 
 #[test]
+fn the_problem_of_a_consumer_from_an_old_node_is_summarized() {
+    let mut old = problem(ProblemKind::ErrorsUp, "consumer pay.acme", &["pay.a"]);
+    disown_consumer(&mut old);
+    assert!(!has_marker(&show(&old).unwrap()));
+}
+
+#[test]
 fn a_summary_keeps_a_revision_of_the_team() {
     let moved = FoundProblem {
         revision: Some(OWN_MOVE),
