@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc};
 
 use model::{
-    Code, Config, Name, Scope,
+    Code, Config, Name, Revision, Scope,
     api::{
         AttackReport, AttackReports, ExplainAttack, ListWafExceptions, ReportedFinding,
         SuggestedException, SuggestedExceptions,
@@ -26,6 +26,9 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
 #[derive(Serialize, Deserialize)]
 struct GetAttacks {
     request_id: String,
+    /// See [`first_revision`].
+    #[serde(default)]
+    since: Revision,
 }
 
 impl Question for GetAttacks {
@@ -40,6 +43,9 @@ struct SuggestExceptions {
     /// Nodes of 0.3.0 ignore the scope, so the sender must also apply it.
     #[serde(default, skip_serializing_if = "Scope::is_all")]
     scope: Scope,
+    /// See [`first_revision`].
+    #[serde(default)]
+    since: Revision,
 }
 
 impl Question for SuggestExceptions {
@@ -48,11 +54,12 @@ impl Question for SuggestExceptions {
 }
 
 pub(crate) fn add_responders(responders: &mut Responders, log: &Arc<AttackLog>) {
-    responders.add(log, |log, GetAttacks { request_id }| async move {
-        Ok::<_, Infallible>(log.explain(&request_id))
+    responders.add(log, |log, GetAttacks { request_id, since }| async move {
+        Ok::<_, Infallible>(log.explain(&request_id, since))
     });
-    responders.add(log, |log, SuggestExceptions { policy, scope }| async move {
-        Ok::<_, Infallible>(log.suggest(policy.as_ref(), &scope))
+    responders.add(log, |log, question: SuggestExceptions| async move {
+        let policy = question.policy.as_ref();
+        Ok::<_, Infallible>(log.suggest(policy, &question.scope, question.since))
     });
 }
 
@@ -60,6 +67,7 @@ async fn explain(call: Call<ExplainAttack>) -> Result<AttackReports, Failure> {
     let request_id = call.parameters.id.clone();
     let question = GetAttacks {
         request_id: request_id.clone(),
+        since: first_revision(&call.cluster.config(), call.caller.scope()),
     };
     let Answers {
         mut answers,
@@ -110,6 +118,7 @@ async fn exceptions(call: Call<ListWafExceptions>) -> Result<SuggestedExceptions
     let question = SuggestExceptions {
         policy,
         scope: scope.clone(),
+        since: first_revision(&call.cluster.config(), scope),
     };
     let Answers {
         mut answers,
@@ -128,6 +137,16 @@ async fn exceptions(call: Call<ListWafExceptions>) -> Result<SuggestedExceptions
         items: merge_suggestions(answers.into_values().flatten()),
         silent,
     })
+}
+
+/// Returns the first revision whose findings a caller may see. Before a team was created, policies
+/// with its prefix had another owner.
+fn first_revision(config: &Config, scope: &Scope) -> Revision {
+    let Some(name) = scope.team() else {
+        return Revision(0);
+    };
+    let team = config.teams.get(name);
+    team.map_or(Revision(u64::MAX), |team| team.created)
 }
 
 /// Fails unless the scope has a `waf` policy with this name.

@@ -340,6 +340,7 @@ impl Waf {
             id: exchange.id.clone(),
             policy: self.name.clone(),
             route: exchange.route.clone(),
+            revision: exchange.directory.revision(),
             at: exchange.now,
             outcome,
             score,

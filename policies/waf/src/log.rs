@@ -18,7 +18,7 @@ use base::{
 };
 use http::HeaderValue;
 use model::{
-    Name,
+    Name, Revision,
     api::{AttackReport, ReportedFinding, WafOutcome},
     credential::{self, HIDDEN},
 };
@@ -62,6 +62,8 @@ pub(super) struct Inspection {
     pub(super) id: HeaderValue,
     pub(super) policy: Name,
     pub(super) route: Name,
+    /// The revision that has served the request.
+    pub(super) revision: Revision,
     pub(super) at: Timestamp,
     pub(super) outcome: WafOutcome,
     pub(super) score: u32,
@@ -104,19 +106,21 @@ impl AttackLog {
         total.fetch_add(nanoseconds, Relaxed);
     }
 
-    /// Returns the findings from the oldest to the newest.
-    pub(super) fn entries(&self) -> impl Iterator<Item = Arc<Entry>> {
+    /// Returns the findings from the revision `since` on, the oldest first.
+    pub(super) fn entries(&self, since: Revision) -> impl Iterator<Item = Arc<Entry>> {
         let slots = self.slots.get();
         let next = self.next.load(Relaxed);
         // The slot that is written next holds the oldest finding.
         (next..next + FINDINGS_MAX)
             .filter_map(move |index| slots?[index % FINDINGS_MAX].load_full())
+            .filter(move |entry| entry.inspection.revision >= since)
     }
 
-    /// Returns what each policy has found in the request with this id.
-    pub fn explain(&self, request_id: &str) -> Vec<AttackReport> {
+    /// Returns what each policy has found in the request with this id, unless a revision before
+    /// `since` has served it.
+    pub fn explain(&self, request_id: &str, since: Revision) -> Vec<AttackReport> {
         let mut reports: Vec<AttackReport> = Vec::new();
-        for entry in self.entries() {
+        for entry in self.entries(since) {
             let inspection = &entry.inspection;
             if inspection.id != request_id {
                 continue;

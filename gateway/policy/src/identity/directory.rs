@@ -1,7 +1,7 @@
 //! Config look-ups for policies.
 
 use base::{clock::Timestamp, hash_secret::HashSecret};
-use model::{Config, Consumer, Name, Owner, key::StoredKey};
+use model::{Config, Consumer, Name, Owner, Revision, key::StoredKey};
 
 use super::caller::{AccessToken, Caller};
 
@@ -81,6 +81,11 @@ impl<'a> ScopedDirectory<'a> {
     /// Returns the owner of the object with this name.
     pub fn owner_of<'n>(&self, name: &'n Name) -> Owner<'n> {
         self.all.config().owner(name.as_str())
+    }
+
+    /// Returns the revision that serves the request.
+    pub fn revision(&self) -> Revision {
+        self.all.config().revision
     }
 
     /// See [`Directory::record_use`].

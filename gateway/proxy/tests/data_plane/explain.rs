@@ -530,7 +530,12 @@ async fn the_firewall_explains_its_findings_in_a_body_and_logs_none() {
             policy.result == result && policy.why.as_ref().unwrap().contains(" in ARGS"),
             "{policy:?}"
         );
-        assert!(gateway.attacks().explain("explain").is_empty());
+        assert!(
+            gateway
+                .attacks()
+                .explain("explain", model::Revision(0))
+                .is_empty()
+        );
     }
 }
 

@@ -59,7 +59,7 @@ async fn a_refusal_names_the_request_but_not_the_rule() {
     assert!(!answer.body.contains("942100"), "{problem}");
 
     let id = problem["request_id"].as_str().unwrap();
-    let reports = gateway.attacks().explain(id);
+    let reports = gateway.attacks().explain(id, model::Revision(0));
     let [report] = &*reports else {
         panic!("{reports:?}")
     };
@@ -362,7 +362,7 @@ async fn refusals_for_limits_have_explanations() {
         let problem: Value = serde_json::from_str(&answer.body).unwrap();
         let finding = gateway
             .attacks()
-            .explain(problem["request_id"].as_str().unwrap())
+            .explain(problem["request_id"].as_str().unwrap(), model::Revision(0))
             .remove(0)
             .findings
             .remove(0);

@@ -144,7 +144,7 @@ async fn reported_findings_can_be_excepted() {
     let problem: Value = serde_json::from_str(&answer.body).unwrap();
     let reports = gateway
         .attacks()
-        .explain(problem["request_id"].as_str().unwrap());
+        .explain(problem["request_id"].as_str().unwrap(), model::Revision(0));
     let [report] = &*reports else {
         panic!("{reports:?}")
     };
@@ -349,7 +349,7 @@ async fn responses_with_leaks_do_not_reach_the_client() {
     let problem: Value = serde_json::from_str(&answer.body).unwrap();
     let reports = gateway
         .attacks()
-        .explain(problem["request_id"].as_str().unwrap());
+        .explain(problem["request_id"].as_str().unwrap(), model::Revision(0));
     assert_eq!(
         (reports[0].outcome, reports[0].score, reports[0].threshold),
         (WafOutcome::Refused, 4, 4)

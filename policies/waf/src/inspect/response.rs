@@ -10,7 +10,7 @@ use base::{budget::Permit, clock::Timestamp, media_type};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use http_body::Body;
-use model::{Code, Name, api::WafOutcome};
+use model::{Code, Name, Revision, api::WafOutcome};
 use policy::{
     BufferError, ErrorResponse, Exchange, Memory, Reason, ResponseBody, ResponseFacts,
     ResponseHook,
@@ -44,6 +44,7 @@ pub(super) struct InspectResponse {
     /// The score from which the response is refused.
     threshold: u32,
     route: Name,
+    revision: Revision,
     method: Method,
     failure: Option<Failure>,
     /// True if a copy of the body is inspected, after the client has got it.
@@ -90,6 +91,7 @@ impl InspectResponse {
             program: program.clone(),
             threshold: program.response_threshold().unwrap_or(DEFAULT_THRESHOLD),
             route: exchange.route.clone(),
+            revision: exchange.directory.revision(),
             method: exchange.method.clone(),
             failure: None,
             is_deferred: false,
@@ -136,6 +138,7 @@ impl InspectResponse {
                 id: id.clone(),
                 policy: self.policy.name.clone(),
                 route: self.route.clone(),
+                revision: self.revision,
                 at: now,
                 outcome,
                 score,

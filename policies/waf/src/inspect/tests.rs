@@ -3,7 +3,7 @@ use std::borrow::Cow;
 use base::clock::Timestamp;
 use bytes::Bytes;
 use http::HeaderValue;
-use model::{Name, api::ReportedFinding, credential::HIDDEN};
+use model::{Name, Revision, api::ReportedFinding, credential::HIDDEN};
 use policy::{CompiledPolicy, Upload, host::Compiler};
 use testkit::{World, config, run_under};
 
@@ -141,7 +141,7 @@ fn in_shadow_mode_requests_are_only_counted_and_recorded() {
     assert_eq!(run(&built, "", JSON, b"{"), None);
     assert_eq!(built.stats().sums(), [0, 0, 2]);
 
-    let reports = attacks.explain("id");
+    let reports = attacks.explain("id", Revision(0));
     assert_eq!(reports.len(), 1, "both requests have the same id here");
     let found: Vec<_> = reports[0]
         .findings
@@ -155,14 +155,14 @@ fn in_shadow_mode_requests_are_only_counted_and_recorded() {
             vec![(942_100, "ARGS:q"), (200_002, "REQUEST_BODY")]
         )
     );
-    assert!(attacks.explain("other").is_empty());
+    assert!(attacks.explain("other", Revision(0)).is_empty());
 }
 
 #[test]
 fn values_with_names_of_credentials_are_hidden() {
     let (built, attacks) = in_shadow_mode();
     run(&built, "comment=<script>&password=<script>", FORM, b"");
-    let findings = attacks.explain("id").swap_remove(0).findings;
+    let findings = attacks.explain("id", Revision(0)).swap_remove(0).findings;
     let values: Vec<_> = findings
         .iter()
         .map(|finding| (finding.target.as_str(), finding.value.as_str()))
@@ -219,6 +219,7 @@ fn credentials_in_other_values_are_hidden() {
             id: HeaderValue::from_static("id"),
             policy: Name::new("p").unwrap(),
             route: Name::new("r").unwrap(),
+            revision: Revision(1),
             at: Timestamp::EPOCH,
             outcome: WafOutcome::Refused,
             score: 5,
@@ -226,14 +227,18 @@ fn credentials_in_other_values_are_hidden() {
         };
         attacks.add(inspection, vec![finding(target, value, matched)]);
 
-        let found = attacks.explain("id").swap_remove(0).findings.swap_remove(0);
+        let found = attacks
+            .explain("id", Revision(0))
+            .swap_remove(0)
+            .findings
+            .swap_remove(0);
         assert_eq!(
             [found.value, found.matched, found.message],
             expected,
             "{target}"
         );
         assert!(
-            attacks.suggest(None, &model::Scope::ALL)[0]
+            attacks.suggest(None, &model::Scope::ALL, Revision(0))[0]
                 .descriptions
                 .is_empty(),
             "the message quotes the request"
@@ -250,6 +255,7 @@ fn the_log_keeps_the_newest_findings() {
             id: HeaderValue::from(id),
             policy: Name::new("p").unwrap(),
             route: Name::new("r").unwrap(),
+            revision: Revision(1),
             at: Timestamp::from_millis(5),
             outcome: WafOutcome::Refused,
             score: 5,
@@ -257,9 +263,12 @@ fn the_log_keeps_the_newest_findings() {
         };
         log.add(inspection, vec![finding.clone()]);
     }
-    assert!(log.explain("0").is_empty());
+    assert!(log.explain("0", Revision(0)).is_empty());
     assert_eq!(
-        (log.explain("1")[0].at_ms, log.explain("10000").len()),
+        (
+            log.explain("1", Revision(0))[0].at_ms,
+            log.explain("10000", Revision(0)).len()
+        ),
         (5, 1)
     );
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use http::HeaderValue;
-use model::{Name, Scope, api::SuggestedException, credential::HIDDEN};
+use model::{Name, Revision, Scope, api::SuggestedException, credential::HIDDEN};
 
 use super::{AttackLog, Entry};
 
@@ -35,10 +35,15 @@ impl Matches {
 
 impl AttackLog {
     /// Returns the exceptions that would let the recent requests pass the policies in the scope, or
-    /// only this policy.
-    pub(crate) fn suggest(&self, policy: Option<&Name>, scope: &Scope) -> Vec<SuggestedException> {
+    /// only this policy. Requests before the revision `since` don't count.
+    pub(crate) fn suggest(
+        &self,
+        policy: Option<&Name>,
+        scope: &Scope,
+        since: Revision,
+    ) -> Vec<SuggestedException> {
         let mut by_target = BTreeMap::<(Name, String), Matches>::new();
-        for entry in self.entries() {
+        for entry in self.entries(since) {
             let name = &entry.inspection.policy;
             if !scope.includes(name.as_str()) || policy.is_some_and(|policy| policy != name) {
                 continue;

@@ -179,21 +179,31 @@ fn the_objects_of_a_team_stay_within_its_bounds() {
 fn a_new_team_sees_no_earlier_requests_with_its_prefix() {
     let company = Company::form();
     let platform = &company.platform;
+    let shielded = json!({"policies": ["old.shield"], "respond": {"status": 200}});
     apply(
         platform,
-        json!({"routes": {"old.a": fixed_route("/old", 500)}}),
+        json!({
+            "policies": {"old.shield": {"type": "waf", "shadow": false}},
+            "routes": {"old.a": route("/old", shielded)},
+        }),
     );
-    assert_eq!(get(&company.cluster, "/old", None).status, 500);
+    let refused = get(&company.cluster, "/old?field=1%27%20or%201=1--", None).json();
+    let explain = format!("waf explain {}", refused["request_id"].as_str().unwrap());
     until_true("the request is recorded", || {
         platform.must("requests -o json").contains("old.a")
     });
 
     platform.must("route delete old.a");
+    platform.must("policy delete old.shield");
     apply(
         platform,
         json!({"teams": {"old": {"owns": ["old.example"]}}}),
     );
     assert_eq!(platform.json("requests --team old")["items"], json!([]));
+    platform.must(&explain);
+    assert_eq!(platform.run(&format!("{explain} --team old")).code, 3);
+    assert!(platform.must("waf tune").contains("field"));
+    assert!(!platform.must("waf tune --team old").contains("field"));
 }
 
 #[test]
