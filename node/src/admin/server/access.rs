@@ -213,6 +213,10 @@ fn read_team(request: &Request<()>) -> Result<Option<Name>, Refusal> {
     let Some((_, team)) = parameters.find(|(name, _)| name == TEAM_PARAMETER) else {
         return Ok(None);
     };
+    // `gwctl console --team` appends the parameter, so a browser must not get to send another.
+    if parameters.any(|(name, _)| name == TEAM_PARAMETER) {
+        return Err(Refusal::invalid("team: the parameter is repeated"));
+    }
     Name::new(&team)
         .map(Some)
         .map_err(|error| Refusal::invalid(format!("team: {error}")))

@@ -58,6 +58,7 @@ pub(super) fn requests(site: &Site, method: &str, path: &str) -> Vec<Request> {
         ("POST", "/v1/apply") => all = documents(site),
         ("GET", "/v1/session") => {
             all.push(Request::new(path).expecting(200));
+            all.push(at("team=husk&team=pay").expecting(400));
             all.extend(["team=hush", "team=husk"].map(|query| at(query).expecting(403)));
         }
         ("POST", "/v1/explain") => all = explanations(site),
