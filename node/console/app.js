@@ -45,6 +45,7 @@ let timer = 0;
 let clusterLoadedAt = 0;
 /** Why single sign-on has failed. */
 let loginFailure = "";
+let hasSessionExpired = false;
 
 const root = () => /** @type {HTMLElement} */ (document.getElementById("console"));
 
@@ -98,6 +99,8 @@ async function load() {
   try {
     known.session ??= await api.session();
     if (!known.session) return await showLogin(loginFailure);
+    // The modules still have the answers and the input of the last user.
+    if (hasSessionExpired) return location.reload();
     const cluster = loadCluster();
     // The page can only filter by a known team.
     if (parameter("team") && !chosenTeam()) await cluster;
@@ -108,7 +111,10 @@ async function load() {
     next = { ...page.value, loadedAt: Date.now(), silent: [...api.silentNodes] };
   } catch (error) {
     const status = error instanceof api.Failure ? error.status : 0;
-    if (status === 401 && known.session?.has_cookie) return await showLogin("The session has expired.");
+    if (status === 401 && known.session?.has_cookie) {
+      hasSessionExpired = true;
+      return await showLogin("The session has expired.");
+    }
     const isStillThere = wanted === shown.subject && status !== 404;
     next = { ...(isStillThere ? shown : {}), problem: error instanceof Error ? error.message : `${error}` };
   }
