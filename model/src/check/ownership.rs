@@ -7,11 +7,17 @@ use crate::{
     owner::{CONTROLLER_PREFIX, team_prefix},
 };
 
+/// The maximum number of objects in one change of a team, without API keys.
+pub(super) const TEAM_OBJECTS_MAX: usize = 5_000;
+/// The maximum size of their JSON, without schemas and rule sets.
+const TEAM_BYTES_MAX: usize = 2 << 20;
+
 /// Returns the violations of these rules:
 ///
 /// - A team or controller changes only its own objects. The platform may also change a team's.
 /// - A change has one owner.
 /// - No object gets another owner, as it would if a team with its prefix were created or deleted.
+/// - The change of a team is small, because no revocation overtakes it while it is stored.
 pub fn ownership(config: &Config, ops: &[Op], author: Owner<'_>) -> Vec<Violation> {
     let owner = match ops.iter().find(|op| op.kind() != Kind::Key) {
         Some(first) if author == Owner::Platform => {
@@ -41,7 +47,39 @@ pub fn ownership(config: &Config, ops: &[Op], author: Owner<'_>) -> Vec<Violatio
             violations.add("", message);
         }
     }
+
+    if author.team().is_some()
+        && let Some(op) = find_excess(ops)
+    {
+        violations.set_object(op.kind(), op.name());
+        violations.add(
+            "",
+            format!(
+                "does not fit: a team may change {TEAM_OBJECTS_MAX} objects with {} MiB at once. \
+                 Make the change in several parts. Unchanged objects don't count",
+                TEAM_BYTES_MAX >> 20
+            ),
+        );
+    }
     violations.list
+}
+
+/// Returns the first operation with which a change is too large for a team.
+fn find_excess(ops: &[Op]) -> Option<&Op> {
+    let mut objects = 0;
+    let mut bytes = 0;
+    for op in ops.iter().filter(|op| op.kind() != Kind::Key) {
+        match op {
+            Op::Put { kind, doc, .. } if !kind.has_files() => bytes += doc.len(),
+            Op::Put { .. } | Op::Delete { .. } => {}
+            Op::SetCreated { .. } => continue,
+        }
+        objects += 1;
+        if objects > TEAM_OBJECTS_MAX || bytes > TEAM_BYTES_MAX {
+            return Some(op);
+        }
+    }
+    None
 }
 
 /// Returns a violation for each object in a document of `owner` that has another owner. That

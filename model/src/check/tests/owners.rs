@@ -74,6 +74,26 @@ fn may_change(author: Owner<'_>, ops: &[Op]) -> bool {
 }
 
 #[test]
+fn only_the_platform_makes_huge_changes() {
+    let puts = |count: usize, bytes: usize| -> Vec<Op> {
+        let numbered = |number| Op::Put {
+            kind: Kind::Consumer,
+            name: Name::new(format!("pay.c{number}").as_str()).unwrap(),
+            doc: vec![b' '; bytes].into(),
+        };
+        (0..count).map(numbered).collect()
+    };
+    let objects_max = crate::check::ownership::TEAM_OBJECTS_MAX;
+
+    assert!(may_change(PAY, &puts(objects_max, 2)));
+    assert!(may_change(PAY, &puts(32, 64 << 10)));
+    for ops in [puts(objects_max + 1, 2), puts(33, 64 << 10)] {
+        assert!(!may_change(PAY, &ops));
+        assert!(may_change(Owner::Platform, &ops));
+    }
+}
+
+#[test]
 fn each_author_may_only_change_its_own_names() {
     let controller = Owner::Controller("prod");
     for (name, author, is_allowed) in [
