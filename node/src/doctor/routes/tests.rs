@@ -1,5 +1,5 @@
 use base::clock::Timestamp;
-use model::api::{Impact, Severity};
+use model::api::{Impact, ProblemKind, Severity};
 use traffic::{Failure, History, Record, Recorder};
 
 use super::*;
@@ -271,4 +271,21 @@ fn a_team_accepts_no_incident_that_has_a_route_of_another_owner() {
     let mut separate = incidents(&[&["pay.a"], &["web.a"]]);
     assert!(separate.accept("pay.a", &pay));
     assert_eq!(separate.watched(), BTreeSet::from(["web.a".to_owned()]));
+}
+
+#[test]
+fn a_bypass_explains_no_errors_and_keeps_both_of_its_routes() {
+    let traffic = answers(&[(1, "pay.a", &series([100, 0, 0], [100, 100, 0]))]);
+    let incident = open_incident(group(&["pay.a"], &[]), &traffic);
+    let routes = ["pay.a", "admin"].map(|name| model::Name::new(name).unwrap());
+    let mut found = vec![FoundProblem {
+        routes: routes.to_vec(),
+        since_ms: SINCE_S * 1_000,
+        ..FoundProblem::new(ProblemKind::RouteBypassed, "pay.a", "", "", "")
+    }];
+
+    Incidents(vec![incident]).add_to(&mut found);
+    let kinds: Vec<ProblemKind> = found.iter().map(|problem| problem.problem).collect();
+    assert_eq!(kinds, [ProblemKind::RouteBypassed, ProblemKind::ErrorsUp]);
+    assert_eq!(found[0].routes, routes);
 }
