@@ -168,24 +168,42 @@ impl Plan {
         owner
     }
 
-    /// True if a route of the platform would serve a refused request with its `path` decoded, such
-    /// as `/pay/admin/a` for `/pay/admin%2Fa`. Also true if the search is too slow, because a team
-    /// can cause that with its regexes.
+    /// True if a refused request is meant for a route of the platform, with its `path` as it is or
+    /// decoded, such as `/pay/admin/a` for `/pay/admin%2Fa`. Also true if the search is too slow,
+    /// because a team can cause that with its regexes.
     fn may_be_for_platform(&self, head: &Head<'_>, path: &str) -> bool {
         let method = intended_method(head);
-        let decoded = path::fully_decoded(path);
         let intended = Head {
             method: &method,
-            path: &decoded,
+            path,
             ..*head
         };
+        let decoded = path::fully_decoded(path);
         let search = || {
-            self.route(&intended).is_some_and(|matched| {
-                let served = self.choose_spelling(&intended, matched, &Reading::default());
-                served.unwrap_or(matched).route.belongs_to_platform()
-            })
+            self.is_for_platform(&intended)
+                || (decoded != path && self.is_for_platform(&with_path(&intended, &decoded)))
         };
         with_time_limit(REFUSED_REGEX_TIME_MAX, search).unwrap_or(true)
+    }
+
+    /// True if a route of the platform serves a request. If it has no route, the other spellings of
+    /// the platform's paths count too, such as `/Report/` for `/report`.
+    fn is_for_platform(&self, head: &Head<'_>) -> bool {
+        let reading = Reading::default();
+        if let Some(matched) = self.route(head) {
+            let served = self.choose_spelling(head, matched, &reading);
+            return served.unwrap_or(matched).route.belongs_to_platform();
+        }
+
+        let has_route = |path: &str| {
+            let head = with_path(head, path);
+            let found = self.router.route_by(&head, &reading, |route, pattern| {
+                route.belongs_to_platform() && pattern.matches_any_case(path)
+            });
+            found.is_some()
+        };
+        has_route(head.path)
+            || path::toggle_final_slash(head.path).is_some_and(|toggled| has_route(&toggled))
     }
 
     /// Routes a CORS preflight like the request that it announces. Returns `None` if the request

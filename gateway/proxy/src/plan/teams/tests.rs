@@ -63,8 +63,13 @@ fn no_spelling_of_a_path_leaves_its_share() {
 
 #[test]
 fn a_refused_request_for_a_route_of_the_platform_is_not_recorded_for_a_team() {
+    let file = json!({
+        "match": [{"path": {"template": "/pay/files/{name}"}}],
+        "respond": {"status": 200},
+    });
     let without_own_route = plan_with(&[
         put(Kind::Policy, "keys", &json!({"type": "api-key"})),
+        put(Kind::Route, "file", &file),
         route("inner", "/pay/inner", &["keys"]),
     ]);
     let upstream = json!({"targets": [{"address": "a:1"}]});
@@ -100,6 +105,20 @@ fn a_refused_request_for_a_route_of_the_platform_is_not_recorded_for_a_team() {
         }
     }
     assert!(!is_for_pay(&with_own_route, "/pay/Inner"));
+    for path in ["/pay/Inner/a", "/pay/Inner%2Fa", "/pay/files/a/"] {
+        assert!(!is_for_pay(&without_own_route, path), "{path}");
+    }
+
+    // The owner is also asked for if the search for the route was too slow.
+    let head = Head {
+        method: &Method::GET,
+        host: "api.example",
+        path: "/pay/files/a%2Fb",
+        query: None,
+        headers: &headers,
+        arrival: Arrival::PLAIN,
+    };
+    assert_eq!(without_own_route.intended_owner(&head), Owner::Platform);
 }
 
 #[test]
