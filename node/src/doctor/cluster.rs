@@ -54,6 +54,11 @@ pub(crate) async fn report(node: &Node, member: &Member, scope: &Scope) -> Probl
     }
 
     let mut problems = merge(&answers);
+    let past = member.consensus.past();
+    for problem in &mut problems {
+        withdraw_revert(problem, |revision| past.is_undone(revision));
+    }
+
     let mut notes = Vec::from_iter(note_pending_check(&answers));
     if scope.is_all() {
         let now_ms = Timestamp::now().as_millis();
@@ -85,6 +90,19 @@ fn restrict_to_team(answers: &mut BTreeMap<NodeId, CheckReport>, member: &Member
             .into_iter()
             .filter_map(|problem| teams::restrict(problem, scope, &past.config, &authorship))
             .collect();
+    }
+}
+
+/// Replaces the advice to revert a revision that is already undone. A problem can outlast its
+/// revision, and is still listed after its end.
+fn withdraw_revert(problem: &mut FoundProblem, is_undone: impl Fn(Revision) -> bool) {
+    if let Some(revision) = problem.revision
+        && is_undone(revision)
+    {
+        problem.next = problem.next.replace(
+            &format!("gwctl revert {revision}"),
+            &format!("revision {revision} is already undone"),
+        );
     }
 }
 
@@ -202,6 +220,19 @@ fn is_duplicate(listed: &FoundProblem, problem: &FoundProblem) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_revision_in_effect_is_to_be_reverted() {
+        let advice = "To undo it: gwctl revert 10";
+        let mut problem = FoundProblem {
+            revision: Some(Revision(10)),
+            ..FoundProblem::new(ProblemKind::ErrorsUp, "", "", "", advice)
+        };
+        withdraw_revert(&mut problem, |_| false);
+        assert_eq!(problem.next, advice);
+        withdraw_revert(&mut problem, |_| true);
+        assert_eq!(problem.next, "To undo it: revision 10 is already undone");
+    }
 
     #[test]
     fn a_problem_that_several_nodes_find_is_reported_once() {

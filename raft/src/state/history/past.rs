@@ -385,6 +385,15 @@ impl Past {
         Ok(ops)
     }
 
+    /// True if all objects that this revision has changed are again as they were before it.
+    pub fn is_undone(&self, revision: Revision) -> bool {
+        let changes = self.changes_since(revision);
+        !changes.is_empty()
+            && changes.iter().all(|((kind, name), changes)| {
+                has_same_doc(changes[0].old, self.config.get(*kind, name).as_ref())
+            })
+    }
+
     /// For each object that `revision` has changed, returns that change and all later ones, the
     /// oldest first. So no list is empty.
     fn changes_since(&self, revision: Revision) -> BTreeMap<(Kind, Name), Vec<ObjectChange<'_>>> {

@@ -173,6 +173,7 @@ fn a_revert_keeps_later_changes_and_is_made_only_once() {
     assert_eq!(contents(&log.config)[&name("a")], before[&name("a")]);
     assert_eq!(log.config.upstreams.len(), 3, "later changes stay");
 
+    assert!(log.past().is_undone(second) && !log.past().is_undone(fourth));
     let refused = reason(log.past().revert(second));
     assert!(
         refused.ends_with(&format!("is already undone, by revision {fourth}")),
