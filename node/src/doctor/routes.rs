@@ -344,7 +344,16 @@ impl Incidents {
         } = evidence;
         let past = member.consensus.past();
         for incident in self.measurable(traffic, now_s) {
+            let earlier = incident.harm().failure.clone();
             incident.update(node, traffic, Timestamp::from_secs(now_s));
+            // The upstream is not compared, because that of a composed route is only a guess.
+            let failure = &incident.harm().failure;
+            let is_same = failure.status == earlier.status
+                && failure.reason == earlier.reason
+                && failure.policy == earlier.policy;
+            if !is_same && incident.is_open() {
+                incident.explain_new_failure(node, &past, traffic, now_s);
+            }
         }
 
         for route in suspects.iter().filter(|route| *route != NONE) {
@@ -405,7 +414,7 @@ impl Incidents {
             return;
         }
 
-        // The new incident replaces milder ones.
+        // The new incident replaces milder ones, and those that it has displaced.
         self.0.retain(|incident| {
             let is_replaced =
                 incident.is_open_for(&group, harm) && incident.group.routes == group.routes;
@@ -413,8 +422,7 @@ impl Incidents {
         });
 
         let details = describe::details(&past.config, &node.catalog, harm, now_s);
-        let canary = spec.and_then(|spec| Some(spec.canary.as_ref()?.upstream.as_str()));
-        let is_from_canary = canary.is_some() && canary == harm.failure.upstream.as_deref();
+        let is_from_canary = is_from_canary(&past.config, route, harm);
         self.0.push(Incident {
             details,
             is_from_canary,
@@ -506,7 +514,7 @@ impl Incidents {
     }
 
     /// Returns a new regression of a group, and the group's traffic. It must be worse than the
-    /// group's open incidents.
+    /// group's open incidents, or have displaced them.
     fn find_regression(
         &self,
         group: &RouteGroup,
@@ -525,12 +533,16 @@ impl Incidents {
         let series = group.add_up(traffic.nodes.values());
         let regression = Regression::find(&series, Timestamp::from_secs(now_s), &excluded)?;
 
-        let is_worse = self
+        let is_new = self
             .0
             .iter()
             .filter(|incident| incident.is_open_for(group, &regression.harm))
-            .all(|incident| regression.harm.symptom < incident.harm().symptom);
-        (is_worse && self.open().count() < ROUTES_MAX).then_some((regression, series))
+            .all(|incident| {
+                regression.harm.symptom < incident.harm().symptom
+                    || (regression.harm.symptom > incident.harm().symptom
+                        && incident.regression.is_displaced(&series))
+            });
+        (is_new && self.open().count() < ROUTES_MAX).then_some((regression, series))
     }
 
     /// Forgets incidents some time after their end, and those whose routes were deleted since.
@@ -547,6 +559,13 @@ impl Incidents {
             has_route || !receivers.is_empty()
         });
     }
+}
+
+/// True if the failures of a harm come from the route's canary.
+fn is_from_canary(config: &Config, route: &str, harm: &Harm) -> bool {
+    let spec = config.routes.get(route).map(|route| &route.spec);
+    let canary = spec.and_then(|spec| Some(spec.canary.as_ref()?.upstream.as_str()));
+    canary.is_some() && canary == harm.failure.upstream.as_deref()
 }
 
 impl Incident {
@@ -590,6 +609,36 @@ impl Incident {
         self.is_open()
             && self.shares_route(group)
             && (consumer.is_none() || *consumer == harm.consumer)
+    }
+
+    /// Finds the cause again, after another failure with the same symptom has replaced the first.
+    fn explain_new_failure(
+        &mut self,
+        node: &Node,
+        past: &Past,
+        traffic: &ClusterTraffic,
+        now_s: u64,
+    ) {
+        // A problem that still exists is found again.
+        self.dependency = None;
+        // An incident of several routes only exists as the harm of its revision.
+        let [route] = &self.group.routes[..] else {
+            return;
+        };
+        if !self.group.receivers.is_empty() {
+            return;
+        }
+
+        let series = self.group.add_up(traffic.nodes.values());
+        let mut latest = self.regression.clone();
+        latest.since = latest.failure_since(&series).unwrap_or(latest.since);
+        if let Some(change) = find_change(node, past, route, &latest, &series) {
+            self.change = Some(Arc::new(change));
+        }
+        self.change
+            .take_if(|change| past.is_undone(change.revision));
+        self.details = describe::details(&past.config, &node.catalog, &latest.harm, now_s);
+        self.is_from_canary = is_from_canary(&past.config, route, &latest.harm);
     }
 
     /// Updates the regression, and excludes its time from the baselines of its routes.

@@ -145,6 +145,23 @@ impl Regression {
         self.worst.share()
     }
 
+    /// True if the newest responses are neither good nor have the symptom, as when refusals have
+    /// replaced errors. They show neither the harm nor a recovery.
+    #[must_use]
+    pub fn is_displaced(&self, series: &Responses) -> bool {
+        let recent = self.harm.select(series).last(UNBROKEN_BAD_SLICES_MIN).sum();
+        recent.requests() > 0 && recent.proportion(self.harm.symptom).all == 0
+    }
+
+    /// Returns the start of the first of the newest slices that has the harm's present failure.
+    #[must_use]
+    pub fn failure_since(&self, series: &Responses) -> Option<Timestamp> {
+        let latest = self.harm.select(series).last(FAILURE_SLICES);
+        latest
+            .select(|key| key.failure.as_deref() == Some(&self.harm.failure))
+            .first_slice_at()
+    }
+
     /// Updates the harm with the slices that have ended at `now`, and detects the recovery. Only
     /// successes end a regression: neither time nor a pause of the clients does.
     pub fn update(&mut self, series: &Responses, now: Timestamp) {

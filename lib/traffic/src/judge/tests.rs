@@ -311,6 +311,24 @@ fn a_regression_lasts_until_the_recovery_and_is_no_baseline() {
 }
 
 #[test]
+fn a_failure_that_replaces_another_has_its_own_start() {
+    let mut route = Route::new();
+    route.serve(60, GOOD).serve(15, &[load(10, 502)]);
+    let mut found = route.judge().unwrap();
+
+    route.watch(&mut found, 21, &[load(10, 500)]);
+    assert_eq!(found.harm.failure.status, Some(500));
+    assert_eq!(
+        found.failure_since(&route.series()).map(Timestamp::as_secs),
+        Some(START_S + 75)
+    );
+    assert!(!found.is_displaced(&route.series()));
+
+    route.watch(&mut found, 18, &[load(10, 403)]);
+    assert!(found.is_displaced(&route.series()));
+}
+
+#[test]
 fn accepted_traffic_is_the_new_baseline() {
     for bad in [
         &[load(10, 500)],

@@ -11,10 +11,15 @@ const NOW_S: u64 = SINCE_S + 15;
 /// Returns a minute of traffic before [`SINCE_S`], and 15 s after it. The arguments are the
 /// requests, errors and client errors of each slice.
 fn series(before: [u32; 3], after: [u32; 3]) -> Responses {
+    series_until(NOW_S, |at_s| if at_s < SINCE_S { before } else { after })
+}
+
+/// Like [`series`], with any end. `counts` returns the counts of the slice that begins at a time.
+fn series_until(end_s: u64, counts: impl Fn(u64) -> [u32; 3]) -> Responses {
     let mut history = History::default();
     let mut recorder = Recorder::new(&[]);
-    for from_s in (SINCE_S - 60..NOW_S).step_by(3) {
-        let [requests, errors, client_errors] = if from_s < SINCE_S { before } else { after };
+    for from_s in (SINCE_S - 60..end_s).step_by(3) {
+        let [requests, errors, client_errors] = counts(from_s);
         for (status, count) in [
             (200, requests - errors - client_errors),
             (500, errors),
@@ -166,6 +171,29 @@ fn an_incident_is_not_judged_without_its_traffic() {
     let without_failing_node = answers(&[(1, "shop", &good)]);
     assert!(!is_judged(&without_failing_node, NOW_S + SLICE.as_secs()));
     assert!(is_judged(&without_failing_node, NOW_S + SILENCE_MAX_S));
+}
+
+#[test]
+fn client_errors_replace_an_incident_only_if_its_errors_are_gone() {
+    let first = answers(&[(1, "shop", &series([100, 0, 0], [100, 100, 0]))]);
+    let shop = group(&["shop"], &[]);
+    let incidents = Incidents(vec![open_incident(shop.clone(), &first)]);
+    let find_next = |last: [u32; 3]| {
+        let end_s = NOW_S + 30;
+        let whole = series_until(end_s, |at_s| match at_s {
+            ..SINCE_S => [100, 0, 0],
+            SINCE_S..NOW_S => [100, 100, 0],
+            _ => last,
+        });
+        let traffic = answers(&[(1, "shop", &whole)]);
+        let (next, _) = incidents.find_regression(&shop, &traffic, end_s)?;
+        Some((next.harm.symptom, next.since.as_secs()))
+    };
+    assert_eq!(
+        find_next([100, 0, 100]),
+        Some((Symptom::ClientErrors, NOW_S))
+    );
+    assert_eq!(find_next([100, 20, 80]), None);
 }
 
 #[test]
