@@ -150,7 +150,7 @@ fn summarize_routes(problem: &FoundProblem, own_revision: Option<Revision>) -> F
         }
         None => format!("{command}. If the cause is not in your objects, ask the platform"),
     };
-    let clients = "of these routes may be affected";
+    let clients = "requests to these routes may be affected";
     FoundProblem {
         routes: problem.routes.clone(),
         revision: own_revision,
@@ -172,7 +172,7 @@ fn summarize_cluster_fault(problem: &FoundProblem) -> Option<FoundProblem> {
         ProblemKind::LimitRefuses if is_of_node => "a node refuses most new connections",
         _ => return None,
     };
-    let clients = "of any route may be affected";
+    let clients = "requests to any route may be affected";
     let next = "ask the platform";
     Some(FoundProblem::new(problem.problem, "", what, clients, next))
 }

@@ -88,6 +88,15 @@ fn a_fault_of_the_cluster_appears_only_if_it_can_harm_the_team() {
 }
 
 #[test]
+fn a_summary_says_which_requests_may_be_affected() {
+    let on_route = show(&problem(ProblemKind::TargetsOut, "hush", &["pay.a"])).unwrap();
+    assert_eq!(on_route.clients, "requests to these routes may be affected");
+
+    let in_cluster = show(&problem(ProblemKind::NodeDown, "hush", &[])).unwrap();
+    assert_eq!(in_cluster.clients, "requests to any route may be affected");
+}
+
+#[test]
 fn the_problem_of_a_consumer_from_an_old_node_is_summarized() {
     let mut old = problem(ProblemKind::ErrorsUp, "consumer pay.acme", &["pay.a"]);
     disown_consumer(&mut old);
