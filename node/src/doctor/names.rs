@@ -177,7 +177,7 @@ fn describe(subject: &str, uses: &[NameUsage<'_>], is_harmful: bool) -> Option<F
     let (what, next) = match failure {
         LookupFailure::NoAddress => (
             format!("the DNS name {name} of upstream {upstream} has no address"),
-            format!("add the DNS record, or correct the target: gwctl upstream get {upstream}"),
+            format!("add the DNS record, or correct the target: gwctl upstream edit {upstream}"),
         ),
         LookupFailure::Server(error) => {
             let names: Vec<String> = uses

@@ -282,7 +282,7 @@ fn describe_policy(mut limited: Vec<LimitedRoute>) -> Option<FoundProblem> {
         percent(*share)
     );
     let mut next = format!(
-        "gwctl requests --route {route}. If the limit is too low, raise it: gwctl policy get \
+        "gwctl requests --route {route}. If the limit is too low, raise it: gwctl policy edit \
          {policy}"
     );
     if let Some(address) = only_address {

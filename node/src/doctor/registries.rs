@@ -81,7 +81,7 @@ fn describe_wrong_port(upstream: &Name, target: &str, error: &str) -> FoundProbl
     let what = format!("the target {target} of upstream {upstream} selects no port: {error}");
     let clients = "requests get 503 while the upstream has no other target, and holds none";
     let next =
-        format!("correct the target's `port`, or the Service: gwctl upstream get {upstream}");
+        format!("correct the target's `port`, or the Service: gwctl upstream edit {upstream}");
     FoundProblem::new(ProblemKind::NameUnresolved, target, what, clients, next)
 }
 

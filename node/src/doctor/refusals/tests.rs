@@ -100,6 +100,7 @@ fn a_limit_that_refuses_most_requests_is_named_with_its_route() {
         problem.clients,
         "60 % of the requests to shop were refused in the last minute"
     );
+    assert!(problem.next.ends_with("raise it: gwctl policy edit limit"));
     assert!(
         !problem.next.contains("trusted_proxies"),
         "{}",
