@@ -23,7 +23,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use model::{
-    Name,
+    Name, Scope,
     api::{CommonParameters, GetSession, NoBody, Operation, TEAM_PARAMETER},
 };
 use resolver::Resolver;
@@ -198,11 +198,16 @@ impl Client {
     /// True if `--team` or the token limits this client to a team. Check this before an optional
     /// request that is closed to teams, because the audit log would list it as refused.
     pub(crate) async fn acts_as_team(&self) -> Result<bool, Failure> {
+        Ok(!self.scope().await?.is_all())
+    }
+
+    /// Returns the objects that this client can read, according to `--team` or the token.
+    pub(crate) async fn scope(&self) -> Result<Scope, Failure> {
         if self.team.is_some() {
-            return Ok(true);
+            return Ok(Scope::new(self.team.clone()));
         }
         let session = Box::pin(self.call(&GetSession {})).await?;
-        Ok(session.team.is_some())
+        Ok(Scope::new(session.team))
     }
 
     /// Turns off status polling, for a token that is not allowed to read the cluster's status.

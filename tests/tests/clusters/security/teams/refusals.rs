@@ -207,6 +207,50 @@ fn a_new_team_sees_no_earlier_requests_with_its_prefix() {
 }
 
 #[test]
+fn a_team_is_sent_to_the_findings_of_its_own_firewalls_only() {
+    let company = Company::form();
+    let Company { platform, pay, .. } = &company;
+    let waf = json!({"type": "waf", "shadow": false});
+    let shielded = |prefix: &str, policy: &str| {
+        route(
+            prefix,
+            json!({"policies": [policy], "respond": {"status": 200}}),
+        )
+    };
+    let mut team = pay_team("10.2.0.0/16");
+    team["uses"]["policies"] = json!(["shield"]);
+    apply(
+        platform,
+        json!({"teams": {"pay": team}, "policies": {"shield": waf}}),
+    );
+    apply(
+        pay,
+        json!({
+            "policies": {"pay.shield": waf},
+            "routes": {
+                "pay.own": shielded("/pay/own", "pay.shield"),
+                "pay.shared": shielded("/pay/shared", "shield"),
+            },
+        }),
+    );
+
+    for (path, is_own) in [("/pay/own", true), ("/pay/shared", false)] {
+        let attack = format!("{path}?field=1%27%20or%201=1--");
+        let refused = get(&company.cluster, &attack, None).json();
+        let id = refused["request_id"].as_str().unwrap();
+        let find = format!("request {id}");
+        let explain = format!("waf explain {id}");
+        until_true("pay finds its request", || pay.run(&find).code == 0);
+
+        let shown = pay.must(&find);
+        assert_eq!(shown.contains(&explain), is_own, "{shown}");
+        assert!(shown.contains("If the policy is the platform's"), "{shown}");
+        assert_eq!(pay.run(&explain).code == 0, is_own);
+        assert!(platform.must(&find).contains(&explain));
+    }
+}
+
+#[test]
 fn closed_commands_are_denied_and_foreign_objects_do_not_exist() {
     let company = Company::form();
     let Company {
