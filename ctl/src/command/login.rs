@@ -11,8 +11,9 @@ use crate::{
     client::{
         Client,
         context::{self, Context, Contexts, line},
-        members::is_same_ca,
+        members::{self, is_same_ca},
     },
+    command::cluster::status,
     failure::Failure,
     global::Global,
     input::{parse_name, secret},
@@ -60,12 +61,19 @@ impl Login {
         context.token = login.token;
         // Otherwise the context would have the role admin again after a logout.
         context.socket = None;
-        contexts.contexts.insert(name.clone(), context);
+        contexts.contexts.insert(name.clone(), context.clone());
         // Later commands with the same options must use this token, and not another cluster's.
         if global.context.is_none() || contexts.current.is_none() {
             contexts.current = Some(name.clone());
         }
         contexts.save(&path)?;
+
+        // Store the addresses of the other nodes too. The login has succeeded even if this fails.
+        if let Ok(client) = Client::network(&context, global.timeout)
+            && let Ok(status) = status::fetch(&client).await
+        {
+            members::update_contexts(&client, &status).await;
+        }
         if !options.token.is_empty() {
             output::note(
                 "warning: unset PHALANX_TOKEN, or other commands use it instead of the new token",
