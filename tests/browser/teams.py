@@ -265,6 +265,10 @@ def finds_a_bad_change_and_reverts_it(ana, pay):
     assert apply_reviewed(ana, "+ upstream: shared") == f"gwctl revert {pay.bad_change} --team pay"
     assert send("/pay/refunds")[0] == 200
 
+    ana.open(f"?page=revision&revision={pay.bad_change}", f"Revision {pay.bad_change}")
+    ana.sees("This change was undone by")
+    expect(ana.page.locator("main").get_by_role("button", name="Revert")).to_have_count(0)
+
 
 def sees_a_gap_in_the_history(ana):
     report = {"revision": 40, "since": 0, "consumers_since": 30, "items": []}

@@ -1,12 +1,13 @@
 // One change of the config: its diff, the traffic before and after it, and how to undo it.
 
 import * as api from "../api.js";
-import { badge, card, changeButton, heading, named, notice } from "../parts/blocks.js";
+import { badge, card, changeButton, heading, named, notice, revisionLink } from "../parts/blocks.js";
 import { nameColumn, objectsOf, REFUSED_BAD, shareCell } from "../parts/columns.js";
 import { diff } from "../parts/diff.js";
 import { h } from "../parts/dom.js";
 import { count, duration, gwctl, plural, time } from "../parts/format.js";
 import { isByController, ownerOfChange, withOwner } from "../parts/owners.js";
+import { undoOf } from "../parts/problems.js";
 import { verdictCard } from "../parts/rollouts.js";
 import { known, parameter } from "../state.js";
 import { tableCard } from "../parts/table.js";
@@ -26,13 +27,17 @@ let loaded;
 
 export async function load() {
   const revision = number();
-  const [change, routes] = await Promise.all([
+  const [change, routes, history] = await Promise.all([
     loaded?.event.revision === revision ? loaded : api.change(revision),
     // The nodes may have no numbers of that time.
     api.comparison(revision).then((comparison) => comparison.routes, () => []),
+    api.history({ limit: 100 }),
   ]);
   loaded = change;
   const { event, steps, counts } = change;
+  // Of an older change, not all later changes are known.
+  const isRecent = history.items.some((item) => item.revision === revision);
+  const undo = isRecent && undoOf(event, history.items)?.revision;
   const worse = routes.filter((route) => route.worse).length;
   function verdict() {
     // A guard may end after its change was loaded.
@@ -44,9 +49,10 @@ export async function load() {
       withOwner(title(), ownerOfChange(event)),
       [`By ${event.author} at ${time(event.at_ms / 1000)}`, event.message && `: “${event.message}”`],
       changeButton("Roll back to here", (forms) => forms.undo("rollback", revision, event.team)),
-      steps.length > 0 && !isByController(event) &&
+      steps.length > 0 && !isByController(event) && !undo &&
         changeButton("Revert", (forms) => forms.undo("revert", revision), "primary"),
     ),
+    undo && h("p", { class: "remark" }, "This change was undone by ", revisionLink(undo), "."),
     verdict(),
     worse > 0 &&
     notice("bad", `${plural(worse, "route has", "routes have")} become worse after this change.`),
