@@ -264,6 +264,27 @@ fn job(provider: &Provider, changes: &Value) -> Value {
 }
 
 #[test]
+fn the_context_of_a_login_works_without_the_node_of_the_login() {
+    let dir = tempfile::tempdir().unwrap();
+    let github = Provider::start();
+    let mut cluster = Cluster::form(3);
+    let token = cluster.formed["admin_token"].as_str().unwrap();
+    let admin = Gwctl::with_token(dir.path(), &cluster, token);
+    let original = "https://token.actions.githubusercontent.com";
+    set_from_recipe(&admin, "github", original, &github.issuer());
+
+    let (runner, options) = newcomer(dir.path(), "runner", &cluster);
+    let login = format!("login --jwt-file - {options}");
+    let jwt = github.sign(&job(&github, &json!({})));
+    until_true("the login succeeds", || runner.feed(&login, &jwt).code == 0);
+
+    cluster.nodes[0].kill();
+    until_true("another node responds", || {
+        runner.run("consumer list").code == 0
+    });
+}
+
+#[test]
 fn pipelines_log_in_with_their_jwt_and_log_out() {
     let dir = tempfile::tempdir().unwrap();
     let github = Provider::start();
