@@ -276,6 +276,8 @@ fn closed_commands_are_denied_and_foreign_objects_do_not_exist() {
         "audit",
         "cache stats",
         "certificate list",
+        "limits reset --policy pay.limit --all",
+        "usage reset --policy pay.limit --all",
         "team delete pay",
         "route list --team web",
         "route try GET http://api.example/pay",
