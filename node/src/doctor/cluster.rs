@@ -83,7 +83,7 @@ fn restrict_to_team(answers: &mut BTreeMap<NodeId, CheckReport>, member: &Member
     for (id, report) in answers {
         if member.consensus.feature_level(*id) < Some(PER_OWNER_LEVEL) {
             for problem in &mut report.problems {
-                teams::disown_consumer(problem);
+                teams::disown(problem);
             }
         }
         report.problems = std::mem::take(&mut report.problems)

@@ -185,8 +185,8 @@ struct Incident {
     own_usual: Option<f64>,
     /// The upstream that is slow too, if the regression has another symptom.
     slow_upstream: Option<Arc<str>>,
-    /// Details from the config about the policy and the consumer of the failure.
-    details: String,
+    /// Details from the config, for each policy that has been the source of the failure.
+    details: BTreeMap<Arc<str>, String>,
     /// True if the failures come from the route's canary.
     is_from_canary: bool,
     /// True if a person has ended the incident. It is not listed, because it has not recovered.
@@ -352,7 +352,7 @@ impl Incidents {
                 && failure.reason == earlier.reason
                 && failure.policy == earlier.policy;
             if !is_same && incident.is_open() {
-                incident.explain_new_failure(node, &past, traffic, now_s);
+                incident.explain_new_failure(node, &past, traffic);
             }
         }
 
@@ -369,6 +369,8 @@ impl Incidents {
             incident.only_node = only_node
                 .filter(|id| cluster.nodes.contains_key(id))
                 .map(|id| cluster.name_of(id));
+            incident
+                .add_details(|harm| describe::details(&past.config, &node.catalog, harm, now_s));
         }
         self.find_upstreams_of_steps(|route| steps::called_upstreams(&past.config, route));
     }
@@ -421,10 +423,8 @@ impl Incidents {
             !is_replaced
         });
 
-        let details = describe::details(&past.config, &node.catalog, harm, now_s);
         let is_from_canary = is_from_canary(&past.config, route, harm);
         self.0.push(Incident {
-            details,
             is_from_canary,
             ..Incident::new(group, regression, change.map(Arc::new))
         });
@@ -576,7 +576,7 @@ impl Incident {
             change,
             own_usual: None,
             slow_upstream: None,
-            details: String::new(),
+            details: BTreeMap::new(),
             is_from_canary: false,
             is_accepted: false,
             harmed_per_s: 0.0,
@@ -590,6 +590,15 @@ impl Incident {
 
     fn harm(&self) -> &Harm {
         &self.regression.harm
+    }
+
+    /// Adds the details of the failure's policy, unless they are known. That policy can change, and
+    /// the owner of the new one may be unable to read the old one.
+    fn add_details(&mut self, find: impl FnOnce(&Harm) -> String) {
+        let harm = &self.regression.harm;
+        if let Some(policy) = harm.failure.policy.clone() {
+            self.details.entry(policy).or_insert_with(|| find(harm));
+        }
     }
 
     fn is_open(&self) -> bool {
@@ -612,13 +621,7 @@ impl Incident {
     }
 
     /// Finds the cause again, after another failure with the same symptom has replaced the first.
-    fn explain_new_failure(
-        &mut self,
-        node: &Node,
-        past: &Past,
-        traffic: &ClusterTraffic,
-        now_s: u64,
-    ) {
+    fn explain_new_failure(&mut self, node: &Node, past: &Past, traffic: &ClusterTraffic) {
         // A problem that still exists is found again.
         self.dependency = None;
         // An incident of several routes only exists as the harm of its revision.
@@ -637,7 +640,6 @@ impl Incident {
         }
         self.change
             .take_if(|change| past.is_undone(change.revision));
-        self.details = describe::details(&past.config, &node.catalog, &latest.harm, now_s);
         self.is_from_canary = is_from_canary(&past.config, route, &latest.harm);
     }
 

@@ -78,10 +78,10 @@ pub(super) fn restrict(
     Some(summary)
 }
 
-/// Makes a consumer's problem from a node of 0.3.0 belong to no team. Its text can name the servers
-/// of a policy of the platform.
-pub(super) fn disown_consumer(problem: &mut FoundProblem) {
-    if problem.subject.starts_with("consumer ") {
+/// Makes the problem of a consumer or a policy from a node of 0.3.0 belong to no team. Its text can
+/// name the servers of a policy of the platform.
+pub(super) fn disown(problem: &mut FoundProblem) {
+    if problem.subject.starts_with("consumer ") || problem.subject.starts_with("policy ") {
         problem.subject.clear();
     }
 }

@@ -445,7 +445,8 @@ fn name_outliers(incident: &Incident) -> Option<String> {
 fn name_source(incident: &Incident) -> String {
     let harm = incident.harm();
     let source = if let Some(policy) = &harm.failure.policy {
-        format!(": they come from policy {policy}{}", incident.details)
+        let details = incident.details.get(policy).map_or("", String::as_str);
+        format!(": they come from policy {policy}{details}")
     } else if let Some(upstream) = &harm.failure.upstream {
         describe_upstream_fault(upstream, harm)
     } else {

@@ -138,6 +138,21 @@ fn the_problem_of_one_consumer_names_it_and_is_critical_only_if_the_route_is_wor
 }
 
 #[test]
+fn the_details_of_a_policy_do_not_pass_to_the_next_source_of_the_failure() {
+    let traffic = answers(&[(1, "pay.a", &series([100, 0, 0], [100, 0, 100]))]);
+    let mut incident = open_incident(group(&["pay.a"], &[]), &traffic);
+    for (policy, details) in [("sso", " (upstream hush)"), ("pay.keys", " (own)")] {
+        incident.regression.harm.failure.policy = Some(policy.into());
+        incident.add_details(|_| details.to_owned());
+    }
+
+    let mut found = Vec::new();
+    Incidents(vec![incident]).add_to(&mut found);
+    let what = &found[0].what;
+    assert!(what.contains("from policy pay.keys (own). "), "{what}");
+}
+
+#[test]
 fn a_cause_that_harms_two_consumers_is_not_the_problem_of_one() {
     let traffic = answers(&[(1, "shop", &series([100, 0, 0], [100, 0, 100]))]);
     let incidents = ["acme", "bolt"].map(|consumer| {
