@@ -9,8 +9,9 @@ mod tests;
 
 use gateway_proxy::Reason;
 use model::{
-    Config, Name, Revision, Scope,
+    Config, Kind, Name, Revision, Scope,
     api::{FoundProblem, ProblemKind},
+    event::Event,
 };
 use raft::Past;
 
@@ -35,11 +36,21 @@ impl Authorship {
         if !past.is_change_of(scope.owner(), revision) {
             return Self::Foreign;
         }
-        match change_of(past, revision) {
-            Some(change) if !change.moves_requests() => Self::Own,
-            _ => Self::OwnMove,
-        }
+        let may_move = if past.changes_of(revision).is_ok() {
+            change_of(past, revision).is_none_or(|change| change.moves_requests())
+        } else {
+            // An event outlasts the diff of its change.
+            let event = past.history.event_of(revision);
+            event.is_none_or(|event| may_have_changed_route(event))
+        };
+        if may_move { Self::OwnMove } else { Self::Own }
     }
+}
+
+/// True if an event names a route, or does not name all of its objects.
+fn may_have_changed_route(event: &Event) -> bool {
+    let mut kinds = event.objects.iter().map(|object| object.kind.as_str());
+    event.objects_total > event.objects.len() || kinds.any(|kind| kind == Kind::Route.singular())
 }
 
 /// Returns a problem as the team of this scope may see it, or `None` if it does not harm the team.

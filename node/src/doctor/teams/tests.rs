@@ -1,4 +1,7 @@
-use model::{Kind, Op};
+use model::{
+    Op,
+    event::{Action, Subject},
+};
 
 use super::*;
 
@@ -114,6 +117,27 @@ fn a_summary_keeps_a_revision_of_the_team() {
     let summary = show(&moved).unwrap();
     assert_eq!(summary.revision, Some(OWN_MOVE));
     assert!(summary.next.ends_with("gwctl revert 2"), "{summary:?}");
+}
+
+#[test]
+fn a_change_without_a_diff_counts_as_a_move_unless_it_has_no_route() {
+    let name = Name::new("pay.a").unwrap();
+    for (kind, objects_total, expected) in [
+        (Kind::Route, 1, true),
+        (Kind::Secret, 1, false),
+        (Kind::Secret, 2, true),
+    ] {
+        let event = Event {
+            number: 1,
+            at_ms: 0,
+            author: String::new(),
+            objects: vec![Subject::object(kind, &name)],
+            objects_total,
+            revision: Some(OWN),
+            action: Action::of_cluster("PUT", String::new()),
+        };
+        assert_eq!(may_have_changed_route(&event), expected, "{event:?}");
+    }
 }
 
 #[test]
