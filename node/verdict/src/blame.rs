@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
-    AccessList, Config, Dependencies, Kind, Name, PolicyCatalog, Revision,
+    AccessList, Config, Dependencies, Kind, Name, PolicyCatalog, Revision, Scope,
     config::{Difference, StoredObject},
     event::Event,
 };
@@ -57,6 +57,8 @@ pub struct Change {
     pub message: String,
     /// False if `gwctl revert` can't undo it, as for a secret or a key.
     pub can_revert: bool,
+    /// The routes whose policies can find its consumers, groups and keys.
+    scope: Scope,
     /// The objects whose behaviour has changed, before and after. Kinds without a history have no
     /// versions.
     objects: BTreeMap<(Kind, Name), Versions>,
@@ -108,6 +110,7 @@ impl Change {
             author: event.author.clone(),
             message: event.action.message.clone(),
             can_revert,
+            scope: event.owner().scope(),
             objects,
             revocation_reasons,
         })
@@ -162,8 +165,9 @@ impl Change {
                 .reason
                 .as_deref()
                 .is_some_and(|reason| self.revocation_reasons.contains(reason));
-            let refuses_callers =
-                (changes_caller || revokes) && harm.symptom == Symptom::ClientErrors;
+            let refuses_callers = (changes_caller || revokes)
+                && harm.symptom == Symptom::ClientErrors
+                && self.scope.includes(route);
             return changes_decision || changes_requests || refuses_callers;
         }
 
@@ -525,6 +529,7 @@ mod tests {
                 author: String::new(),
                 message: String::new(),
                 can_revert: true,
+                scope: Scope::ALL,
                 objects: [(
                     (Kind::Route, Name::new("shop").unwrap()),
                     Versions { old, new },
@@ -575,6 +580,7 @@ routes:
                 author: String::new(),
                 message: String::new(),
                 can_revert: true,
+                scope: Scope::ALL,
                 objects: [((kind, Name::new(name).unwrap()), versions)].into(),
                 revocation_reasons: BTreeSet::from_iter(
                     (kind == Kind::Key).then_some("key_unknown"),
@@ -586,6 +592,32 @@ routes:
                 harm.failure.reason = Some(reason.into());
                 let is_blamed = change.can_cause(&config, &NoPolicyTypes, route, &harm);
                 assert_eq!(is_blamed, expected.contains(&index), "{name}: {harm:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_callers_of_a_team_are_not_blamed_for_the_routes_of_others() {
+        let config = Config::default();
+        let versions = Versions {
+            old: Some(json!({})),
+            new: None,
+        };
+        let change = Change {
+            revision: config.revision,
+            author: String::new(),
+            message: String::new(),
+            can_revert: true,
+            scope: Scope::new(Name::new("pay").ok()),
+            objects: [((Kind::Consumer, Name::new("pay.acme").unwrap()), versions)].into(),
+            revocation_reasons: BTreeSet::from(["key_unknown"]),
+        };
+        for (status, reason) in [(403, "consumer_unknown"), (401, "key_unknown")] {
+            let mut harm = harm(status, Some("keys"), Some(Fault::Client));
+            harm.failure.reason = Some(reason.into());
+            for (route, expected) in [("pay.a", true), ("web.a", false), ("shop", false)] {
+                let is_blamed = change.can_cause(&config, &NoPolicyTypes, route, &harm);
+                assert_eq!(is_blamed, expected, "{route}: {harm:?}");
             }
         }
     }
@@ -647,6 +679,7 @@ routes:
                 author: String::new(),
                 message: String::new(),
                 can_revert: true,
+                scope: Scope::ALL,
                 objects: [(
                     (kind, Name::new(name).unwrap()),
                     Versions {
