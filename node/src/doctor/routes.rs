@@ -23,7 +23,7 @@ use std::{
 };
 
 use base::clock::Timestamp;
-use model::{Config, NodeId, Scope, api::FoundProblem};
+use model::{Config, NodeId, Revision, Scope, api::FoundProblem};
 use raft::Past;
 use serde::{Deserialize, Serialize};
 use traffic::{Harm, NONE, OTHERS, Regression, Responses, SLICE, Symptom};
@@ -360,7 +360,7 @@ impl Incidents {
             self.judge_route(route, traffic, node, &past, now_s);
         }
         for recent in changes {
-            self.judge_change(recent, evidence, node, &past.config, now_s);
+            self.judge_change(recent, evidence, node, &past, now_s);
         }
 
         let cluster = member.consensus.cluster().borrow().clone();
@@ -449,14 +449,15 @@ impl Incidents {
         recent: &RecentChange,
         evidence: &Evidence,
         node: &Node,
-        config: &Config,
+        past: &Past,
         now_s: u64,
     ) {
+        let revision = recent.change.revision;
         let has_incident = self
             .0
             .iter()
-            .filter_map(|incident| incident.change.as_ref())
-            .any(|change| change.revision == recent.change.revision);
+            .filter(|incident| incident.blames(revision))
+            .any(|incident| incident.stands_for_change() || past.is_undone(revision));
         if has_incident {
             return;
         }
@@ -477,7 +478,7 @@ impl Incidents {
             || group.routes.iter().any(|route| {
                 recent
                     .change
-                    .touches_refusal(config, &node.catalog, route, &harm.failure)
+                    .touches_refusal(&past.config, &node.catalog, route, &harm.failure)
             });
         if is_lockout && is_certain && is_just_before(recent.at_s, &regression, &series) {
             let own_usual = group.own_usual_share(&evidence.traffic, regression.since);
@@ -488,12 +489,15 @@ impl Incidents {
         }
     }
 
-    /// Returns the group of a change, without the routes that have an open incident.
+    /// Returns the group of a change, without the routes that have an open incident, or have had
+    /// one by this change.
     fn build_group(&self, recent: &RecentChange, evidence: &Evidence) -> RouteGroup {
         // A group must fit into one query, or its incident could never end.
         let is_eligible = |route: &&String| {
             let has_incident = self
-                .open()
+                .0
+                .iter()
+                .filter(|incident| incident.is_open() || incident.blames(recent.change.revision))
                 .any(|incident| incident.group.routes.contains(route));
             evidence.traffic.asked.contains(*route) && !has_incident
         };
@@ -603,6 +607,18 @@ impl Incident {
 
     fn is_open(&self) -> bool {
         self.regression.ended_at.is_none()
+    }
+
+    fn blames(&self, revision: Revision) -> bool {
+        self.change
+            .as_ref()
+            .is_some_and(|change| change.revision == revision)
+    }
+
+    /// True if the routes of the blamed change need not be judged together. The end of one route's
+    /// incident says nothing about the others, which may have other owners.
+    fn stands_for_change(&self) -> bool {
+        self.is_open() || self.group.all_routes().count() > 1
     }
 
     fn shares_route(&self, group: &RouteGroup) -> bool {

@@ -317,6 +317,42 @@ fn a_team_accepts_no_incident_that_has_a_route_of_another_owner() {
 }
 
 #[test]
+fn accepting_one_route_hides_no_lockout_of_the_other_routes_of_a_change() {
+    let refused = series([100, 0, 0], [100, 0, 100]);
+    let names = ["pay.a", "web.a", "web.b"];
+    let event = model::event::Event {
+        number: 1,
+        at_ms: 0,
+        author: String::new(),
+        objects: Vec::new(),
+        objects_total: 0,
+        revision: Some(Revision(1)),
+        action: model::event::Action::of_cluster("PUT", String::new()),
+    };
+    let recent = RecentChange {
+        at_s: SINCE_S,
+        change: Arc::new(Change::new(&event, Vec::new(), true, &Config::default()).unwrap()),
+        routes: names.map(str::to_owned).to_vec(),
+    };
+    let evidence = Evidence {
+        suspects: Vec::new(),
+        changes: Vec::new(),
+        traffic: answers(&names.map(|name| (1, name, &refused))),
+    };
+    let mut incident = open_incident(group(&["pay.a"], &[]), &evidence.traffic);
+    incident.change = Some(recent.change.clone());
+    assert!(incident.stands_for_change());
+
+    let mut incidents = Incidents(vec![incident]);
+    assert!(incidents.accept("pay.a", &Scope::new(model::Name::new("pay").ok())));
+    assert!(!incidents.0[0].stands_for_change());
+    let others = incidents.build_group(&recent, &evidence);
+    assert_eq!(others.routes, ["web.a", "web.b"]);
+    let lockout = incidents.find_regression(&others, &evidence.traffic, NOW_S);
+    assert!(lockout.is_some());
+}
+
+#[test]
 fn a_bypass_explains_no_errors_and_keeps_both_of_its_routes() {
     let traffic = answers(&[(1, "pay.a", &series([100, 0, 0], [100, 100, 0]))]);
     let incident = open_incident(group(&["pay.a"], &[]), &traffic);
