@@ -2,7 +2,7 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use model::Config;
+use model::{Config, Kind, objects::Diff};
 use tokio::{sync::watch, time::timeout};
 
 use super::Installer;
@@ -26,38 +26,47 @@ impl Installer {
             move || panics::catch(|| compile(&old, &config))
         }));
 
-        let mut overtaking: Option<Arc<Config>> = None;
+        let mut seen: Option<Arc<Config>> = None;
+        // `config` with all revocations so far. The newest config alone may no longer show one, as
+        // after the deletion of a policy whose key was rotated.
+        let mut overtaking: Option<Config> = None;
         let joined = loop {
             if let Ok(joined) = timeout(INTERVAL, &mut compiling).await {
                 break joined;
             }
             let newest = configs.borrow().clone();
-            if overtaking
-                .as_ref()
-                .is_some_and(|seen| Arc::ptr_eq(seen, &newest))
-            {
+            if seen.as_ref().is_some_and(|seen| Arc::ptr_eq(seen, &newest)) {
                 continue;
             }
 
+            let revoked = overtaking.as_ref().unwrap_or(&*config);
+            let revoked = revoked.with_revocations_of(&newest);
             let active = self.plan.load_full();
-            if let Some(next) = with_revocations(&active, &newest) {
+            let mut served = active.config().with_revocations_of(&newest);
+            // If `config` moves an alias of a consumer, its later deletion looks like a renaming.
+            for diff in config.consumers.diff(&revoked.consumers) {
+                if let Diff::Removed(name, _) = diff {
+                    served.remove(Kind::Consumer, name);
+                }
+            }
+            if let Some(next) = try_install(&active, &served) {
                 self.activate(&active, next);
                 self.revoked.send_replace(newest.revision);
             }
-            overtaking = Some(newest);
+            overtaking = Some(revoked);
+            seen = Some(newest);
         };
 
         // The task only fails if the runtime stops.
         if let Ok(compiled) = joined {
-            self.finish_install(&config, compiled, overtaking.as_deref());
+            self.finish_install(&config, compiled, overtaking.as_ref());
         }
     }
 }
 
-/// Returns `plan` without the access that `newer` has revoked, or `None` if that can't be compiled.
-fn with_revocations(plan: &Plan, newer: &Config) -> Option<Plan> {
-    let installing = || plan.install(&plan.config().with_revocations_of(newer));
-    panics::catch(installing).ok()?.ok()
+/// Returns the Plan for `config`, or `None` if it can't be compiled.
+fn try_install(plan: &Plan, config: &Config) -> Option<Plan> {
+    panics::catch(|| plan.install(config)).ok()?.ok()
 }
 
 /// Returns `new` with the revocations that the `active` Plan has got from `overtaking`, if any.
@@ -65,7 +74,7 @@ pub(super) fn carry_over(active: &Plan, new: Plan, overtaking: Option<&Config>) 
     let Some(overtaking) = overtaking else {
         return new;
     };
-    let revoked = with_revocations(&new, overtaking);
+    let revoked = try_install(&new, &new.config().with_revocations_of(overtaking));
     let mut next = revoked.unwrap_or(new);
     // Both Plans have counted on from the same version, so they could have the same number.
     next.access_version = active.access_version + 1;
@@ -76,32 +85,23 @@ pub(super) fn carry_over(active: &Plan, new: Plan, overtaking: Option<&Config>) 
 mod tests {
     use arc_swap::ArcSwap;
     use gateway_core::observe::metrics::Registry;
-    use model::{Kind, Name};
+    use model::{Name, Op};
     use serde_json::json;
     use upstream::sources::Sources;
 
     use super::*;
     use crate::plan::testing::put;
 
-    #[tokio::test]
-    async fn a_revocation_takes_effect_during_a_compilation_and_stays_after_it() {
-        let first = Config::default().with_ops(&[put(Kind::Consumer, "a", &json!({}))]);
-        let route = json!({"respond": {"status": 200}});
-        let slow = Arc::new(first.with_ops(&[put(Kind::Route, "r", &route)]));
-        let revoking = slow.with_ops(&[put(Kind::Consumer, "a", &json!({"disabled": true}))]);
-        let revision = revoking.revision;
-
-        let plan = Plan::empty().install(&first).unwrap();
+    /// Installs `slow` over `first`, and publishes the `later` configs during its compilation.
+    /// Returns the served configs at the end of that compilation, and after it.
+    async fn overtake(first: &Config, slow: &Config, later: &[Config]) -> [Config; 2] {
+        let plan = Plan::empty().install(first).unwrap();
         let plan = Arc::new(ArcSwap::from_pointee(plan));
         let (sources, _unresolved) = Sources::new();
         let installer = Installer::new(plan.clone(), sources, &Registry::new()).unwrap();
-        let consumer = Name::new("a").unwrap();
-        let has_access = || {
-            plan.load()
-                .config()
-                .grants_access(Kind::Consumer, &consumer)
-        };
+        let served = || Config::clone(plan.load().config());
 
+        let slow = Arc::new(slow.clone());
         let (publish, configs) = watch::channel(slow.clone());
         let (release, released) = std::sync::mpsc::channel::<()>();
         let compile = move |old: &Plan, config: &Config| {
@@ -109,21 +109,53 @@ mod tests {
             old.install(config)
         };
         let installing = installer.install_while_revoking(slow.clone(), &configs, compile);
-        publish.send_replace(Arc::new(revoking));
         let mut revoked = installer.revoked.subscribe();
         let observing = async {
-            revoked
-                .wait_for(|revoked| *revoked == revision)
-                .await
-                .unwrap();
-            let had_access = has_access();
+            for config in later {
+                publish.send_replace(Arc::new(config.clone()));
+                let is_reached = |revision: &model::Revision| *revision == config.revision;
+                revoked.wait_for(is_reached).await.unwrap();
+            }
+            let during = served();
             release.send(()).unwrap();
-            had_access
+            during
         };
 
-        let ((), had_access) = tokio::join!(installing, observing);
-        assert!(!had_access);
-        assert!(!has_access());
+        let ((), during) = tokio::join!(installing, observing);
         assert_eq!(plan.load().revision(), slow.revision);
+        [during, served()]
+    }
+
+    #[tokio::test]
+    async fn a_revocation_takes_effect_during_a_compilation_and_stays_after_it() {
+        let first = Config::default().with_ops(&[put(Kind::Consumer, "a", &json!({}))]);
+        let route = json!({"respond": {"status": 200}});
+        let slow = first.with_ops(&[put(Kind::Route, "r", &route)]);
+        let disabled = slow.with_ops(&[put(Kind::Consumer, "a", &json!({"disabled": true}))]);
+        // This config no longer shows the revocation. Its grant waits for its own installation.
+        let enabled = disabled.with_ops(&[put(Kind::Consumer, "a", &json!({}))]);
+
+        for served in overtake(&first, &slow, &[disabled, enabled]).await {
+            assert!(!served.grants_access(Kind::Consumer, &Name::new("a").unwrap()));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_consumer_is_deleted_while_the_move_of_its_alias_is_compiled() {
+        let name = Name::new("a").unwrap();
+        let with_alias = json!({"aliases": ["x"]});
+        let first = Config::default().with_ops(&[put(Kind::Consumer, "a", &with_alias)]);
+        let slow = first.with_ops(&[
+            put(Kind::Consumer, "a", &json!({})),
+            put(Kind::Consumer, "b", &with_alias),
+        ]);
+        let deleted = slow.with_ops(&[Op::Delete {
+            kind: Kind::Consumer,
+            name: name.clone(),
+        }]);
+
+        for served in overtake(&first, &slow, &[deleted]).await {
+            assert!(!served.grants_access(Kind::Consumer, &name));
+        }
     }
 }
