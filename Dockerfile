@@ -1,5 +1,5 @@
-# The optimized image: docker build -t phalanx:dev .
-# Without a registry, `cargo xtask dist image` makes the same image with this machine's toolchain.
+# Builds the optimized image: docker build -t phalanx:dev .
+# Without a registry, `cargo xtask dist image` builds the same image with the local toolchain.
 FROM rust:1.95.0-bookworm AS build
 # An option of `cargo xtask dist programs`. The Compose cluster uses `--debug`, for a quick build.
 ARG BUILD_OPTION=--no-pgo
@@ -13,9 +13,9 @@ RUN mkdir -p /out/data /out/shared && cp /etc/ssl/certs/ca-certificates.crt /out
 
 FROM scratch
 COPY --from=build /out/gwnode /out/gwctl /out/LICENSE /out/THIRD-PARTY-LICENSES /
-# The authorities that the node trusts for targets, identity providers and Let's Encrypt.
+# The CA certificates that the node trusts for targets, identity providers and Let's Encrypt.
 COPY --from=build /out/ca-certificates.crt /etc/ssl/certs/
-# New volumes inherit the owner of these folders.
+# New volumes inherit the owner of these directories.
 COPY --from=build --chown=65532:65532 /out/data /data
 COPY --from=build --chown=65532:65532 /out/shared /shared
 USER 65532:65532

@@ -15,14 +15,14 @@ x-service: &service
 
 x-node: &node
   <<: *service
-  # Their names must resolve before the first request.
+  # The origins' names must resolve before the first request.
   depends_on: [origin1, origin2]
   restart: "no"
   stop_grace_period: 20s
   healthcheck:
     test: ["CMD", "/gwnode", "health"]
     interval: 2s
-    # Includes the time in which Docker starts the command, which is seconds on a busy machine.
+    # Includes Docker's startup time for the command, which takes seconds on a busy machine.
     timeout: 10s
     retries: 15
     start_period: 20s
@@ -34,7 +34,7 @@ x-settings: &settings
   PHALANX_ADMIN: 0.0.0.0:9000
   PHALANX_JOIN_TOKEN_FILE: /shared/join-token
   PHALANX_ANNOUNCER: /announcer/socket
-  # Longer than the interval of the health check, so that a stopping node fails a check first.
+  # Exceeds the health check interval, so a stopping node is unhealthy before its ports close.
   PHALANX_SHUTDOWN_DELAY: 3s
 
 # Adds floating IPs to the network namespace of its node, so that the node needs no capability.
@@ -44,7 +44,8 @@ x-announcer: &announcer
   command: ["announcer", "--socket", "/announcer/socket", "--allow", "${CLIENTS_NET:-10.214.0}.192/26"]
   # Docker gives capabilities only to root. The node is in this group, so it can use the socket.
   user: "0:65532"
-  # A restarted node has a new network namespace. The announcer then exits, and Docker restarts it there.
+  # A restarted node has a new network namespace. The announcer then exits, and Docker restarts
+  # it in the new namespace.
   restart: unless-stopped
   cap_add: [NET_ADMIN, NET_RAW]
   healthcheck:
@@ -149,16 +150,16 @@ services:
     hostname: origin2
     command: ["origin", "--name", "origin2", "--listen", "0.0.0.0:8080"]
 
-# Separate networks, so that a partition between the nodes does not affect clients and origins.
+# The networks are separate, so a partition between the nodes does not affect clients and origins.
 networks:
   clients:
     ipam:
       config:
-        # Docker gives containers only addresses of the lower half. Floating IPs are from .192 to .254.
+        # Containers get addresses from the lower half. Floating IPs use .192 to .254.
         - subnet: "${CLIENTS_NET:-10.214.0}.0/24"
           ip_range: "${CLIENTS_NET:-10.214.0}.0/25"
           gateway: "${CLIENTS_NET:-10.214.0}.1"
-  # Internal, so that Docker publishes the ports on `clients`.
+  # This network is internal, so Docker publishes the ports on `clients`.
   peers: {internal: true}
 
 volumes:

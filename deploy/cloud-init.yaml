@@ -9,7 +9,7 @@ write_files:
     content: |
       proxy = "0.0.0.0:80"
       proxy_tls = "0.0.0.0:443"
-      # The load balancer asks /readyz here, and gets time to notice that a node stops.
+      # The load balancer checks /readyz on this port. The delay lets it drain a stopping node.
       admin = "0.0.0.0:9000"
       shutdown_delay = "15s"
       # Change this to "join" once the cluster runs, so that new machines never form a second one.

@@ -42,7 +42,7 @@ jobs:
           GIT_CONFIG_KEY_0: safe.directory
           GIT_CONFIG_VALUE_0: "*"
 
-  # The container of the job above has neither Docker nor Helm. The runner itself has both.
+  # Runs directly on the runner, because the container of the job above has neither Docker nor Helm.
   containers:
     runs-on: ubuntu-24.04
     timeout-minutes: 60

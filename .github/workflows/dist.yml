@@ -1,4 +1,4 @@
-# Builds and tests a release. For a tag, it also signs the files and makes a draft release: see
+# Builds and tests a release. For a tag, it also signs the files and creates a draft release: see
 # RELEASING.md. It uses no cache, so that a release depends only on the sources.
 name: Dist
 
@@ -84,7 +84,7 @@ jobs:
           init-shell: none
       - name: Build the site
         run: |
-          # docs/theme/search.js depends on the internals of mdBook, so the version is fixed.
+          # docs/theme/search.js depends on the internals of mdBook, so the version is pinned.
           micromamba create --yes --prefix "$RUNNER_TEMP/mdbook" --channel conda-forge mdbook=0.5.2
           "$RUNNER_TEMP/mdbook/bin/mdbook" build docs
           mkdir target/site
@@ -225,7 +225,7 @@ jobs:
           if [[ $TAG == *-* ]]; then
             is_prerelease=true
           fi
-          # A failed upload can leave a draft without the signature, so the real title comes last.
+          # A failed upload can leave a draft without the signature, so the final title is set last.
           gh release create "$TAG" dist/* --draft --verify-tag --prerelease="$is_prerelease" \
             --notes-file notes.md --title "Incomplete: do not publish"
           gh release edit "$TAG" --draft --title "Phalanx ${TAG#v}"

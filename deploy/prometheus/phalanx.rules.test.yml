@@ -1,4 +1,4 @@
-# When the alerts fire, and when they don't: promtool test rules phalanx.rules.test.yml
+# Tests the alerts. Run: promtool test rules phalanx.rules.test.yml
 rule_files: [phalanx.rules.yml]
 evaluation_interval: 1m
 

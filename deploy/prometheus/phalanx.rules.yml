@@ -1,9 +1,9 @@
 # Alerts for Phalanx. They apply to all jobs whose names begin with "phalanx".
 #
-# The alerts about errors assume that 99.9 % of the requests to each route should succeed. For another
-# objective, replace 0.001. They follow "Alerting on SLOs" in Google's Site Reliability Workbook: the long
-# time shows that the errors matter, and the short time that they have not ended. Fewer than 10 errors
-# never cause an alert.
+# The error alerts assume an SLO of 99.9 % successful requests for each route. For another SLO,
+# replace 0.001. They are burn rate alerts, as in "Alerting on SLOs" in Google's Site Reliability
+# Workbook: the long window shows that the errors matter, and the short window that they continue.
+# Fewer than 10 errors never cause an alert.
 groups:
   - name: phalanx
     rules:
@@ -15,7 +15,7 @@ groups:
           summary: "Prometheus can't reach {{ $labels.instance }}."
           description: "gwctl cluster status shows whether the other nodes reach it."
 
-      # The nodes have already ruled out bursts and chance.
+      # The nodes have already filtered out short bursts and noise.
       - alert: PhalanxCriticalProblem
         expr: max by (job, problem) (phalanx_problem_critical{job=~"phalanx.*"}) > 0
         for: 30s
@@ -41,7 +41,7 @@ groups:
           summary: "A bug has ended an operation on {{ $labels.instance }}."
           description: "Search the log of the node for 'has panicked', and please report the line."
 
-      # At this rate, the errors that are allowed for 30 days are used up in 2 days.
+      # At this rate, the error budget of 30 days is used up in 2 days.
       - alert: PhalanxErrorBudgetFast
         expr: >-
           sum by (job, route) (rate(phalanx_route_requests_total{job=~"phalanx.*", class="5xx"}[1h]))
@@ -55,7 +55,7 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the requests to route {{ $labels.route }} failed in the last hour."
           description: "gwctl traffic --route {{ $labels.route }} --by code --since 1h says why."
 
-      # At this rate, they are used up in 5 days.
+      # At this rate, the error budget is used up in 5 days.
       - alert: PhalanxErrorBudgetSlow
         expr: >-
           sum by (job, route) (rate(phalanx_route_requests_total{job=~"phalanx.*", class="5xx"}[6h]))

@@ -1,23 +1,23 @@
 image:
   repository: phalanx
-  # The version of the chart if it is empty.
+  # Defaults to the version of the chart.
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Three nodes tolerate the failure of one, five of two. At most five vote (settings.voters_max).
+# Three nodes tolerate one failure, and five tolerate two. At most five vote (settings.voters_max).
 replicas: 3
 
-# How clients reach the gateway.
+# The Service through which clients reach the gateway.
 service:
   type: LoadBalancer
   annotations: {}
   http: 80
   https: 443
-  # Local keeps the addresses of clients.
+  # Local preserves the client's source IP.
   externalTrafficPolicy: Local
 
-# More TCP ports that the Service and the NetworkPolicy open to everyone: the listeners in settings.tcp.
+# The ports of the listeners in settings.tcp. The Service and the NetworkPolicy open them to all.
 extraPorts: []
 
 # Lets everyone reach the proxy ports, but only the nodes reach the peer and admin ports. It has no
@@ -30,12 +30,12 @@ networkPolicy:
   #  - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
   #    podSelector: {matchLabels: {app.kubernetes.io/name: prometheus}}
 
-# Allows the nodes to list and watch the EndpointSlices of all namespaces, for a registry of the type
-# kubernetes: see docs/recipes/kubernetes.md.
+# Allows the nodes to list and watch the EndpointSlices of all namespaces, for a registry of the
+# type kubernetes: see docs/recipes/kubernetes.md.
 discovery:
   enabled: false
 
-# Turns the controller for the Gateway API on, with its GatewayClass, its rights and the setting
+# Enables the controller for the Gateway API, with its GatewayClass, its RBAC rules and the setting
 # http2_plain: see docs/recipes/gateway-api.md. It includes `discovery`, and needs the CRDs of the
 # Gateway API. The nodes can then read all Secrets of the cluster.
 gatewayApi:
@@ -44,16 +44,16 @@ gatewayApi:
   className: phalanx
   controller: phalanx.internal/gateway
 
-# The config and the traffic statistics.
+# The volume of each node, for the config and the traffic statistics.
 storage:
   size: 2Gi
-  # The default class of the cluster if it is empty.
+  # Defaults to the cluster's default StorageClass.
   class: ""
 
-# The secret that invites nodes: at least 32 characters. The chart makes one if it is empty.
+# The secret with which nodes join: at least 32 characters. If empty, the chart generates one.
 joinSecret: ""
 # The name of an existing Secret with the key join-secret, instead of joinSecret. Argo CD needs
-# either value, because it would generate a new secret at each sync.
+# joinSecret or existingSecret, because it would otherwise generate a new secret at each sync.
 existingSecret: ""
 
 # Settings of all nodes, by their names in docs/reference/settings.md. Don't change `admin`,
@@ -64,7 +64,7 @@ settings: {}
 #  log_format: json
 #  trusted_proxies: [10.0.0.0/8]
 
-# Longer than the settings shutdown_delay and grace together.
+# Must exceed the sum of the settings shutdown_delay and grace.
 terminationGracePeriodSeconds: 45
 # How long a new pod must be ready, before an upgrade replaces the next one. A new pod has a new
 # address, and the DNS of Kubernetes may answer with the old one for 30 seconds.
@@ -75,7 +75,7 @@ resources:
   requests: {cpu: 250m, memory: 256Mi}
   limits: {memory: 3Gi}
 
-# RuntimeDefault forbids io_uring, which saves CPU: see docs/recipes/tuning.md.
+# RuntimeDefault blocks io_uring. Allowing io_uring saves CPU: see docs/recipes/tuning.md.
 seccompProfile: {type: RuntimeDefault}
 
 podAnnotations: {}

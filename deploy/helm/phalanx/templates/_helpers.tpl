@@ -4,7 +4,7 @@
 {{- $name | trunc 52 | trimSuffix "-" }}
 {{- end }}
 
-{{- /* A setting as the text of an environment variable. Helm would write 1000000 as 1e+06. */}}
+{{- /* Formats a setting for an environment variable. Helm would write 1000000 as 1e+06. */}}
 {{- define "phalanx.setting" -}}
 {{- if kindIs "slice" . }}{{ join "," . }}
 {{- else if kindIs "map" . }}{{ toJson . }}

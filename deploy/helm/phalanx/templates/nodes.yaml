@@ -9,7 +9,7 @@
 {{- range until (min $replicas 3 | int) }}
 {{- $first = append $first (printf "%s-%d.%s:7000" $name . $domain) }}
 {{- end }}
-{{- /* The data is in a subfolder, because the volume itself belongs to root and can't be made private.
+{{- /* The data is in a subdirectory, because the volume itself belongs to root and can't be made private.
 Load balancers need the time in shutdown_delay to notice that a node stops. */}}
 {{- $settings := dict
   "name" "$(POD)"
@@ -34,7 +34,7 @@ Load balancers need the time in shutdown_delay to notice that a node stops. */}}
 {{- /* A GRPCRoute on an HTTP listener needs HTTP/2 without TLS. */}}
 {{- $_ := set $settings "http2_plain" true }}
 {{- end }}
-{{- /* With null, `helm upgrade --reuse-values` takes a setting back. */}}
+{{- /* With null, `helm upgrade --reuse-values` unsets a setting. */}}
 {{- range $setting, $value := .Values.settings }}
 {{- if not (kindIs "invalid" $value) }}{{ $_ := set $settings $setting $value }}{{ end }}
 {{- end }}
@@ -102,7 +102,7 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
-            {{- /* For `settings.zone`. No default, because it is empty on a pod without the label. */}}
+            {{- /* For `settings.zone`. Not the default, because a pod without the label has no zone. */}}
             - {name: ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             {{- range $setting, $value := $settings }}
             - {name: PHALANX_{{ $setting | upper }}, value: {{ include "phalanx.setting" $value | quote }}}
@@ -113,7 +113,7 @@ spec:
             - {name: peer, containerPort: 7000}
             - {name: peer-udp, containerPort: 7000, protocol: UDP}
             - {name: admin, containerPort: 9000}
-          # Ready as soon as the node serves clients from a confirmed config.
+          # The pod is ready once the node serves clients from a confirmed config.
           readinessProbe:
             exec: {command: [/gwnode, health]}
             periodSeconds: 2
@@ -124,7 +124,7 @@ spec:
             tcpSocket: {port: admin}
             periodSeconds: 1
             failureThreshold: 600
-          # A request, because the kernel accepts connections also for a process that hangs.
+          # An HTTP probe, because the kernel accepts TCP connections even if the process hangs.
           livenessProbe:
             httpGet: {path: /healthz, port: admin, scheme: HTTPS}
             timeoutSeconds: 5

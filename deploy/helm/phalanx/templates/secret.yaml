@@ -7,7 +7,7 @@ metadata:
   name: {{ $name }}
   labels: {{- include "phalanx.labels" . | nindent 4 }}
   annotations:
-    # Without it, a new release could not use the volumes of this one.
+    # A reinstalled release needs this secret to reuse the old volumes.
     helm.sh/resource-policy: keep
 data:
   {{- if .Values.joinSecret }}

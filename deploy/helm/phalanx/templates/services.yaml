@@ -20,7 +20,7 @@ spec:
     - {name: tcp-{{ int . }}, port: {{ int . }}, targetPort: {{ int . }}, protocol: TCP}
     {{- end }}
 ---
-# The names with which nodes find each other, also before they are ready.
+# A headless Service, through which the nodes find each other even before they are ready.
 apiVersion: v1
 kind: Service
 metadata:
