@@ -118,21 +118,13 @@ async fn check_consumer(
     name: &Name,
 ) -> Result<(), Refusal> {
     let scope = &call.caller.scope;
-    let is_in_scope = scope.includes(name.as_str());
-    if is_in_scope && config.get(Kind::Consumer, name).is_some() {
+    if scope.includes(name.as_str()) && config.get(Kind::Consumer, name).is_some() {
         return Ok(());
     }
 
     // This node may not have received the consumer yet.
     let newest = objects::fetch_newest_config(node, call).await?;
-    if !is_in_scope || newest.get(Kind::Consumer, name).is_none() {
-        return Err(Refusal::unknown_object(
-            &newest,
-            scope,
-            Kind::Consumer,
-            name,
-        ));
-    }
+    Refusal::unless_visible(&newest, scope, Kind::Consumer, name)?;
     Ok(())
 }
 
