@@ -322,6 +322,27 @@ fn only_the_first_node_serves_a_change_until_its_first_phase_ends() {
 }
 
 #[test]
+fn a_first_phase_disables_a_consumer_on_all_nodes_but_enables_none() {
+    let disabled = json!({"disabled": true});
+    let mut machine = Machine::default();
+    machine.change(put(Kind::Consumer, "leaked", &json!({})));
+    machine.change(put(Kind::Consumer, "returning", &disabled));
+
+    let mut ops = canary_to("v2");
+    ops.extend(put(Kind::Consumer, "leaked", &disabled));
+    ops.extend(put(Kind::Consumer, "returning", &json!({})));
+    let revision = machine.guard(ops, Some(FIRST), None);
+
+    let served = machine.state.past().served_by(None);
+    assert_eq!(served.held_back, Some(revision));
+    assert!(served.routes.get(&name("orders")).is_none());
+    for consumer in ["leaked", "returning"] {
+        let entry = served.consumers.get(&name(consumer)).unwrap();
+        assert!(entry.spec.disabled, "{consumer}");
+    }
+}
+
+#[test]
 fn an_undecided_change_still_waits_for_its_confirmation() {
     let mut machine = Machine::default();
     for (upstream, stays) in [("v2", true), ("v3", false)] {

@@ -11,6 +11,7 @@ use model::{
     Code, Config, Kind, Name, Op, Owner, Revision, Scope,
     config::{Difference, StoredObject},
     event::{Event, Subject, Verb},
+    objects::Diff,
     usage::NodeProcess,
 };
 
@@ -208,15 +209,31 @@ impl Past {
     ///
     /// An unconfirmed (*open*) change may be tried on one *first node*. Any other process, or an
     /// unknown one (`None`), then gets the old versions of the objects of that change. It still
-    /// gets later revocations, and the newest revision number.
+    /// gets the consumers that the change disables, later revocations, and the newest revision
+    /// number.
     pub fn served_by(&self, process: Option<NodeProcess>) -> Config {
         if let Some(open) = self.history.unconfirmed()
             && let Some(first) = open.first_node()
             && Some(first) != process
         {
-            return self.without_open_change();
+            return self.keep_consumers_disabled(&self.without_open_change());
         }
         self.config.clone()
+    }
+
+    /// Returns `old` with the current version of each consumer that was disabled since.
+    fn keep_consumers_disabled(&self, old: &Config) -> Config {
+        let mut config = old.clone();
+        for diff in old.consumers.diff(&self.config.consumers) {
+            if let Diff::Put(name, before, after) = diff
+                && after.spec.disabled
+                && before.is_none_or(|before| !before.spec.disabled)
+                && let Some(stored) = self.config.get(Kind::Consumer, name)
+            {
+                config.insert(Kind::Consumer, name.clone(), stored);
+            }
+        }
+        config
     }
 
     /// Returns the current config, with the old versions of the objects of the open change.
