@@ -56,6 +56,7 @@ use crate::{
         Plan,
         install::CompileError,
         metrics::{self, RouteCounts},
+        protected_headers::ProtectedHeaders,
     },
     proxy::services::WorkerCounts,
     server::Server,
@@ -123,11 +124,28 @@ impl Gateway {
     pub fn start(
         settings: Settings,
         catalog: Catalog,
-        mut config: watch::Receiver<Arc<Config>>,
+        config: watch::Receiver<Arc<Config>>,
         registry: &Registry,
     ) -> Result<Self, Error> {
+        Self::start_with(
+            settings,
+            catalog,
+            config,
+            registry,
+            ProtectedHeaders::default(),
+        )
+    }
+
+    /// Like [`Self::start`]. The headers that are set in `protected` count as set by the config.
+    fn start_with(
+        settings: Settings,
+        catalog: Catalog,
+        mut config: watch::Receiver<Arc<Config>>,
+        registry: &Registry,
+        protected: ProtectedHeaders,
+    ) -> Result<Self, Error> {
         let (sources, unresolved) = Sources::new();
-        let initial = initial_plan(&settings, catalog, sources.clone());
+        let initial = initial_plan(&settings, catalog, sources.clone(), protected);
         let plan = Arc::new(ArcSwap::from_pointee(initial));
         let first_config = config.borrow_and_update().clone();
         let installer = Installer::new(plan.clone(), sources.clone(), registry)?;
@@ -357,7 +375,12 @@ impl Gateway {
 }
 
 /// Returns the Plan of an empty config, with the settings that all later Plans inherit.
-fn initial_plan(settings: &Settings, catalog: Catalog, sources: Arc<Sources>) -> Plan {
+fn initial_plan(
+    settings: &Settings,
+    catalog: Catalog,
+    sources: Arc<Sources>,
+    protected: ProtectedHeaders,
+) -> Plan {
     let mut context = CompileContext::new(sources, settings.options.zone.clone());
     context.connector = Arc::new(settings.options.connector());
     let tickets = Tickets::new(settings.options.tls_tickets);
@@ -368,6 +391,7 @@ fn initial_plan(settings: &Settings, catalog: Catalog, sources: Arc<Sources>) ->
     plan.listeners = Some(Arc::new(tcp_listeners.chain(tls_listener).collect()));
     plan.route_counts = Arc::new(RouteCounts::new(settings.worker_count()));
     plan.limits = Arc::new(settings.limits.clone());
+    plan.protected_headers = protected;
     plan.protected_headers.listed = settings.options.pass_headers.as_slice().into();
     plan.protected_headers.proxies.addresses = !settings.options.trusted_proxies.is_empty();
     plan.protected_headers.proxies.identity = !settings.options.trusted_identity_proxies.is_empty();

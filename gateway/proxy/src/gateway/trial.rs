@@ -41,7 +41,7 @@ use self::{
 };
 use super::Gateway;
 use crate::{
-    plan::{Plan, explain::ParsedRequest},
+    plan::{Plan, explain::ParsedRequest, protected_headers::ProtectedHeaders},
     settings::Settings,
 };
 
@@ -112,13 +112,15 @@ async fn run_untimed(
         build_request(&explain_request, &settings.limits).map_err(TrialError::Request)?;
     check_canned_headers(request)?;
 
-    let route = find_route(&settings, &catalog, config.clone(), explain_request).await?;
+    let (route, protected) =
+        find_route(&settings, &catalog, config.clone(), explain_request).await?;
     let mut config = config_with_only_route(&config, route.as_ref());
     let secrets = SecretValues::new(&config, &catalog, route.as_ref());
 
     let log = Log::default();
     let mut recorders = JoinSet::new();
-    let start_relay = |config: Config| start_gateway(&settings, &catalog, config, Hop::Relay);
+    let start_relay =
+        |config: Config| start_gateway(&settings, &catalog, config, &protected, Hop::Relay);
     let relay = match &route {
         Some(route) => {
             divert_to_recorders(
@@ -139,7 +141,7 @@ async fn run_untimed(
         log: Some(problems.log()),
         ..settings
     };
-    let gateway = start_gateway(&settings, &catalog, config, Hop::Route)?;
+    let gateway = start_gateway(&settings, &catalog, config, &protected, Hop::Route)?;
     let response = message::exchange(gateway.address(), message, is_tls)
         .await
         .map_err(failed)?;
@@ -181,13 +183,14 @@ fn check_canned_headers(request: &TrialRequest) -> Result<(), TrialError> {
     Ok(())
 }
 
-/// Compiles the config on another thread, and returns the route that matches the request.
+/// Compiles the config on another thread, and returns the route that matches the request. Also
+/// returns the protected headers of the whole config, because other routes can set them too.
 async fn find_route(
     settings: &Settings,
     catalog: &Catalog,
     config: Config,
     request: ExplainRequest,
-) -> Result<Option<Name>, TrialError> {
+) -> Result<(Option<Name>, ProtectedHeaders), TrialError> {
     let limits = Arc::new(settings.limits.clone());
     let mut empty = Plan::new(catalog.clone());
     empty.protected_headers.listed = settings.options.pass_headers.as_slice().into();
@@ -196,7 +199,8 @@ async fn find_route(
             .install(&config)
             .map_err(|error| TrialError::Config(error.to_string()))?;
         plan.limits = limits;
-        Ok(plan.explain(&request).route)
+        let route = plan.explain(&request).route;
+        Ok((route, plan.protected_headers))
     });
     compiling.await.map_err(failed)?
 }
@@ -246,6 +250,7 @@ fn start_gateway(
     settings: &Settings,
     catalog: &Catalog,
     mut config: Config,
+    protected: &ProtectedHeaders,
     hop: Hop,
 ) -> Result<Gateway, TrialError> {
     // A trial is not real traffic, so its traces and log records are not exported.
@@ -254,8 +259,15 @@ fn start_gateway(
 
     // The config never changes, so the sender is not needed.
     let (_, configs) = watch::channel(Arc::new(config));
-    let gateway = Gateway::start(settings, catalog.clone(), configs, &super::Registry::new())
-        .map_err(failed)?;
+    let registry = super::Registry::new();
+    let gateway = Gateway::start_with(
+        settings,
+        catalog.clone(),
+        configs,
+        &registry,
+        protected.clone(),
+    )
+    .map_err(failed)?;
     let error = gateway.installed().borrow().error.clone();
     match error {
         Some(error) => Err(TrialError::Config(error)),

@@ -183,6 +183,36 @@ async fn a_trial_shows_what_the_target_and_the_client_get() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_trial_drops_a_credential_whose_header_another_route_sets() {
+    let origin = Origin::with_response(|_| ok("")).await;
+    let upstream = json!({"targets": [{"address": origin.address.to_string()}]});
+    let changes = json!({"set": {"x-auth-token": "a"}});
+    let other = json!({"hosts": ["b"], "upstream": "u", "request": {"headers": changes}});
+    let gateway = start(
+        settings(),
+        &[
+            (Kind::Upstream, "u", upstream),
+            (Kind::Route, "other", other),
+            (Kind::Route, "r", json!({"upstream": "u"})),
+        ],
+    );
+
+    let headers = ["x-auth-token", "x-auth-key"].map(|name| (name.to_owned(), "1".to_owned()));
+    let request = TrialRequest {
+        headers: headers.to_vec(),
+        ..request("GET")
+    };
+    let config = gateway.config.borrow().as_ref().clone();
+    trial::run(settings(), policies_standard::standard(), config, &request)
+        .await
+        .unwrap();
+
+    let got = origin.last().head;
+    assert_eq!(header(&got, "x-auth-token"), None);
+    assert_eq!(header(&got, "x-auth-key"), Some("1"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_trial_without_a_route_and_one_with_a_wrong_step_say_so() {
     let gateway = start(
         settings(),
