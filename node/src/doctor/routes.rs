@@ -372,7 +372,9 @@ impl Incidents {
             incident
                 .add_details(|harm| describe::details(&past.config, &node.catalog, harm, now_s));
         }
-        self.find_upstreams_of_steps(|route| steps::called_upstreams(&past.config, route));
+        self.find_upstreams_of_steps(&past.config, |route| {
+            steps::called_upstreams(&past.config, route)
+        });
     }
 
     /// Opens an incident if the route has a new regression that is not intended.

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use gateway_proxy::Reason;
-use model::Config;
+use model::{Config, Scope};
 use traffic::Symptom;
 
 use super::{Incident, Incidents};
@@ -25,29 +25,40 @@ pub(super) fn called_upstreams(config: &Config, route: &str) -> BTreeSet<String>
 impl Incidents {
     /// Sets the upstream of open incidents of composed routes. `called` returns the upstreams of a
     /// route's steps.
-    pub(super) fn find_upstreams_of_steps(&mut self, called: impl Fn(&str) -> BTreeSet<String>) {
+    pub(super) fn find_upstreams_of_steps(
+        &mut self,
+        config: &Config,
+        called: impl Fn(&str) -> BTreeSet<String>,
+    ) {
         for index in 0..self.0.len() {
             let incident = &self.0[index];
             if let [route] = &incident.group.routes[..]
                 && incident.is_open()
                 && incident.may_come_from_step()
             {
-                let upstream = self.choose_upstream(incident, &called(route));
+                let scope = config.owner(route).scope();
+                let upstream = self.choose_upstream(incident, &called(route), &scope);
                 self.0[index].regression.harm.failure.upstream = upstream.map(Into::into);
             }
         }
     }
 
     /// Returns the only called upstream, or else one with the same symptom on another route at that
-    /// time.
-    fn choose_upstream(&self, incident: &Incident, called: &BTreeSet<String>) -> Option<String> {
+    /// time. Only the routes in `scope` count, so that a team learns nothing of other owners.
+    fn choose_upstream(
+        &self,
+        incident: &Incident,
+        called: &BTreeSet<String>,
+        scope: &Scope,
+    ) -> Option<String> {
         if called.len() == 1 {
             return called.first().cloned();
         }
         let similar = self.0.iter().filter(|other| {
             let ended_at = other.regression.ended_at;
             let overlaps = ended_at.is_none_or(|ended_at| ended_at > incident.regression.since);
-            overlaps && other.harm().symptom == incident.harm().symptom
+            let is_visible = other.group.all_routes().all(|route| scope.includes(route));
+            overlaps && is_visible && other.harm().symptom == incident.harm().symptom
         });
         similar
             .filter_map(|other| other.harm().failure.upstream.as_deref())

@@ -1,5 +1,8 @@
 use base::clock::Timestamp;
-use model::api::{Impact, ProblemKind, Severity};
+use model::{
+    Kind, Name, Op,
+    api::{Impact, ProblemKind, Severity},
+};
 use traffic::{Failure, History, Record, Recorder};
 
 use super::*;
@@ -234,7 +237,12 @@ fn incidents_take_turns_if_their_routes_do_not_fit_into_one_query() {
 
 #[test]
 fn a_composed_route_belongs_to_the_problem_of_its_upstream() {
-    let find_problems = |called: &[&str]| {
+    let config = Config::default().with_ops(&[Op::Put {
+        kind: Kind::Team,
+        name: Name::new("pay").unwrap(),
+        doc: "{}".as_bytes().into(),
+    }]);
+    let find_problems = |composed: &str, called: &[&str]| {
         let incident = |route: &str, errors: u32, reason: &str, upstream: Option<&str>| {
             let traffic = answers(&[(1, route, &series([100, 0, 0], [100, errors, 0]))]);
             let reason = Some(reason.into());
@@ -249,7 +257,7 @@ fn a_composed_route_belongs_to_the_problem_of_its_upstream() {
             incident
         };
         let mut incidents = Incidents(vec![
-            incident("overview", 100, "step_failed", None),
+            incident(composed, 100, "step_failed", None),
             incident(
                 "shop",
                 90,
@@ -257,15 +265,16 @@ fn a_composed_route_belongs_to_the_problem_of_its_upstream() {
                 Some("demo"),
             ),
         ]);
-        incidents
-            .find_upstreams_of_steps(|_| called.iter().map(|name| (*name).to_owned()).collect());
+        incidents.find_upstreams_of_steps(&config, |_| {
+            called.iter().map(|name| (*name).to_owned()).collect()
+        });
 
         let mut found = Vec::new();
         incidents.add_to(&mut found);
         found
     };
     for called in [&["demo"][..], &["accounts", "demo"][..]] {
-        let found = find_problems(called);
+        let found = find_problems("overview", called);
         assert!(found.len() == 1 && found[0].routes.len() == 2, "{found:?}");
         assert!(
             found[0]
@@ -283,7 +292,12 @@ fn a_composed_route_belongs_to_the_problem_of_its_upstream() {
         );
         assert!(found[0].next.contains(&help.next), "{found:?}");
     }
-    assert_eq!(find_problems(&["accounts", "billing"]).len(), 2);
+    assert_eq!(find_problems("overview", &["accounts", "billing"]).len(), 2);
+    // The errors of the platform's route don't decide which upstream a team's problem names.
+    assert_eq!(
+        find_problems("pay.overview", &["accounts", "demo"]).len(),
+        2
+    );
 }
 
 #[test]
