@@ -167,7 +167,14 @@ mod tests {
         let sh = Shell::new().unwrap();
         sh.change_dir(crate::root());
         let licenses = render(&sh).unwrap();
-        for expected in ["\ntokio@", "\nopenraft@", "Nick Galbreath", "googleapis"] {
+        for expected in [
+            "\ntokio@",
+            "\nopenraft@",
+            "Nick Galbreath",
+            "googleapis",
+            "GNU LESSER GENERAL PUBLIC LICENSE",
+            "rust-lang/rust\n",
+        ] {
             assert!(licenses.contains(expected), "{expected}");
         }
     }

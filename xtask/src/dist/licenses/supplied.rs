@@ -3,13 +3,22 @@
 /// The folder of the texts, relative to the repository.
 pub(super) const FOLDER: &str = "xtask/licenses";
 
-/// Third-party data that no license file of a crate covers.
+/// Third-party code or data that no license file of a crate covers.
 pub(super) struct EmbeddedData {
     pub(super) title: &'static str,
     pub(super) license_file: &'static str,
 }
 
-pub(super) const EMBEDDED_DATA: [EmbeddedData; 4] = [
+pub(super) const EMBEDDED_DATA: [EmbeddedData; 6] = [
+    EmbeddedData {
+        title: "The GNU C Library, only in the binaries for Linux (LGPL-2.1-or-later) \
+                https://sourceware.org/glibc/",
+        license_file: "LGPL-2.1.txt",
+    },
+    EmbeddedData {
+        title: "Rust's standard library (MIT OR Apache-2.0) https://github.com/rust-lang/rust",
+        license_file: "Apache-2.0.txt",
+    },
     // policies/waf/engine/src/sql and html.rs
     EmbeddedData {
         title: "The tables and detection rules of libinjection (BSD-3-Clause) \
