@@ -35,6 +35,14 @@ pub trait OpenFile: Send + Sync {
     /// # Errors
     /// The error of the operating system.
     fn length(&self) -> io::Result<u64>;
+
+    /// The number of stored bytes that [`OpenFile::length`] omits, because they can't be decrypted.
+    ///
+    /// # Errors
+    /// The error of the operating system.
+    fn unreadable_bytes(&self) -> io::Result<u64> {
+        Ok(0)
+    }
 }
 
 /// The files of a node. Creating, renaming and removing files is durable after

@@ -280,9 +280,10 @@ fn read_segment_ends(files: &dyn Files, folder: &Path) -> Result<Vec<Position>, 
         let Some(segment) = segment::number(path) else {
             continue;
         };
+        // The end includes the unreadable bytes, so that the reader reports them as damage.
         let length = files
             .open(path)
-            .and_then(|file| file.length())
+            .and_then(|file| Ok(file.length()? + file.unreadable_bytes()?))
             .map_err(|error| Error::io(path, &error))?;
         ends.push(Position {
             segment,

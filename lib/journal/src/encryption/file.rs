@@ -282,4 +282,9 @@ impl OpenFile for EncryptedFile {
     fn length(&self) -> io::Result<u64> {
         Ok(self.index.lock().length)
     }
+
+    fn unreadable_bytes(&self) -> io::Result<u64> {
+        let tail = self.tail.lock();
+        Ok(self.stored.length()?.saturating_sub(tail.position))
+    }
 }

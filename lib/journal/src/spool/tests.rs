@@ -1,7 +1,10 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::fuzzing::MemoryFiles;
+use crate::{
+    encryption::{Cipher, KEY_BYTES, layer},
+    fuzzing::MemoryFiles,
+};
 
 const BYTES_MAX: u64 = 4_000;
 
@@ -58,6 +61,27 @@ fn damage_costs_only_the_rest_of_its_segment() {
             .collect::<Vec<_>>()
     );
     assert_eq!(damage.len(), 1);
+}
+
+#[test]
+fn damage_in_an_encrypted_segment_is_reported_once() {
+    let files = Arc::<MemoryFiles>::default();
+    let encrypted = layer(files.clone(), Some(Cipher::new(&[7; KEY_BYTES])));
+    let reopen = || Spool::open(encrypted.clone(), Path::new("spool")).unwrap();
+    reopen().append((0..2).map(record), BYTES_MAX).unwrap();
+    assert!(reopen().read(usize::MAX).unwrap().damage.is_empty());
+
+    let path = segment::path(Path::new("spool"), 1);
+    let mut bytes = files.bytes(&path);
+    *bytes.last_mut().unwrap() ^= 1;
+    files.put(&path, &bytes);
+
+    let mut spool = reopen();
+    let Unconfirmed { records, damage } = spool.read(usize::MAX).unwrap();
+    assert_eq!(records, [record(0)]);
+    assert_eq!(damage.len(), 1);
+    spool.confirm().unwrap();
+    assert!(reopen().is_empty());
 }
 
 proptest! {
