@@ -24,7 +24,10 @@ use super::{
 };
 use crate::{
     admin,
-    cluster::join::{self, Calls, Invitation},
+    cluster::{
+        admission,
+        join::{self, Calls, Invitation},
+    },
     identity::{self, NodeIdentity},
     node::Formation,
     settings::{Bootstrap, Settings},
@@ -142,8 +145,15 @@ impl Runner {
         }
     }
 
-    /// Forms a cluster, and writes the join token for the other nodes.
+    /// Forms a cluster, and writes the join token for the other nodes. Stops the node instead if
+    /// `initial_config` is invalid.
     async fn bootstrap_init(self: &Arc<Self>) -> Result<(), identity::Error> {
+        let violations = self.check_initial_config();
+        if !violations.is_empty() {
+            self.refuse_initial_config(&violations);
+            return Ok(());
+        }
+
         let formed = self.clone().form(None).await?;
         tracing::info!(cluster = %formed.cluster_id, "formed a cluster");
         // This comes first, so that a node that joins with the token is ready only with the config.
@@ -158,12 +168,29 @@ impl Runner {
             return;
         };
         if let Err(violations) = Box::pin(self.write_first_revision(text)).await {
-            let errors: Vec<String> = violations.iter().map(ToString::to_string).collect();
-            self.fail(format!(
-                "correct the setting initial_config: {}",
-                errors.join("; ")
-            ));
+            self.refuse_initial_config(&violations);
         }
+    }
+
+    fn check_initial_config(&self) -> Vec<Violation> {
+        let Some(text) = &self.node.settings.initial_config else {
+            return Vec::new();
+        };
+        let empty = Config::default();
+        match Document::read(text) {
+            Ok(document) => {
+                admission::violations(&self.node.catalog, &empty, &document.change(&empty))
+            }
+            Err(violations) => violations,
+        }
+    }
+
+    fn refuse_initial_config(&self, violations: &[Violation]) {
+        let errors: Vec<String> = violations.iter().map(ToString::to_string).collect();
+        self.fail(format!(
+            "correct the setting initial_config: {}",
+            errors.join("; ")
+        ));
     }
 
     async fn write_first_revision(&self, text: &str) -> Result<(), Vec<Violation>> {

@@ -279,6 +279,7 @@ fn the_initial_config_is_applied_once_and_an_invalid_one_stops_the_node() {
         log.contains("initial_config: routes.first.upstream"),
         "{log}"
     );
+    assert!(!log.contains("formed a cluster"), "{log}");
 
     node.subcommand = with_route("{respond: {status: 200}}");
     node.start();
