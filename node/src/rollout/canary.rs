@@ -14,11 +14,13 @@ use model::{
     rollout::{CanaryProgress, CanaryState, REQUESTS_MIN},
 };
 use tokio::time::Instant;
-use traffic::{Doubt, Harm, Measurement, Variant};
+use traffic::{Doubt, Harm, Measurement, Responses, Variant};
 use verdict::{describe_symptom, explain, percent, without_single_client_harm};
 
 use super::{
-    Finding, counts, fallback::find_obstacle_to_abort, has_enough_slices, is_over,
+    Finding, counts,
+    fallback::{STABLE_SLICES, find_obstacle_to_abort},
+    has_enough_slices, is_over,
     measurements::Reports,
 };
 use crate::{cluster::member::Member, node::Node};
@@ -101,6 +103,7 @@ impl StepWatches {
         // This blocks only promotions. A failing canary is still aborted.
         let is_promotion_blocked = member.consensus.unconfirmed().is_some()
             || member.consensus.cluster().borrow().freeze.is_some();
+        let config = node.config.borrow().clone();
         let mut findings = BTreeMap::new();
         for (
             route,
@@ -113,6 +116,14 @@ impl StepWatches {
             let is_judged = has_enough_slices(measurement.from_s, now_s);
             let is_due = is_over(*began, progress.spec.every, is_judged);
             let note = match judge(progress, &measurement, is_due, now_s) {
+                Decision::Hold(Some(note))
+                    if let Some(stable) =
+                        find_failing_stable(&config, route, &measurement.after) =>
+                {
+                    Some(format!(
+                        "{note}. Most requests to the stable upstream {stable} fail"
+                    ))
+                }
                 Decision::Hold(note) => note,
                 Decision::Move { next, .. } if next.failure.is_none() && is_promotion_blocked => {
                     Some("the config is frozen, or a change is open".to_owned())
@@ -161,6 +172,19 @@ impl StepWatches {
         }
         problems
     }
+}
+
+/// Returns the stable upstream of a route if most of its recent `responses` are errors.
+fn find_failing_stable<'c>(
+    config: &'c Config,
+    route: &Name,
+    responses: &Responses,
+) -> Option<&'c Name> {
+    let stable = responses.last(STABLE_SLICES).of_side(Variant::Stable);
+    if !stable.is_failing() {
+        return None;
+    }
+    config.routes.get(route)?.spec.upstream.as_ref()
 }
 
 fn describe_overdue(route: &Name, progress: &CanaryProgress, note: &str) -> FoundProblem {
@@ -373,6 +397,7 @@ mod tests {
 
     use model::{Kind, Op, document};
     use serde_json::{Value, json};
+    use traffic::{History, Record, Recorder};
 
     use super::*;
 
@@ -381,6 +406,30 @@ mod tests {
             kind,
             name: Name::new(name).unwrap(),
             doc: document::canonical(spec),
+        }
+    }
+
+    #[test]
+    fn the_stable_upstream_is_named_only_if_its_own_requests_fail() {
+        let route = json!({"upstream": "v1", "canary": {"upstream": "v2"}});
+        let config = Config::default().with_ops(&[put(Kind::Route, "shop", &route)]);
+        let name = Name::new("shop").unwrap();
+
+        for (side, expected) in [(Variant::Stable, Some("v1")), (Variant::Canary, None)] {
+            let mut history = History::default();
+            let mut recorder = Recorder::new(&[]);
+            for at_s in 30..=45 {
+                let record = Record {
+                    route: recorder.route_id("shop"),
+                    status: 500,
+                    side,
+                    ..Record::default()
+                };
+                recorder.record(recorder.epoch(), record);
+                history.add(Timestamp::from_secs(at_s), Some(&recorder.take()));
+            }
+            let found = find_failing_stable(&config, &name, &history.series("shop").unwrap());
+            assert_eq!(found.map(Name::as_str), expected);
         }
     }
 

@@ -25,7 +25,7 @@ use crate::{
 /// How long the leader waits for the answers of other nodes.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of recent slices in which the successes of a stable upstream show that it works.
-const STABLE_SLICES: usize = 2;
+pub(super) const STABLE_SLICES: usize = 2;
 /// Targets that fail only some requests must fail the check this many times in a row.
 const CHECKS_OF_NEW_TARGETS: usize = 3;
 
