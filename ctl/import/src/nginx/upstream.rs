@@ -248,8 +248,10 @@ fn passive_check(server: &Directive) -> Option<Value> {
 fn balancing_method(directive: &Directive) -> Option<Value> {
     match directive.name.as_str() {
         "least_conn" | "least_time" => Some(json!("least_requests")),
+        "random" if directive.has("two") => Some(json!("least_requests")),
         "random" => Some(json!("random")),
         "ip_hash" => Some(json!({"maglev": {"by": "address"}})),
+        // Maglev is a consistent hash, so `consistent` needs no translation.
         "hash" => Some(json!({"maglev": {"by": hash_key(directive.first())?}})),
         _ => None,
     }

@@ -528,6 +528,23 @@ fn a_missing_proxy_params_sets_the_headers_of_debian() {
 }
 
 #[test]
+fn a_pool_keeps_its_balancing_method() {
+    for (method, balance) in [
+        ("random", json!("random")),
+        ("random two", json!("least_requests")),
+        (
+            "hash $remote_addr consistent",
+            json!({"maglev": {"by": "address"}}),
+        ),
+    ] {
+        let imported = nginx(&format!(
+            "upstream app {{ {method}; server a; server b; }} server {{ {APP} }}"
+        ));
+        assert_eq!(imported.value["upstreams"]["app"]["balance"], balance);
+    }
+}
+
+#[test]
 fn a_post_is_retried_only_if_there_is_another_target() {
     for (servers, is_retried) in [("server a;", false), ("server a; server b;", true)] {
         let imported = nginx(&format!(
