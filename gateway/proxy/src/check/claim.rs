@@ -16,7 +16,7 @@ use model::{
 
 use crate::{
     check::{
-        invented::{RARE_PATH, example_path, with_other_segments},
+        invented::{example_path, with_other_segments},
         path_search,
     },
     plan::{CompiledRoute, Matched, Plan, router},
@@ -124,7 +124,7 @@ impl<'p> Claim<'p> {
 
     /// True if the claim is for `/` and all paths below it.
     pub(super) fn has_all_paths(&self) -> bool {
-        self.path().matches("/") && self.path().matches(RARE_PATH)
+        self.matched().has_all_paths()
     }
 
     /// True if the claim is for all requests of its hosts that no other route takes.

@@ -20,8 +20,6 @@ pub(super) const ANY_VALUE: &str = "1";
 const EXAMPLE_BYTES_MAX: usize = 1_024;
 /// A path segment that no config is likely to name.
 const RARE_VALUE: &str = "x-1.y";
-/// A path that only a pattern for all paths matches.
-pub(super) const RARE_PATH: &str = "/x-1.y/x-1.y/x-1.y";
 
 /// Describes an invented request, as `GET api.example/admin with header x-beta`. The values of
 /// headers and parameters are left out, because they can be secret.

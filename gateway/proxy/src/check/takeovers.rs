@@ -73,7 +73,9 @@ pub(super) fn check(
     for claim in &takers {
         let mut rivals = index.overlapping(claim);
         search.spend(claim.route, rivals.len());
-        rivals.retain(|rival| claim.may_take_spelling_from(rival) && is_protected(&old, rival));
+        rivals.retain(|rival| {
+            claim.may_take_spelling_from(rival) && old.is_kept_from_teams(rival.matched())
+        });
         let takeover = rivals.into_iter().find_map(|rival| {
             let attempt = |head: &Head<'_>| attempt([&old, &new], rival, claim, head);
             let found = search.find(rival, Spelling::Any, claim, attempt);
@@ -136,16 +138,6 @@ fn relevant_part(config: &Config, teams: &BTreeSet<&Name>) -> Option<Config> {
         can_compete
     });
     has_protected_route.then_some(part)
-}
-
-/// True if the route itself states a protection. Required policies follow a request to the team's
-/// route, and a fallback for `/` is meant to lose.
-fn is_protected(plan: &Plan, claim: &Claim<'_>) -> bool {
-    let listed = &claim.route.spec().policies;
-    let mut protections = plan.protections(claim.matched());
-    !claim.has_all_paths()
-        && protections
-            .any(|own| own.is_certain && own.policy.is_none_or(|name| listed.contains(name)))
 }
 
 /// Succeeds if `claim` takes the request from `rival`, or if a policy would be enough to take it as

@@ -75,7 +75,7 @@ impl Plan {
     /// Names the routes that claim a spelling of a path, if there are any.
     fn describe_dispute(&self, head: &Head<'_>, scope: &Scope) -> Option<String> {
         let matched = self.route(head)?;
-        let others = self.other_spellings(head, matched, &Reading::default());
+        let others = self.competing_spellings(head, matched, &Reading::default());
         let guard = others
             .into_iter()
             .find(|other| self.has_more_protections(*other, matched))?;

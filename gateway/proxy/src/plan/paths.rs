@@ -499,7 +499,7 @@ impl Plan {
         routed: RoutePair<'_>,
         reading: &Reading,
     ) -> bool {
-        self.other_spellings(head, routed.matched, reading)
+        self.competing_spellings(head, routed.matched, reading)
             .into_iter()
             .any(|other| self.has_more_protections(other, routed.served))
     }

@@ -6,6 +6,9 @@ use policy::Stage;
 
 use crate::plan::{Action, CompiledRoute, Matched, Plan, required::RequirementSet};
 
+/// A path that only a pattern for all paths matches.
+const RARE_PATH: &str = "/x-1.y/x-1.y/x-1.y";
+
 /// Something that stands between a request and its target.
 #[derive(Clone, Copy)]
 pub(crate) struct Protection<'p> {
@@ -52,6 +55,17 @@ impl Plan {
                 && protection.policy.is_none_or(|name| !open.runs(name))
         })
     }
+
+    /// True for a match of the platform whose route itself states a protection. Required policies
+    /// follow a request to a team's route, and a fallback for `/` is meant to lose.
+    pub(crate) fn is_kept_from_teams(&self, matched: Matched<'_>) -> bool {
+        let listed = &matched.route.spec().policies;
+        let mut protections = self.protections(matched);
+        matched.route.belongs_to_platform()
+            && !matched.has_all_paths()
+            && protections
+                .any(|own| own.is_certain && own.policy.is_none_or(|name| listed.contains(name)))
+    }
 }
 
 impl Matched<'_> {
@@ -62,6 +76,11 @@ impl Matched<'_> {
             exempt: RequirementSet::MAX,
             ..self
         }
+    }
+
+    /// True if the match is for `/` and all paths below it.
+    pub(crate) fn has_all_paths(self) -> bool {
+        self.pattern().matches("/") && self.pattern().matches(RARE_PATH)
     }
 
     /// True if the policy runs for the request.

@@ -41,7 +41,7 @@ impl Plan {
         reading: &Reading,
     ) -> Result<Matched<'p>, Unrouted> {
         let matched = matched.with_exemptions(head.host, head.path)?;
-        let others = self.other_spellings(head, matched, reading);
+        let others = self.competing_spellings(head, matched, reading);
         let mut guards = others
             .iter()
             .filter(|other| self.has_more_protections(**other, matched))
@@ -156,6 +156,32 @@ impl Plan {
     /// True if `other` states a protection that a request avoids if it is served as `served`.
     pub(super) fn has_more_protections(&self, other: Matched<'_>, served: Matched<'_>) -> bool {
         other.route.may_protect() && self.avoided(other.stated(), served).next().is_some()
+    }
+
+    /// Returns the [`Self::other_spellings`] whose protections count for a request.
+    #[inline]
+    pub(super) fn competing_spellings(
+        &self,
+        head: &Head<'_>,
+        matched: Matched<'_>,
+        reading: &Reading,
+    ) -> Vec<Matched<'_>> {
+        let mut others = self.other_spellings(head, matched, reading);
+        others.retain(|other| !self.is_separate_page_of_team(*other, matched));
+        others
+    }
+
+    /// True if a team's `/billing/Pay` is another page than `/billing/pay` of a protected route of
+    /// the platform: the config itself has an unusual spelling, and the targets differ. The team's
+    /// target must not get the credentials that clients send to the platform.
+    fn is_separate_page_of_team(&self, other: Matched<'_>, matched: Matched<'_>) -> bool {
+        let is_unusual =
+            |pattern: &PathPattern| pattern.has_capitals() || pattern.ends_with_slash();
+        other.route.team().is_some()
+            && other.route.fixed_error().is_none()
+            && (is_unusual(other.pattern()) || is_unusual(matched.pattern()))
+            && self.is_kept_from_teams(matched)
+            && !self.share_target(other.route, matched.route)
     }
 
     /// Returns the other routes that would get a request in another spelling. If the pattern of

@@ -376,6 +376,45 @@ fn a_team_protects_a_path_in_another_case_and_with_a_slash() {
 }
 
 #[test]
+fn a_protected_path_of_the_platform_goes_to_no_other_target_of_a_team() {
+    let upstream = |address: &str| json!({"targets": [{"address": address}]});
+    let office = json!({"type": "ip", "allow": ["10.0.0.0/8"]});
+    let plan = plan_with(&[
+        put(Kind::Upstream, "u", &upstream("a:1")),
+        put(Kind::Upstream, "web.u", &upstream("b:1")),
+        put(Kind::Policy, "keys", &json!({"type": "api-key"})),
+        put(Kind::Policy, "web.office", &office),
+    ]);
+    let forward = |name: &str, prefix: &str, policies: &[&str], upstream: &str| {
+        let matcher = json!({"path": {"prefix": prefix}});
+        let spec = json!({"match": [matcher], "policies": policies, "upstream": upstream});
+        put(Kind::Route, name, &spec)
+    };
+
+    for (platform, team, upstream, path, winner) in [
+        ("/bill", "/bill/Pay", "web.u", "/bill/pay", "bill"),
+        ("/bill", "/bill/Pay", "web.u", "/bill/pay/a%40b", "bill"),
+        ("/bill", "/bill/Pay", "web.u", "/bill/Pay", "web.r"),
+        ("/bill/Pay", "/bill/pay", "web.u", "/bill/Pay", "bill"),
+        // Otherwise these requests could avoid the team's policy.
+        ("/bill", "/bill/Pay", "u", "/bill/pay", "web.r"),
+        ("/bill", "/bill/pay", "web.u", "/bill/Pay", "web.r"),
+        ("/", "/bill/Pay", "web.u", "/bill/pay", "web.r"),
+    ] {
+        let routes = [
+            forward("bill", platform, &["keys"], "u"),
+            forward("web.r", team, &["keys", "web.office"], upstream),
+        ];
+        let explanation = apply(&plan, &routes).explain(&get(&format!("api.example{path}")));
+        assert_eq!(
+            explanation.route.as_ref().map(Name::as_str),
+            Some(winner),
+            "{platform} {team} {upstream} {path}"
+        );
+    }
+}
+
+#[test]
 fn a_team_reads_no_error_of_a_platform_object_with_the_name_of_the_team() {
     let before = Config::default().with_ops(&[route("pay", "/", &[]), route("pay.old", "/", &[])]);
     let after = before.with_ops(&[route("pay.cards", "/", &[]), route("pay.hosts", "/", &[])]);
