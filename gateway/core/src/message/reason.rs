@@ -217,8 +217,8 @@ reasons! {
     /// The target's certificate is not trusted, has expired, or has another name.
     /// Next: Set the CA or the name in `tls` of the upstream. The node's log has the details. See
     /// docs/reference/upstreams.md#tls-and-mtls-to-targets.
-    /// Teams: Set the CA or the name in `tls` of the upstream. See docs/reference/upstreams.md#tls-
-    /// and-mtls-to-targets.
+    /// Teams: Set the CA or the name in `tls` of the upstream. See
+    /// docs/reference/upstreams.md#tls-and-mtls-to-targets.
     TargetCertificate "target_certificate" "bad_gateway" Server,
     /// The TLS handshake with the target failed.
     /// Next: Check `tls` of the upstream. The node's log has the details.
