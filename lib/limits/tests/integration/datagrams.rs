@@ -64,7 +64,9 @@ proptest! {
         kind in 0_u8..6,
         rest in prop::collection::vec(bytes(), 0..40),
     ) {
-        let body = [vec![6, kind], rest].concat();
+        // With another format, the node would not read the rest.
+        let format = sample_datagrams()[0].body[0];
+        let body = [vec![format, kind], rest].concat();
         let prefixes = Vec::from_iter((0..=body.len()).map(|length| body[..length].to_vec()));
         receive_and_continue(&prefixes);
     }
@@ -112,7 +114,7 @@ fn a_damaged_datagram_changes_nothing() {
     let body = cluster.poll().remove(0).body;
 
     let too_long = [&body[..], &[0]].concat();
-    let other_format = [&[7], &body[1..]].concat();
+    let other_format = [&[body[0] + 1], &body[1..]].concat();
     for damaged in [&[], &body[..body.len() - 1], &too_long, &other_format] {
         assert_eq!(receive(&mut cluster, damaged), Err(Malformed));
     }

@@ -227,24 +227,23 @@ fn nodes_without_gossip_each_admit_the_rest_of_the_limit() {
     let cluster = Cluster::form_linked(3);
     apply_limit(&cluster, LIMIT, &json!({}));
     wait_until_connected(&cluster);
+    // Until a node is ready, it may still fetch the counts of the others over TCP.
+    until_true("all nodes are ready", || {
+        (0..3).all(|index| cluster.admin(index).is_ready())
+    });
+    let used = 30;
+    assert_eq!(admits(&cluster, 0, used), used);
+    wait_for_count(&cluster, used);
+
     for (from, to) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
         cluster.links().cut_protocol(Protocol::Udp, from, to);
     }
-
-    let mut admitted = Vec::new();
-    for index in 0..3 {
-        until_true("the node notices that it is isolated", || {
-            connected_nodes(&cluster, index) == (1, true)
-        });
-        admitted.push(use_up_limit_alone(&cluster, index));
-    }
-
-    // In its first seconds, a node also asks the others for their counts over TCP.
-    assert!(
-        admitted[0] == LIMIT && admitted.iter().all(|count| *count <= LIMIT),
-        "{admitted:?}"
-    );
-    let total: u32 = admitted.iter().sum();
+    until_true("each node notices that it is isolated", || {
+        (0..3).all(|index| connected_nodes(&cluster, index) == (1, true))
+    });
+    let admitted = [0, 1, 2].map(|index| use_up_limit_alone(&cluster, index));
+    assert_eq!(admitted, [LIMIT - used; 3]);
+    let total = used + 3 * (LIMIT - used);
 
     // Raft still works, so the config can be changed.
     apply_limit(&cluster, total + LIMIT, &json!({}));

@@ -371,10 +371,15 @@ mod tests {
 
     #[test]
     fn text_without_a_type_is_a_document_unless_it_is_large_and_has_lines() {
-        for (text, is_truncated) in [("a,b\n", false), ("a,b ", true)] {
+        for (text, is_truncated, expected) in [
+            ("a,b ", false, BodyKind::Document),
+            ("a,b\n", false, BodyKind::Document),
+            ("a,b ", true, BodyKind::Document),
+            ("a,b\n", true, BodyKind::File),
+        ] {
             let body = text.repeat(100);
             let kind = classify(body.as_bytes(), Label::Untyped, is_truncated);
-            assert_eq!(kind, BodyKind::Document, "{text}");
+            assert_eq!(kind, expected, "{text:?} {is_truncated}");
         }
     }
 }
