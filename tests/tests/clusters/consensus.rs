@@ -3,7 +3,6 @@
 mod backup;
 mod backup_restore;
 mod basics;
-mod containers;
 mod disks;
 mod installation;
 mod linearizability;

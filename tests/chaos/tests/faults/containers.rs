@@ -1,5 +1,7 @@
 //! Tests the control of clusters in containers.
 
+mod unchanged;
+
 use chaos::compose::{Compose, NetworkMode, NodeOptions, Options};
 use phalanx_tests::{http, links::NetworkQuality, until, until_true};
 use serde_json::Value;

@@ -14,7 +14,11 @@ fn a_new_cluster_has_a_route_with_a_shared_limit_and_no_root(containers: &Contai
     assert_eq!(containers.users(), ["65532:65532"; 5]);
 
     let proxies = [0, 1, 2].map(|index| containers.proxy(index));
-    let status = |proxy| http::get(proxy, "/", &[]).unwrap().status;
+    let status = |proxy| {
+        http::get(proxy, "/", &[])
+            .expect("the node responds")
+            .status
+    };
     assert_eq!(proxies.map(status), [200; 3]);
 
     // The other nodes get fewer requests than the limit, so they can't reach it alone.
