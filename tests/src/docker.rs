@@ -1,6 +1,7 @@
 //! Runs docker and docker-compose.
 
 use std::{
+    path::Path,
     process::{Command, Output},
     sync::LazyLock,
 };
@@ -64,9 +65,8 @@ pub fn gwctl(container: &str, words: &[&str]) -> GwctlOutput {
 }
 
 /// Returns a docker-compose command for this project of `docker-compose.cluster.yml`. `overrides`
-/// are additional compose files. It uses `docker compose` if
-/// Docker has this plugin.
-pub fn compose(project: &str, overrides: &[&str]) -> Command {
+/// is a second compose file. The command is `docker compose` if Docker has this plugin.
+pub fn compose(project: &str, overrides: Option<&Path>) -> Command {
     static HAS_PLUGIN: LazyLock<bool> =
         LazyLock::new(|| try_run(Command::new("docker").args(["compose", "version"])).is_ok());
     let mut command = Command::new(if *HAS_PLUGIN {
@@ -79,8 +79,9 @@ pub fn compose(project: &str, overrides: &[&str]) -> Command {
     // Version 1 is written in Python, and fails with the newer `requests` that the SDKs bring.
     command.env_remove("PYTHONPATH");
     command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
-    for file in [&["docker-compose.cluster.yml"], overrides].concat() {
-        command.args(["-f", file]);
+    command.args(["-f", "docker-compose.cluster.yml"]);
+    if let Some(file) = overrides {
+        command.arg("-f").arg(file);
     }
     command.args(["-p", project]);
     command

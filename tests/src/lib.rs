@@ -2,13 +2,12 @@
 //!
 //! [`Cluster`] starts `gwnode` processes on free ports, and can kill, stop, restart and isolate
 //! them. [`until_true`] waits for a condition. [`Load`] sends requests continuously and records
-//! every failure. [`Containers`] is a cluster of containers.
+//! every failure.
 
 pub mod admin;
 pub mod advice;
 mod balancer;
 pub mod cluster;
-pub mod containers;
 pub mod dns;
 pub mod docker;
 pub mod floating;
@@ -37,7 +36,6 @@ use std::time::{Duration, Instant};
 
 pub use admin::Admin;
 pub use cluster::{Cluster, gwnode};
-pub use containers::Containers;
 pub use identity_provider::IdentityProvider;
 pub use keys::Keys;
 pub use load::Load;

@@ -1,9 +1,9 @@
 //! Runs the cluster of `docker-compose.cluster.yml` in containers, with three or more nodes, and
 //! injects faults.
 //!
-//! Nodes have indexes from 0: `node1` has the index 0. Their data directories and admin sockets are
-//! on this machine. Everything is removed when the [`Compose`] is dropped or its process ends for
-//! any reason.
+//! Nodes have indexes from 0: `node1` has the index 0. By default, their data directories and admin
+//! sockets are on this machine. Everything is removed when the [`Compose`] is dropped or its
+//! process ends for any reason.
 
 mod announcer;
 mod membership;
@@ -28,7 +28,7 @@ use phalanx_tests::{
 use serde_json::{Map, Value, json};
 
 pub use self::network::NetworkMode;
-use self::project::Project;
+use self::project::{Project, UP};
 
 /// Options of the cluster.
 #[derive(Debug, Clone)]
@@ -43,6 +43,8 @@ pub struct Options {
     pub environment: BTreeMap<String, String>,
     /// Whether to start the two origins.
     pub origins: bool,
+    /// Whether these options override the compose file. See [`Compose::up_unchanged`].
+    pub has_overrides: bool,
     /// Options of single nodes, by index.
     pub nodes: BTreeMap<usize, NodeOptions>,
 }
@@ -55,6 +57,7 @@ impl Default for Options {
             seed: 0,
             environment: BTreeMap::new(),
             origins: true,
+            has_overrides: true,
             nodes: BTreeMap::new(),
         }
     }
@@ -128,16 +131,45 @@ impl Compose {
             let id = compose.project.id(&compose.project.plans[index].name);
             compose.add_container(index, id);
         }
-        must(
-            compose
-                .project
-                .compose()
-                .args(["up", "-d", "--no-recreate", "--no-deps", "--no-build"])
-                .args(compose.project.services()),
-        );
+        if options.has_overrides {
+            compose.project.start();
+        }
         compose.start_announcers(&compose.indexes());
         compose.wait_until_whole();
         compose
+    }
+
+    /// Starts the compose file as users do. Only the image, the ports and the clients' network
+    /// differ, through the variables of the file.
+    ///
+    /// The data directories are volumes, so only [`Self::gwctl`] reaches the admin API. Nodes can't
+    /// be added or changed, and only [`Self::disconnect`] cuts their links.
+    pub fn up_unchanged() -> Self {
+        let options = Options {
+            network: NetworkMode::Direct,
+            has_overrides: false,
+            ..Options::default()
+        };
+        Self::up(3, options)
+    }
+
+    /// Replaces all containers of an unchanged compose file, and also starts its announcers. The
+    /// volumes stay.
+    pub fn recreate_with_announcers(&mut self) {
+        must(self.project.compose().args(["rm", "--stop", "--force"]));
+        let profile = ["--profile", "floating-ip"];
+        must(self.project.compose().args(profile).args(UP));
+        for node in &mut self.nodes {
+            node.id = self.project.id(&node.member.name);
+        }
+        self.wait_until_whole();
+    }
+
+    /// Returns the user of each running container, as `UID:GID`.
+    pub fn users(&self) -> Vec<String> {
+        let ids = must(self.project.compose().args(["ps", "-q"]));
+        let user = |id| docker(&["inspect", "-f", "{{.Config.User}}", id]);
+        ids.lines().map(user).collect()
     }
 
     /// Removes the remains of clusters whose processes have ended. Returns the names of their
@@ -208,7 +240,7 @@ impl Compose {
     /// the one with the highest term is the leader.
     pub fn find_leader(&self, indexes: &[usize]) -> Option<usize> {
         let leaders = indexes.iter().filter_map(|index| {
-            let status = self.member(*index).admin.status();
+            let status = self.status(*index);
             is_leader(&status).then(|| (status["term"].as_u64(), *index))
         });
         leaders.max().map(|(_, index)| index)
@@ -218,10 +250,16 @@ impl Compose {
     pub fn wait_until_whole(&self) {
         let indexes = self.indexes();
         until_true("each node sees that all nodes are healthy", || {
-            let whole =
-                |index: &usize| is_whole(&self.member(*index).admin.status(), indexes.len());
+            let whole = |index: &usize| is_whole(&self.status(*index), indexes.len());
             indexes.iter().all(whole)
         });
+        // With overrides, docker checks the health only once an hour.
+        if !self.project.has_overrides {
+            until_true("docker reports healthy nodes", || {
+                let health = |index| self.inspect(index, "{{.State.Health.Status}}");
+                indexes.iter().all(|index| health(*index) == "healthy")
+            });
+        }
     }
 
     /// The IP address at which nodes reach this process, on the network of clients and origins.

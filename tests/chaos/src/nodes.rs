@@ -82,6 +82,7 @@ impl Platform {
                     seed,
                     environment,
                     origins: false,
+                    has_overrides: true,
                     nodes: nodes_options,
                 };
                 Box::new(Compose::up(nodes, options))

@@ -1,7 +1,7 @@
 //! The announcers of the nodes, which have the same options as in `docker-compose.cluster.yml`.
 //!
 //! They are created with docker, because docker-compose 1 can't create a container in the network
-//! namespace of a node that is not running.
+//! namespace of a node that is not running. Without overrides, the file has its own announcers.
 
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -32,6 +32,10 @@ impl Compose {
 
     /// Creates the announcer for the current container of a node, without starting it.
     pub(super) fn create_announcer(&self, index: usize) {
+        if !self.project.has_overrides {
+            return;
+        }
+
         // The container has the same name as its volume.
         let name = self.announcer(index);
         let project = &self.project;
@@ -86,6 +90,10 @@ impl Compose {
 
     /// Starts the announcers of these nodes, unless they are running.
     pub(super) fn start_announcers(&self, indexes: &[usize]) {
+        if !self.project.has_overrides {
+            return;
+        }
+
         let names = indexes.iter().map(|index| self.announcer(*index));
         // This fails if a node has already exited, as it does with damaged data.
         if let Err(why) = try_run(Command::new("docker").arg("start").args(names)) {

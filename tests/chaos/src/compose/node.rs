@@ -4,10 +4,11 @@ use std::{fs, path::Path, process::Command};
 
 use phalanx_tests::{
     Member,
-    docker::{self, docker},
+    docker::{self, docker, must},
     gwctl::GwctlOutput,
     until,
 };
+use serde_json::Value;
 
 use super::{Compose, NodeOptions};
 
@@ -36,7 +37,7 @@ impl Compose {
         &self.nodes[index].id
     }
 
-    fn inspect(&self, index: usize, what: &str) -> String {
+    pub(super) fn inspect(&self, index: usize, what: &str) -> String {
         docker(&["inspect", "-f", what, self.id(index)])
     }
 
@@ -103,20 +104,17 @@ impl Compose {
         docker(&["network", "disconnect", &self.peers(), self.id(index)]);
     }
 
-    /// Reconnects a node to the network between the nodes, with the same address.
+    /// Reconnects a node to the network between the nodes. Without overrides, its address may
+    /// change.
     pub fn connect(&self, index: usize) {
         let alias = format!("{}.peers", self.project.plans[index].name);
-        let address = self.project.address(index).ip().to_string();
-        docker(&[
-            "network",
-            "connect",
-            "--alias",
-            &alias,
-            "--ip",
-            &address,
-            &self.peers(),
-            self.id(index),
-        ]);
+        let mut command = Command::new("docker");
+        command.args(["network", "connect", "--alias", &alias]);
+        if self.project.has_overrides {
+            let address = self.project.address(index).ip().to_string();
+            command.args(["--ip", &address]);
+        }
+        must(command.arg(self.peers()).arg(self.id(index)));
     }
 
     fn peers(&self) -> String {
@@ -132,6 +130,15 @@ impl Compose {
     /// Runs `gwctl` in the container of a node.
     pub fn gwctl(&self, index: usize, words: &[&str]) -> GwctlOutput {
         docker::gwctl(self.id(index), words)
+    }
+
+    /// Returns the cluster status as this node sees it, or null if the node does not respond.
+    pub fn status(&self, index: usize) -> Value {
+        if self.project.has_overrides {
+            return self.member(index).admin.status();
+        }
+        let output = self.gwctl(index, &["-o", "json", "cluster", "status"]);
+        serde_json::from_str(&output.out).unwrap_or_default()
     }
 
     /// Returns the log of a node, including the logs of its earlier containers.

@@ -24,6 +24,8 @@ const PEER_PORT: u16 = 7000;
 const SOCKET_PATH_MAX: usize = 107;
 /// The command that creates only the named services, from an image that exists.
 const CREATE: [&str; 4] = ["up", "--no-start", "--no-deps", "--no-build"];
+/// The command of users, without a build, which would need a registry.
+pub(super) const UP: [&str; 3] = ["up", "--detach", "--no-build"];
 
 /// The properties of a node that are known before its container exists.
 pub(super) struct Plan {
@@ -45,6 +47,7 @@ pub(super) struct Project {
     pub(super) image: String,
     environment: Map<String, Value>,
     origins: bool,
+    pub(super) has_overrides: bool,
     /// The third number in the addresses of the nodes' network, `10.213.N.0/24`, and of the
     /// clients' network, `10.215.N.0/24`.
     net: u8,
@@ -74,6 +77,7 @@ impl Project {
             image: options.image.clone(),
             environment: environment.collect(),
             origins: options.origins,
+            has_overrides: options.has_overrides,
             net,
             plans: vec![],
         }
@@ -145,12 +149,18 @@ impl Project {
         });
     }
 
-    /// Creates the networks and the containers without starting them. Tries other networks if one
-    /// is in use.
+    /// Creates the networks and the containers, and tries other networks if one is in use. Without
+    /// overrides, it also starts the containers.
     pub(super) fn create(&mut self) {
         for _ in 0..=u8::MAX {
-            self.write();
-            match try_run(self.compose().args(CREATE).args(self.services())) {
+            let mut command = self.compose();
+            if self.has_overrides {
+                self.write();
+                command.args(CREATE).args(self.services());
+            } else {
+                command.args(UP);
+            }
+            match try_run(&mut command) {
                 Ok(_) => return,
                 Err(why) if why.contains("overlaps") => self.renumber(),
                 Err(why) => panic!("{why}"),
@@ -159,8 +169,14 @@ impl Project {
         panic!("all networks 10.213.N.0/24 or 10.215.N.0/24 are in use: see `docker network ls`");
     }
 
+    /// Starts the created containers.
+    pub(super) fn start(&self) {
+        let options = ["--no-recreate", "--no-deps"];
+        must(self.compose().args(UP).args(options).args(self.services()));
+    }
+
     /// The names of the services to start.
-    pub(super) fn services(&self) -> impl Iterator<Item = &str> {
+    fn services(&self) -> impl Iterator<Item = &str> {
         let origins = if self.origins {
             &["origin1", "origin2"][..]
         } else {
@@ -212,7 +228,10 @@ impl Project {
     /// Returns a docker-compose command for this project.
     pub(super) fn compose(&self) -> Command {
         let overrides = self.dir.join("overrides.json");
-        let mut command = compose(&self.name, &[&overrides.to_string_lossy()]);
+        let mut command = compose(
+            &self.name,
+            self.has_overrides.then_some(overrides.as_path()),
+        );
         let [a, b, c] = self.clients_net();
         command
             .env("PHALANX_IMAGE", &self.image)

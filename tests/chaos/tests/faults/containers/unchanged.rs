@@ -1,4 +1,4 @@
-//! Tests the promises of a cluster in containers.
+//! Starts `docker-compose.cluster.yml` as users do, and tests the promises of its cluster.
 
 use std::{
     collections::BTreeSet,
@@ -8,12 +8,29 @@ use std::{
     thread,
 };
 
-use phalanx_tests::{Containers, Load, docker::must, gwctl::GwctlOutput, http, until_true};
+use chaos::compose::Compose;
+use phalanx_tests::{
+    Load, docker::must, floating::FloatingIpState, gwctl::GwctlOutput, http, until, until_true,
+};
 
-fn a_new_cluster_has_a_route_with_a_shared_limit_and_no_root(containers: &Containers) {
-    assert_eq!(containers.users(), ["65532:65532"; 5]);
+fn wait_for_leader_among(compose: &Compose, indexes: &[usize]) {
+    until("the others elect a leader", || compose.find_leader(indexes));
+}
 
-    let proxies = [0, 1, 2].map(|index| containers.proxy(index));
+/// Waits until exactly one node has the floating IP and the address answers. Returns that node.
+fn holder(compose: &Compose) -> usize {
+    let ip = compose.floating_ips()[0];
+    let pids = [0, 1, 2].map(|index| compose.pid(index));
+    until(
+        "exactly one node has the floating IP, and the address answers",
+        || FloatingIpState::observe(ip, &pids).serving_holder(),
+    )
+}
+
+fn a_new_cluster_has_a_route_with_a_shared_limit_and_no_root(compose: &Compose) {
+    assert_eq!(compose.users(), ["65532:65532"; 5]);
+
+    let proxies = [0, 1, 2].map(|index| compose.member(index).proxy);
     let status = |proxy| {
         http::get(proxy, "/", &[])
             .expect("the node responds")
@@ -34,13 +51,13 @@ fn a_new_cluster_has_a_route_with_a_shared_limit_and_no_root(containers: &Contai
 }
 
 /// Also removes the limit, which the load of the other tests would exceed.
-fn new_containers_keep_a_change(containers: &mut Containers) {
+fn new_containers_keep_a_change(compose: &mut Compose) {
     let change = ["route", "set", "example", "--remove", "policies", "--yes"];
-    let output = containers.gwctl(1, &change);
+    let output = compose.gwctl(1, &change);
     assert_eq!(output.code, 0, "{output:?}");
 
-    containers.recreate_with_announcers();
-    let route = containers.gwctl(0, &["route", "get", "example"]);
+    compose.recreate_with_announcers();
+    let route = compose.gwctl(0, &["route", "get", "example"]);
     assert!(
         route.code == 0 && !route.out.contains("shared-limit"),
         "{route:?}"
@@ -48,10 +65,10 @@ fn new_containers_keep_a_change(containers: &mut Containers) {
 }
 
 /// Adds a route that responds with its own name.
-fn add(containers: &Containers, index: usize, name: &str) -> GwctlOutput {
+fn add(compose: &Compose, index: usize, name: &str) -> GwctlOutput {
     let path = format!("/{name}");
     let answer = format!("200:{name}");
-    containers.gwctl(
+    compose.gwctl(
         index,
         &["route", "add", name, "--exact", &path, "--respond", &answer],
     )
@@ -62,9 +79,9 @@ fn serves(proxy: SocketAddr, name: &str) -> bool {
 }
 
 /// Waits until every node serves all of these routes.
-fn wait_until_all_serve(containers: &Containers, names: &[String]) {
+fn wait_until_all_serve(compose: &Compose, names: &[String]) {
     for index in 0..3 {
-        let proxy = containers.proxy(index);
+        let proxy = compose.member(index).proxy;
         let mut remaining = names.iter().peekable();
         until_true("the node serves all acknowledged routes", || {
             while remaining.next_if(|name| serves(proxy, name)).is_some() {}
@@ -108,7 +125,7 @@ impl Drop for Writer<'_> {
 
 /// Adds routes through this node while `during` runs. Returns the names of the acknowledged routes.
 fn while_writing(
-    containers: &Containers,
+    compose: &Compose,
     index: usize,
     prefix: &str,
     during: impl FnOnce(&Writer<'_>),
@@ -122,7 +139,7 @@ fn while_writing(
                 if stop.load(Ordering::Relaxed) {
                     break;
                 }
-                if add(containers, index, &name).code == 0 {
+                if add(compose, index, &name).code == 0 {
                     acknowledged.push(name);
                     done.fetch_add(1, Ordering::Relaxed);
                 }
@@ -140,9 +157,9 @@ fn while_writing(
     })
 }
 
-fn each_node_reaches_both_origins(containers: &Containers) {
+fn each_node_reaches_both_origins(compose: &Compose) {
     for index in 0..3 {
-        let proxy = containers.proxy(index);
+        let proxy = compose.member(index).proxy;
         let mut seen = BTreeSet::new();
         until_true("both origins respond", || {
             let answer = http::get(proxy, "/x", &[]).expect("the node responds");
@@ -162,90 +179,75 @@ fn each_node_reaches_both_origins(containers: &Containers) {
     }
 }
 
-fn killing_the_leader_fails_no_requests_at_other_nodes_and_it_returns(containers: &Containers) {
-    let leader = containers.leader_among(&[0, 1, 2]);
-    let id = containers.status(leader)["node_id"].clone();
+fn killing_the_leader_fails_no_requests_at_other_nodes_and_it_returns(compose: &Compose) {
+    let leader = compose.leader();
+    let id = compose.status(leader)["node_id"].clone();
     let others = [(leader + 1) % 3, (leader + 2) % 3];
-    let load = Load::start(
-        &others.map(|index| containers.proxy(index)),
-        4,
-        300,
-        "/load",
-    );
-    let acknowledged = while_writing(containers, others[0], "killed", |writer| {
-        containers.kill(leader);
+    let load = Load::start(&compose.proxies(&others), 4, 300, "/load");
+    let acknowledged = while_writing(compose, others[0], "killed", |writer| {
+        compose.kill(leader);
         writer.wait_for_writes(3);
-        containers.leader_among(&others);
-        containers.start(leader);
-        containers.wait_until_whole();
+        wait_for_leader_among(compose, &others);
+        compose.start(leader);
+        compose.wait_until_whole();
         writer.wait_for_writes(1);
     });
     assert_none_failed(load);
-    assert_eq!(containers.status(leader)["node_id"], id);
-    wait_until_all_serve(containers, &acknowledged);
+    assert_eq!(compose.status(leader)["node_id"], id);
+    wait_until_all_serve(compose, &acknowledged);
 }
 
-fn an_isolated_node_serves_clients_rejects_writes_and_catches_up(containers: &Containers) {
-    let load = Load::start(
-        &[0, 1, 2].map(|index| containers.proxy(index)),
-        4,
-        300,
-        "/load",
-    );
+fn an_isolated_node_serves_clients_rejects_writes_and_catches_up(compose: &Compose) {
+    let load = Load::start(&compose.proxies(&[0, 1, 2]), 4, 300, "/load");
     let mut acknowledged = Vec::new();
     for role in ["follower", "leader"] {
-        let leader = containers.leader_among(&[0, 1, 2]);
+        let leader = compose.leader();
         let cut = if role == "leader" {
             leader
         } else {
             (leader + 1) % 3
         };
         let others = [(cut + 1) % 3, (cut + 2) % 3];
-        acknowledged.extend(while_writing(containers, others[0], role, |writer| {
-            let proxy = containers.proxy(cut);
+        acknowledged.extend(while_writing(compose, others[0], role, |writer| {
+            let proxy = compose.member(cut).proxy;
             let first = format!("{role}-0");
             until_true("the node has the first route", || serves(proxy, &first));
-            containers.disconnect(cut);
+            compose.disconnect(cut);
             writer.wait_for_writes(3);
-            containers.leader_among(&others);
+            wait_for_leader_among(compose, &others);
 
             // The first write may have been sent on a connection that still worked, so its outcome
             // is unknown.
             until_true("the isolated node reports that it has no quorum", || {
-                let output = add(containers, cut, &format!("refused-{role}"));
+                let output = add(compose, cut, &format!("refused-{role}"));
                 assert_ne!(output.code, 0, "{output:?}");
                 output.code == 5 && output.err.contains("no quorum")
             });
             assert!(serves(proxy, &first));
 
-            containers.reconnect(cut);
-            containers.wait_until_whole();
+            compose.connect(cut);
+            compose.wait_until_whole();
             writer.wait_for_writes(1);
         }));
-        wait_until_all_serve(containers, &acknowledged);
+        wait_until_all_serve(compose, &acknowledged);
     }
     assert_none_failed(load);
 }
 
-fn a_paused_leader_is_replaced_and_catches_up_when_it_resumes(containers: &Containers) {
-    let leader = containers.leader_among(&[0, 1, 2]);
+fn a_paused_leader_is_replaced_and_catches_up_when_it_resumes(compose: &Compose) {
+    let leader = compose.leader();
     let others = [(leader + 1) % 3, (leader + 2) % 3];
-    let load = Load::start(
-        &others.map(|index| containers.proxy(index)),
-        4,
-        300,
-        "/load",
-    );
-    let acknowledged = while_writing(containers, others[0], "frozen", |writer| {
-        containers.pause(leader);
+    let load = Load::start(&compose.proxies(&others), 4, 300, "/load");
+    let acknowledged = while_writing(compose, others[0], "frozen", |writer| {
+        compose.pause(leader);
         writer.wait_for_writes(3);
-        containers.leader_among(&others);
-        containers.resume(leader);
-        containers.wait_until_whole();
+        wait_for_leader_among(compose, &others);
+        compose.resume(leader);
+        compose.wait_until_whole();
         writer.wait_for_writes(1);
     });
     assert_none_failed(load);
-    wait_until_all_serve(containers, &acknowledged);
+    wait_until_all_serve(compose, &acknowledged);
 }
 
 /// Requests `url` with the options of docs/start/containers.md, and more retries for slow machines.
@@ -283,39 +285,39 @@ fn while_curl_runs(url: &str, fault: impl FnOnce() + Send) {
     curl(url);
 }
 
-fn curl_keeps_working_while_the_holder_of_the_floating_ip_is_killed(containers: &Containers) {
-    let ip = containers.floating_ip().to_string();
-    let output = containers.gwctl(0, &["floating-ip", "add", "public", "--ip", &ip]);
+fn curl_keeps_working_while_the_holder_of_the_floating_ip_is_killed(compose: &Compose) {
+    let ip = compose.floating_ips()[0].to_string();
+    let output = compose.gwctl(0, &["floating-ip", "add", "public", "--ip", &ip]);
     assert_eq!(output.code, 0, "{output:?}");
     let url = format!("http://{ip}:8080/");
-    let first = containers.holder();
+    let first = holder(compose);
 
-    while_curl_runs(&url, || containers.kill(first));
-    assert_ne!(containers.holder(), first);
+    while_curl_runs(&url, || compose.kill(first));
+    assert_ne!(holder(compose), first);
 
     // The restarted node has a new network namespace, and its announcer must follow it there. The
     // last node needs no quorum.
-    containers.start(first);
-    containers.wait_until_whole();
+    compose.start(first);
+    compose.wait_until_whole();
     while_curl_runs(&url, || {
-        containers.kill((first + 1) % 3);
-        containers.kill((first + 2) % 3);
+        compose.kill((first + 1) % 3);
+        compose.kill((first + 2) % 3);
     });
-    assert_eq!(containers.holder(), first);
+    assert_eq!(holder(compose), first);
 }
 
 /// Forming a cluster in containers takes longer than most faults, so all faults share one.
 #[test]
 #[ignore = "needs Docker and curl: run `cargo xtask test`"]
 fn the_compose_cluster_serves_clients_while_nodes_are_killed_isolated_and_paused() {
-    let mut containers = Containers::up();
-    a_new_cluster_has_a_route_with_a_shared_limit_and_no_root(&containers);
-    new_containers_keep_a_change(&mut containers);
+    let mut compose = Compose::up_unchanged();
+    a_new_cluster_has_a_route_with_a_shared_limit_and_no_root(&compose);
+    new_containers_keep_a_change(&mut compose);
 
-    each_node_reaches_both_origins(&containers);
-    killing_the_leader_fails_no_requests_at_other_nodes_and_it_returns(&containers);
-    an_isolated_node_serves_clients_rejects_writes_and_catches_up(&containers);
-    a_paused_leader_is_replaced_and_catches_up_when_it_resumes(&containers);
+    each_node_reaches_both_origins(&compose);
+    killing_the_leader_fails_no_requests_at_other_nodes_and_it_returns(&compose);
+    an_isolated_node_serves_clients_rejects_writes_and_catches_up(&compose);
+    a_paused_leader_is_replaced_and_catches_up_when_it_resumes(&compose);
     // This leaves only one node.
-    curl_keeps_working_while_the_holder_of_the_floating_ip_is_killed(&containers);
+    curl_keeps_working_while_the_holder_of_the_floating_ip_is_killed(&compose);
 }
