@@ -61,8 +61,8 @@ ANSWERS = {REQUEST_HEADERS: encode_answer(REQUEST_HEADERS, b"x-request-checked")
 class Processor:
     """An external processor in threads. `messages` counts the messages of each kind."""
 
-    def __init__(self):
-        self.listener, self.messages = enter(socket.create_server(("127.0.0.1", 0))), collections.Counter()
+    def __init__(self, ip="127.0.0.1"):
+        self.listener, self.messages = enter(socket.create_server((ip, 0))), collections.Counter()
         self.port = self.listener.getsockname()[1]
         threading.Thread(target=self._accept, daemon=True).start()
 

@@ -1,12 +1,13 @@
-"""Three nodes for two hours: failed requests, and the growth of memory and file descriptors.
+"""Three nodes with faults for two hours: failed requests, lost changes, and the growth of resources.
 
 Clients use a policy of each family on every node, with HTTP/1.1 and HTTP/2. The run has rounds of about
-two minutes, but at least four rounds. Each has a change with a guard, a restart of node 3, and then
-changes without a guard. Nodes 1 and 2 never restart, so only they are measured.
+two minutes, but at least four rounds. Each has a change with a guard, a restart of node 3, a partition,
+and then changes without a guard. Nodes 1 and 2 never restart, so only they are measured.
 
-The result compares the last quarter of the run with the second. The run fails if a request fails
-outside a restart of its node, or if a guard decides wrongly. A run of at least two hours also fails if a
-ratio is above its limit. In a shorter run, the nodes are still warming up.
+The run fails if a request fails outside a restart of its node, if a guard decides wrongly, or if a
+linearizable read misses an acknowledged change. A run of at least two hours first fills the audit log.
+It also fails if a resource grows from the second quarter to the last. In a shorter run, the nodes are
+still warming up.
 """
 import collections
 import contextlib
@@ -19,20 +20,34 @@ import statistics
 import subprocess
 import time
 
-from harness import sizes
+from harness import lan, sizes
 from harness.backends import start_origin
-from harness.nodes import WAIT, Node, find_leader, form_cluster, route, upstream
-from harness.processes import Process, check, free_port, repeating, until
-from harness.report import print_heading, print_row, show
+from harness.client import Client
+from harness.nodes import WAIT, Node, find_leader, form_cluster, route
+from harness.processes import Failure, Process, check, enter, free_port, repeating, until
+from harness.report import print_heading, print_row, show, time_ms
 from harness.sizes import add_size
 
 from .ext_proc import Processor
 from .features import ORDER, OTHER_POLICIES, POLICIES, SCHEMA, limit
 from .waf import SAMPLE_CRS
 
-GROWTH_MAX = 1.05
+# For each resource: the summary of a quarter's samples, and the limit that the second quarter sets for the last.
+RESOURCES = {
+    "mean memory, MB": (statistics.mean, lambda second: second * 1.05),
+    "mean descriptors": (statistics.mean, lambda second: second * 1.05),
+    # The Raft log grows and shrinks by segments of 16 MiB.
+    "peak disk, MiB": (max, lambda second: second + 16),
+    # Other load on the machine also slows down the origin.
+    "median latency, % of the origin's": (statistics.median, lambda second: second * 1.10),
+}
 FULL_RUN_S = 7200
 ROUND_S = 120
+PARTITION_S = 6
+# More than a node keeps: 10,000 audit records, besides those of the 1,000 changes that can be undone.
+AUDIT_RECORDS = 12_000
+# About 3 MB per minute, so that the Raft log is purged several times in each quarter.
+BALLAST_BYTES = 60_000
 # Not a divisor of a second, so that samples fall on all phases of the batches of requests.
 SAMPLE_INTERVAL_S = 0.173
 FAILURES_SHOWN = 20
@@ -68,11 +83,11 @@ def add_options(parser):
                         help="a release of the OWASP Core Rule Set (default: a small sample)")
 
 
-def start_nodes():
+def start_nodes(machines):
     nodes = []
-    for _ in range(3):
+    for machine in machines:
         tls_port = free_port()
-        node = Node("--proxy-tls", f"127.0.0.1:{tls_port}")
+        node = Node("--proxy-tls", f"{machine.address}:{tls_port}", host=machine, proxy_ip=machine.address)
         node.ports = {"http": node.port, "https": tls_port}
         # Is odd during a restart.
         node.phase = 0
@@ -81,7 +96,11 @@ def start_nodes():
     return nodes
 
 
-def configure(node, crs):
+def fetch(node, *request):
+    return Client(node.port, ip=node.host.address).fetch(*request)
+
+
+def configure(node, origin, crs):
     """Applies the config. Returns the headers with which a request passes all policies."""
     node.set_certificate()
     node.gwctl("rule-set", "set", "crs", "-f", crs)
@@ -91,13 +110,14 @@ def configure(node, crs):
     routes = {name: route(f"/{name}", policies=[name], upstream="origin") for name in policies}
     routes |= {name: route(f"/{name}", upstream="origin") for name in ("changed", "harmed")}
     routes["compose"] = route("/compose", compose={"steps": {n: {"upstream": "origin", "path": "/"} for n in "ab"}})
-    upstreams = {"origin": upstream(start_origin(ORDER, "application/json").port),
-                 "processor": upstream(Processor().port) | {"protocol": "http2"}}
+    ports = {"origin": origin.port, "processor": Processor(lan.BRIDGE_IP).port}
+    upstreams = {name: {"targets": [{"address": f"{lan.BRIDGE_IP}:{port}"}]} for name, port in ports.items()}
+    upstreams["processor"]["protocol"] = "http2"
     node.apply(upstreams=upstreams, policies=policies | {"tokens": OTHER_POLICIES["tokens"]}, routes=routes,
                consumers={"c": {}})
     key = node.issue_key("c")["key"]
     form = f"grant_type=client_credentials&client_id=c&client_secret={key}"
-    token = json.loads(until(lambda: node.client().fetch("/.auth/tokens/token", {"host": "issuer.test"}, form)))
+    token = json.loads(until(lambda: fetch(node, "/.auth/tokens/token", {"host": "issuer.test"}, form)))
     signature = hmac.new(WEBHOOK_SECRET.encode(), ORDER.encode(), "sha256").hexdigest()
     return {"x-api-key": key, "authorization": f"Bearer {token['access_token']}", "origin": "https://shop.test",
             "x-hub-signature-256": f"sha256={signature}", "content-type": "application/json"}
@@ -108,7 +128,7 @@ class Traffic:
 
     def __init__(self, node, scheme, version, headers):
         self.node, self.version, self.headers = node, version, headers
-        self.url = f"{scheme}://127.0.0.1:{node.ports[scheme]}"
+        self.url = f"{scheme}://{node.host.address}:{node.ports[scheme]}"
         self.counts, self.lasting = collections.Counter(), None
 
     def _arguments(self, names, times):
@@ -151,8 +171,36 @@ class Traffic:
         self._count(self.lasting.log.read_text().split("\n")[:-1])
 
 
+class Register:
+    """A route that is written and read during a partition. `chaos histories` checks concurrent clients."""
+
+    def __init__(self, nodes):
+        self.acknowledged, self.unknown, self.wrong_reads = None, set(), 0
+        until(lambda: self.write(nodes[0]))
+
+    def write(self, node):
+        """Returns True if the write is acknowledged. Otherwise it may still happen at any time."""
+        value = str(time.monotonic_ns())
+        try:
+            node.call("PUT", "/v1/routes/register?timeout=500ms",
+                      route("/register", respond={"status": 200, "body": value}))
+        except Failure:
+            self.unknown.add(value)
+            return False
+        self.acknowledged = value
+        return True
+
+    def read(self, node):
+        stored = node.call("GET", "/v1/routes/register?consistency=linearizable&timeout=500ms")
+        value = stored["spec"]["respond"]["body"]
+        if value != self.acknowledged and value not in self.unknown:
+            self.wrong_reads += 1
+            print(f"{time.strftime('%T')} read {value} after {self.acknowledged} was acknowledged", flush=True)
+        return value
+
+
 class Operator:
-    """Changes the config, and restarts the last node. `done` counts what has happened."""
+    """Changes the config, restarts the last node, and cuts links. `done` counts what has happened."""
 
     def __init__(self, nodes):
         self.nodes, self.done, self.numbers = nodes, collections.Counter(), itertools.count()
@@ -164,14 +212,16 @@ class Operator:
     def change(self):
         """Replaces a route and a policy, and adds and removes others, so that the config does not grow."""
         number = next(self.numbers)
-        node, name = self.nodes[self.done["changes"] % 3], f"brief-{number}"
+        node, name = self.nodes[number % 3], f"brief-{number}"
         rate = GET_POLICIES["rate"] | {"limit": {"requests": 10**9 - number, "per": "1m"}}
         node.apply(policies={"rate": rate, name: GET_POLICIES["rate"]},
                    routes={"changed": self._changed_route(), name: route(f"/{name}", policies=[name])})
-        node.client().fetch(f"/{name}")
+        fetch(node, f"/{name}")
         for path in f"routes/{name}", f"policies/{name}", f"keys/{node.issue_key('c')['id']}":
             node.call("DELETE", f"/v1/{path}?{WAIT}")
-        self.done["changes"] += 5
+        # Unlike a route, a secret leaves no old versions in memory, which would hide a leak.
+        node.put("secrets/ballast", {"value": os.urandom(BALLAST_BYTES // 2).hex()})
+        self.done["changes"] += 6
 
     def guard(self, kind, routes, duration):
         """Makes a change with a guard, and returns the verdict."""
@@ -211,31 +261,65 @@ class Operator:
         until(lambda: self.nodes[0].apply(routes={"changed": self._changed_route()}))
         self.done[f"restarts of the {role} after {number.name}"] += 1
 
+    def partition(self, round_number):
+        """Takes turns with three kinds of partitions, each for the leader and for a follower."""
+        leader = find_leader(self.nodes)
+        role, node = ("follower", self.nodes[self.nodes.index(leader) - 1]) if round_number % 2 else ("leader", leader)
+        incoming = [(other.host, node.host) for other in self.nodes if other is not node]
+        outgoing = [link[::-1] for link in incoming]
+        kinds = [("all links", incoming + outgoing), ("incoming links", incoming),
+                 ("one link", incoming[:1] + outgoing[:1])]
+        kind, links = kinds[round_number % 3]
+        register = Register(self.nodes)
+        with contextlib.ExitStack() as stack:
+            for sender, receiver in links:
+                stack.enter_context(sender.cut_to(receiver))
+            end, writers = time.monotonic() + PARTITION_S, itertools.cycle(self.nodes)
+            while time.monotonic() < end:
+                register.write(next(writers))
+                for reader in self.nodes:
+                    with contextlib.suppress(Failure):
+                        register.read(reader)
+        for each in self.nodes:
+            until(lambda: register.read(each))
+            until(lambda: register.write(each))
+        find_leader(self.nodes)
+        self.done["wrong reads"] += register.wrong_reads
+        self.done[f"partitions of the {role}: {kind}"] += 1
+
     def run_round(self, number, end):
         (self.guard_harmless, self.guard_harmful)[number % 2]()
         self.restart(number)
+        self.partition(number)
         self.change()
         while time.monotonic() + 1 < end:
             time.sleep(1)
             self.change()
 
 
-def measure(node):
-    return {"memory, MB": node.memory_mb(), "descriptors": len(os.listdir(f"/proc/{node.pid}/fd"))}
+def measure(node, origin):
+    """Returns a sample of each of `RESOURCES`."""
+    descriptors, disk_bytes = len(os.listdir(f"/proc/{node.pid}/fd")), 0
+    for folder, _, names in os.walk(node.data):
+        for name in names:
+            with contextlib.suppress(FileNotFoundError):
+                disk_bytes += os.path.getsize(f"{folder}/{name}")
+    latency = time_ms(fetch, node, "/changed") / time_ms(origin.client().fetch)
+    return node.memory_mb(), descriptors, disk_bytes / 2**20, latency * 100
 
 
 def print_growth(samples):
-    """`samples` has the measurements of all steady nodes, at equal intervals. Returns the highest ratio."""
-    print_heading("mean", "second quarter", "last quarter", "ratio", f"at most {GROWTH_MAX}")
-    quarter, ratios = len(samples) // 4, []
-    for index, usage in enumerate(samples[0]):
-        for name in usage:
-            second, last = (statistics.mean(sample[index][name] for sample in part)
-                            for part in (samples[quarter:2 * quarter], samples[-quarter:]))
-            print_row(f"node {index + 1}: {name}", f"{second:.1f}", f"{last:.1f}", f"{last / second:.3f}",
-                      "yes" if last <= second * GROWTH_MAX else "NO")
-            ratios.append(last / second)
-    return max(ratios)
+    """`samples` has the measurements of all steady nodes, at equal intervals. Returns True if any has grown."""
+    print_heading("resource", "second quarter", "last quarter", "ratio", "limit", "within the limit")
+    quarter, has_grown = len(samples) // 4, False
+    for number, node_samples in enumerate(zip(*samples), 1):
+        for (name, (summarize, to_limit)), values in zip(RESOURCES.items(), zip(*node_samples)):
+            second, last = summarize(values[quarter:2 * quarter]), summarize(values[-quarter:])
+            is_within = last <= to_limit(second)
+            print_row(f"node {number}: {name}", f"{second:.1f}", f"{last:.1f}", f"{last / second:.3f}",
+                      f"{to_limit(second):.1f}", "yes" if is_within else "NO")
+            has_grown |= not is_within
+    return has_grown
 
 
 def total(traffic, name):
@@ -246,8 +330,14 @@ def soak(options):
     if sizes.is_smoke:
         print("Skipped all parts: the shortest soak takes two minutes.")
         return
-    nodes = start_nodes()
-    headers, steady, operator = configure(nodes[0], options.crs), nodes[:-1], Operator(nodes)
+    lan.enter_namespace(options)
+    nodes = start_nodes(enter(lan.network()))
+    origin = start_origin(ORDER, "application/json", proxy_ip="0.0.0.0")
+    headers, steady, operator = configure(nodes[0], origin, options.crs), nodes[:-1], Operator(nodes)
+    is_full_run = options.seconds >= FULL_RUN_S
+    while is_full_run and operator.done["changes"] < AUDIT_RECORDS:
+        operator.change()
+
     traffic = [Traffic(node, *protocol, headers) for node in nodes for protocol in PROTOCOLS]
     lasting = [each for each in traffic if each.node in steady]
     times = max(1, round(options.rate / len(traffic) / (len(GET_ROUTES) + len(POST_POLICIES))))
@@ -260,11 +350,11 @@ def soak(options):
         # A guard needs traffic from before the change.
         time.sleep(5)
         start = time.monotonic()
-        samples = stack.enter_context(repeating(lambda: [measure(node) for node in steady], SAMPLE_INTERVAL_S))
+        samples = stack.enter_context(repeating(lambda: [measure(node, origin) for node in steady], SAMPLE_INTERVAL_S))
         for number in range(rounds):
             operator.run_round(number, end := start + options.seconds * (number + 1) / rounds)
             time.sleep(max(0, end - time.monotonic()))
-            usage = ", ".join(f"{each['memory, MB']:.1f} MB, {each['descriptors']} descriptors" for each in samples[-1])
+            usage = ", ".join(f"{memory:.1f} MB, {descriptors} descriptors" for memory, descriptors, *_ in samples[-1])
             print(f"{time.monotonic() - start:5.0f} s: {total(traffic, 'failed')} failed; {usage}", flush=True)
     for each in lasting:
         each.stop_lasting()
@@ -277,10 +367,11 @@ def soak(options):
         show(what, f"{count:,}")
     show("failed requests to the node that restarts, during its restarts", f"{total(traffic, 'excused'):,}")
     show("all other failed requests", f"{total(traffic, 'failed'):,}")
-    growth = print_growth(samples)
+    has_grown = print_growth(samples)
     check(not total(traffic, "failed"), "requests have failed")
     check(not operator.done["wrong verdicts"], "a guard has decided wrongly")
-    check(options.seconds < FULL_RUN_S or growth <= GROWTH_MAX, "memory or descriptors have grown")
+    check(not operator.done["wrong reads"], "a read has missed an acknowledged change")
+    check(not (is_full_run and has_grown), "a resource has grown")
 
 
 PARTS = [soak]

@@ -17,9 +17,9 @@ NGINX_PROXY = """proxy_http_version 1.1; proxy_set_header Connection "";
     proxy_set_header X-Forwarded-For $remote_addr;"""
 
 
-def start_origin(body="x" * 1024, content_type="text/plain"):
+def start_origin(body="x" * 1024, content_type="text/plain", **keywords):
     """Starts a node that answers every request with this body. It is fast enough for any load."""
-    origin = start_node()
+    origin = start_node(**keywords)
     origin.put("routes/all", {"respond": {"status": 200, "headers": {"content-type": content_type}, "body": body}})
     return origin
 

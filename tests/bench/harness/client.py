@@ -26,15 +26,15 @@ def encode_request(path="/", headers=None, body=None):
 
 
 class Client(http.client.HTTPConnection):
-    """An HTTP/1.1 connection to a local port, or to the path of a Unix socket."""
+    """An HTTP/1.1 connection to a port of `ip`, or to the path of a Unix socket."""
 
-    def __init__(self, address, tls_name=None):
+    def __init__(self, address, tls_name=None, ip="127.0.0.1"):
         super().__init__("127.0.0.1", timeout=TIMEOUT_S)
-        self.address, self.tls_name = address, tls_name
+        self.address, self.tls_name, self.ip = address, tls_name, ip
 
     def connect(self):
         if isinstance(self.address, int):
-            connection = socket.create_connection(("127.0.0.1", self.address), TIMEOUT_S)
+            connection = socket.create_connection((self.ip, self.address), TIMEOUT_S)
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         else:
             connection = socket.socket(socket.AF_UNIX)

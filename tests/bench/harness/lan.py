@@ -1,4 +1,4 @@
-"""Machines in network namespaces on a bridge, between which a floating IP can move."""
+"""Machines in network namespaces on a bridge. Their links can be cut, and a floating IP can move."""
 import contextlib
 import os
 import signal
@@ -9,6 +9,8 @@ from .network import UNSHARE
 from .processes import Process, check, run
 
 FLOATING_IP, PORT = "192.0.2.100", 8080
+# The address at which the machines reach this program.
+BRIDGE_IP = "192.0.2.1"
 IN_NAMESPACE = "BENCH_HAS_OWN_NETWORK"
 
 
@@ -44,6 +46,13 @@ class Machine:
         ip(f"link add {self.port} master lan up type veth peer name eth0 netns {keeper.pid}")
         ip(f"link set lo up\nlink set eth0 up\naddress add {self.address}/24 dev eth0", self.prefix)
 
+    @contextlib.contextmanager
+    def cut_to(self, other):
+        """While the block runs, packets to the other machine are lost. No machine has this MAC address."""
+        ip(f"neighbor replace {other.address} lladdr 02:00:00:00:00:ff dev eth0", self.prefix)
+        yield
+        ip(f"neighbor delete {other.address} dev eth0", self.prefix)
+
     def is_holder(self):
         return f" {FLOATING_IP}/" in run(*self.prefix, "ip", "address").stdout
 
@@ -52,6 +61,6 @@ class Machine:
 def network():
     """Yields three machines on a new bridge."""
     # Without a MAC address of its own, a bridge changes it when a port leaves.
-    ip("link set lo up\nlink add lan address 02:00:00:00:00:01 up type bridge\naddress add 192.0.2.1/24 dev lan")
+    ip(f"link set lo up\nlink add lan address 02:00:00:00:00:01 up type bridge\naddress add {BRIDGE_IP}/24 dev lan")
     yield [Machine(number) for number in (11, 12, 13)]
     ip("link delete lan")

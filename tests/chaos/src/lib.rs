@@ -11,6 +11,5 @@ pub mod nodes;
 pub mod power;
 pub mod quotas;
 pub mod random_faults;
-pub mod soak;
 pub mod target;
 pub mod traffic;

@@ -14,7 +14,6 @@ use chaos::{
     nodes::Platform,
     power::{self, DiskMode},
     random_faults,
-    soak::{self, ResourceUsage, Trend},
 };
 use clap::{Args, Parser, Subcommand};
 use phalanx_tests::{
@@ -85,18 +84,6 @@ enum Command {
         /// Folder for logs, histories and measurements of failed runs
         #[arg(long, default_value = "chaos-kept")]
         keep: PathBuf,
-    },
-    /// Runs a cluster under load and faults for a long time, and reports whether its resource usage
-    /// grows
-    Soak {
-        /// Duration in minutes
-        #[arg(long, default_value_t = 60)]
-        minutes: usize,
-        #[command(flatten)]
-        cluster: ClusterOptions,
-        /// Seed that decides the load and the faults
-        #[arg(long, default_value_t = 1)]
-        seed: u64,
     },
     /// Checks a saved history again
     Judge {
@@ -176,11 +163,6 @@ fn main() -> ExitCode {
             seed,
             keep,
         } => matrix(&fault, cluster, runs, seed, &keep),
-        Command::Soak {
-            minutes,
-            cluster,
-            seed,
-        } => soak(cluster, minutes, seed),
         Command::Judge { history } => match History::read(&history) {
             Ok(history) => check(&history),
             Err(error) => {
@@ -268,37 +250,6 @@ fn matrix(names: &[String], cluster: ClusterOptions, runs: u64, first: u64, keep
     rows.iter()
         .flat_map(|row| &row.runs)
         .all(|run| run.problems.is_empty())
-}
-
-/// Runs a cluster for this many minutes, and prints its resource usage. Returns true if nothing
-/// grew or failed.
-fn soak(cluster: ClusterOptions, minutes: usize, seed: u64) -> bool {
-    let result = soak::soak(cluster.platform(), cluster.nodes.into(), minutes, seed);
-    let mut passed = result.failed == 0 && result.violations.is_empty();
-    println!(
-        "\n| node | | lower quartile of the first third | of the last third | |\n\
-         |---|---|---|---|---|"
-    );
-    for (number, usage) in (1..).zip(&result.usage) {
-        for (name, resource) in ResourceUsage::ALL {
-            let values: Vec<u64> = usage.iter().map(resource).collect();
-            let Some(Trend { first, last, grows }) = soak::trend(&values) else {
-                continue;
-            };
-            let verdict = if grows { "**growing**" } else { "flat" };
-            println!("| node{number} | {name} | {first} | {last} | {verdict} |");
-            passed &= !grows;
-        }
-    }
-
-    println!(
-        "\n{minutes} minutes: {} requests failed; {} operations",
-        result.failed, result.operations
-    );
-    for violation in &result.violations {
-        println!("{violation}");
-    }
-    passed
 }
 
 /// Simulates power failures of a cluster, and checks the history. Returns true if it is consistent.

@@ -1,9 +1,6 @@
 //! Clients of every node that record failures and latencies.
-//!
-//! Clients that send requests directly to an origin show the latency of the machine itself.
 
 use std::{
-    net::SocketAddr,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -14,7 +11,7 @@ use std::{
 
 use phalanx_tests::{Member, http, invariant::Failure};
 
-/// Number of clients per address, each with a persistent connection.
+/// Number of clients per node, each with a persistent connection.
 const CLIENTS: u32 = 2;
 /// Pause between two requests of a client.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -24,8 +21,8 @@ const PAUSE: Duration = Duration::from_millis(10);
 pub struct Recorded {
     /// Failed requests.
     pub failures: Vec<Failure>,
-    /// Successful requests: index of the address, start time and latency.
-    pub latencies: Vec<(usize, u64, u64)>,
+    /// Successful requests: start time and latency.
+    pub latencies: Vec<(u64, u64)>,
 }
 
 struct Shared {
@@ -37,7 +34,6 @@ struct Shared {
 /// The running clients.
 pub struct Traffic {
     shared: Arc<Shared>,
-    indexes: usize,
     clients: Vec<JoinHandle<()>>,
 }
 
@@ -51,23 +47,16 @@ impl Traffic {
         };
         Self {
             shared: Arc::new(shared),
-            indexes: 0,
             clients: Vec::new(),
         }
     }
 
     /// Starts clients of this node.
     pub fn add(&mut self, member: &Member) {
-        self.add_address(&member.name, member.proxy);
-    }
-
-    /// Starts clients that send requests to this address, and returns the index of the address.
-    pub fn add_address(&mut self, name: &str, address: SocketAddr) -> usize {
-        let index = self.indexes;
-        self.indexes += 1;
+        let address = member.proxy;
         for _ in 0..CLIENTS {
             let shared = self.shared.clone();
-            let node = name.to_owned();
+            let node = member.name.clone();
             self.clients.push(thread::spawn(move || {
                 let mut connection = None;
                 while !shared.stop.load(Ordering::Relaxed) {
@@ -81,12 +70,10 @@ impl Traffic {
                     };
                     let node = node.clone();
                     match why {
-                        None => {
-                            shared
-                                .lock()
-                                .latencies
-                                .push((index, began_us, ended_us - began_us))
-                        }
+                        None => shared
+                            .lock()
+                            .latencies
+                            .push((began_us, ended_us - began_us)),
                         Some(why) => shared.lock().failures.push(Failure {
                             node,
                             began_us,
@@ -98,17 +85,17 @@ impl Traffic {
                 }
             }));
         }
-        index
     }
 
-    /// Returns the median latency in microseconds of requests that began in this period, at one
-    /// address or at all. `None` if there were no requests.
-    pub fn median_us(&self, index: Option<usize>, from_us: u64, to_us: u64) -> Option<u64> {
+    /// Returns the median latency in microseconds of requests that began in this period, or
+    /// `None` if there were no requests.
+    pub fn median_us(&self, from_us: u64, to_us: u64) -> Option<u64> {
         let served = self.shared.lock();
-        let within = served.latencies.iter().filter(|(at, began, _)| {
-            index.is_none_or(|index| index == *at) && (from_us..to_us).contains(began)
-        });
-        let mut latencies: Vec<u64> = within.map(|(_, _, latency)| *latency).collect();
+        let within = served
+            .latencies
+            .iter()
+            .filter(|(began, _)| (from_us..to_us).contains(began));
+        let mut latencies: Vec<u64> = within.map(|(_, latency)| *latency).collect();
         latencies.sort_unstable();
         latencies.get(latencies.len() / 2).copied()
     }

@@ -178,7 +178,7 @@ fn slow(experiment: &mut Experiment, ms: u64) {
         experiment.wait(MEASURED);
         let median = experiment
             .traffic
-            .median_us(None, from_us, experiment.recording.now_us())
+            .median_us(from_us, experiment.recording.now_us())
             .expect("requests are served");
         u32::try_from(median).map_or(f64::INFINITY, f64::from)
     };
