@@ -232,7 +232,10 @@ class Operator:
             time.sleep(0.25)
             return node.call("GET", f"/v1/history/{revision}").get("guard")
 
-        verdict = until(ended, 120)["verdict"]
+        guard = until(ended, 120)
+        verdict = guard["verdict"]
+        if verdict not in ("passed", "reverted"):
+            print(f"{time.strftime('%T')} the guard of a {kind} change: {guard}", flush=True)
         self.done[f"{kind} changes with a guard: {verdict}"] += 1
         return verdict
 
@@ -347,8 +350,9 @@ def soak(options):
             each.start_lasting()
         for each in traffic:
             stack.enter_context(repeating(lambda each=each: each.send_batch(times), 1))
-        # A guard needs traffic from before the change.
+        # A guard needs 100 requests to a route from before the change, or it ends undecided.
         time.sleep(5)
+        until(lambda: total(traffic, "sent") >= 200 * (len(GET_ROUTES) + len(POST_POLICIES)))
         start = time.monotonic()
         samples = stack.enter_context(repeating(lambda: [measure(node, origin) for node in steady], SAMPLE_INTERVAL_S))
         for number in range(rounds):
