@@ -98,7 +98,7 @@ impl Template {
             "**" => Segment::Rest,
             "" => return Err("a segment is empty"),
             literal if literal.contains(['*', '}', '{', '=']) => {
-                return Err("a segment is neither a text nor `*`, `**` or a variable");
+                return Err("a segment is neither a literal nor `*`, `**` or a variable");
             }
             literal => Segment::Literal(decode(literal).into()),
         };
