@@ -62,7 +62,7 @@ use self::{
 };
 use crate::{
     cluster::{
-        member::Member,
+        handle::Member,
         questions::{Question, Responders},
         reachability::Quorum,
     },

@@ -27,7 +27,7 @@ use tokio::{sync::watch, task::JoinSet};
 
 use self::{announcer_client::AnnouncerClient, connections::Ages};
 use crate::{
-    cluster::member::Member,
+    cluster::handle::Member,
     node::{Node, Phase},
 };
 

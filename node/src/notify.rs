@@ -29,7 +29,7 @@ use self::{
 };
 use crate::{
     cluster::{
-        member::{self, Member},
+        handle::{self, Member},
         questions::{Question, Responders},
         reachability::SILENCE_MAX,
     },
@@ -295,7 +295,7 @@ impl Sender {
 /// while its gossip arrives.
 async fn is_sender(member: &Member) -> bool {
     let me = member.identity.node_id;
-    let others = member::others(&member.consensus.cluster().borrow(), me);
+    let others = handle::others(&member.consensus.cluster().borrow(), me);
     let can_send = |id: NodeId| async move {
         member
             .ask_one(id, &CanSend, ANSWER_TIMEOUT)
@@ -437,7 +437,7 @@ async fn post_or_relay(
         answered => return answered,
     };
 
-    let mut relays = member::others(
+    let mut relays = handle::others(
         &member.consensus.cluster().borrow(),
         member.identity.node_id,
     );

@@ -28,7 +28,7 @@ use self::member::MemberParts;
 use crate::{
     admin,
     background::restarted,
-    cluster::member::{Member, first_reason},
+    cluster::handle::{Member, first_reason},
     doctor::Doctor,
     files::{Files, serve},
     floating_ips,

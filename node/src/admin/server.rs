@@ -19,7 +19,7 @@ pub(super) use self::{
     endpoint::{Call, Context, Endpoint},
     reply::{Answer, Body, Refusal, Reply},
 };
-use crate::{cluster::member::Member, node::Node};
+use crate::{cluster::handle::Member, node::Node};
 
 /// The grace period for in-flight requests at shutdown.
 pub(crate) const STOP_GRACE: Duration = Duration::from_secs(1);

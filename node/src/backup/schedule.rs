@@ -13,7 +13,7 @@ use prometheus::IntGauge;
 
 use super::{Content, folder::Folder};
 use crate::{
-    cluster::member::Member,
+    cluster::handle::Member,
     settings::Settings,
     traffic::{self, Traffic},
 };

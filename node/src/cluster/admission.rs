@@ -12,7 +12,7 @@ use model::{
 };
 use raft::{Admission, Command};
 
-use super::member::Membership;
+use super::handle::Membership;
 
 /// The changed config, or the violations of the change.
 type CheckResult = Result<Config, Vec<Violation>>;

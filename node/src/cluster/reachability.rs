@@ -9,7 +9,7 @@ use std::time::Duration;
 use model::NodeId;
 use raft::{Followers, Status};
 
-use super::member::Member;
+use super::handle::Member;
 
 /// A member that is silent for longer counts as unreachable. Heartbeats and gossip arrive several
 /// times a second.

@@ -20,7 +20,7 @@ use super::{
     teams::{self, Authorship},
 };
 use crate::{
-    cluster::{member::Member, questions::Answers},
+    cluster::{handle::Member, questions::Answers},
     node::Node,
 };
 

@@ -9,7 +9,7 @@ use model::{
 
 use super::{CheckContext, Doctor};
 use crate::{
-    cluster::member::Member,
+    cluster::handle::Member,
     node::{Node, served::Served},
 };
 

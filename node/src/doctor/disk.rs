@@ -7,7 +7,7 @@ use model::api::{FoundProblem, ProblemKind};
 use raft::{Fault, SyncCounts};
 
 use super::{CheckContext, Doctor, members::removal_advice};
-use crate::cluster::member::Member;
+use crate::cluster::handle::Member;
 
 const MIB: u64 = 1 << 20;
 /// A problem is reported below this many free bytes.

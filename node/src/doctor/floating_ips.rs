@@ -9,7 +9,7 @@ use model::{
 };
 
 use super::{CheckContext, list_names};
-use crate::cluster::member;
+use crate::cluster::handle;
 
 /// Why a node can't hold an address, and what the operator should do next.
 struct Explanation {
@@ -80,7 +80,7 @@ fn describe_conflict(name: &Name, ip: IpAddr, mac: [u8; 6]) -> String {
 pub(super) fn check_standbys(context: &CheckContext<'_>) -> Vec<FoundProblem> {
     let config = context.node.config.borrow().clone();
     let me = context.member.identity.node_id;
-    let peers = member::others(&context.member.consensus.cluster().borrow(), me);
+    let peers = handle::others(&context.member.consensus.cluster().borrow(), me);
     let held = context.node.floating.held_by(me);
 
     config

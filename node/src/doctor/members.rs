@@ -13,7 +13,7 @@ use raft::Status;
 
 use super::{CheckContext, list_names, routes::LISTED_S};
 use crate::cluster::{
-    member::Member,
+    handle::Member,
     reachability::{DOWN_AFTER, Quorum, Reachability, SILENCE_MAX},
 };
 

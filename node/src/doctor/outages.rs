@@ -11,7 +11,7 @@ use model::{
 };
 
 use super::{CheckContext, Doctor, is_listed, routes::LISTED_S, targets};
-use crate::{cluster::member::Member, node::Node};
+use crate::{cluster::handle::Member, node::Node};
 
 /// The last outage of each upstream.
 #[derive(Debug, Default)]

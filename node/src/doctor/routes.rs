@@ -33,7 +33,7 @@ use self::changes::{RecentChange, find_change, is_just_before, recent_changes};
 pub(super) use self::outliers::find_outliers;
 use super::Doctor;
 use crate::{
-    cluster::{member::Member, questions::Question},
+    cluster::{handle::Member, questions::Question},
     node::Node,
     traffic::Traffic,
 };

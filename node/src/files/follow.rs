@@ -14,7 +14,7 @@ use super::{
     serve::LOG_TARGET,
     watch::{POLL_INTERVAL, Watcher},
 };
-use crate::{admin, cluster::member::Member, node::Node, tokens::sha256_hex};
+use crate::{admin, cluster::handle::Member, node::Node, tokens::sha256_hex};
 
 /// The maximum number of objects in the line about a change.
 const SUMMARY_OBJECTS_MAX: usize = 5;

@@ -18,7 +18,7 @@ use super::{
     ownership::{self, LastSave},
 };
 use crate::{
-    cluster::member::Member,
+    cluster::handle::Member,
     identity::NodeIdentity,
     node::{Node, served::Served},
     os::context::Installed,

@@ -27,7 +27,7 @@ use tokio::net::TcpStream;
 use super::connections::answering_peers;
 use crate::{
     cluster::{
-        member::Member,
+        handle::Member,
         questions::{Question, Responders},
     },
     node::Node,

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Node;
 use crate::{
-    cluster::{member::Member, questions::Question},
+    cluster::{handle::Member, questions::Question},
     os::{data_dir::SOCKET_FILE, stored_file::StoredFile},
     traffic::MINUTE_S,
 };

@@ -15,7 +15,7 @@ use super::{
     Node,
     wait::{self, Goal},
 };
-use crate::cluster::{member::others, peer_service};
+use crate::cluster::{handle::others, peer_service};
 
 impl Cluster for Node {
     fn config(&self) -> Arc<Config> {

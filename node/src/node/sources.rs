@@ -20,7 +20,7 @@ use tokio::time::sleep;
 
 use super::Node;
 use crate::{
-    cluster::{member::Member, questions::Question},
+    cluster::{handle::Member, questions::Question},
     os::stored_file::StoredFile,
 };
 

@@ -14,7 +14,7 @@ use tokio::{
 
 use super::Node;
 use crate::cluster::{
-    member::{Member, others},
+    handle::{Member, others},
     questions::{BoxError, Question},
 };
 

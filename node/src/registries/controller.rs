@@ -13,7 +13,7 @@ use super::edit::controller_edit;
 use crate::{
     cluster::{
         admission,
-        member::Member,
+        handle::Member,
         reachability::{DOWN_AFTER, Reachability},
     },
     node::{

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::controller::is_transient;
 use crate::{
     cluster::{
-        member::Member,
+        handle::Member,
         questions::{Answers, Question, Responders},
     },
     node::Node,

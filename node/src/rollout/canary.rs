@@ -23,7 +23,7 @@ use super::{
     has_enough_slices, is_over,
     measurements::Reports,
 };
-use crate::{cluster::member::Member, node::Node};
+use crate::{cluster::handle::Member, node::Node};
 
 /// A step that lasts this many times its `every` is a problem.
 const OVERDUE_FACTOR: u32 = 3;

@@ -17,7 +17,7 @@ use traffic::{Measurement, Responses, Variant};
 use verdict::{Evidence, RowHarm, Rows, WayBack};
 
 use crate::{
-    cluster::member::Member,
+    cluster::handle::Member,
     doctor::{ROUTES_MAX, RecentTraffic},
     node::{Node, questions::GetRecentRequests},
 };

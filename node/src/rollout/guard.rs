@@ -25,7 +25,7 @@ use super::{
     has_enough_slices, is_over,
     measurements::{LISTED_MAX, Phase, Reports},
 };
-use crate::{blame, cluster::member::Member, node::Node};
+use crate::{blame, cluster::handle::Member, node::Node};
 
 /// A change is reverted if its first node does not answer for this time.
 const SILENCE_MAX: Duration = Duration::from_secs(5);

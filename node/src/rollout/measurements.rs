@@ -23,7 +23,7 @@ use verdict::{Row, Rows};
 use super::{Findings, Rollouts, canary, rows, serving::includes};
 use crate::{
     cluster::{
-        member::Member,
+        handle::Member,
         questions::{Answers, Question},
     },
     node::Node,

@@ -21,8 +21,8 @@ use tokio::net::TcpListener;
 use super::{Runner, member::MemberParts};
 use crate::{
     cluster::{
+        handle::Member,
         join::{self, Invitation},
-        member::Member,
     },
     identity::{self, Error, NodeIdentity, NodeInfo},
     node::Formation,

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Runner;
 use crate::{
-    cluster::member::{self, Member},
+    cluster::handle::{self, Member},
     identity,
     os::{data_dir::OLD_DIR_PREFIX, data_key},
     traffic,
@@ -84,7 +84,7 @@ impl Runner {
 
 /// Stores the addresses of the other members, and then the marker.
 fn mark_removed(data: &DataDir, cluster: &Cluster, me: NodeId) -> Result<(), identity::Error> {
-    let addresses: Vec<&String> = member::others(cluster, me)
+    let addresses: Vec<&String> = handle::others(cluster, me)
         .into_iter()
         .filter_map(|id| cluster.nodes.get(&id))
         .map(|node| &node.address)
@@ -106,7 +106,7 @@ pub(super) fn former_members(data: &DataDir) -> Vec<String> {
 async fn wait_until_evicted(member: &Member) {
     let me = member.identity.node_id;
     loop {
-        let others = member::others(&member.consensus.cluster().borrow(), me);
+        let others = handle::others(&member.consensus.cluster().borrow(), me);
         for id in others {
             let Ok(channel) = member.consensus.channel(id) else {
                 continue;

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Runner, member::listed_address, rejoin};
 use crate::{
-    cluster::{join, member::Member},
+    cluster::{handle::Member, join},
     identity::{self, Error},
 };
 

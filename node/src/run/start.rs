@@ -26,8 +26,8 @@ use crate::{
     cluster::{
         clocks,
         counters::{self, Counters},
+        handle::{Membership, PeerPort},
         leases::Renewals,
-        member::{Membership, PeerPort},
         questions::Responders,
     },
     doctor::{self, Doctor},

@@ -8,7 +8,7 @@ use model::cluster::ClusterChange;
 use raft::{Consensus, History, Role};
 use tokio::sync::watch;
 
-use crate::cluster::member::Member;
+use crate::cluster::handle::Member;
 
 /// How often the node looks for new records.
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -21,7 +21,7 @@ use crate::cluster::{
         snapshots::{GetSnapshot, GetWindows},
         to_process,
     },
-    member::Member,
+    handle::Member,
     questions::{self, BoxError},
 };
 

@@ -6,7 +6,7 @@ use base::clock::Timestamp;
 use gateway_proxy::CertificateInfo;
 use model::{Certificate, Config, Name, Objects};
 
-use crate::{background::every, cluster::member::Member};
+use crate::{background::every, cluster::handle::Member};
 
 /// The time until the first check, in which a new member receives the config.
 const FIRST_DELAY: Duration = Duration::from_secs(10);

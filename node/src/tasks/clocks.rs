@@ -21,7 +21,7 @@ use tokio::sync::watch;
 
 use crate::cluster::{
     clocks::{ClockOffsets, Clocks, GetClock, Readings, Source, TOLERANCE_MS, Timekeeper},
-    member::{Member, others},
+    handle::{Member, others},
 };
 
 /// How often the system clock is checked for a jump.

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::{
     background::every,
-    cluster::{member::Member, targets::FindTargets},
+    cluster::{handle::Member, targets::FindTargets},
 };
 
 /// How often a node checks whether the drained addresses still exist.

@@ -11,7 +11,7 @@ use model::{
 use raft::{Consensus, Edit};
 use tokio::sync::watch;
 
-use crate::cluster::{clocks::Clocks, member::Member};
+use crate::cluster::{clocks::Clocks, handle::Member};
 
 /// How often the leader looks for such keys and tokens.
 const INTERVAL: Duration = Duration::from_secs(3_600);

@@ -11,7 +11,7 @@ use model::{
 use tokio::time::timeout;
 
 use crate::{
-    cluster::{member::Member, peer_service},
+    cluster::{handle::Member, peer_service},
     identity::NodeInfo,
 };
 

@@ -26,7 +26,7 @@ use self::room::{INVENTED_KEYS_MAX, Room};
 use crate::cluster::{
     clocks::Clocks,
     counters::View,
-    member::{Member, Membership},
+    handle::{Member, Membership},
     questions::{self, BoxError, Question},
 };
 

@@ -21,7 +21,7 @@ use raft::{Consensus, Edit};
 use tokio::sync::watch;
 
 use crate::{
-    cluster::{clocks::Clocks, member::Member},
+    cluster::{clocks::Clocks, handle::Member},
     tokens,
 };
 

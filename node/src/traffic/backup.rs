@@ -34,7 +34,7 @@ use super::{
     former::record_gap,
     sharing::{FetchDay, HAND_OVER_TIMEOUT, ListDays, Sharing},
 };
-use crate::{cluster::member::Member, identity::NodeIdentity};
+use crate::{cluster::handle::Member, identity::NodeIdentity};
 
 const MAGIC: &[u8] = b"PHXDAYS1";
 /// How long workers may take to pass on the counts of finished requests.

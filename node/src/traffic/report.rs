@@ -21,7 +21,7 @@ use traffic::{By, Counts, Parts, Query, Summary};
 
 use super::{DAY_S, MINUTE_S, STEP_S, Traffic};
 use crate::cluster::{
-    member::Member,
+    handle::Member,
     questions::{Answers, Question},
 };
 

@@ -17,7 +17,7 @@ use super::{
     store::{DAY_PARTS, DAY_S},
 };
 use crate::cluster::{
-    member::{Member, Membership, others},
+    handle::{Member, Membership, others},
     questions::Question,
 };
 

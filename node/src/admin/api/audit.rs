@@ -12,7 +12,7 @@ use model::{
 use super::history::{self, Filter};
 use crate::{
     admin::server::{Answer, Call, Context, Refusal, reply},
-    cluster::{member::Member, questions::Answers},
+    cluster::{handle::Member, questions::Answers},
     node::{Node, questions::GetRefusals},
 };
 

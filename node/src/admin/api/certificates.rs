@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::{cluster, objects};
 use crate::{
     admin::server::{Answer, Call, Refusal, reply},
-    cluster::member::Member,
+    cluster::handle::Member,
     node::Node,
     tasks::acme::{self, Target},
 };

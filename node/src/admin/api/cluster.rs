@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     admin::server::{Answer, Call, Context, Refusal, reply},
-    cluster::member::Member,
+    cluster::handle::Member,
     node::Node,
 };
 

@@ -24,7 +24,7 @@ use crate::{
     admin::server::{Context, Refusal},
     cluster::{
         admission,
-        member::Member,
+        handle::Member,
         questions::{BoxError, Question, Responders},
     },
     node::Node,

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     admin::server::{Answer, Call, Refusal, reply},
-    cluster::{member::Member, targets::FindTargets},
+    cluster::{handle::Member, targets::FindTargets},
     node::Node,
 };
 

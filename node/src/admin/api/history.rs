@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     admin::server::{Answer, Call, Context, Refusal, memory, reply},
-    cluster::member::Member,
+    cluster::handle::Member,
     node::{Node, wait},
 };
 

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     admin::server::{Answer, Call, Refusal, reply},
-    cluster::{leases::RenewLease, member::Member, targets::FindTargets},
+    cluster::{handle::Member, leases::RenewLease, targets::FindTargets},
     node::Node,
 };
 

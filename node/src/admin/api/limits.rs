@@ -16,7 +16,7 @@ use crate::{
     admin::server::{Answer, Call, Refusal, reply},
     cluster::{
         counters::{NamedKeyUsage, resets::FindKeys},
-        member::Member,
+        handle::Member,
     },
     node::Node,
 };

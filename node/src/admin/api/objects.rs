@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     admin::server::{Answer, Call, Caller, Context, Refusal, Reply, memory, reply},
-    cluster::{admission, member::Member},
+    cluster::{admission, handle::Member},
     node::Node,
 };
 

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     admin::server::{Answer, Call, Context, Refusal, reply},
-    cluster::{counters::resets::FindKeys, member::Member},
+    cluster::{counters::resets::FindKeys, handle::Member},
     node::{
         Node,
         wait::{self, Goal},

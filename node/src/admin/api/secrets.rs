@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     admin::server::{Answer, Call, Context, Refusal, reply},
-    cluster::member::Member,
+    cluster::handle::Member,
     identity,
     node::Node,
     tasks::{acme, rotation},

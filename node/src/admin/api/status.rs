@@ -21,7 +21,7 @@ use crate::{
         server::{Answer, Call, reply},
     },
     cluster::{
-        member::Member,
+        handle::Member,
         reachability::{Quorum, Reachability, SILENCE_MAX},
     },
     node::Node,

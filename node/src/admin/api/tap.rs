@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::audit;
 use crate::{
     admin::server::{Answer, Call, Caller, Refusal, Reply},
-    cluster::{member::Member, questions::Answers},
+    cluster::{handle::Member, questions::Answers},
     node::{
         Node,
         questions::{CloseTap, PollTap},

@@ -30,7 +30,7 @@ use self::{
 use super::{limits, search};
 use crate::{
     admin::server::{Answer, Call, Refusal, reply},
-    cluster::{member::Member, questions::Answers},
+    cluster::{handle::Member, questions::Answers},
     node::Node,
     traffic::{MINUTE_S, Received, Span, add_up, ask_for, summaries},
 };

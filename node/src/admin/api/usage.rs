@@ -19,7 +19,7 @@ use crate::{
     admin::server::{Answer, Call, reply},
     cluster::{
         counters::quotas::{GetLiveUsage, LiveKey},
-        member::Member,
+        handle::Member,
     },
     node::{Node, crashes},
 };

@@ -25,7 +25,7 @@ use crate::{
         allowance::{ALLOWANCES, Allowance},
         server::{Caller, Context, Refusal},
     },
-    cluster::{gossip::PeerFacts, member::Member},
+    cluster::{gossip::PeerFacts, handle::Member},
     node::{
         Node,
         refusals::RefusalReason,

@@ -14,7 +14,7 @@ use model::{
 use super::{Origin, credentials, reply::Refusal};
 use crate::{
     auth_failures::ADMIN_PORT,
-    cluster::member::Member,
+    cluster::handle::Member,
     node::{Node, refusals::RefusalReason},
     tokens::{admin_label, verify_admin},
 };

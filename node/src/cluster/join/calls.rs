@@ -22,7 +22,7 @@ use tokio_rustls::server::TlsStream;
 
 use super::{connect, server_ca_sha256};
 use crate::{
-    cluster::member::Member,
+    cluster::handle::Member,
     tokens::{self, JoinSecret},
 };
 

@@ -16,7 +16,7 @@ use crate::{
     auth_failures::AuthFailures,
     cluster::{
         gossip::{self, Facts, Gossip, Health, LocalBoot, RemovedSenderLog},
-        member, peer_service, questions,
+        handle, peer_service, questions,
     },
     identity::renew,
 };
@@ -121,7 +121,7 @@ async fn start(
         health: crate::cluster::health_gossip::HealthGossip::without_targets(&registry),
         floating: Arc::default(),
     };
-    let ask = member::session_query(&consensus, &boot);
+    let ask = handle::session_query(&consensus, &boot);
     let removed = RemovedSenderLog::new(|_| false);
     let parts = gossip::GossipParts {
         node_id,

@@ -6,7 +6,7 @@ use base::clock::Timestamp;
 use model::cluster::ClusterChange;
 use raft::Consensus;
 
-use crate::{cluster::member::Member, identity, tokens::JoinSecret};
+use crate::{cluster::handle::Member, identity, tokens::JoinSecret};
 
 /// How often the leader checks that the token exists.
 const INTERVAL: Duration = Duration::from_secs(2);

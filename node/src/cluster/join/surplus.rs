@@ -12,7 +12,7 @@ use model::{
 };
 use raft::Consensus;
 
-use crate::cluster::member::Member;
+use crate::cluster::handle::Member;
 
 /// How often the leader checks the members.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

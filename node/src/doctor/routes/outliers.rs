@@ -8,7 +8,7 @@ use traffic::{By, Columns, Quantiles, Query, Row, Sum, Symptom};
 
 use super::{Incident, describe::is_abandoned};
 use crate::{
-    cluster::member::Member,
+    cluster::handle::Member,
     doctor::Doctor,
     node::Node,
     traffic::{Span, ask_for, summaries},

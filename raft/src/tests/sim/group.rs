@@ -323,7 +323,7 @@ impl Group {
     }
 
     /// True if consensus has ended on this node because its disk was full. Then the process ends
-    /// too (node/src/cluster/member.rs).
+    /// too (node/src/cluster/handle.rs).
     fn has_given_up(&self, id: NodeId) -> bool {
         let members = self.members.borrow();
         members[&id].process.as_ref().is_some_and(|process| {

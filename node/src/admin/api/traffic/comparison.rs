@@ -16,7 +16,7 @@ use crate::{
         server::{Answer, Call, Refusal, reply},
     },
     blame::change_of,
-    cluster::{member::Member, questions::Answers},
+    cluster::{handle::Member, questions::Answers},
     node::Node,
     traffic::{MINUTE_S, Span, TrafficQuestion, add_up, ask, installed_at},
 };
