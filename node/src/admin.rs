@@ -176,16 +176,16 @@ where
 
 /// Returns the fault that keeps this node from storing changes, if there is one.
 fn storage_fault(node: &Node) -> Option<raft::Fault> {
-    node.member
+    node.cluster
         .get()
-        .and_then(|member| member.consensus.fault(member.identity.node_id))
+        .and_then(|cluster| cluster.consensus.fault(cluster.identity.node_id))
 }
 
 /// Returns the bytes of large changes and snapshots that this node has sent and received.
 fn transferred_bytes(node: &Node) -> u64 {
-    node.member
+    node.cluster
         .get()
-        .map_or(0, |member| member.consensus.transferred_bytes())
+        .map_or(0, |cluster| cluster.consensus.transferred_bytes())
 }
 
 /// Finds the handler of a request, checks the caller's access, reads the body, and runs the
@@ -422,12 +422,12 @@ fn describe_action<B>(request: &Request<B>, origin: &Origin, request_id: &str) -
 /// Adds headers that show how old the data of this node may be: the revision that its data plane
 /// has installed, and the time since it last heard from a leader, if it ever did.
 fn add_age_headers(node: &Node, response: &mut Response<Body>) {
-    let Some(member) = node.member.get() else {
+    let Some(cluster) = node.cluster.get() else {
         return;
     };
     let headers = response.headers_mut();
     headers.insert("x-phalanx-installed", node.installed.borrow().0.into());
-    if let Some(since_contact) = member.consensus.status().leader_contact {
+    if let Some(since_contact) = cluster.consensus.status().leader_contact {
         headers.insert(
             "x-phalanx-leader-contact-ms",
             clock::millis(since_contact).into(),

@@ -62,7 +62,7 @@ use self::{
 };
 use crate::{
     cluster::{
-        handle::Member,
+        handle::ClusterHandle,
         questions::{Question, Responders},
         reachability::Quorum,
     },
@@ -85,7 +85,7 @@ const NAMED_MAX: usize = 3;
 struct CheckContext<'a> {
     doctor: &'a Doctor,
     node: &'a Node,
-    member: &'a Member,
+    cluster: &'a ClusterHandle,
     /// How long ago the members answered the leader. `None` if that is not known.
     followers: Option<Followers>,
     /// `None` if the disk does not answer.
@@ -97,8 +97,8 @@ impl CheckContext<'_> {
     /// True if the cluster accepts changes, as far as this node knows.
     fn has_quorum(&self) -> bool {
         Quorum::is_held(
-            self.member,
-            &self.member.consensus.status(),
+            self.cluster,
+            &self.cluster.consensus.status(),
             self.followers.as_ref(),
         )
     }
@@ -164,8 +164,8 @@ async fn respond(
     (doctor, node): (Arc<Doctor>, Arc<Node>),
     _: Examine,
 ) -> Result<CheckReport, String> {
-    let member = node.member.require()?;
-    Ok(doctor.examine(&node, &member).await)
+    let cluster = node.cluster.require()?;
+    Ok(doctor.examine(&node, &cluster).await)
 }
 
 /// Tracks the current problems of the node.
@@ -230,39 +230,39 @@ impl Doctor {
 
     /// Looks for regressions in the traffic of the routes, and updates the incidents. Returns
     /// `true` if an incident is open, or has just ended.
-    async fn update_incidents(&self, node: &Node, member: &Member) -> bool {
+    async fn update_incidents(&self, node: &Node, cluster: &ClusterHandle) -> bool {
         let now_s = Timestamp::now().as_secs();
         let watched = self.incidents.lock().watched();
         let was_open = !watched.is_empty();
-        let evidence = routes::collect(node, member, watched, now_s).await;
+        let evidence = routes::collect(node, cluster, watched, now_s).await;
 
         let mut incidents = self.incidents.lock();
         if let Some(evidence) = evidence {
-            incidents.judge(&evidence, node, member, now_s);
+            incidents.judge(&evidence, node, cluster, now_s);
         }
         incidents.expire(&node.config.borrow(), now_s);
         was_open || !incidents.watched().is_empty()
     }
 
     /// Runs all checks.
-    async fn examine(&self, node: &Node, member: &Member) -> CheckReport {
-        let measuring = read_disk(member, disk::measure_space(node.settings.data.clone()));
+    async fn examine(&self, node: &Node, cluster: &ClusterHandle) -> CheckReport {
+        let measuring = read_disk(cluster, disk::measure_space(node.settings.data.clone()));
         let (followers, space, are_objects_checked) = tokio::join!(
-            member.consensus.followers(FOLLOWERS_TIMEOUT),
+            cluster.consensus.followers(FOLLOWERS_TIMEOUT),
             measuring,
             self.stored.refresh(node)
         );
         let context = CheckContext {
             doctor: self,
             node,
-            member,
+            cluster,
             followers,
             space: space.flatten(),
             now_ms: Timestamp::now().as_millis(),
         };
 
         let problems = CHECKS.iter().flat_map(|check| check(&context)).collect();
-        let problems = self.track_problems(problems, member.identity.node_id, context.now_ms);
+        let problems = self.track_problems(problems, cluster.identity.node_id, context.now_ms);
         CheckReport {
             problems,
             settings: settings::shared(&node.settings),
@@ -352,8 +352,8 @@ fn list_names(names: &[String]) -> String {
 
 /// Awaits a read, or returns `None` if the disk hangs. The report must not hang with it. A disk
 /// that is known to be stalled is not read at all, because each read would block another thread.
-async fn read_disk<T>(member: &Member, reading: impl Future<Output = T>) -> Option<T> {
-    let fault = member.consensus.fault(member.identity.node_id);
+async fn read_disk<T>(cluster: &ClusterHandle, reading: impl Future<Output = T>) -> Option<T> {
+    let fault = cluster.consensus.fault(cluster.identity.node_id);
     if matches!(fault, Some(Fault::Stalled(_))) {
         return None;
     }
@@ -372,25 +372,25 @@ fn until_next_slice() -> Duration {
 }
 
 /// Examines the node at intervals.
-pub(crate) async fn watch(doctor: Arc<Doctor>, node: Arc<Node>, member: Arc<Member>) {
-    let member = &*member;
+pub(crate) async fn watch(doctor: Arc<Doctor>, node: Arc<Node>, cluster: Arc<ClusterHandle>) {
+    let cluster = &*cluster;
     let mut slices = 0;
     loop {
         tokio::time::sleep(until_next_slice()).await;
-        config::track_lag(&doctor, &node, member);
-        outages::track(&doctor, &node, member);
+        config::track_lag(&doctor, &node, cluster);
+        outages::track(&doctor, &node, cluster);
         refusals::track(&doctor, &node);
 
         slices += 1;
         let is_full_check_due = slices % SLICES_PER_FULL_CHECK == 0;
         if is_full_check_due {
-            disk::advance_window(&doctor, member);
+            disk::advance_window(&doctor, cluster);
         }
 
-        let has_incident = doctor.update_incidents(&node, member).await;
+        let has_incident = doctor.update_incidents(&node, cluster).await;
         if has_incident || is_full_check_due {
-            routes::find_outliers(&doctor, &node, member).await;
-            let problems = doctor.examine(&node, member).await.problems;
+            routes::find_outliers(&doctor, &node, cluster).await;
+            let problems = doctor.examine(&node, cluster).await.problems;
             for problem in problems {
                 tracing::debug!(
                     problem = problem.problem.as_str(),

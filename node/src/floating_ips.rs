@@ -27,7 +27,7 @@ use tokio::{sync::watch, task::JoinSet};
 
 use self::{announcer_client::AnnouncerClient, connections::Ages};
 use crate::{
-    cluster::handle::Member,
+    cluster::handle::ClusterHandle,
     node::{Node, Phase},
 };
 
@@ -78,7 +78,7 @@ impl Outputs {
 }
 
 /// Takes and gives up floating IPs while the config has any. Never returns.
-pub(crate) async fn run(outputs: Arc<Outputs>, node: Arc<Node>, member: Arc<Member>) {
+pub(crate) async fn run(outputs: Arc<Outputs>, node: Arc<Node>, cluster: Arc<ClusterHandle>) {
     let mut config = node.config.clone();
     loop {
         // Start from a clean state: the config has no floating IP, or the task has restarted.
@@ -97,7 +97,7 @@ pub(crate) async fn run(outputs: Arc<Outputs>, node: Arc<Node>, member: Arc<Memb
 
         let mut driver = Driver::new(&node, &outputs);
         while let Some(addresses) = driver.addresses() {
-            driver.tick(&member, addresses);
+            driver.tick(&cluster, addresses);
             driver.wait().await;
         }
         // Remove the remaining SYN filters.
@@ -232,16 +232,16 @@ impl<'a> Driver<'a> {
     }
 
     /// Advances the state machine, and carries out its decisions.
-    fn tick(&mut self, member: &Member, addresses: BTreeSet<IpAddr>) {
+    fn tick(&mut self, cluster: &ClusterHandle, addresses: BTreeSet<IpAddr>) {
         let node = self.node;
         let is_draining = node.phase() == Phase::Draining;
-        let inputs = self.collect_inputs(member, &addresses);
+        let inputs = self.collect_inputs(cluster, &addresses);
         let TickResult {
             packets,
             before,
             after,
             steps,
-        } = self.advance(member.identity.node_id, &inputs);
+        } = self.advance(cluster.identity.node_id, &inputs);
 
         let held: BTreeSet<IpAddr> = after
             .entries
@@ -273,8 +273,8 @@ impl<'a> Driver<'a> {
         }
     }
 
-    fn collect_inputs(&self, member: &Member, addresses: &BTreeSet<IpAddr>) -> Inputs {
-        let voters = member.consensus.status().voters;
+    fn collect_inputs(&self, cluster: &ClusterHandle, addresses: &BTreeSet<IpAddr>) -> Inputs {
+        let voters = cluster.consensus.status().voters;
         let node_obstacle = match self.node.ready() {
             Ok(()) => None,
             // The phase may have changed since the tick began.

@@ -42,7 +42,7 @@ use crate::{
         clocks::Clocks,
         floating_ips::FloatingIps,
         gossip::Facts,
-        handle::{Member, Membership},
+        handle::{ClusterHandle, Membership},
         leases::Renewals,
     },
     identity::{self, NodeInfo},
@@ -131,7 +131,7 @@ pub(crate) struct Node {
     pub(crate) purged: watch::Receiver<u64>,
     /// When a majority last confirmed that the served config is the newest.
     pub(crate) freshness: Arc<ConfigFreshness>,
-    pub(crate) member: Membership,
+    pub(crate) cluster: Membership,
     /// How far the time of this process can be trusted.
     pub(crate) clocks: watch::Sender<Clocks>,
     /// The address at which other members reach this node, once it is in a cluster.
@@ -232,7 +232,7 @@ impl Node {
         if self.served.lock().is_starting {
             return Err("the node has just started, and applies its files".to_owned());
         }
-        let Some(member) = self.member.get() else {
+        let Some(cluster) = self.cluster.get() else {
             let reason = if self.settings.bootstrap == Bootstrap::None {
                 "the node is in no cluster yet: gwctl cluster init, or gwctl cluster join"
             } else {
@@ -242,26 +242,26 @@ impl Node {
             return Err(reason.to_owned());
         };
 
-        if member.consensus.was_removed_itself() {
+        if cluster.consensus.was_removed_itself() {
             return Err(format!(
                 "the node was removed from its cluster. {REJOIN_ADVICE}"
             ));
         }
         let has_no_config = *self.installed.borrow() == Revision::default();
-        if has_no_config && member.consensus.config().borrow().revision > Revision::default() {
+        if has_no_config && cluster.consensus.config().borrow().revision > Revision::default() {
             return Err(
                 "the node can't use the cluster's config. Its log contains the reason".to_owned(),
             );
         }
 
         // The node can also serve clients without the others, so it does not wait for long.
-        if member.since.elapsed() < FIRST_CONFIRMATION_TIMEOUT {
-            self.check_caught_up(&member)?;
+        if cluster.since.elapsed() < FIRST_CONFIRMATION_TIMEOUT {
+            self.check_caught_up(&cluster)?;
         }
-        if let Some(reason) = member.consensus.outdated() {
+        if let Some(reason) = cluster.consensus.outdated() {
             return Err(reason.to_string());
         }
-        if !self.sources.check_ready(member.since.elapsed()) {
+        if !self.sources.check_ready(cluster.since.elapsed()) {
             return Err(
                 "the node has just started, and waits for the addresses of targets".to_owned(),
             );
@@ -270,19 +270,19 @@ impl Node {
     }
 
     /// Fails with the reason while a new process still waits for the other members.
-    fn check_caught_up(&self, member: &Member) -> Result<(), &'static str> {
+    fn check_caught_up(&self, cluster: &ClusterHandle) -> Result<(), &'static str> {
         // Policies with `on_partition: deny` would refuse requests.
         if self.freshness.age().is_none() {
             return Err("the node has just started, and checks whether its config is the newest");
         }
 
         // Changes that wait for all nodes would not wait for this one.
-        let cluster = member.consensus.cluster();
-        if cluster.borrow().is_stopped(member.identity.node_id) {
+        let cluster_state = cluster.consensus.cluster();
+        if cluster_state.borrow().is_stopped(cluster.identity.node_id) {
             return Err("the node has just started, and the cluster still lists it as stopped");
         }
 
-        if !member.limits.has_caught_up.load(Ordering::Relaxed) {
+        if !cluster.limits.has_caught_up.load(Ordering::Relaxed) {
             return Err(
                 "the node has just started, and asks the others for the counts of rate limits",
             );
@@ -291,19 +291,19 @@ impl Node {
     }
 
     /// The state of this node that gossip announces.
-    pub(crate) fn facts(&self, member: Option<&Member>) -> Facts {
+    pub(crate) fn facts(&self, cluster: Option<&ClusterHandle>) -> Facts {
         let policy_types: Vec<_> = self.catalog.iter().map(|kind| kind.name).collect();
         Facts {
             phase: self.phase().as_str().to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            applied: member
-                .map(|member| member.consensus.config().borrow().revision)
+            applied: cluster
+                .map(|cluster| cluster.consensus.config().borrow().revision)
                 .unwrap_or_default(),
             installed: *self.installed.borrow(),
-            certificate_expires_at_ms: member
-                .map_or(0, |member| member.identity.certificate_expires_at_ms()),
-            ca: member
-                .map(|member| identity::ca_fingerprint(&member.identity.ca_pem()))
+            certificate_expires_at_ms: cluster
+                .map_or(0, |cluster| cluster.identity.certificate_expires_at_ms()),
+            ca: cluster
+                .map(|cluster| identity::ca_fingerprint(&cluster.identity.ca_pem()))
                 .unwrap_or_default(),
             admin_certificate: self.settings.admin_certificate.clone(),
             policy_types: policy_types.join(" "),
@@ -312,16 +312,16 @@ impl Node {
 
     /// Announces the current state of this node by gossip, and reports the revisions of the other
     /// members to consensus. Also ends the phase `Starting` once a leader is known.
-    pub(crate) fn announce(&self, member: &Member) {
-        if self.phase() == Phase::Starting && member.consensus.status().leader.is_some() {
+    pub(crate) fn announce(&self, cluster: &ClusterHandle) {
+        if self.phase() == Phase::Starting && cluster.consensus.status().leader.is_some() {
             self.set_phase(Phase::Ready);
         }
-        member.gossip.announce(self.facts(Some(member)));
-        for peer in member.gossip.peers().iter() {
+        cluster.gossip.announce(self.facts(Some(cluster)));
+        for peer in cluster.gossip.peers().iter() {
             if let Some(facts) = &peer.facts
                 && let Some(heard) = peer.last_contact
             {
-                member
+                cluster
                     .consensus
                     .record_gossip(peer.node_id, facts.installed, heard);
             }

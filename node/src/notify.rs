@@ -29,7 +29,7 @@ use self::{
 };
 use crate::{
     cluster::{
-        handle::{self, Member},
+        handle::{self, ClusterHandle},
         questions::{Question, Responders},
         reachability::SILENCE_MAX,
     },
@@ -72,9 +72,9 @@ impl Notifier {
     }
 
     /// Exchanges the ledger with all nodes.
-    async fn share(&self, member: &Member) {
+    async fn share(&self, cluster: &ClusterHandle) {
         let question = ShareLedger(self.ledger.lock().clone());
-        let received = member.ask_within(&question, ANSWER_TIMEOUT).await;
+        let received = cluster.ask_within(&question, ANSWER_TIMEOUT).await;
         for ledger in received.answers.into_values() {
             self.ledger.lock().merge(ledger);
         }
@@ -127,9 +127,9 @@ async fn can_send(node: Arc<Node>, _: CanSend) -> Result<bool, String> {
         .with_gateway(Gateway::webhooks)
         .is_ok_and(|webhooks| !webhooks.is_empty());
     let is_active = node
-        .member
+        .cluster
         .get()
-        .is_some_and(|member| !member.draining.is_cancelled());
+        .is_some_and(|cluster| !cluster.draining.is_cancelled());
     Ok(has_webhooks && is_active)
 }
 
@@ -168,7 +168,7 @@ fn subscriber(webhook: &Webhook) -> Subscriber {
 }
 
 /// Runs a round every 10 s while the served config has a webhook.
-pub(crate) async fn run(notifier: Arc<Notifier>, node: Arc<Node>, member: Arc<Member>) {
+pub(crate) async fn run(notifier: Arc<Notifier>, node: Arc<Node>, cluster: Arc<ClusterHandle>) {
     let mut sender = Sender {
         notifier,
         node: node.clone(),
@@ -180,9 +180,9 @@ pub(crate) async fn run(notifier: Arc<Notifier>, node: Arc<Node>, member: Arc<Me
         let started_at = Instant::now();
         let webhooks = node.with_gateway(Gateway::webhooks).unwrap_or_default();
         let mut has_run_round = false;
-        if !webhooks.is_empty() && !member.consensus.was_removed_itself() {
-            let round = Box::pin(sender.run_round(&member, &webhooks));
-            has_run_round = member.draining.run_until_cancelled(round).await.is_some();
+        if !webhooks.is_empty() && !cluster.consensus.was_removed_itself() {
+            let round = Box::pin(sender.run_round(&cluster, &webhooks));
+            has_run_round = cluster.draining.run_until_cancelled(round).await.is_some();
         }
 
         if has_run_round {
@@ -224,15 +224,15 @@ struct Sender {
 
 impl Sender {
     /// Collects the problems of the cluster, and starts to deliver the notifications that are due.
-    async fn run_round(&mut self, member: &Arc<Member>, webhooks: &[Webhook]) {
-        if !is_sender(member).await {
+    async fn run_round(&mut self, cluster: &Arc<ClusterHandle>, webhooks: &[Webhook]) {
+        if !is_sender(cluster).await {
             self.tracker.stand_by();
             self.notifier.doctor.webhooks.clear();
             return;
         }
 
         let (mut observation, ()) =
-            tokio::join!(observe(&self.node, member), self.notifier.share(member));
+            tokio::join!(observe(&self.node, cluster), self.notifier.share(cluster));
         for webhook in webhooks {
             observation
                 .problems
@@ -257,7 +257,7 @@ impl Sender {
             }
             waiting.insert(&webhook.name);
             if !self.in_flight.contains(&webhook.name) {
-                self.start_delivery(member, webhook, records);
+                self.start_delivery(cluster, webhook, records);
             }
         }
 
@@ -268,21 +268,26 @@ impl Sender {
             .retain(|sink| waiting.contains(sink));
     }
 
-    fn start_delivery(&mut self, member: &Arc<Member>, webhook: &Webhook, records: Vec<Record>) {
+    fn start_delivery(
+        &mut self,
+        cluster: &Arc<ClusterHandle>,
+        webhook: &Webhook,
+        records: Vec<Record>,
+    ) {
         self.in_flight.insert(webhook.name.clone());
 
         let notifications: Vec<&Notification> =
             records.iter().map(|record| &record.notification).collect();
         let body = message::body(
             webhook.spec.format,
-            &member.identity.cluster_id,
+            &cluster.identity.cluster_id,
             &self.node.settings.name,
             &notifications,
         );
         let delivery = deliver(
             self.notifier.clone(),
             self.node.clone(),
-            member.clone(),
+            cluster.clone(),
             webhook.clone(),
             body,
             records,
@@ -293,14 +298,14 @@ impl Sender {
 
 /// True if no member with a lower id can send. A member that is too slow to answer stays the sender
 /// while its gossip arrives.
-async fn is_sender(member: &Member) -> bool {
-    let me = member.identity.node_id;
-    let others = handle::others(&member.consensus.cluster().borrow(), me);
+async fn is_sender(cluster: &ClusterHandle) -> bool {
+    let me = cluster.identity.node_id;
+    let others = handle::others(&cluster.consensus.cluster().borrow(), me);
     let can_send = |id: NodeId| async move {
-        member
+        cluster
             .ask_one(id, &CanSend, ANSWER_TIMEOUT)
             .await
-            .unwrap_or_else(|_| has_recent_gossip(member, id))
+            .unwrap_or_else(|_| has_recent_gossip(cluster, id))
     };
     let lower_ids: Vec<NodeId> = others.into_iter().filter(|id| *id < me).collect();
     for ids in lower_ids.chunks(ASKED_AT_ONCE) {
@@ -313,8 +318,8 @@ async fn is_sender(member: &Member) -> bool {
 }
 
 /// True if gossip from the member has arrived recently.
-fn has_recent_gossip(member: &Member, id: NodeId) -> bool {
-    let peers = member.gossip.peers();
+fn has_recent_gossip(cluster: &ClusterHandle, id: NodeId) -> bool {
+    let peers = cluster.gossip.peers();
     let contact = peers
         .iter()
         .find(|peer| peer.node_id == id)
@@ -323,14 +328,14 @@ fn has_recent_gossip(member: &Member, id: NodeId) -> bool {
 }
 
 /// Collects the input of a round: the cluster's problems, members and recent reverts.
-async fn observe(node: &Node, member: &Member) -> Observation {
-    let mut report = doctor::report(node, member, &model::Scope::ALL).await;
+async fn observe(node: &Node, cluster: &ClusterHandle) -> Observation {
+    let mut report = doctor::report(node, cluster, &model::Scope::ALL).await;
     for problem in &mut report.problems {
-        message::name_finders(problem, report.nodes.len(), |id| member.name_of(id));
+        message::name_finders(problem, report.nodes.len(), |id| cluster.name_of(id));
     }
 
     let now_ms = Timestamp::now().as_millis();
-    let history = member.consensus.past().history;
+    let history = cluster.consensus.past().history;
     let recent = history
         .events()
         .take_while(|event| now_ms.saturating_sub(event.at_ms) < REVERT_AGE_MAX_MS);
@@ -338,7 +343,7 @@ async fn observe(node: &Node, member: &Member) -> Observation {
         .filter_map(|event| Some((event.revision?, Notification::reverted(event)?)))
         .collect();
 
-    let members = member
+    let members = cluster
         .consensus
         .cluster()
         .borrow()
@@ -360,7 +365,7 @@ async fn observe(node: &Node, member: &Member) -> Observation {
 async fn deliver(
     notifier: Arc<Notifier>,
     node: Arc<Node>,
-    member: Arc<Member>,
+    cluster: Arc<ClusterHandle>,
     webhook: Webhook,
     body: String,
     records: Vec<Record>,
@@ -370,11 +375,11 @@ async fn deliver(
         body,
     };
     let statuses = &notifier.doctor.webhooks;
-    let backoff = match post_or_relay(&node, &member, &request).await {
+    let backoff = match post_or_relay(&node, &cluster, &request).await {
         Ok(()) => {
             let sink_id = subscriber(&webhook).id;
             notifier.ledger.lock().add(&sink_id, records);
-            notifier.share(&member).await;
+            notifier.share(&cluster).await;
             statuses.record(&webhook.name, Ok(()));
             Duration::ZERO
         }
@@ -399,12 +404,12 @@ async fn deliver(
 /// The reason, if the receiver has not answered with 2xx.
 pub(crate) async fn send_test(
     node: &Node,
-    member: &Member,
+    cluster: &ClusterHandle,
     webhook: &Webhook,
 ) -> Result<(), String> {
     let body = message::body(
         webhook.spec.format,
-        &member.identity.cluster_id,
+        &cluster.identity.cluster_id,
         &node.settings.name,
         &[&Notification::test(&webhook.name)],
     );
@@ -412,7 +417,7 @@ pub(crate) async fn send_test(
         sink: webhook.name.clone(),
         body,
     };
-    Box::pin(post_or_relay(node, member, &request))
+    Box::pin(post_or_relay(node, cluster, &request))
         .await
         .map_err(|failure| failure.reason)
 }
@@ -428,7 +433,7 @@ async fn post(node: &Node, request: &Relay) -> Result<(), WebhookFailure> {
 /// Makes the request from this node, and then from others until one gets a response.
 async fn post_or_relay(
     node: &Node,
-    member: &Member,
+    cluster: &ClusterHandle,
     request: &Relay,
 ) -> Result<(), WebhookFailure> {
     // A failure has `retry_after` only if the receiver has responded.
@@ -438,14 +443,14 @@ async fn post_or_relay(
     };
 
     let mut relays = handle::others(
-        &member.consensus.cluster().borrow(),
-        member.identity.node_id,
+        &cluster.consensus.cluster().borrow(),
+        cluster.identity.node_id,
     );
     // Try the nodes that are known to be alive first.
-    relays.sort_by_cached_key(|id| !has_recent_gossip(member, *id));
+    relays.sort_by_cached_key(|id| !has_recent_gossip(cluster, *id));
     for id in relays.into_iter().take(RELAYS_MAX) {
-        let asking = Box::pin(member.ask_one(id, request, WEBHOOK_TIMEOUT + ANSWER_TIMEOUT));
-        let Some(Ok(relayed)) = member.draining.run_until_cancelled(asking).await else {
+        let asking = Box::pin(cluster.ask_one(id, request, WEBHOOK_TIMEOUT + ANSWER_TIMEOUT));
+        let Some(Ok(relayed)) = cluster.draining.run_until_cancelled(asking).await else {
             // This node is draining, or the relay has not answered.
             continue;
         };
@@ -455,7 +460,7 @@ async fn post_or_relay(
                 let reason = format!(
                     "{}; from node {}, {}",
                     local_failure.reason,
-                    member.name_of(id),
+                    cluster.name_of(id),
                     failure.reason
                 );
                 return Err(WebhookFailure { reason, ..failure });

@@ -36,7 +36,7 @@ use self::{
 };
 pub(crate) use self::{canary::next_step, fallback::warn_of_abort, serving::serve};
 use crate::{
-    cluster::{handle::Member, questions::Responders},
+    cluster::{handle::ClusterHandle, questions::Responders},
     doctor::{Doctor, JUDGE_DELAY_MS},
     node::Node,
 };
@@ -113,56 +113,56 @@ pub(crate) fn add_responders(
 pub(crate) async fn lead(
     (rollouts, doctor): (Arc<Rollouts>, Arc<Doctor>),
     node: Arc<Node>,
-    member: Arc<Member>,
+    cluster: Arc<ClusterHandle>,
 ) {
     // Each round's future moves its captures, so they must be references.
     let rollouts = &rollouts;
     let doctor = &doctor;
     let node = &*node;
-    let member = &*member;
+    let cluster = &*cluster;
     let round = |(phase, mut steps): (Option<PhaseWatch>, StepWatches)| async move {
-        let config = member.consensus.config().borrow().clone();
-        let mut phase = PhaseWatch::current(member, phase);
+        let config = cluster.consensus.config().borrow().clone();
+        let mut phase = PhaseWatch::current(cluster, phase);
         steps.follow(&config);
 
         let mut findings = Findings::default();
         if phase.is_some() || !steps.is_empty() {
             let now_s = counted_until_s();
-            let reports = Reports::collect(member).await;
+            let reports = Reports::collect(cluster).await;
             if let Some(phase) = &mut phase {
-                let finding = phase.advance(node, member, &reports, now_s).await;
+                let finding = phase.advance(node, cluster, &reports, now_s).await;
                 findings.phase = Some((phase.revision, finding));
             }
-            findings.steps = steps.advance(node, member, &reports, now_s).await;
+            findings.steps = steps.advance(node, cluster, &reports, now_s).await;
         }
 
         *doctor.waiting_canaries.lock() = steps.find_overdue(&findings.steps);
         rollouts.local.lock().findings = findings;
         (phase, steps)
     };
-    member.while_leader(|| INTERVAL, round).await;
+    cluster.while_leader(|| INTERVAL, round).await;
 }
 
 /// Ends the changes that nobody confirms in time, while this node is the leader.
-pub(crate) async fn end_expired_changes(node: Arc<Node>, member: Arc<Member>) {
-    let consensus = member.consensus.clone();
+pub(crate) async fn end_expired_changes(node: Arc<Node>, cluster: Arc<ClusterHandle>) {
+    let consensus = cluster.consensus.clone();
     consensus
-        .end_expired_changes(|| guard::find_obstacle_to_expiry(&node, &member))
+        .end_expired_changes(|| guard::find_obstacle_to_expiry(&node, &cluster))
         .await;
 }
 
 /// Describes the open change and all canaries, with the traffic of the nodes that answer.
-pub(crate) async fn status(member: &Member) -> (Option<OpenChange>, Vec<CanaryStatus>) {
-    let config = member.consensus.config().borrow().clone();
+pub(crate) async fn status(cluster: &ClusterHandle) -> (Option<OpenChange>, Vec<CanaryStatus>) {
+    let config = cluster.consensus.config().borrow().clone();
     let is_judged =
-        member.consensus.unconfirmed().is_some() || canary::running(&config).next().is_some();
+        cluster.consensus.unconfirmed().is_some() || canary::running(&config).next().is_some();
     let reports = if is_judged {
-        Reports::collect(member).await
+        Reports::collect(cluster).await
     } else {
         Reports::default()
     };
     (
-        guard::describe(member, &reports),
+        guard::describe(cluster, &reports),
         canary::describe_all(&config, &reports),
     )
 }

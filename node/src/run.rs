@@ -24,11 +24,11 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use self::member::MemberParts;
+use self::member::ClusterParts;
 use crate::{
     admin,
     background::restarted,
-    cluster::handle::{Member, first_reason},
+    cluster::handle::{ClusterHandle, first_reason},
     doctor::Doctor,
     files::{Files, serve},
     floating_ips,
@@ -62,7 +62,7 @@ struct Process {
 struct Runner {
     node: Arc<Node>,
     /// `None` once the node is a member.
-    member_parts: tokio::sync::Mutex<Option<MemberParts>>,
+    cluster_parts: tokio::sync::Mutex<Option<ClusterParts>>,
     /// The result of forming a cluster, until a caller has received it.
     formed: tokio::sync::Mutex<Option<NewCluster>>,
     /// The reason, once a part has failed permanently.
@@ -223,9 +223,9 @@ impl Runner {
         let node = &self.node;
         // The id only staggers the restarts. A node without a cluster needs no delay.
         let node_id = node
-            .member
+            .cluster
             .get()
-            .map_or(NodeId(0), |member| member.identity.node_id);
+            .map_or(NodeId(0), |cluster| cluster.identity.node_id);
 
         let mut writable = pin!(disk::until_writable(node.settings.data.clone(), node_id));
         if timeout(WRITE_TIMEOUT, &mut writable).await.is_err() {
@@ -250,15 +250,16 @@ impl Runner {
             let _ = collector.join();
         })
         .await;
-        if let Some(member) = node.member.get() {
-            traffic::hand_over_before_stop(&node.traffic, &member).await;
+        if let Some(cluster) = node.cluster.get() {
+            traffic::hand_over_before_stop(&node.traffic, &cluster).await;
         }
 
-        // Open admin requests still need the member. But a slow client must not delay the handover.
+        // Open admin requests still need the cluster handle. But a slow client must not delay the
+        // handover.
         let _ = timeout(admin::STOP_GRACE, node.tasks.stop()).await;
-        if let Some(member) = node.member.replace(None) {
-            self.save_progress(&member).await;
-            Box::pin(member.stop()).await;
+        if let Some(cluster) = node.cluster.replace(None) {
+            self.save_progress(&cluster).await;
+            Box::pin(cluster.stop()).await;
         }
 
         // Wait for the tasks that have outlasted the grace period above.
@@ -271,9 +272,9 @@ impl Runner {
     }
 
     async fn announce_drain(&self) {
-        if let Some(member) = self.node.member.get() {
-            self.node.announce(&member);
-            member.announce_drain().await;
+        if let Some(cluster) = self.node.cluster.get() {
+            self.node.announce(&cluster);
+            cluster.announce_drain().await;
         }
     }
 
@@ -293,15 +294,15 @@ impl Runner {
     }
 
     /// Saves the counts of rate limits and quotas, and how far the audit log was delivered.
-    async fn save_progress(&self, member: &Member) {
-        let limits = member.limits.clone();
+    async fn save_progress(&self, cluster: &ClusterHandle) {
+        let limits = cluster.limits.clone();
         let data = self.node.data.clone();
         write_to_disk("save the counts of limits", move || limits.save(&data)).await;
         let clocks = self.node.clocks.borrow().clone();
-        quotas::hand_over_before_stop(member, &clocks).await;
+        quotas::hand_over_before_stop(cluster, &clocks).await;
 
         let delivered = self.audit_delivered.borrow().clone();
-        if let Err(error) = audit_log::commit(&member.consensus, delivered).await {
+        if let Err(error) = audit_log::commit(&cluster.consensus, delivered).await {
             tracing::debug!(%error, "the next leader repeats the last audit records");
         }
     }

@@ -19,7 +19,7 @@ pub(super) use self::{
     endpoint::{Call, Context, Endpoint},
     reply::{Answer, Body, Refusal, Reply},
 };
-use crate::{cluster::handle::Member, node::Node};
+use crate::{cluster::handle::ClusterHandle, node::Node};
 
 /// The grace period for in-flight requests at shutdown.
 pub(crate) const STOP_GRACE: Duration = Duration::from_secs(1);
@@ -47,8 +47,8 @@ impl Origin {
 }
 
 impl Node {
-    /// Returns the membership of this node, or the refusal for a node that is in no cluster.
-    pub(super) fn member(&self) -> Result<Arc<Member>, Refusal> {
-        self.member.get().ok_or_else(Refusal::not_in_cluster)
+    /// Returns the cluster handle, or the refusal for a node that is in no cluster.
+    pub(super) fn cluster(&self) -> Result<Arc<ClusterHandle>, Refusal> {
+        self.cluster.get().ok_or_else(Refusal::not_in_cluster)
     }
 }

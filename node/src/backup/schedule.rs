@@ -13,7 +13,7 @@ use prometheus::IntGauge;
 
 use super::{Content, folder::Folder};
 use crate::{
-    cluster::handle::Member,
+    cluster::handle::ClusterHandle,
     settings::Settings,
     traffic::{self, Traffic},
 };
@@ -98,7 +98,7 @@ struct Written {
 pub(crate) struct Scheduler<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) status: &'a BackupStatus,
-    pub(crate) member: &'a Member,
+    pub(crate) cluster: &'a ClusterHandle,
     pub(crate) traffic: &'a Arc<Traffic>,
 }
 
@@ -134,7 +134,7 @@ impl Scheduler<'_> {
             tokio::time::sleep(MEMBER_INTERVAL).await;
         }
         // Backups need no quorum.
-        let _ = Box::pin(self.member.consensus.read_barrier(CATCH_UP_TIMEOUT)).await;
+        let _ = Box::pin(self.cluster.consensus.read_barrier(CATCH_UP_TIMEOUT)).await;
     }
 
     /// Returns the time until the next backup may be due. `last_backup` is the last backup of this
@@ -161,8 +161,8 @@ impl Scheduler<'_> {
 
         let current = Written {
             at_s: newest_s,
-            config: self.member.consensus.config().borrow().clone(),
-            cluster: self.member.consensus.cluster().borrow().clone(),
+            config: self.cluster.consensus.config().borrow().clone(),
+            cluster: self.cluster.consensus.cluster().borrow().clone(),
         };
         // An empty config is never backed up. After a disaster, a new cluster may form by itself,
         // and its backup must not become the newest file.
@@ -213,15 +213,15 @@ impl Scheduler<'_> {
         if !self.may_back_up() {
             return None;
         }
-        let cluster = self.member.consensus.cluster().borrow().clone();
-        let me = self.member.identity.node_id;
-        Folder::new(path, &cluster, me, &self.settings.name)
+        let cluster_state = self.cluster.consensus.cluster().borrow().clone();
+        let me = self.cluster.identity.node_id;
+        Folder::new(path, &cluster_state, me, &self.settings.name)
     }
 
     /// False if the node has not received the state of a cluster yet, or was removed.
     fn may_back_up(&self) -> bool {
-        let has_state = self.member.consensus.cluster().borrow().founding.is_some();
-        has_state && !self.member.consensus.was_removed_itself()
+        let has_state = self.cluster.consensus.cluster().borrow().founding.is_some();
+        has_state && !self.cluster.consensus.was_removed_itself()
     }
 
     /// Collects the same content as `gwctl cluster backup --stale`. Returns `None` if the node was
@@ -231,7 +231,7 @@ impl Scheduler<'_> {
         // Its two waits must leave time for the rest of the backup.
         let data = &self.settings.data;
         let wait_max = self.settings.backup_every / 4;
-        let exporting = traffic::backup::export(self.traffic, self.member, data, wait_max);
+        let exporting = traffic::backup::export(self.traffic, self.cluster, data, wait_max);
         // Boxed, because the future is large.
         let exported = Box::pin(exporting).await;
         let traffic = exported.context("collect the traffic statistics")?;
@@ -240,7 +240,7 @@ impl Scheduler<'_> {
         }
 
         let state = self
-            .member
+            .cluster
             .consensus
             .backup()
             .await

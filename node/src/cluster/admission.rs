@@ -23,7 +23,7 @@ pub(crate) struct Checks {
     /// The feature level of each config field. Generated for the first change, so that it doesn't
     /// delay the start.
     marks: OnceLock<Marks>,
-    member: Membership,
+    cluster: Membership,
     /// The setting of this node.
     admin_certificate: Option<Name>,
 }
@@ -31,13 +31,13 @@ pub(crate) struct Checks {
 impl Checks {
     pub(crate) fn new(
         catalog: Catalog,
-        member: Membership,
+        cluster: Membership,
         admin_certificate: Option<Name>,
     ) -> Self {
         Self {
             catalog,
             marks: OnceLock::new(),
-            member,
+            cluster,
             admin_certificate,
         }
     }
@@ -46,9 +46,9 @@ impl Checks {
     /// announced.
     fn admin_certificates(&self) -> Vec<Name> {
         let peers = self
-            .member
+            .cluster
             .get()
-            .map(|member| member.gossip.peers())
+            .map(|cluster| cluster.gossip.peers())
             .unwrap_or_default();
         let announced = peers
             .into_iter()

@@ -1,4 +1,4 @@
-//! A member of a cluster: Raft, the peer port and gossip.
+//! This node's handle to its cluster: Raft, the peer port and gossip.
 //!
 //! Members query each other with typed [`Question`]s, which their [`Responders`] answer.
 
@@ -35,24 +35,27 @@ use crate::{
     settings::Settings,
 };
 
-/// The member, while this node is in a cluster. A process becomes a member at most once, and stays
-/// one until it stops. Cheap to clone.
+/// The cluster handle, while this node is in a cluster. A process becomes a member at most once,
+/// and stays one until it stops. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct Membership(Arc<ArcSwapOption<Member>>);
+pub(crate) struct Membership(Arc<ArcSwapOption<ClusterHandle>>);
 
 impl Membership {
-    pub(crate) fn get(&self) -> Option<Arc<Member>> {
+    pub(crate) fn get(&self) -> Option<Arc<ClusterHandle>> {
         self.0.load_full()
     }
 
     /// Like [`Self::get`], but returns an error that a responder can send to the querying node.
-    pub(crate) fn require(&self) -> Result<Arc<Member>, &'static str> {
+    pub(crate) fn require(&self) -> Result<Arc<ClusterHandle>, &'static str> {
         self.get().ok_or("the node is in no cluster")
     }
 
-    /// Sets or removes the member, and returns the previous one.
-    pub(crate) fn replace(&self, member: Option<Arc<Member>>) -> Option<Arc<Member>> {
-        self.0.swap(member)
+    /// Sets or removes the handle, and returns the previous one.
+    pub(crate) fn replace(
+        &self,
+        cluster: Option<Arc<ClusterHandle>>,
+    ) -> Option<Arc<ClusterHandle>> {
+        self.0.swap(cluster)
     }
 }
 
@@ -76,8 +79,8 @@ impl PeerPort {
     }
 }
 
-/// A node that is in a cluster.
-pub(crate) struct Member {
+/// This process's access to its cluster, by Raft and gossip.
+pub(crate) struct ClusterHandle {
     pub(crate) consensus: Consensus,
     pub(crate) identity: NodeIdentity,
     pub(crate) gossip: Gossip,
@@ -94,7 +97,7 @@ pub(crate) struct Member {
     pub(crate) server: Tasks,
 }
 
-impl Member {
+impl ClusterHandle {
     /// Returns the term if this node is the leader and has a quorum.
     pub(crate) fn leading_term(&self) -> Option<u64> {
         self.consensus.status().leading_term()

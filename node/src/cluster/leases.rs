@@ -13,7 +13,7 @@ use tokio::{
 };
 
 use self::timers::{Expiry, Timers};
-use super::{handle::Member, questions::Question};
+use super::{handle::ClusterHandle, questions::Question};
 
 /// How often a node checks the leases, while there are any.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -46,7 +46,7 @@ pub(crate) struct Renewals(Mutex<Timers>);
 
 impl Renewals {
     /// Answers a [`RenewLease`].
-    pub(crate) async fn renew(&self, member: &Member, renewal: &RenewLease) -> bool {
+    pub(crate) async fn renew(&self, cluster: &ClusterHandle, renewal: &RenewLease) -> bool {
         let RenewLease {
             upstream,
             address,
@@ -60,25 +60,25 @@ impl Renewals {
             ttl: *ttl,
             is_held: false,
         };
-        let cluster = member.consensus.cluster().borrow().clone();
-        cluster.leases.find(upstream, *address) == Some(expected)
+        let cluster_state = cluster.consensus.cluster().borrow().clone();
+        cluster_state.leases.find(upstream, *address) == Some(expected)
     }
 
     /// Expires leases while this node is the leader. Without leases, it needs no timer.
     ///
     /// `while_leader` does not fit: it always runs a timer, and owns the state of its rounds. This
     /// state is shared with [`Self::renew`].
-    pub(crate) async fn expire(&self, member: &Member) {
-        let mut cluster = member.consensus.cluster();
+    pub(crate) async fn expire(&self, cluster: &ClusterHandle) {
+        let mut cluster_state = cluster.consensus.cluster();
         loop {
-            let has_leases =
-                cluster.wait_for(|cluster| cluster.leases.upstreams().next().is_some());
+            let has_leases = cluster_state
+                .wait_for(|cluster_state| cluster_state.leases.upstreams().next().is_some());
             if has_leases.await.is_err() {
                 return;
             }
 
             let mut timers = self.0.lock().await;
-            if let Err(error) = Box::pin(expire_due(member, &mut timers)).await {
+            if let Err(error) = Box::pin(expire_due(cluster, &mut timers)).await {
                 tracing::debug!(%error, "leases can't expire now");
                 // Without a quorum, the hosts could not renew either, so their timers start again.
                 *timers = Timers::default();
@@ -90,11 +90,11 @@ impl Renewals {
 }
 
 /// Commits the expiry of the leases that are due. Does nothing unless this node is the leader.
-async fn expire_due(member: &Member, timers: &mut Timers) -> Result<(), raft::Error> {
-    let config = member.consensus.config().borrow().clone();
+async fn expire_due(cluster: &ClusterHandle, timers: &mut Timers) -> Result<(), raft::Error> {
+    let config = cluster.consensus.config().borrow().clone();
     // An upstream that this version can't read would look as if it was deleted.
     let term = if config.unreadable.is_empty() {
-        member.leading_term()
+        cluster.leading_term()
     } else {
         None
     };
@@ -107,7 +107,7 @@ async fn expire_due(member: &Member, timers: &mut Timers) -> Result<(), raft::Er
 
     for ((upstream, expiry), addresses) in due {
         // An entry that is appended without a quorum could be committed when the hosts are back.
-        member.consensus.read_barrier(QUORUM_TIMEOUT).await?;
+        cluster.consensus.read_barrier(QUORUM_TIMEOUT).await?;
 
         let request = format!("DELETE /v1/upstreams/{upstream}/targets");
         let message = expiry.describe();
@@ -119,7 +119,7 @@ async fn expire_due(member: &Member, timers: &mut Timers) -> Result<(), raft::Er
             addresses,
             is_held,
         };
-        member
+        cluster
             .consensus
             .act(change, AUTHOR, Some(action), None, COMMIT_TIMEOUT)
             .await?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use model::NodeId;
 use raft::{Followers, Status};
 
-use super::handle::Member;
+use super::handle::ClusterHandle;
 
 /// A member that is silent for longer counts as unreachable. Heartbeats and gossip arrive several
 /// times a second.
@@ -71,32 +71,36 @@ pub(crate) enum Quorum {
 
 impl Quorum {
     /// True if the cluster accepts changes through this node.
-    pub(crate) fn is_held(member: &Member, status: &Status, followers: Option<&Followers>) -> bool {
+    pub(crate) fn is_held(
+        cluster: &ClusterHandle,
+        status: &Status,
+        followers: Option<&Followers>,
+    ) -> bool {
         status.quorum
-            && !member.consensus.lacks_majority(followers)
-            && !member.consensus.is_leader_failing()
+            && !cluster.consensus.lacks_majority(followers)
+            && !cluster.consensus.is_leader_failing()
     }
 
     /// `is_reached` says which members answer and have no fault.
     pub(crate) fn judge(
-        member: &Member,
+        cluster: &ClusterHandle,
         status: &Status,
         followers: Option<&Followers>,
         is_reached: impl Fn(NodeId) -> bool,
     ) -> Self {
-        if Self::is_held(member, status, followers) {
+        if Self::is_held(cluster, status, followers) {
             return Self::Held;
         }
 
-        let me = member.identity.node_id;
+        let me = cluster.identity.node_id;
         let since_leader = status
             .leader_contact
-            .unwrap_or_else(|| member.since.elapsed());
+            .unwrap_or_else(|| cluster.since.elapsed());
         let just_lost_leader =
             !status.quorum && status.leader != Some(me) && since_leader < ELECTION_MAX;
         if just_lost_leader
             && status.has_majority(is_reached)
-            && member.consensus.fault(me).is_none()
+            && cluster.consensus.fault(me).is_none()
         {
             Self::Electing
         } else {

@@ -8,7 +8,7 @@ use model::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{handle::Member, questions::Question};
+use super::{handle::ClusterHandle, questions::Question};
 
 /// The state of a target that gets requests.
 const IN_USE: &str = "in_use";
@@ -51,14 +51,14 @@ impl FindTargets {
     }
 
     /// Returns the state of the selected targets in the cluster.
-    pub(crate) async fn ask_all(&self, member: &Member) -> TargetHealthReport {
-        let replies = member.ask(self).await;
-        let cluster = member.consensus.cluster().borrow().clone();
-        let name_of = |id: NodeId| cluster.name_of(id);
+    pub(crate) async fn ask_all(&self, cluster: &ClusterHandle) -> TargetHealthReport {
+        let replies = cluster.ask(self).await;
+        let cluster_state = cluster.consensus.cluster().borrow().clone();
+        let name_of = |id: NodeId| cluster_state.name_of(id);
         let silent = replies
             .silent
             .into_iter()
-            .filter(|id| !cluster.is_stopped(*id))
+            .filter(|id| !cluster_state.is_stopped(*id))
             .collect();
         TargetHealthReport {
             silent,

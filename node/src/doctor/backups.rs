@@ -12,7 +12,7 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
         return Vec::new();
     };
 
-    let name = context.member.name_of(context.member.identity.node_id);
+    let name = context.cluster.name_of(context.cluster.identity.node_id);
     vec![FoundProblem::new(
         ProblemKind::BackupFailed,
         &name,

@@ -16,7 +16,7 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
         .filter_map(|(route, progress)| describe_failure(&config, route, progress))
         .collect();
 
-    if context.member.leading_term().is_some() {
+    if context.cluster.leading_term().is_some() {
         let waiting = context.doctor.waiting_canaries.lock();
         problems.extend_from_slice(&waiting);
     }

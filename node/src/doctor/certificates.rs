@@ -25,16 +25,16 @@ const REPORTED_MAX: usize = 20;
 
 pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
     let now_s = context.now_ms / 1_000;
-    let config = context.member.consensus.config().borrow().clone();
+    let config = context.cluster.consensus.config().borrow().clone();
     // Names with their remaining days, which are negative after the expiry.
     let mut expiring = context.doctor.expiries.lock().expiring(&config, now_s);
     expiring.sort_by_key(|(_, days_left)| *days_left);
 
-    let cluster = context.member.consensus.cluster().borrow().clone();
+    let cluster_state = context.cluster.consensus.cluster().borrow().clone();
     let plan = context.node.with_gateway(Gateway::plan).ok();
     let lost_hosts = plan.iter().flat_map(|plan| find_lost_hosts(plan, now_s));
-    let failed_orders = cluster.orders.pending.keys().filter_map(|name| {
-        let problem = check_order(context, &config, &cluster, name)?;
+    let failed_orders = cluster_state.orders.pending.keys().filter_map(|name| {
+        let problem = check_order(context, &config, &cluster_state, name)?;
         Some((name, problem))
     });
     // Each certificate gets at most one problem. A failure takes precedence over an expiry.
@@ -123,7 +123,7 @@ fn report_expiry(context: &CheckContext<'_>, name: &Name, days_left: i64) -> Fou
 
 /// Returns a problem if the certificate with which this node talks to other members expires soon.
 fn check_node_certificate(context: &CheckContext<'_>) -> Option<FoundProblem> {
-    let expires_ms = context.member.identity.certificate_expires_at_ms();
+    let expires_ms = context.cluster.identity.certificate_expires_at_ms();
     if expires_ms >= context.now_ms + NODE_EXPIRY_WARNING_MS {
         return None;
     }

@@ -6,8 +6,8 @@ use super::CheckContext;
 use crate::tasks::clocks::OFFSET_MAX_MS;
 
 pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let me = context.member.identity.node_id;
-    let voters = context.member.consensus.status().voters;
+    let me = context.cluster.identity.node_id;
+    let voters = context.cluster.consensus.status().voters;
     let offsets = context.node.clocks.borrow().offsets.clone();
     let offsets_ms: Vec<i64> = voters
         .iter()
@@ -18,7 +18,7 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
     };
 
     let direction = if behind_ms > 0 { "behind" } else { "ahead of" };
-    let name = context.member.name_of(me);
+    let name = context.cluster.name_of(me);
     let seconds = behind_ms.unsigned_abs() / 1_000;
     vec![FoundProblem::new(
         ProblemKind::ClockOff,

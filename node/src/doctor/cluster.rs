@@ -20,7 +20,7 @@ use super::{
     teams::{self, Authorship},
 };
 use crate::{
-    cluster::{handle::Member, questions::Answers},
+    cluster::{handle::ClusterHandle, questions::Answers},
     node::Node,
 };
 
@@ -30,17 +30,17 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
 const PROBLEMS_MAX: usize = 500;
 
 /// Asks all nodes for their problems, and returns those that a caller with this scope may see.
-pub(crate) async fn report(node: &Node, member: &Member, scope: &Scope) -> ProblemReport {
+pub(crate) async fn report(node: &Node, cluster: &ClusterHandle, scope: &Scope) -> ProblemReport {
     let Answers {
         mut answers,
         mut silent,
-    } = member.ask_within(&Examine, ANSWER_TIMEOUT).await;
-    let scaled_in = member.scaled_in(node.settings.cluster_size);
+    } = cluster.ask_within(&Examine, ANSWER_TIMEOUT).await;
+    let scaled_in = cluster.scaled_in(node.settings.cluster_size);
     silent.retain(|id| !scaled_in.contains(id));
 
     // This comes before the merge, which would mix the problems of several owners.
     if !scope.is_all() {
-        restrict_to_team(&mut answers, member, scope);
+        restrict_to_team(&mut answers, cluster, scope);
     }
     let config = node.config.borrow().clone();
     for report in answers.values_mut() {
@@ -54,7 +54,7 @@ pub(crate) async fn report(node: &Node, member: &Member, scope: &Scope) -> Probl
     }
 
     let mut problems = merge(&answers);
-    let past = member.consensus.past();
+    let past = cluster.consensus.past();
     for problem in &mut problems {
         withdraw_revert(problem, |revision| past.is_undone(revision));
     }
@@ -62,8 +62,8 @@ pub(crate) async fn report(node: &Node, member: &Member, scope: &Scope) -> Probl
     let mut notes = Vec::from_iter(note_pending_check(&answers));
     if scope.is_all() {
         let now_ms = Timestamp::now().as_millis();
-        problems.extend(compare(&answers, now_ms, |id| member.name_of(id)));
-        notes.extend(advise_higher_level(member));
+        problems.extend(compare(&answers, now_ms, |id| cluster.name_of(id)));
+        notes.extend(advise_higher_level(cluster));
     }
     problems.sort_by(compare_urgency);
 
@@ -77,11 +77,15 @@ pub(crate) async fn report(node: &Node, member: &Member, scope: &Scope) -> Probl
 }
 
 /// Replaces the problems of each node by those that a team may see.
-fn restrict_to_team(answers: &mut BTreeMap<NodeId, CheckReport>, member: &Member, scope: &Scope) {
-    let past = member.consensus.past();
+fn restrict_to_team(
+    answers: &mut BTreeMap<NodeId, CheckReport>,
+    cluster: &ClusterHandle,
+    scope: &Scope,
+) {
+    let past = cluster.consensus.past();
     let authorship = |revision: Revision| Authorship::find(&past, scope, revision);
     for (id, report) in answers {
-        if member.consensus.feature_level(*id) < Some(PER_OWNER_LEVEL) {
+        if cluster.consensus.feature_level(*id) < Some(PER_OWNER_LEVEL) {
             for problem in &mut report.problems {
                 teams::disown(problem);
             }
@@ -118,14 +122,14 @@ fn note_pending_check(answers: &BTreeMap<NodeId, CheckReport>) -> Option<String>
 
 /// Says how to raise the feature level, if all members support a higher one. This is no problem,
 /// because an operator may keep the level in order to go back.
-fn advise_higher_level(member: &Member) -> Option<String> {
-    let cluster = member.consensus.cluster().borrow().clone();
-    let used = cluster.feature_level.level;
+fn advise_higher_level(cluster: &ClusterHandle) -> Option<String> {
+    let cluster_state = cluster.consensus.cluster().borrow().clone();
+    let used = cluster_state.feature_level.level;
     let supported = supported_level();
-    let is_supported_by_all = cluster
+    let is_supported_by_all = cluster_state
         .nodes
         .keys()
-        .all(|id| member.consensus.feature_level(*id) >= Some(supported));
+        .all(|id| cluster.consensus.feature_level(*id) >= Some(supported));
     if used >= supported || !is_supported_by_all {
         return None;
     }

@@ -9,7 +9,7 @@ use model::{
 
 use super::{CheckContext, Doctor};
 use crate::{
-    cluster::handle::Member,
+    cluster::handle::ClusterHandle,
     node::{Node, served::Served},
 };
 
@@ -48,8 +48,8 @@ impl Lag {
 }
 
 /// Records which revision the node uses now. Returns the newest one if the node is too far behind.
-pub(super) fn track_lag(doctor: &Doctor, node: &Node, member: &Member) -> Option<Revision> {
-    let newest = member.newest_revision();
+pub(super) fn track_lag(doctor: &Doctor, node: &Node, cluster: &ClusterHandle) -> Option<Revision> {
+    let newest = cluster.newest_revision();
     let installed = *node.installed.borrow();
     let mut lag = doctor.lag.lock();
     lag.update(installed, newest, Instant::now())
@@ -57,7 +57,7 @@ pub(super) fn track_lag(doctor: &Doctor, node: &Node, member: &Member) -> Option
 }
 
 pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let overdue_revision = track_lag(context.doctor, context.node, context.member);
+    let overdue_revision = track_lag(context.doctor, context.node, context.cluster);
     let installed = *context.node.installed.borrow();
 
     let (what, next) = match (panic_location(context.node), overdue_revision) {

@@ -7,7 +7,7 @@ use model::api::{FoundProblem, ProblemKind};
 use raft::{Fault, SyncCounts};
 
 use super::{CheckContext, Doctor, members::removal_advice};
-use crate::cluster::handle::Member;
+use crate::cluster::handle::ClusterHandle;
 
 const MIB: u64 = 1 << 20;
 /// A problem is reported below this many free bytes.
@@ -34,11 +34,11 @@ impl SyncWindow {
 }
 
 /// Begins the next minute of syncs.
-pub(super) fn advance_window(doctor: &Doctor, member: &Member) {
+pub(super) fn advance_window(doctor: &Doctor, cluster: &ClusterHandle) {
     let mut window = doctor.syncs.lock();
     *window = SyncWindow {
         before: window.last,
-        last: member.consensus.syncs(),
+        last: cluster.consensus.syncs(),
     };
 }
 
@@ -67,15 +67,15 @@ pub(super) async fn measure_space(data_dir: PathBuf) -> Option<Space> {
 }
 
 /// Finds the faults of all members, because a node whose disk hangs may not answer.
-fn find_faults(member: &Member, has_quorum: bool) -> Vec<FoundProblem> {
-    let cluster = member.consensus.cluster().borrow().clone();
+fn find_faults(cluster: &ClusterHandle, has_quorum: bool) -> Vec<FoundProblem> {
+    let cluster_state = cluster.consensus.cluster().borrow().clone();
     let mut problems = Vec::new();
-    for id in cluster.nodes.keys() {
-        let Some(fault) = member.consensus.fault(*id) else {
+    for id in cluster_state.nodes.keys() {
+        let Some(fault) = cluster.consensus.fault(*id) else {
             continue;
         };
 
-        let name = &cluster.name_of(*id);
+        let name = &cluster_state.name_of(*id);
         let next = match fault {
             Fault::Stalled(_) | Fault::Failed(_) => {
                 let removal = removal_advice(name, has_quorum);
@@ -98,7 +98,7 @@ fn find_faults(member: &Member, has_quorum: bool) -> Vec<FoundProblem> {
 
 pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
     let data_dir = &context.node.settings.data;
-    let mut problems = find_faults(context.member, context.has_quorum());
+    let mut problems = find_faults(context.cluster, context.has_quorum());
     if let Some(Space { free, total }) = context.space
         && is_full(free, total)
     {
@@ -118,8 +118,8 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
     }
 
     let window = context.doctor.syncs.lock();
-    if window.is_slow(context.member.consensus.syncs())
-        || context.member.consensus.disk_delay() >= DELAY_MAX
+    if window.is_slow(context.cluster.consensus.syncs())
+        || context.cluster.consensus.disk_delay() >= DELAY_MAX
     {
         problems.push(FoundProblem::new(
             ProblemKind::DiskSlow,

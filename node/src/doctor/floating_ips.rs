@@ -58,7 +58,7 @@ fn check_holder(context: &CheckContext<'_>, name: &Name, ip: IpAddr) -> Option<F
 
             let mut reasons = Vec::new();
             for (id, obstacle) in &obstacles {
-                let node = context.member.name_of(NodeId(*id));
+                let node = context.cluster.name_of(NodeId(*id));
                 let reason = describe(*obstacle).reason;
                 reasons.push(format!("{node} ({reason})"));
             }
@@ -79,8 +79,8 @@ fn describe_conflict(name: &Name, ip: IpAddr, mac: [u8; 6]) -> String {
 /// Checks the addresses that this node holds.
 pub(super) fn check_standbys(context: &CheckContext<'_>) -> Vec<FoundProblem> {
     let config = context.node.config.borrow().clone();
-    let me = context.member.identity.node_id;
-    let peers = handle::others(&context.member.consensus.cluster().borrow(), me);
+    let me = context.cluster.identity.node_id;
+    let peers = handle::others(&context.cluster.consensus.cluster().borrow(), me);
     let held = context.node.floating.held_by(me);
 
     config
@@ -111,7 +111,7 @@ fn check_standby(
             None if !has_standby => SILENT,
             _ => continue,
         };
-        reasons.push(format!("{} ({reason})", context.member.name_of(*id)));
+        reasons.push(format!("{} ({reason})", context.cluster.name_of(*id)));
         first_step.get_or_insert(next);
     }
     let next = first_step?;

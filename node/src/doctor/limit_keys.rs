@@ -16,15 +16,15 @@ use crate::tasks::quotas::room::{INVENTED_KEYS_MAX, Room};
 const REPORTED_FOR: Duration = Duration::from_mins(10);
 
 pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let evictions = context.member.limits.limiter.evictions();
+    let evictions = context.cluster.limits.limiter.evictions();
     let config = context.node.config.borrow().clone();
     let keys_max = context.node.settings.rate_limit_keys;
     let evicting = describe_evictions(evictions, &config, keys_max, Timestamp::now());
     let mut problems = Vec::from_iter(evicting);
 
-    let usage = context.member.consensus.usage().borrow().clone();
+    let usage = context.cluster.consensus.usage().borrow().clone();
     let level = context
-        .member
+        .cluster
         .consensus
         .cluster()
         .borrow()

@@ -13,7 +13,7 @@ use raft::Status;
 
 use super::{CheckContext, list_names, routes::LISTED_S};
 use crate::cluster::{
-    handle::Member,
+    handle::ClusterHandle,
     reachability::{DOWN_AFTER, Quorum, Reachability, SILENCE_MAX},
 };
 
@@ -37,13 +37,13 @@ static BLOCKED_AFTER: LazyLock<Duration> = LazyLock::new(|| {
 /// Reports the removal of this node, a lost quorum, and members that are down or whose UDP is
 /// blocked.
 pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let member = context.member;
+    let cluster = context.cluster;
     let followers = context.followers.as_ref();
-    let me = member.identity.node_id;
-    if member.consensus.was_removed_itself() {
+    let me = cluster.identity.node_id;
+    if cluster.consensus.was_removed_itself() {
         let what = format!(
             "node {} was removed from the cluster, and gets no changes",
-            member.name_of(me)
+            cluster.name_of(me)
         );
         let next = "take the node out of the load balancer, and stop it";
         let clients = "get an outdated config from this node, and 503 if they need credentials or \
@@ -51,38 +51,38 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
         return vec![FoundProblem::new(ProblemKind::NoQuorum, "", what, clients, next).critical()];
     }
 
-    let status = member.consensus.status();
-    let cluster = member.consensus.cluster().borrow().clone();
-    let silence_of = member.silences();
+    let status = cluster.consensus.status();
+    let cluster_state = cluster.consensus.cluster().borrow().clone();
+    let silence_of = cluster.silences();
     let reachability_of = |id: NodeId, limit: Duration| {
         Reachability::new(id, Some(silence_of(id)), &status, followers, limit)
     };
     let is_reached = |id: NodeId| {
-        member.consensus.fault(id).is_none() && reachability_of(id, SILENCE_MAX).is_reached()
+        cluster.consensus.fault(id).is_none() && reachability_of(id, SILENCE_MAX).is_reached()
     };
 
     let mut problems = Vec::new();
-    if Quorum::judge(member, &status, followers, is_reached) == Quorum::Lost {
+    if Quorum::judge(cluster, &status, followers, is_reached) == Quorum::Lost {
         let missing: Vec<String> = status
             .voters
             .iter()
             .filter(|id| !is_reached(**id))
-            .map(|id| member.name_of(*id))
+            .map(|id| cluster.name_of(*id))
             .collect();
         problems.extend(describe_lost_quorum(context, &status, &missing));
     }
 
     let has_quorum = context.has_quorum();
-    let scaled_in = member.scaled_in(context.node.settings.cluster_size);
-    let config = member.consensus.config().borrow().clone();
-    for &id in cluster.nodes.keys() {
+    let scaled_in = cluster.scaled_in(context.node.settings.cluster_size);
+    let config = cluster.consensus.config().borrow().clone();
+    for &id in cluster_state.nodes.keys() {
         if id == me || scaled_in.contains(&id) {
             continue;
         }
         let reachability = reachability_of(id, DOWN_AFTER);
         let problem = diagnose(
             id,
-            &cluster,
+            &cluster_state,
             reachability,
             silence_of(id),
             has_quorum,
@@ -96,9 +96,9 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
 
 /// Reports a cluster of several nodes that tolerates no failure even while all of them run.
 pub(super) fn check_voters(context: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let cluster = context.member.consensus.cluster().borrow().clone();
-    let nodes = cluster.nodes.len();
-    let voters = cluster.possible_voters();
+    let cluster_state = context.cluster.consensus.cluster().borrow().clone();
+    let nodes = cluster_state.nodes.len();
+    let voters = cluster_state.possible_voters();
     if nodes <= 1 || voters >= VOTERS_MIN {
         return Vec::new();
     }
@@ -117,13 +117,13 @@ pub(super) fn check_crash(context: &CheckContext<'_>) -> Vec<FoundProblem> {
         return Vec::new();
     };
 
-    let me = context.member.identity.node_id;
+    let me = context.cluster.identity.node_id;
     let problem = FoundProblem::new(
         ProblemKind::NodeCrashed,
         me,
         format!(
             "node {} has crashed, was killed or has lost power",
-            context.member.name_of(me)
+            context.cluster.name_of(me)
         ),
         "their open connections to this node broke",
         "read the node's log before its last start, and the kernel's log for an OOM kill",
@@ -141,10 +141,10 @@ fn describe_lost_quorum(
     status: &Status,
     missing: &[String],
 ) -> Option<FoundProblem> {
-    let member = context.member;
+    let cluster = context.cluster;
     let followers = context.followers.as_ref();
-    let has_fault = |id: &NodeId| member.consensus.fault(*id).is_some();
-    let lacks_majority = member.consensus.lacks_majority(followers);
+    let has_fault = |id: &NodeId| cluster.consensus.fault(*id).is_some();
+    let lacks_majority = cluster.consensus.lacks_majority(followers);
 
     // Require a measured silence: a new leader also lacks a majority until its followers answer.
     let has_silent_follower = followers.is_some_and(|followers| {
@@ -155,11 +155,11 @@ fn describe_lost_quorum(
     });
     let since_quorum_contact = status
         .quorum_contact
-        .unwrap_or_else(|| member.since.elapsed());
+        .unwrap_or_else(|| cluster.since.elapsed());
 
     // A node with a fault may not notice the leader of the others.
     let is_isolated =
-        since_quorum_contact >= NO_QUORUM_AFTER && !has_fault(&member.identity.node_id);
+        since_quorum_contact >= NO_QUORUM_AFTER && !has_fault(&cluster.identity.node_id);
     let (what, action) = if lacks_majority && status.voters.iter().any(has_fault) {
         (
             "no majority of the nodes can store changes, so the config can't be changed",
@@ -170,7 +170,7 @@ fn describe_lost_quorum(
             "no majority of the voters answers, so the config can't be changed",
             "start or reconnect",
         )
-    } else if member.consensus.is_leader_failing() {
+    } else if cluster.consensus.is_leader_failing() {
         (
             "changes fail, because the leader can't be called or can't replicate them",
             "start or reconnect",
@@ -185,11 +185,11 @@ fn describe_lost_quorum(
             "{action} {}. `gwctl cluster status` has the details. If they are permanently lost, \
              follow {RECOVERY_RECIPE}. Of the nodes that answer, {} has the newest config",
             missing.join(", "),
-            member.name_of(newest_survivor(member, status)),
+            cluster.name_of(newest_survivor(cluster, status)),
         ),
     };
 
-    let config = member.consensus.config().borrow().clone();
+    let config = cluster.consensus.config().borrow().clone();
     let clients = describe_clients_without_quorum(&config, &context.node.catalog);
     Some(FoundProblem::new(ProblemKind::NoQuorum, "cluster", what, clients, next).critical())
 }
@@ -247,16 +247,16 @@ fn name_denying_policies(
 
 /// Returns the reachable member with the highest revision. A voter wins a tie,
 /// because its log may have acknowledged changes that it has not applied.
-fn newest_survivor(member: &Member, status: &Status) -> NodeId {
-    let peers = member.gossip.peers();
+fn newest_survivor(cluster: &ClusterHandle, status: &Status) -> NodeId {
+    let peers = cluster.gossip.peers();
     let heard = peers.iter().filter(|peer| {
         peer.last_contact
             .is_some_and(|last_contact| last_contact.elapsed() <= SILENCE_MAX)
     });
     let revisions = heard.filter_map(|peer| Some((peer.facts.as_ref()?.applied, peer.node_id)));
     let this_node = (
-        member.consensus.config().borrow().revision,
-        member.identity.node_id,
+        cluster.consensus.config().borrow().revision,
+        cluster.identity.node_id,
     );
     let (_, newest) = revisions
         .chain([this_node])

@@ -11,7 +11,7 @@ use model::{
 };
 
 use super::{CheckContext, Doctor, is_listed, routes::LISTED_S, targets};
-use crate::{cluster::handle::Member, node::Node};
+use crate::{cluster::handle::ClusterHandle, node::Node};
 
 /// The last outage of each upstream.
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ struct Outage {
 }
 
 /// Records the current outages, and the end of earlier ones.
-pub(super) fn track(doctor: &Doctor, node: &Node, member: &Member) {
+pub(super) fn track(doctor: &Doctor, node: &Node, cluster: &ClusterHandle) {
     let Ok(plan) = node.with_gateway(Gateway::plan) else {
         return;
     };
@@ -33,7 +33,7 @@ pub(super) fn track(doctor: &Doctor, node: &Node, member: &Member) {
     let problems = targets::find_lasting(&CheckContext {
         doctor,
         node,
-        member,
+        cluster,
         followers: None,
         space: None,
         now_ms,

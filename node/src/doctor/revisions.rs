@@ -64,7 +64,7 @@ impl Revisions {
             .node
             .with_gateway(Gateway::started_at)
             .map_or(u64::MAX, Timestamp::as_secs);
-        let past = context.member.consensus.past();
+        let past = context.cluster.consensus.past();
         let now_ms = context.now_ms;
         Self {
             past,

@@ -33,7 +33,7 @@ use self::changes::{RecentChange, find_change, is_just_before, recent_changes};
 pub(super) use self::outliers::find_outliers;
 use super::Doctor;
 use crate::{
-    cluster::{handle::Member, questions::Question},
+    cluster::{handle::ClusterHandle, questions::Question},
     node::Node,
     traffic::Traffic,
 };
@@ -223,7 +223,7 @@ pub(super) struct Evidence {
 /// none.
 pub(super) async fn collect(
     node: &Node,
-    member: &Member,
+    cluster: &ClusterHandle,
     watched: BTreeSet<String>,
     now_s: u64,
 ) -> Option<Evidence> {
@@ -236,7 +236,7 @@ pub(super) async fn collect(
     let changes = if suspects.is_empty() {
         Vec::new()
     } else {
-        recent_changes(node, &member.consensus.past(), now_s)
+        recent_changes(node, &cluster.consensus.past(), now_s)
     };
 
     // `NONE` counts the requests that match no route. They only matter if a change has just taken
@@ -256,7 +256,7 @@ pub(super) async fn collect(
     }
 
     let question = RecentTraffic(asked);
-    let nodes = member.ask_within(&question, ANSWER_TIMEOUT).await.answers;
+    let nodes = cluster.ask_within(&question, ANSWER_TIMEOUT).await.answers;
     Some(Evidence {
         suspects,
         changes,
@@ -336,13 +336,19 @@ impl Incidents {
     }
 
     /// Updates the open incidents, and opens new ones.
-    pub(super) fn judge(&mut self, evidence: &Evidence, node: &Node, member: &Member, now_s: u64) {
+    pub(super) fn judge(
+        &mut self,
+        evidence: &Evidence,
+        node: &Node,
+        cluster: &ClusterHandle,
+        now_s: u64,
+    ) {
         let Evidence {
             suspects,
             changes,
             traffic,
         } = evidence;
-        let past = member.consensus.past();
+        let past = cluster.consensus.past();
         for incident in self.measurable(traffic, now_s) {
             let earlier = incident.harm().failure.clone();
             incident.update(node, traffic, Timestamp::from_secs(now_s));
@@ -363,12 +369,12 @@ impl Incidents {
             self.judge_change(recent, evidence, node, &past, now_s);
         }
 
-        let cluster = member.consensus.cluster().borrow().clone();
+        let cluster_state = cluster.consensus.cluster().borrow().clone();
         for incident in self.measurable(traffic, now_s) {
             let only_node = incident.measure(traffic, now_s);
             incident.only_node = only_node
-                .filter(|id| cluster.nodes.contains_key(id))
-                .map(|id| cluster.name_of(id));
+                .filter(|id| cluster_state.nodes.contains_key(id))
+                .map(|id| cluster_state.name_of(id));
             incident
                 .add_details(|harm| describe::details(&past.config, &node.catalog, harm, now_s));
         }

@@ -128,7 +128,7 @@ fn diagnose(
     let is_used = !routes.is_empty() || dependents.has_tcp_route(upstream);
 
     // A revision is not to blame if service discovery has changed the targets since.
-    let past = context.member.consensus.past();
+    let past = context.cluster.consensus.past();
     let culprit = revisions
         .find_by_targets(upstream, &outage.failing, outage.is_total(), &routes)
         .filter(|culprit| !have_targets_changed(context.node, &past, upstream, culprit.revision));

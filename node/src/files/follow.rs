@@ -14,7 +14,7 @@ use super::{
     serve::LOG_TARGET,
     watch::{POLL_INTERVAL, Watcher},
 };
-use crate::{admin, cluster::handle::Member, node::Node, tokens::sha256_hex};
+use crate::{admin, cluster::handle::ClusterHandle, node::Node, tokens::sha256_hex};
 
 /// The maximum number of objects in the line about a change.
 const SUMMARY_OBJECTS_MAX: usize = 5;
@@ -54,14 +54,14 @@ enum Trigger {
 }
 
 /// Follows the files until another node joins.
-pub(super) async fn follow(node: &Arc<Node>, member: &Member, files: &Files) {
+pub(super) async fn follow(node: &Arc<Node>, cluster: &ClusterHandle, files: &Files) {
     let mut watcher = block_in_place(|| Watcher::new(files.paths()));
     // The state of the files at the last attempt. `None` before the first attempt.
     let mut tried_stamps = None;
     let mut failure: Option<Failure> = None;
     let mut trigger = Trigger::Start;
-    while member.consensus.cluster().borrow().nodes.len() <= 1 {
-        let config = member.consensus.config().borrow().clone();
+    while cluster.consensus.cluster().borrow().nodes.len() <= 1 {
+        let config = cluster.consensus.config().borrow().clone();
         let is_new_save = tried_stamps.as_ref() != Some(&watcher.stamps);
         let should_retry = failure
             .as_ref()

@@ -18,7 +18,7 @@ use super::{
     ownership::{self, LastSave},
 };
 use crate::{
-    cluster::handle::Member,
+    cluster::handle::ClusterHandle,
     identity::NodeIdentity,
     node::{Node, served::Served},
     os::context::Installed,
@@ -167,8 +167,8 @@ impl Files {
 
 /// Follows the files from the time that the node leads its cluster, until another node joins.
 pub(crate) async fn run((node, files): (Arc<Node>, Files)) {
-    let member = wait_until_writable(&node).await;
-    let context = Box::pin(install_context(&node, &member)).await;
+    let cluster = wait_until_writable(&node).await;
+    let context = Box::pin(install_context(&node, &cluster)).await;
     match &context {
         Ok(_) => {
             tracing::info!(
@@ -183,7 +183,7 @@ pub(crate) async fn run((node, files): (Arc<Node>, Files)) {
         ),
     }
 
-    Box::pin(follow(&node, &member, &files)).await;
+    Box::pin(follow(&node, &cluster, &files)).await;
     *node.served.lock() = Served::default();
     if let Err(error) = ownership::remove(&node.data) {
         tracing::warn!(%error, "the list of the objects from the files was not cleared");
@@ -202,26 +202,26 @@ pub(crate) async fn run((node, files): (Arc<Node>, Files)) {
 }
 
 /// Waits until the cluster is formed and has a leader.
-async fn wait_until_writable(node: &Node) -> Arc<Member> {
+async fn wait_until_writable(node: &Node) -> Arc<ClusterHandle> {
     loop {
-        if let Some(member) = node.member.get()
-            && member.consensus.status().leader.is_some()
-            && member.consensus.cluster().borrow().founding.is_some()
+        if let Some(cluster) = node.cluster.get()
+            && cluster.consensus.status().leader.is_some()
+            && cluster.consensus.cluster().borrow().founding.is_some()
         {
-            return member;
+            return cluster;
         }
         tokio::time::sleep(LEADER_POLL_INTERVAL).await;
     }
 }
 
 /// Makes this node the current context of gwctl, with a new admin token.
-async fn install_context(node: &Node, member: &Member) -> anyhow::Result<Installed> {
+async fn install_context(node: &Node, cluster: &ClusterHandle) -> anyhow::Result<Installed> {
     let token = tokens::Admin::generate();
     let addresses = vec![node.settings.admin_advertise.clone()];
     let context = Context {
         addresses,
         token: token.text(),
-        ca: member.identity.ca_pem(),
+        ca: cluster.identity.ca_pem(),
         socket: None,
     };
     let installed = Installed::new(&contexts::path()?, CONTEXT, context)?;
@@ -231,15 +231,15 @@ async fn install_context(node: &Node, member: &Member) -> anyhow::Result<Install
         id: token.id.clone(),
         token: stored,
     }];
-    let cluster = member.consensus.cluster().borrow().clone();
-    for (id, existing) in &cluster.admin_tokens {
+    let cluster_state = cluster.consensus.cluster().borrow().clone();
+    for (id, existing) in &cluster_state.admin_tokens {
         if existing.label == TOKEN_LABEL {
             changes.push(ClusterChange::DeleteAdminToken { id: id.clone() });
         }
     }
 
     for change in changes {
-        member
+        cluster
             .consensus
             .cluster_change(change, CONTEXT, None, TOKEN_TIMEOUT)
             .await?;

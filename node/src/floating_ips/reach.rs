@@ -27,7 +27,7 @@ use tokio::net::TcpStream;
 use super::connections::answering_peers;
 use crate::{
     cluster::{
-        handle::Member,
+        handle::ClusterHandle,
         questions::{Question, Responders},
     },
     node::Node,
@@ -131,7 +131,7 @@ async fn connect(address: SocketAddr) -> Reach {
 }
 
 /// Compares this node with the others while all targets of an upstream fail. Never returns.
-pub(crate) async fn watch(node: Arc<Node>, member: Arc<Member>) {
+pub(crate) async fn watch(node: Arc<Node>, cluster: Arc<ClusterHandle>) {
     // The score of each peer, by node id. See `next_score`.
     let mut scores: BTreeMap<u64, u32> = BTreeMap::new();
     // The upstreams that this node could not reach while a peer was ahead.
@@ -145,7 +145,7 @@ pub(crate) async fn watch(node: Arc<Node>, member: Arc<Member>) {
             choose_upstreams(&node, &unreached)
         };
         let RoundResults { mut ours, answers } =
-            probe_with_peers(&node, &member, &peers, &names).await;
+            probe_with_peers(&node, &cluster, &peers, &names).await;
 
         // The kernel's connection table can be large, so it is read only if it can change the
         // result.
@@ -259,7 +259,7 @@ struct RoundResults {
 /// Probes these upstreams from this node and from each peer, concurrently.
 async fn probe_with_peers(
     node: &Arc<Node>,
-    member: &Member,
+    cluster: &ClusterHandle,
     peers: &[u64],
     names: &[Name],
 ) -> RoundResults {
@@ -270,7 +270,7 @@ async fn probe_with_peers(
     let question = Probe(names.to_vec());
     let mut requests = Vec::new();
     for id in peers {
-        requests.push(member.ask_one(NodeId(*id), &question, ANSWER_TIMEOUT));
+        requests.push(cluster.ask_one(NodeId(*id), &question, ANSWER_TIMEOUT));
     }
 
     let (ours, answers) = tokio::join!(

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Node;
 use crate::{
-    cluster::{handle::Member, questions::Question},
+    cluster::{handle::ClusterHandle, questions::Question},
     os::{data_dir::SOCKET_FILE, stored_file::StoredFile},
     traffic::MINUTE_S,
 };
@@ -128,24 +128,24 @@ pub(crate) fn record_lost(node: &Node, id: NodeId, silence: Duration) {
 
 /// Learns the crashes of each member whose entry changes, as at its start and its stop. A member
 /// that is evicted without a stop has crashed too.
-pub(crate) async fn follow_members(node: Arc<Node>, member: Arc<Member>) {
-    let me = member.identity.node_id;
-    let mut clusters = member.consensus.cluster();
+pub(crate) async fn follow_members(node: Arc<Node>, cluster: Arc<ClusterHandle>) {
+    let me = cluster.identity.node_id;
+    let mut clusters = cluster.consensus.cluster();
     let mut before = Arc::<Cluster>::default();
     loop {
-        let cluster = clusters.borrow_and_update().clone();
-        for &id in &cluster.evicted {
+        let cluster_state = clusters.borrow_and_update().clone();
+        for &id in &cluster_state.evicted {
             if before.nodes.contains_key(&id) && !before.is_stopped(id) {
                 record_lost(&node, id, node.settings.remove_after);
             }
         }
 
-        let changed = cluster.nodes.iter().filter(|(id, entry)| {
-            **id != me && !cluster.is_stopped(**id) && before.nodes.get(id) != Some(entry)
+        let changed = cluster_state.nodes.iter().filter(|(id, entry)| {
+            **id != me && !cluster_state.is_stopped(**id) && before.nodes.get(id) != Some(entry)
         });
-        let member = &member;
+        let cluster = &cluster;
         let asking = changed.map(|(id, _)| async move {
-            (*id, member.ask_one(*id, &GetCrashes, ANSWER_TIMEOUT).await)
+            (*id, cluster.ask_one(*id, &GetCrashes, ANSWER_TIMEOUT).await)
         });
         for (id, answer) in join_all(asking).await {
             if let Ok(crashes) = answer {
@@ -153,7 +153,7 @@ pub(crate) async fn follow_members(node: Arc<Node>, member: Arc<Member>) {
             }
         }
 
-        before = cluster;
+        before = cluster_state;
         if clusters.changed().await.is_err() {
             return;
         }
@@ -175,9 +175,9 @@ pub(super) async fn respond(node: Arc<Node>, _: GetCrashes) -> Result<KnownCrash
 
 /// Returns the crashes that may have lost counts of this range of Unix seconds, as far as the
 /// answering members know them. Nodes of version 0.3.0 record none.
-pub(crate) async fn find(member: &Member, times_s: Range<u64>) -> Vec<Crash> {
+pub(crate) async fn find(cluster: &ClusterHandle, times_s: Range<u64>) -> Vec<Crash> {
     let mut known = KnownCrashes::default();
-    for (id, crashes) in member.ask(&GetCrashes).await.answers {
+    for (id, crashes) in cluster.ask(&GetCrashes).await.answers {
         known.merge(id, crashes);
     }
 

@@ -28,24 +28,24 @@ impl Cluster for Node {
     }
 
     fn members(&self) -> Option<Members> {
-        let member = self.member.get()?;
-        let me = member.identity.node_id;
-        let peers = member.gossip.peers();
+        let cluster = self.cluster.get()?;
+        let me = cluster.identity.node_id;
+        let peers = cluster.gossip.peers();
         let reachable = peers
             .iter()
             .filter(|peer| peer.health.is_reachable())
             .map(|peer| peer.node_id);
         Some(Members {
             me,
-            others: others(&member.consensus.cluster().borrow(), me),
+            others: others(&cluster.consensus.cluster().borrow(), me),
             reachable: reachable.collect(),
         })
     }
 
     fn name_of(&self, node: NodeId) -> String {
-        self.member
+        self.cluster
             .get()
-            .map_or_else(|| node.to_string(), |member| member.name_of(node))
+            .map_or_else(|| node.to_string(), |cluster| cluster.name_of(node))
     }
 
     fn send(
@@ -55,13 +55,13 @@ impl Cluster for Node {
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Vec<u8>, BoxError>> {
         Box::pin(async move {
-            let member = self.member.require()?;
-            if node != member.identity.node_id {
-                return Ok(peer_service::send(&member.consensus, node, question, timeout).await?);
+            let cluster = self.cluster.require()?;
+            if node != cluster.identity.node_id {
+                return Ok(peer_service::send(&cluster.consensus, node, question, timeout).await?);
             }
 
             // A question to this node needs no network.
-            let answer = member.responders.respond(&question)?;
+            let answer = cluster.responders.respond(&question)?;
             tokio::time::timeout(timeout, answer).await?
         })
     }
@@ -73,7 +73,7 @@ impl Cluster for Node {
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Outcome, ChangeError>> {
         Box::pin(async move {
-            let member = self.member.require().map_err(|why| ChangeError {
+            let cluster = self.cluster.require().map_err(|why| ChangeError {
                 code: Code::Unavailable,
                 detail: why.to_owned(),
             })?;
@@ -82,7 +82,7 @@ impl Cluster for Node {
                 ops,
                 ..Edit::default()
             };
-            member
+            cluster
                 .consensus
                 .change(edit, timeout)
                 .await
@@ -95,8 +95,8 @@ impl Cluster for Node {
 
     fn await_installed(&self, revision: Revision, timeout: Duration) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            if let Some(member) = self.member.get() {
-                wait::briefly(&member, Goal::Installed(revision), timeout).await;
+            if let Some(cluster) = self.cluster.get() {
+                wait::briefly(&cluster, Goal::Installed(revision), timeout).await;
             }
         })
     }

@@ -36,8 +36,8 @@ pub(crate) fn add_responders(responders: &mut Responders, node: &Arc<Node>) {
 }
 
 async fn renew_lease(node: Arc<Node>, renewal: RenewLease) -> Result<bool, String> {
-    let member = node.member.require()?;
-    Ok(node.renewals.renew(&member, &renewal).await)
+    let cluster = node.cluster.require()?;
+    Ok(node.renewals.renew(&cluster, &renewal).await)
 }
 
 async fn find_targets(
@@ -198,9 +198,9 @@ async fn poll_tap(
 
 /// Fails if an admin token was deleted. The asking node may have missed the deletion.
 fn check_token(node: &Node, token_id: &str) -> Result<(), String> {
-    let member = node.member.require()?;
-    let cluster = member.consensus.cluster();
-    let is_known = token_id.is_empty() || cluster.borrow().admin_token(token_id).is_some();
+    let cluster = node.cluster.require()?;
+    let cluster_state = cluster.consensus.cluster();
+    let is_known = token_id.is_empty() || cluster_state.borrow().admin_token(token_id).is_some();
     if is_known {
         Ok(())
     } else {

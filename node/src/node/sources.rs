@@ -20,7 +20,7 @@ use tokio::time::sleep;
 
 use super::Node;
 use crate::{
-    cluster::{handle::Member, questions::Question},
+    cluster::{handle::ClusterHandle, questions::Question},
     os::stored_file::StoredFile,
 };
 
@@ -205,7 +205,7 @@ pub(super) async fn get_answers(
 }
 
 /// Gets answers for the sources that have none, after each change of the config and at intervals.
-pub(crate) async fn fill_missing(node: Arc<Node>, member: Arc<Member>) {
+pub(crate) async fn fill_missing(node: Arc<Node>, cluster: Arc<ClusterHandle>) {
     let mut installed = node.installed.clone();
     let mut attempt = 0_u32;
     loop {
@@ -216,7 +216,7 @@ pub(crate) async fn fill_missing(node: Arc<Node>, member: Arc<Member>) {
         sleep(DEBOUNCE_DELAY).await;
         let missing = node.sources.missing();
         if !missing.is_empty() {
-            ask_members(&node, &member, missing).await;
+            ask_members(&node, &cluster, missing).await;
         }
 
         tokio::select! {
@@ -226,9 +226,9 @@ pub(crate) async fn fill_missing(node: Arc<Node>, member: Arc<Member>) {
     }
 }
 
-async fn ask_members(node: &Node, member: &Member, missing: Vec<Source>) {
+async fn ask_members(node: &Node, cluster: &ClusterHandle, missing: Vec<Source>) {
     let question = GetSourceAnswers(missing.into_iter().collect());
-    let received = member.ask(&question).await;
+    let received = cluster.ask(&question).await;
     for answers in received.answers.values() {
         node.sources.table.adopt(answers);
     }

@@ -14,7 +14,7 @@ use tokio::{
 
 use super::Node;
 use crate::cluster::{
-    handle::{Member, others},
+    handle::{ClusterHandle, others},
     questions::{BoxError, Question},
 };
 
@@ -80,15 +80,15 @@ async fn reach(node: &Node, goal: Goal) -> Result<(), BoxError> {
                 .await?;
         }
         Goal::Reset { key, resets } => {
-            let member = node.member.require()?;
+            let cluster = node.cluster.require()?;
             let key = NonZeroU64::new(key).ok_or("0 is not a key")?;
-            member.limits.until_reset(key, resets).await;
+            cluster.limits.until_reset(key, resets).await;
         }
         Goal::Served => {
-            let member = node.member.require()?;
+            let cluster = node.cluster.require()?;
             let mut installed = node.with_gateway(Gateway::installed)?;
-            member.consensus.read_barrier(SERVED_TIMEOUT).await?;
-            while !is_served(node, member.consensus.past())? {
+            cluster.consensus.read_barrier(SERVED_TIMEOUT).await?;
+            while !is_served(node, cluster.consensus.past())? {
                 installed.changed().await?;
             }
         }
@@ -127,7 +127,7 @@ fn is_served(node: &Node, Past { config, history }: Past) -> Result<bool, String
 /// Waits up to `limit` until `required` of these members have reached the goal. Returns an empty
 /// list on success, and otherwise the members that are late.
 pub(crate) async fn for_members(
-    member: &Member,
+    cluster: &ClusterHandle,
     mut nodes: Vec<NodeId>,
     mut required: usize,
     goal: Goal,
@@ -136,13 +136,13 @@ pub(crate) async fn for_members(
     let wait = |id: NodeId| async move {
         let mut goal = goal;
         // Another member that can't be reached may be restarting.
-        while member.ask_one(id, &AwaitGoal(goal), limit).await.is_err() {
+        while cluster.ask_one(id, &AwaitGoal(goal), limit).await.is_err() {
             // A member of 0.3.0 does not know this goal.
             if let Goal::Revoked(revision) = goal {
                 goal = Goal::Installed(revision);
                 continue;
             }
-            if id == member.identity.node_id {
+            if id == cluster.identity.node_id {
                 return None;
             }
             sleep(RETRY_BACKOFF).await;
@@ -170,17 +170,17 @@ pub(crate) async fn for_members(
 /// counts, because it serves its old config if it starts again in a partition.
 pub(crate) async fn for_all(
     node: &Node,
-    member: &Member,
+    cluster: &ClusterHandle,
     goal: Goal,
     limit: Duration,
 ) -> Vec<NodeId> {
     let without_scaled_in = |mut ids: Vec<NodeId>| {
-        let scaled_in = member.scaled_in(node.settings.cluster_size);
+        let scaled_in = cluster.scaled_in(node.settings.cluster_size);
         ids.retain(|id| !scaled_in.contains(id));
         ids
     };
-    let me = member.identity.node_id;
-    let others = member
+    let me = cluster.identity.node_id;
+    let others = cluster
         .consensus
         .cluster()
         .borrow()
@@ -192,21 +192,21 @@ pub(crate) async fn for_all(
     let members = [vec![me], without_scaled_in(others)].concat();
 
     // The cluster may scale in during the wait.
-    without_scaled_in(for_members(member, members, ALL_MEMBERS, goal, limit).await)
+    without_scaled_in(for_members(cluster, members, ALL_MEMBERS, goal, limit).await)
 }
 
 /// Like [`for_members`], for this node and all others that have not shut down gracefully. `limit`
 /// is extended by an allowance for the latency to distant members.
-pub(crate) async fn briefly(member: &Member, goal: Goal, limit: Duration) -> Vec<NodeId> {
-    let me = member.identity.node_id;
-    let running = [vec![me], others(&member.consensus.cluster().borrow(), me)].concat();
-    let limit = limit + member.consensus.distance_allowance();
-    for_members(member, running, ALL_MEMBERS, goal, limit).await
+pub(crate) async fn briefly(cluster: &ClusterHandle, goal: Goal, limit: Duration) -> Vec<NodeId> {
+    let me = cluster.identity.node_id;
+    let running = [vec![me], others(&cluster.consensus.cluster().borrow(), me)].concat();
+    let limit = limit + cluster.consensus.distance_allowance();
+    for_members(cluster, running, ALL_MEMBERS, goal, limit).await
 }
 
 /// Waits briefly until all members serve the committed state.
-pub(crate) async fn until_served(member: &Member) {
-    briefly(member, Goal::Served, SERVED_TIMEOUT).await;
+pub(crate) async fn until_served(cluster: &ClusterHandle) {
+    briefly(cluster, Goal::Served, SERVED_TIMEOUT).await;
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use super::edit::controller_edit;
 use crate::{
     cluster::{
         admission,
-        handle::Member,
+        handle::ClusterHandle,
         reachability::{DOWN_AFTER, Reachability},
     },
     node::{
@@ -33,17 +33,17 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 ///
 /// `while_leader` does not fit: it never cancels a round, but the controllers must stop when the
 /// term ends. It would also wake each node of a cluster that has no controller.
-pub(crate) async fn lead(node: Arc<Node>, member: Arc<Member>) {
+pub(crate) async fn lead(node: Arc<Node>, cluster: Arc<ClusterHandle>) {
     let controllers = Controllers {
         connector: node.settings.options.connector(),
         failures: node.registry_failures.clone(),
         cluster: Arc::new(Leader {
             node,
-            member: member.clone(),
+            cluster: cluster.clone(),
         }),
     };
 
-    let consensus = &member.consensus;
+    let consensus = &cluster.consensus;
     let mut configs = consensus.config();
     loop {
         let is_closed = configs
@@ -54,20 +54,20 @@ pub(crate) async fn lead(node: Arc<Node>, member: Arc<Member>) {
             return;
         }
 
-        if let Some(term) = member.leading_term()
+        if let Some(term) = cluster.leading_term()
             && consensus.read_barrier(CATCH_UP_TIMEOUT).await.is_ok()
         {
             tokio::select! {
                 () = controllers.run() => {}
-                () = until_term_ends(&member, term) => {}
+                () = until_term_ends(&cluster, term) => {}
             }
         }
         sleep(LEADER_INTERVAL).await;
     }
 }
 
-async fn until_term_ends(member: &Member, term: u64) {
-    while member.leading_term() == Some(term) {
+async fn until_term_ends(cluster: &ClusterHandle, term: u64) {
+    while cluster.leading_term() == Some(term) {
         sleep(LEADER_INTERVAL).await;
     }
 }
@@ -80,19 +80,19 @@ pub(super) fn is_transient(code: Code) -> bool {
 /// The cluster, as the controllers see it.
 struct Leader {
     node: Arc<Node>,
-    member: Arc<Member>,
+    cluster: Arc<ClusterHandle>,
 }
 
 impl Leader {
     /// Returns the members that `doctor` does not report as `NodeDown`.
     async fn running_members(&self, limit: Duration) -> Vec<NodeId> {
-        let member = &self.member;
-        let consensus = &self.member.consensus;
+        let cluster = &self.cluster;
+        let consensus = &self.cluster.consensus;
         let followers = consensus.followers(limit).await;
         let status = consensus.status();
-        let cluster = consensus.cluster().borrow().clone();
+        let cluster_state = consensus.cluster().borrow().clone();
 
-        let silence = member.silences();
+        let silence = cluster.silences();
         let is_down = |id: NodeId| {
             Reachability::new(
                 id,
@@ -104,8 +104,8 @@ impl Leader {
             .is_down()
         };
 
-        let scaled_in = member.scaled_in(self.node.settings.cluster_size);
-        cluster
+        let scaled_in = cluster.scaled_in(self.node.settings.cluster_size);
+        cluster_state
             .nodes
             .keys()
             .copied()
@@ -116,7 +116,7 @@ impl Leader {
 
 impl Cluster for Leader {
     fn configs(&self) -> watch::Receiver<Arc<Config>> {
-        self.member.consensus.config()
+        self.cluster.consensus.config()
     }
 
     fn check(&self, config: &Config, ops: &[Op]) -> Vec<Violation> {
@@ -150,7 +150,7 @@ impl Cluster for Leader {
         message: String,
     ) -> BoxFuture<'a, Result<Revision, Rejection>> {
         Box::pin(async move {
-            let consensus = &self.member.consensus;
+            let consensus = &self.cluster.consensus;
             let is_frozen = consensus.cluster().borrow().freeze.is_some();
             if is_frozen || consensus.unconfirmed().is_some() {
                 return Err(Rejection::Unavailable);
@@ -177,11 +177,11 @@ impl Cluster for Leader {
 
     fn wait_until_served(&self, revision: Revision, limit: Duration) -> BoxFuture<'_, bool> {
         Box::pin(async move {
-            let limit = limit + self.member.consensus.distance_allowance();
+            let limit = limit + self.cluster.consensus.distance_allowance();
             let members = self.running_members(limit).await;
             let goal = Goal::Installed(revision);
             let late =
-                wait::for_members(&self.member, members, wait::ALL_MEMBERS, goal, limit).await;
+                wait::for_members(&self.cluster, members, wait::ALL_MEMBERS, goal, limit).await;
             late.is_empty()
         })
     }

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::controller::is_transient;
 use crate::{
     cluster::{
-        handle::Member,
+        handle::ClusterHandle,
         questions::{Answers, Question, Responders},
     },
     node::Node,
@@ -58,25 +58,25 @@ async fn respond(node: Arc<Node>, question: CompareSetting) -> Result<bool, Stri
 }
 
 /// Adds or updates the controller, while this node is the leader.
-pub(crate) async fn keep_controller_on(node: Arc<Node>, member: Arc<Member>) {
+pub(crate) async fn keep_controller_on(node: Arc<Node>, cluster: Arc<ClusterHandle>) {
     let Some(gateway_api) = &node.settings.gateway_api else {
         return;
     };
-    let member = &*member;
+    let cluster = &*cluster;
 
     let round = move |last_error: Option<String>| async move {
-        let error = apply_setting(member, gateway_api).await.err()?;
+        let error = apply_setting(cluster, gateway_api).await.err()?;
         if last_error.as_ref() != Some(&error) {
             tracing::warn!(%error, "the setting gateway_api is not applied");
         }
         Some(error)
     };
-    member.while_leader(|| INTERVAL, round).await;
+    cluster.while_leader(|| INTERVAL, round).await;
 }
 
 /// Commits the controller if it is missing or outdated. Fails only if an operator may have to act.
-async fn apply_setting(member: &Member, gateway_api: &Value) -> Result<(), String> {
-    let consensus = &member.consensus;
+async fn apply_setting(cluster: &ClusterHandle, gateway_api: &Value) -> Result<(), String> {
+    let consensus = &cluster.consensus;
     let config = consensus.config().borrow().clone();
     let Some(op) = plan_change(&config, gateway_api)? else {
         return Ok(());
@@ -86,7 +86,7 @@ async fn apply_setting(member: &Member, gateway_api: &Value) -> Result<(), Strin
         let question = CompareSetting {
             gateway_api: gateway_api.clone(),
         };
-        let answers = member.ask_within(&question, ANSWER_TIMEOUT).await;
+        let answers = cluster.ask_within(&question, ANSWER_TIMEOUT).await;
         if !is_agreed(&answers) {
             return Err("waiting until all nodes have the same value".to_owned());
         }

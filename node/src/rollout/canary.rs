@@ -23,7 +23,7 @@ use super::{
     has_enough_slices, is_over,
     measurements::Reports,
 };
-use crate::{cluster::handle::Member, node::Node};
+use crate::{cluster::handle::ClusterHandle, node::Node};
 
 /// A step that lasts this many times its `every` is a problem.
 const OVERDUE_FACTOR: u32 = 3;
@@ -96,13 +96,13 @@ impl StepWatches {
     pub(super) async fn advance(
         &self,
         node: &Node,
-        member: &Member,
+        cluster: &ClusterHandle,
         reports: &Reports,
         now_s: u64,
     ) -> BTreeMap<Name, Finding> {
         // This blocks only promotions. A failing canary is still aborted.
-        let is_promotion_blocked = member.consensus.unconfirmed().is_some()
-            || member.consensus.cluster().borrow().freeze.is_some();
+        let is_promotion_blocked = cluster.consensus.unconfirmed().is_some()
+            || cluster.consensus.cluster().borrow().freeze.is_some();
         let config = node.config.borrow().clone();
         let mut findings = BTreeMap::new();
         for (
@@ -138,7 +138,7 @@ impl StepWatches {
                     ))
                 }
                 Decision::Move { next, detail } => {
-                    commit(member, route, next, &detail).await;
+                    commit(cluster, route, next, &detail).await;
                     continue;
                 }
             };
@@ -206,7 +206,12 @@ fn describe_overdue(route: &Name, progress: &CanaryProgress, note: &str) -> Foun
 }
 
 /// Proposes the new progress of a canary. If that fails, the next round judges the canary again.
-async fn commit(member: &Member, route: &Name, progress: Box<CanaryProgress>, detail: &str) {
+async fn commit(
+    cluster: &ClusterHandle,
+    route: &Name,
+    progress: Box<CanaryProgress>,
+    detail: &str,
+) {
     let message = format!(
         "the canary {} of route {route} {detail}",
         progress.spec.upstream
@@ -225,7 +230,7 @@ async fn commit(member: &Member, route: &Name, progress: Box<CanaryProgress>, de
         route: route.clone(),
         progress,
     };
-    match member.consensus.decide(change, action).await {
+    match cluster.consensus.decide(change, action).await {
         Ok(()) => tracing::info!(target: "audit", "{message}"),
         Err(error) => tracing::debug!(%error, "a canary is judged again"),
     }
@@ -359,13 +364,13 @@ fn end_step(progress: &CanaryProgress, measurement: &Measurement) -> CanaryProgr
 /// Returns the next version of a route's progress, for the caller to change and propose. It has the
 /// traffic of the current step. `None` if the route has no canary.
 pub(crate) async fn next_step(
-    member: &Member,
+    cluster: &ClusterHandle,
     config: &Config,
     route: &Name,
 ) -> Option<CanaryProgress> {
     let canary = config.routes.get(route)?.spec.canary.as_deref()?;
     let progress = config.canaries.progress(route, canary);
-    let reports = Reports::collect(member).await;
+    let reports = Reports::collect(cluster).await;
     Some(end_step(&progress, &reports.step(route, &progress)))
 }
 

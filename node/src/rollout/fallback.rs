@@ -17,7 +17,7 @@ use traffic::{Measurement, Responses, Variant};
 use verdict::{Evidence, RowHarm, Rows, WayBack};
 
 use crate::{
-    cluster::handle::Member,
+    cluster::handle::ClusterHandle,
     doctor::{ROUTES_MAX, RecentTraffic},
     node::{Node, questions::GetRecentRequests},
 };
@@ -137,16 +137,16 @@ pub(super) async fn find_obstacle_to_abort(
 /// traffic, in which these `harms` were found.
 pub(super) async fn find_obstacle_to_revert(
     node: &Node,
-    member: &Member,
+    cluster: &ClusterHandle,
     rows: &Rows,
     harms: &[RowHarm],
 ) -> Option<String> {
-    let past = member.consensus.past();
+    let past = cluster.consensus.past();
     let revision = past.history.unconfirmed()?.revision;
     let changed_at = Timestamp::from_millis(past.history.event_of(revision)?.at_ms);
     let old = past.at(Owner::Platform, Revision(revision.0 - 1)).ok()?;
     let new = past.config;
-    let [way_back, way_forth] = find_ways(node, member, old.clone(), new.clone()).await?;
+    let [way_back, way_forth] = find_ways(node, cluster, old.clone(), new.clone()).await?;
 
     let gone = Version::new(&old, &way_back)
         .find_gone(node, &Version::new(&new, &way_forth))
@@ -156,7 +156,7 @@ pub(super) async fn find_obstacle_to_revert(
     }
 
     let evidence = Evidence {
-        traffic: &collect_traffic(member, &way_back).await,
+        traffic: &collect_traffic(cluster, &way_back).await,
         changed_at,
         rows,
         harms,
@@ -172,9 +172,14 @@ fn describe_gone(upstream: &Name) -> String {
 }
 
 /// Returns the way from the `new` config to the `old` one, and the opposite way.
-async fn find_ways(node: &Node, member: &Member, old: Config, new: Config) -> Option<[WayBack; 2]> {
+async fn find_ways(
+    node: &Node,
+    cluster: &ClusterHandle,
+    old: Config,
+    new: Config,
+) -> Option<[WayBack; 2]> {
     let names = MatchedNames::new(&[&old, &new]);
-    let answers = member
+    let answers = cluster
         .ask_within(&GetRecentRequests(names), ANSWER_TIMEOUT)
         .await
         .answers;
@@ -194,7 +199,7 @@ async fn find_ways(node: &Node, member: &Member, old: Config, new: Config) -> Op
 }
 
 /// Adds up the recent responses of all nodes, for the routes on a way.
-async fn collect_traffic(member: &Member, way: &WayBack) -> BTreeMap<String, Responses> {
+async fn collect_traffic(cluster: &ClusterHandle, way: &WayBack) -> BTreeMap<String, Responses> {
     let routes = way
         .returns
         .iter()
@@ -204,7 +209,7 @@ async fn collect_traffic(member: &Member, way: &WayBack) -> BTreeMap<String, Res
     let mut traffic = BTreeMap::<String, Responses>::new();
     for routes in routes.chunks(ROUTES_MAX) {
         let question = RecentTraffic(routes.iter().cloned().collect());
-        let answers = member.ask_within(&question, ANSWER_TIMEOUT).await.answers;
+        let answers = cluster.ask_within(&question, ANSWER_TIMEOUT).await.answers;
         for (route, series) in answers.into_values().flatten() {
             traffic.entry(route).or_default().merge(&series);
         }

@@ -25,7 +25,7 @@ use super::{
     has_enough_slices, is_over,
     measurements::{LISTED_MAX, Phase, Reports},
 };
-use crate::{blame, cluster::handle::Member, node::Node};
+use crate::{blame, cluster::handle::ClusterHandle, node::Node};
 
 /// A change is reverted if its first node does not answer for this time.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -90,8 +90,8 @@ impl Decision {
 
 impl PhaseWatch {
     /// Returns the watch of the current phase, which is `old` unless the phase is new.
-    pub(super) fn current(member: &Member, old: Option<Self>) -> Option<Self> {
-        let open = member.consensus.unconfirmed()?.change;
+    pub(super) fn current(cluster: &ClusterHandle, old: Option<Self>) -> Option<Self> {
+        let open = cluster.consensus.unconfirmed()?.change;
         let revision = open.revision;
         let guard = open.guard?;
         let now = Instant::now();
@@ -99,7 +99,7 @@ impl PhaseWatch {
         Some(old.unwrap_or_else(|| Self {
             revision,
             guard,
-            change: blame::change_of(&member.consensus.past(), revision),
+            change: blame::change_of(&cluster.consensus.past(), revision),
             began_at: now,
             last_answer_at: now,
             open_at_first: None,
@@ -110,7 +110,7 @@ impl PhaseWatch {
     pub(super) async fn advance(
         &mut self,
         node: &Node,
-        member: &Member,
+        cluster: &ClusterHandle,
         reports: &Reports,
         now_s: u64,
     ) -> Finding {
@@ -138,13 +138,13 @@ impl PhaseWatch {
             && !self.have_requests_piled_up(reports, rows.as_ref());
         let is_over = is_over(self.began_at, duration, is_judged);
 
-        let mut harms = with_judge(node, member, self.change.as_ref(), |judge| {
+        let mut harms = with_judge(node, cluster, self.change.as_ref(), |judge| {
             let rows = rows.as_ref()?;
             Some(judge.find_harms(rows, control.as_ref(), Timestamp::from_secs(now_s), is_over))
         })
         .unwrap_or_default();
 
-        let decision = if let Some(fault) = self.check_first_node(member, reports) {
+        let decision = if let Some(fault) = self.check_first_node(cluster, reports) {
             // No node serves the change any more, so this revert moves no client.
             Some(Decision::reverted(Reason::Node, fault))
         } else if let Some(rows) = &rows
@@ -152,9 +152,9 @@ impl PhaseWatch {
                 .first()
                 .is_some_and(|worst| worst.meaning == Meaning::Caused)
         {
-            self.decide_by_harm(node, member, rows, &mut harms).await
+            self.decide_by_harm(node, cluster, rows, &mut harms).await
         } else {
-            with_judge(node, member, self.change.as_ref(), |judge| {
+            with_judge(node, cluster, self.change.as_ref(), |judge| {
                 self.decide_by_time(judge, reports, rows.as_ref(), &harms, is_over)
             })
         };
@@ -162,7 +162,7 @@ impl PhaseWatch {
         let worse: Vec<usize> = harms.iter().map(|harm| harm.index).collect();
         if let Some(decision) = decision {
             let listed = rows_for_report(&rows.unwrap_or_default(), &worse);
-            let committed = self.commit(member, decision, listed).await;
+            let committed = self.commit(cluster, decision, listed).await;
             if let Err(error) = committed
                 && !is_transient(&error)
             {
@@ -195,10 +195,10 @@ impl PhaseWatch {
     }
 
     /// Returns a sentence about the fault of the first node, if it has one.
-    fn check_first_node(&mut self, member: &Member, reports: &Reports) -> Option<String> {
+    fn check_first_node(&mut self, cluster: &ClusterHandle, reports: &Reports) -> Option<String> {
         let first = self.guard.first_node?;
-        let fault = self.find_fault(member, first, reports)?;
-        let name = member.name_of(first.node);
+        let fault = self.find_fault(cluster, first, reports)?;
+        let name = cluster.name_of(first.node);
         Some(format!("node {name}, which went first, {fault}"))
     }
 
@@ -206,11 +206,11 @@ impl PhaseWatch {
     /// has last answered.
     fn find_fault(
         &mut self,
-        member: &Member,
+        cluster: &ClusterHandle,
         first: NodeProcess,
         reports: &Reports,
     ) -> Option<String> {
-        let is_serving = member
+        let is_serving = cluster
             .consensus
             .cluster()
             .borrow()
@@ -236,11 +236,11 @@ impl PhaseWatch {
     async fn decide_by_harm(
         &self,
         node: &Node,
-        member: &Member,
+        cluster: &ClusterHandle,
         rows: &Rows,
         harms: &mut [RowHarm],
     ) -> Option<Decision> {
-        let obstacle = find_obstacle_to_revert(node, member, rows, harms).await;
+        let obstacle = find_obstacle_to_revert(node, cluster, rows, harms).await;
         let worst = harms.first_mut()?;
         let (reason, _) = describe_symptom(worst.harm.symptom);
         if let Some(obstacle) = obstacle {
@@ -309,7 +309,7 @@ impl PhaseWatch {
     /// Proposes the decision to the cluster, and writes it to the audit log.
     async fn commit(
         &self,
-        member: &Member,
+        cluster: &ClusterHandle,
         decision: Decision,
         rows: Vec<GuardRow>,
     ) -> Result<(), Error> {
@@ -320,7 +320,7 @@ impl PhaseWatch {
                     "revision {revision} has passed on its first node, and all nodes serve it"
                 );
                 let action = Action::of_cluster("POST /v1/confirm", message.clone());
-                member
+                cluster
                     .consensus
                     .decide(ClusterChange::ServeOnAllNodes { revision }, action)
                     .await?;
@@ -331,14 +331,14 @@ impl PhaseWatch {
                 reason,
                 detail,
             } => {
-                let message = describe_verdict(member, revision, verdict, &detail);
+                let message = describe_verdict(cluster, revision, verdict, &detail);
                 let report = GuardReport {
                     verdict,
                     reason,
                     message: message.clone(),
                     rows,
                 };
-                member.consensus.end_guard(revision, report).await?;
+                cluster.consensus.end_guard(revision, report).await?;
                 message
             }
         };
@@ -357,11 +357,11 @@ fn is_pile(added: usize, ended: u64) -> bool {
 /// Calls `judging` with a judge for this change, and the current config.
 fn with_judge<T>(
     node: &Node,
-    member: &Member,
+    cluster: &ClusterHandle,
     change: Option<&Change>,
     judging: impl FnOnce(&Judge<'_>) -> T,
 ) -> T {
-    let past = member.consensus.past();
+    let past = cluster.consensus.past();
     judging(&Judge {
         change,
         config: &past.config,
@@ -375,25 +375,28 @@ fn with_judge<T>(
 }
 
 /// Returns why a change that nobody has confirmed must not be reverted, as the end of a sentence.
-pub(super) async fn find_obstacle_to_expiry(node: &Node, member: &Member) -> Option<String> {
-    let revision = member.consensus.unconfirmed()?.change.revision;
+pub(super) async fn find_obstacle_to_expiry(
+    node: &Node,
+    cluster: &ClusterHandle,
+) -> Option<String> {
+    let revision = cluster.consensus.unconfirmed()?.change.revision;
     let phase = Phase {
         revision,
         is_first: false,
         is_serving: true,
     };
-    let rows = Reports::collect(member)
+    let rows = Reports::collect(cluster)
         .await
         .rows(phase)
         .unwrap_or_default();
 
-    let change = blame::change_of(&member.consensus.past(), revision);
+    let change = blame::change_of(&cluster.consensus.past(), revision);
     let now = Timestamp::from_secs(counted_until_s());
     let is_over = true;
-    let harms = with_judge(node, member, change.as_ref(), |judge| {
+    let harms = with_judge(node, cluster, change.as_ref(), |judge| {
         judge.find_harms(&rows, None, now, is_over)
     });
-    find_obstacle_to_revert(node, member, &rows, &harms).await
+    find_obstacle_to_revert(node, cluster, &rows, &harms).await
 }
 
 /// True if a person has ended the guard first, or the next round may succeed.
@@ -405,9 +408,14 @@ fn is_transient(error: &Error) -> bool {
     }
 }
 
-fn describe_verdict(member: &Member, revision: Revision, verdict: Verdict, detail: &str) -> String {
+fn describe_verdict(
+    cluster: &ClusterHandle,
+    revision: Revision,
+    verdict: Verdict,
+    detail: &str,
+) -> String {
     // If the history lacks the revision, the age falls back to its minimum of 1 s.
-    let committed_ms = member
+    let committed_ms = cluster
         .consensus
         .past()
         .history
@@ -449,15 +457,15 @@ fn rows_for_report(rows: &Rows, worse: &[usize]) -> Vec<GuardRow> {
 }
 
 /// Describes the open change.
-pub(super) fn describe(member: &Member, reports: &Reports) -> Option<OpenChange> {
+pub(super) fn describe(cluster: &ClusterHandle, reports: &Reports) -> Option<OpenChange> {
     let PendingChange {
         change: open,
         time_left,
-    } = member.consensus.unconfirmed()?;
-    let past = member.consensus.past();
+    } = cluster.consensus.unconfirmed()?;
+    let past = cluster.consensus.past();
     let revision = open.revision;
     let event = past.history.event_of(open.revision);
-    let node = open.first_node().map(|first| member.name_of(first.node));
+    let node = open.first_node().map(|first| cluster.name_of(first.node));
     let guard_ms = open.guard.map(|guard| guard.duration_ms);
 
     let judged = reports

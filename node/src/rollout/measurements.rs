@@ -23,7 +23,7 @@ use verdict::{Row, Rows};
 use super::{Findings, Rollouts, canary, rows, serving::includes};
 use crate::{
     cluster::{
-        handle::Member,
+        handle::ClusterHandle,
         questions::{Answers, Question},
     },
     node::Node,
@@ -220,10 +220,10 @@ pub(super) async fn respond(
     (rollouts, node): (Arc<Rollouts>, Arc<Node>),
     _: GetMeasurements,
 ) -> Result<NodeReport, String> {
-    let member = node.member.require()?;
-    let process = member.process();
-    let is_leader = member.leading_term().is_some();
-    let open = member
+    let cluster = node.cluster.require()?;
+    let process = cluster.process();
+    let is_leader = cluster.leading_term().is_some();
+    let open = cluster
         .consensus
         .unconfirmed()
         .map(|open| open.change.revision);
@@ -269,8 +269,9 @@ pub(super) struct Reports {
 }
 
 impl Reports {
-    pub(super) async fn collect(member: &Member) -> Self {
-        let Answers { answers, silent } = member.ask_within(&GetMeasurements, ANSWER_TIMEOUT).await;
+    pub(super) async fn collect(cluster: &ClusterHandle) -> Self {
+        let Answers { answers, silent } =
+            cluster.ask_within(&GetMeasurements, ANSWER_TIMEOUT).await;
         Self {
             nodes: answers,
             has_silent_nodes: !silent.is_empty(),

@@ -70,7 +70,7 @@ fn own_first_phase(
 ) -> Option<(Revision, NodeProcess)> {
     let open = past.history.unconfirmed()?;
     let first = open.first_node()?;
-    if node.member.get()?.process() != first {
+    if node.cluster.get()?.process() != first {
         return None;
     }
 

@@ -271,7 +271,7 @@ impl Runner {
         for (attempt, address) in (0..).zip(addresses.iter().cycle()) {
             let token = read_token();
             // An admin may have joined this node in the meantime.
-            if self.node.member.get().is_some() {
+            if self.node.cluster.get().is_some() {
                 return;
             }
 
@@ -298,7 +298,7 @@ impl Runner {
             && former_members.is_empty()
             && !rejoin::has_old_data(&settings.data);
 
-        while self.node.member.get().is_none() {
+        while self.node.cluster.get().is_none() {
             // Only form a cluster if a majority, including this node, is in no cluster. So a
             // single node that has lost its data forms no second cluster, even if it is
             // partitioned.
@@ -376,7 +376,7 @@ impl Runner {
 
     /// Sleeps, and meanwhile signals to connecting nodes that this node is in no cluster.
     async fn wait_for_next_round(&self, calls: &Calls) {
-        let parts = self.member_parts.lock().await;
+        let parts = self.cluster_parts.lock().await;
         let waiting = tokio::time::sleep(DISCOVERY_INTERVAL);
         // Without the peer port, only sleep.
         let Some(parts) = parts.as_ref() else {

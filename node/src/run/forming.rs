@@ -18,10 +18,10 @@ use model::{
 use resolver::Resolver;
 use tokio::net::TcpListener;
 
-use super::{Runner, member::MemberParts};
+use super::{Runner, member::ClusterParts};
 use crate::{
     cluster::{
-        handle::Member,
+        handle::ClusterHandle,
         join::{self, Invitation},
     },
     identity::{self, Error, NodeIdentity, NodeInfo},
@@ -85,9 +85,9 @@ impl Formation for Runner {
         advertise: Option<String>,
     ) -> BoxFuture<'a, Result<JoinResult, Error>> {
         Box::pin(async move {
-            if let Some(member) = self.node.member.get() {
+            if let Some(cluster) = self.node.cluster.get() {
                 return self
-                    .join_as_member(&member, address, token, advertise)
+                    .join_as_member(&cluster, address, token, advertise)
                     .await;
             }
             self.join_through(address, &Invitation::Token(token), advertise)
@@ -147,7 +147,7 @@ impl Runner {
 
     /// Forms a cluster with this node as its only member.
     async fn form_alone(&self, advertise: Option<String>) -> Result<NewCluster, Error> {
-        if self.node.member.get().is_some() {
+        if self.node.cluster.get().is_some() {
             let reason = format!(
                 "this node is in a cluster already. If you have no admin token for it: gwctl \
                  --socket {} token create",
@@ -157,7 +157,7 @@ impl Runner {
         }
 
         let info = self.info(advertise)?;
-        let is_in_progress = self.member_parts.lock().await.is_none();
+        let is_in_progress = self.cluster_parts.lock().await.is_none();
         if is_in_progress {
             return Err(already_in_progress());
         }
@@ -215,10 +215,10 @@ impl Runner {
 
         let deadline = Instant::now() + FIRST_TOKEN_TIMEOUT;
         loop {
-            let Some(member) = self.node.member.get() else {
+            let Some(cluster) = self.node.cluster.get() else {
                 return Ok(String::new());
             };
-            let committed = member
+            let committed = cluster
                 .consensus
                 .cluster_change(change.clone(), "init", None, ATTEMPT_TIMEOUT)
                 .await;
@@ -252,34 +252,34 @@ impl Runner {
     /// to a restored cluster, or as a retry.
     async fn join_as_member(
         &self,
-        member: &Member,
+        cluster: &ClusterHandle,
         address: &str,
         token: &str,
         advertise: Option<String>,
     ) -> Result<JoinResult, Error> {
-        member.consensus.ask_members().await;
-        if member.consensus.was_removed_itself() {
+        cluster.consensus.ask_members().await;
+        if cluster.consensus.was_removed_itself() {
             let reason = format!("this node was removed from its cluster. {REJOIN_ADVICE}");
             return Err(Error::refused(Code::Conflict, reason));
         }
 
-        let is_moving = Box::pin(self.start_move(member, address, token, advertise)).await?;
+        let is_moving = Box::pin(self.start_move(cluster, address, token, advertise)).await?;
         if is_moving {
             return Ok(JoinResult {
                 restarts: true,
-                ..join_result(&member.identity)
+                ..join_result(&cluster.identity)
             });
         }
 
-        if !is_for_own_cluster(token, &member.identity) {
+        if !is_for_own_cluster(token, &cluster.identity) {
             let reason = "this node is in another cluster. To move it: run `gwctl cluster leave` \
                           if that cluster has other members, stop gwnode, empty its data \
                           directory and start it again";
             return Err(Error::refused(Code::Conflict, reason));
         }
 
-        if member.consensus.status().leader.is_none() && member.since.elapsed() > JOINING_MAX {
-            let id = member.identity.node_id;
+        if cluster.consensus.status().leader.is_none() && cluster.since.elapsed() > JOINING_MAX {
+            let id = cluster.identity.node_id;
             let reason = format!(
                 "this node is a member already, as node {id}, but no leader accepts it. If the \
                  members that it knew were replaced while it was off: run `gwctl cluster remove \
@@ -293,7 +293,7 @@ impl Runner {
         // Most likely a retry of a join that worked.
         Ok(JoinResult {
             was_member: true,
-            ..join_result(&member.identity)
+            ..join_result(&cluster.identity)
         })
     }
 
@@ -313,8 +313,8 @@ impl Runner {
         let admin = self.admin_listener().await.map_err(unavailable)?;
         let identity = {
             // The lock reserves the peer port, to which the leader connects back.
-            let member_parts = self.member_parts.lock().await;
-            let Some(MemberParts { port, .. }) = &*member_parts else {
+            let cluster_parts = self.cluster_parts.lock().await;
+            let Some(ClusterParts { port, .. }) = &*cluster_parts else {
                 return Err(already_in_progress());
             };
             join::join(&self.node.data, address, invitation, &info, &port.tcp).await?

@@ -25,7 +25,7 @@ use crate::{
         admission::Checks,
         counters::{Counters, Roles},
         gossip::{self, Facts, Gossip, RemovedSenderLog},
-        handle::{self, Member, PeerPort},
+        handle::{self, ClusterHandle, PeerPort},
         health_gossip::HealthGossip,
         join, peer_service,
         questions::Responders,
@@ -44,8 +44,8 @@ use crate::{
 /// How often this node announces its state by gossip.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The parts that a [`Member`] takes over when the node is in a cluster.
-pub(super) struct MemberParts {
+/// The parts that a [`ClusterHandle`] takes over when the node is in a cluster.
+pub(super) struct ClusterParts {
     pub(super) storage: Storage,
     pub(super) port: PeerPort,
     pub(super) counters: Counters,
@@ -54,43 +54,43 @@ pub(super) struct MemberParts {
 }
 
 impl Runner {
-    /// Starts the member, and serves the admin API on `admin_listener`. With `first_change`, this
-    /// node is the founder and proposes that change. `advertise` is the address from gwctl.
+    /// Starts Raft and gossip, and serves the admin API on `admin_listener`. With `first_change`,
+    /// this node is the founder and proposes that change. `advertise` is the address from gwctl.
     pub(super) async fn become_member(
         &self,
         identity: NodeIdentity,
         first_change: Option<ClusterChange>,
         admin_listener: TcpListener,
         advertise: Option<String>,
-    ) -> anyhow::Result<Arc<Member>> {
+    ) -> anyhow::Result<Arc<ClusterHandle>> {
         let node = &self.node;
         let settings = &self.node.settings;
         let tls = identity.admin_tls()?;
 
-        let parts = self.member_parts.lock().await.take();
+        let parts = self.cluster_parts.lock().await.take();
         let parts = parts.context("this node is in a cluster already")?;
         self.choose_address(&parts.storage, &identity, advertise);
 
         // Boxed, because the future is large.
         let started = Box::pin(start_member(node, parts, identity, first_change)).await;
         if let Err(error) = &started {
-            // The member's parts were consumed, so the process must exit. A restart resumes from
+            // The parts were consumed, so the process must exit. A restart resumes from
             // disk.
             self.fail(format!("become a member: {error:#}"));
         }
-        let member = Arc::new(started?);
+        let cluster = Arc::new(started?);
         tracing::info!(
-            id = %member.identity.node_id,
-            cluster = %member.identity.cluster_id,
+            id = %cluster.identity.node_id,
+            cluster = %cluster.identity.cluster_id,
             "in the cluster"
         );
 
-        node.member.replace(Some(member.clone()));
-        self.spawn_essential_tasks(&member);
-        self.spawn_restarted_tasks(&member);
+        node.cluster.replace(Some(cluster.clone()));
+        self.spawn_essential_tasks(&cluster);
+        self.spawn_restarted_tasks(&cluster);
 
         let tls = match settings.admin_certificate.clone() {
-            Some(name) => admin::with_public_certificate(&tls, name, member.consensus.config()),
+            Some(name) => admin::with_public_certificate(&tls, name, cluster.consensus.config()),
             None => tls,
         };
         node.tasks.spawn_graceful(admin::serve_tls(
@@ -99,7 +99,7 @@ impl Runner {
             tls,
             node.stopping().clone(),
         ));
-        Ok(member)
+        Ok(cluster)
     }
 
     /// Sets the address at which other members reach this node. `requested` comes from gwctl.
@@ -118,19 +118,19 @@ impl Runner {
     }
 
     /// Starts the tasks whose panic aborts the process.
-    fn spawn_essential_tasks(&self, member: &Arc<Member>) {
+    fn spawn_essential_tasks(&self, cluster: &Arc<ClusterHandle>) {
         let node = &self.node;
         let tasks = &self.node.tasks;
-        let consensus = &member.consensus;
+        let consensus = &cluster.consensus;
 
         tasks.spawn(keep_listed(
             node.clone(),
-            member.clone(),
+            cluster.clone(),
             self.failed.clone(),
         ));
-        tasks.spawn(announce(node.clone(), member.clone()));
+        tasks.spawn(announce(node.clone(), cluster.clone()));
         tasks.spawn(renew::keep_renewed(
-            member.identity.clone(),
+            cluster.identity.clone(),
             consensus.cluster(),
         ));
 
@@ -145,24 +145,24 @@ impl Runner {
             node.settings.shutdown_delay,
         ));
         tasks.spawn(clocks::keep_time(
-            member.clone(),
+            cluster.clone(),
             node.clocks.clone(),
             self.clock_offsets.clone(),
         ));
 
         tasks.spawn(quotas::report_periodically(
-            member.clone(),
+            cluster.clone(),
             node.clocks.subscribe(),
         ));
-        tasks.spawn(quotas::follow(consensus.usage(), member.limits.clone()));
+        tasks.spawn(quotas::follow(consensus.usage(), cluster.limits.clone()));
         tasks.spawn(catch_up::run(
-            member.clone(),
+            cluster.clone(),
             node.data.clone(),
             node.clocks.subscribe(),
         ));
 
         tasks.spawn(audit_log::publish(
-            member.clone(),
+            cluster.clone(),
             self.audit_log.clone(),
             self.audit_delivered.clone(),
         ));
@@ -173,16 +173,16 @@ impl Runner {
 
         if let Some(secret) = node.settings.join_secret.clone() {
             tasks.spawn(join::keep_calling(
-                member.clone(),
+                cluster.clone(),
                 node.settings.join.clone(),
                 secret.clone(),
             ));
-            tasks.spawn(join::keep_invitation(member.clone(), secret));
+            tasks.spawn(join::keep_invitation(cluster.clone(), secret));
         }
 
         if let Some(size) = node.settings.cluster_size {
             tasks.spawn(join::remove_surplus(
-                member.clone(),
+                cluster.clone(),
                 size,
                 node.settings.remove_after,
             ));
@@ -191,52 +191,52 @@ impl Runner {
 
     /// Starts the tasks that restart after a panic. They read the config, so a config that triggers
     /// a bug would otherwise crash all nodes, or each new leader.
-    fn spawn_restarted_tasks(&self, member: &Arc<Member>) {
+    fn spawn_restarted_tasks(&self, cluster: &Arc<ClusterHandle>) {
         let tasks = &self.node.tasks;
-        tasks.spawn(restarted(member, certificates::watch));
+        tasks.spawn(restarted(cluster, certificates::watch));
 
         let shared = (self.rollouts.clone(), self.doctor.clone());
-        self.spawn_restarted(member, move |node, member| {
-            rollout::lead(shared.clone(), node, member)
+        self.spawn_restarted(cluster, move |node, cluster| {
+            rollout::lead(shared.clone(), node, cluster)
         });
 
         let outputs = self.floating.clone();
-        self.spawn_restarted(member, move |node, member| {
-            floating_ips::run(outputs.clone(), node, member)
+        self.spawn_restarted(cluster, move |node, cluster| {
+            floating_ips::run(outputs.clone(), node, cluster)
         });
 
         let doctor = self.doctor.clone();
-        self.spawn_restarted(member, move |node, member| {
-            doctor::watch(doctor.clone(), node, member)
+        self.spawn_restarted(cluster, move |node, cluster| {
+            doctor::watch(doctor.clone(), node, cluster)
         });
 
         let notifier = self.notifier.clone();
-        self.spawn_restarted(member, move |node, member| {
-            notify::run(notifier.clone(), node, member)
+        self.spawn_restarted(cluster, move |node, cluster| {
+            notify::run(notifier.clone(), node, cluster)
         });
 
-        self.spawn_restarted(member, floating_ips::reach::watch);
-        self.spawn_restarted(member, sources::fill_missing);
-        self.spawn_restarted(member, crashes::follow_members);
-        self.spawn_restarted(member, rollout::end_expired_changes);
-        self.spawn_restarted(member, expire_drains);
-        self.spawn_restarted(member, expire_leases);
-        self.spawn_restarted(member, registries::controller::lead);
-        self.spawn_restarted(member, registries::setting::keep_controller_on);
-        self.spawn_restarted(member, write_backups);
+        self.spawn_restarted(cluster, floating_ips::reach::watch);
+        self.spawn_restarted(cluster, sources::fill_missing);
+        self.spawn_restarted(cluster, crashes::follow_members);
+        self.spawn_restarted(cluster, rollout::end_expired_changes);
+        self.spawn_restarted(cluster, expire_drains);
+        self.spawn_restarted(cluster, expire_leases);
+        self.spawn_restarted(cluster, registries::controller::lead);
+        self.spawn_restarted(cluster, registries::setting::keep_controller_on);
+        self.spawn_restarted(cluster, write_backups);
 
-        self.spawn_restarted(member, |node, member| {
-            traffic::keep_copies(node.traffic.clone(), member)
+        self.spawn_restarted(cluster, |node, cluster| {
+            traffic::keep_copies(node.traffic.clone(), cluster)
         });
-        self.spawn_restarted(member, |node, member| {
-            expiry::remove_periodically(member, node.clocks.subscribe())
+        self.spawn_restarted(cluster, |node, cluster| {
+            expiry::remove_periodically(cluster, node.clocks.subscribe())
         });
-        self.spawn_restarted(member, |node, member| {
-            rotation::rotate_periodically(member, node.catalog.clone(), node.clocks.subscribe())
+        self.spawn_restarted(cluster, |node, cluster| {
+            rotation::rotate_periodically(cluster, node.catalog.clone(), node.clocks.subscribe())
         });
 
         let handles = acme::Handles {
-            consensus: member.consensus.clone(),
+            consensus: cluster.consensus.clone(),
             cluster: self.node.clone(),
             connector: self.node.settings.options.connector(),
         };
@@ -244,13 +244,13 @@ impl Runner {
     }
 
     /// Spawns the task that `start` returns, and calls `start` again after each panic.
-    fn spawn_restarted<S, F>(&self, member: &Arc<Member>, start: S)
+    fn spawn_restarted<S, F>(&self, cluster: &Arc<ClusterHandle>, start: S)
     where
-        S: Fn(Arc<Node>, Arc<Member>) -> F + Send + Sync + 'static,
+        S: Fn(Arc<Node>, Arc<ClusterHandle>) -> F + Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
-        let handles = (self.node.clone(), member.clone());
-        let task = restarted(&handles, move |(node, member)| start(node, member));
+        let handles = (self.node.clone(), cluster.clone());
+        let task = restarted(&handles, move |(node, cluster)| start(node, cluster));
         self.node.tasks.spawn(task);
     }
 }
@@ -264,11 +264,11 @@ pub(super) fn listed_address(cluster: &Cluster, identity: &NodeIdentity) -> Opti
 /// Starts consensus, the peer port and gossip.
 async fn start_member(
     node: &Node,
-    parts: MemberParts,
+    parts: ClusterParts,
     identity: NodeIdentity,
     first_change: Option<ClusterChange>,
-) -> anyhow::Result<Member> {
-    let MemberParts {
+) -> anyhow::Result<ClusterHandle> {
+    let ClusterParts {
         storage,
         port: PeerPort { tcp, udp },
         mut counters,
@@ -327,7 +327,7 @@ async fn start_member(
     let gossip = Box::pin(starting).await.context("start gossip")?;
     tracing::info!(address = %gossip.address(), "gossiping");
 
-    Ok(Member {
+    Ok(ClusterHandle {
         consensus,
         identity,
         gossip,
@@ -356,7 +356,7 @@ async fn start_consensus(
     let members = (*identity.members).clone();
     let checks = Arc::new(Checks::new(
         node.catalog.clone(),
-        node.member.clone(),
+        node.cluster.clone(),
         node.settings.admin_certificate.clone(),
     ));
 
@@ -390,26 +390,30 @@ fn serve_peer_port(
 
 /// Keeps the node's entry in the list of members up to date until the node drains. Sends the reason
 /// to `failed` once the member has failed permanently, or another process uses its identity.
-async fn keep_listed(node: Arc<Node>, member: Arc<Member>, failed: watch::Sender<Option<String>>) {
+async fn keep_listed(
+    node: Arc<Node>,
+    cluster: Arc<ClusterHandle>,
+    failed: watch::Sender<Option<String>>,
+) {
     let listing = Listing {
-        member: member.clone(),
+        cluster: cluster.clone(),
         info: node.info(node.advertised()),
     };
     let updating = Box::pin(listing.keep_updated());
     let reason = tokio::select! {
-        reason = member.failure() => reason,
-        Some(duplicate) = member.draining.run_until_cancelled(updating) => duplicate.to_string(),
+        reason = cluster.failure() => reason,
+        Some(duplicate) = cluster.draining.run_until_cancelled(updating) => duplicate.to_string(),
     };
     failed.send_replace(Some(reason));
 }
 
 /// Ends the leases that were not renewed, while this node is the leader.
-async fn expire_leases(node: Arc<Node>, member: Arc<Member>) {
-    node.renewals.expire(&member).await;
+async fn expire_leases(node: Arc<Node>, cluster: Arc<ClusterHandle>) {
+    node.renewals.expire(&cluster).await;
 }
 
 /// Ends the drains of addresses that have left their upstream.
-async fn expire_drains(node: Arc<Node>, member: Arc<Member>) {
+async fn expire_drains(node: Arc<Node>, cluster: Arc<ClusterHandle>) {
     let is_missing = |upstream: &model::Name, address: &str| {
         let count = node.with_gateway(|gateway| {
             gateway
@@ -418,22 +422,22 @@ async fn expire_drains(node: Arc<Node>, member: Arc<Member>) {
         });
         count == Ok(0)
     };
-    drains::expire(&member, is_missing).await;
+    drains::expire(&cluster, is_missing).await;
 }
 
 /// Writes the scheduled backups.
-async fn write_backups(node: Arc<Node>, member: Arc<Member>) {
+async fn write_backups(node: Arc<Node>, cluster: Arc<ClusterHandle>) {
     let scheduler = Scheduler {
         settings: &node.settings,
         status: &node.backups,
-        member: &member,
+        cluster: &cluster,
         traffic: &node.traffic,
     };
     scheduler.run().await;
 }
 
 /// Announces the state of the node at intervals, and after each installed revision.
-async fn announce(node: Arc<Node>, member: Arc<Member>) {
+async fn announce(node: Arc<Node>, cluster: Arc<ClusterHandle>) {
     let mut ticks = tokio::time::interval(ANNOUNCE_INTERVAL);
     let mut installed = node.installed.clone();
     loop {
@@ -445,6 +449,6 @@ async fn announce(node: Arc<Node>, member: Arc<Member>) {
                 }
             }
         }
-        node.announce(&member);
+        node.announce(&cluster);
     }
 }

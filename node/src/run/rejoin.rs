@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Runner;
 use crate::{
-    cluster::handle::{self, Member},
+    cluster::handle::{self, ClusterHandle},
     identity,
     os::{data_dir::OLD_DIR_PREFIX, data_key},
     traffic,
@@ -58,21 +58,21 @@ impl Runner {
     /// exception is a node that was removed while it was off: it has resumed from its disk, and
     /// learns of the removal before a quorum has confirmed its config.
     pub(super) async fn rejoin_if_removed(&self, origin: MemberOrigin) {
-        let Some(member) = self.node.member.get() else {
+        let Some(cluster) = self.node.cluster.get() else {
             return;
         };
-        while !member.consensus.was_removed_itself() {
+        while !cluster.consensus.was_removed_itself() {
             sleep(INTERVAL).await;
         }
 
         let was_removed_while_off =
             origin == MemberOrigin::Resumed && self.node.freshness.age().is_none();
         if !was_removed_while_off {
-            wait_until_evicted(&member).await;
+            wait_until_evicted(&cluster).await;
         }
 
-        let cluster = member.consensus.cluster().borrow().clone();
-        let reason = match mark_removed(&self.node.data, &cluster, member.identity.node_id) {
+        let cluster_state = cluster.consensus.cluster().borrow().clone();
+        let reason = match mark_removed(&self.node.data, &cluster_state, cluster.identity.node_id) {
             Ok(()) => {
                 "this node was removed from its cluster. It restarts, and joins again".to_owned()
             }
@@ -103,12 +103,12 @@ pub(super) fn former_members(data: &DataDir) -> Vec<String> {
 }
 
 /// Asks the other members in turn, until one says that this node was evicted.
-async fn wait_until_evicted(member: &Member) {
-    let me = member.identity.node_id;
+async fn wait_until_evicted(cluster: &ClusterHandle) {
+    let me = cluster.identity.node_id;
     loop {
-        let others = handle::others(&member.consensus.cluster().borrow(), me);
+        let others = handle::others(&cluster.consensus.cluster().borrow(), me);
         for id in others {
-            let Ok(channel) = member.consensus.channel(id) else {
+            let Ok(channel) = cluster.consensus.channel(id) else {
                 continue;
             };
             let mut client = JoinClient::new(channel);

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Runner, member::listed_address, rejoin};
 use crate::{
-    cluster::{handle::Member, join},
+    cluster::{handle::ClusterHandle, join},
     identity::{self, Error},
 };
 
@@ -49,14 +49,14 @@ impl Runner {
     /// Fails without changing anything if the restored cluster lacks changes that this node has.
     pub(super) async fn start_move(
         &self,
-        member: &Member,
+        cluster: &ClusterHandle,
         address: &str,
         token: &str,
         advertise: Option<String>,
     ) -> Result<bool, Error> {
-        let current = &member.identity;
+        let current = &cluster.identity;
         let data = &self.node.data;
-        let listed = listed_address(&member.consensus.cluster().borrow(), current);
+        let listed = listed_address(&cluster.consensus.cluster().borrow(), current);
         let Some(advertise) = advertise.or(listed) else {
             return Ok(false);
         };
@@ -64,7 +64,7 @@ impl Runner {
         let info = self.node.info(advertise.clone());
         let restored = match join::dry_run(address, token, &info, current).await {
             Ok(reply) => reply,
-            Err(error) if !member.consensus.status().quorum => return Err(error),
+            Err(error) if !cluster.consensus.status().quorum => return Err(error),
             Err(error) if is_node_rejected(&error) => return Err(error),
             // For example a repeated join, whose token has expired.
             Err(_) => return Ok(false),
@@ -73,7 +73,7 @@ impl Runner {
             return Ok(false);
         }
 
-        let revision = member.consensus.config().borrow().revision;
+        let revision = cluster.consensus.config().borrow().revision;
         let has_skipped_epoch = restored.epoch - current.epoch > 1;
         if has_skipped_epoch || revision.0 > restored.restored_revision {
             let reason = format!(

@@ -17,7 +17,7 @@ use prometheus::GaugeVec;
 use raft::Storage;
 use tokio::sync::watch;
 
-use super::{Process, Runner, bootstrap, data_plane::DataPlane, member::MemberParts, outage};
+use super::{Process, Runner, bootstrap, data_plane::DataPlane, member::ClusterParts, outage};
 use crate::{
     admin,
     auth_failures::AuthFailures,
@@ -199,13 +199,13 @@ async fn assemble(
             renewals: Renewals::default(),
             registry_failures: discovery::Failures::default(),
             floating: Arc::default(),
-            member: Membership::default(),
+            cluster: Membership::default(),
             advertised: OnceLock::new(),
             phase: AtomicU8::new(Phase::Starting as u8),
             formation: Weak::<Runner>::clone(runner),
             tasks: Tasks::default(),
         }),
-        member_parts: tokio::sync::Mutex::default(),
+        cluster_parts: tokio::sync::Mutex::default(),
         formed: tokio::sync::Mutex::default(),
         failed: watch::Sender::new(None),
         audit_delivered: data_plane.audit_delivered,
@@ -231,14 +231,14 @@ async fn assemble(
         &data_plane.counters,
         &data_plane.challenges,
     );
-    let parts = MemberParts {
+    let parts = ClusterParts {
         storage: stored.storage,
         port,
         counters: data_plane.counters,
         health: data_plane.health,
         responders,
     };
-    *runner.member_parts.lock().await = Some(parts);
+    *runner.cluster_parts.lock().await = Some(parts);
 
     // Forward only the revision of each installation to `Node::installed`.
     node.tasks.spawn(async move {
@@ -269,9 +269,9 @@ impl Runner {
         notify::add_responders(responders, &self.notifier, node);
         rollout::add_responders(responders, &self.rollouts, node);
         admin::api::add_responders(responders, node);
-        traffic::add_responders(responders, &node.traffic, &node.member);
+        traffic::add_responders(responders, &node.traffic, &node.cluster);
         clocks::add_responders(responders);
-        responders.add(&node.member, crate::tasks::quotas::respond);
+        responders.add(&node.cluster, crate::tasks::quotas::respond);
         counters::add_responders(responders, &counters.view());
         acme::add_responders(responders, challenges, node.settings.options.connector());
     }

@@ -8,7 +8,7 @@ use model::cluster::ClusterChange;
 use raft::{Consensus, History, Role};
 use tokio::sync::watch;
 
-use crate::cluster::handle::Member;
+use crate::cluster::handle::ClusterHandle;
 
 /// How often the node looks for new records.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -20,13 +20,13 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Keeps `audit_log` up to date. `delivered` has the positions of the data plane.
 pub(crate) async fn publish(
-    member: Arc<Member>,
+    cluster: Arc<ClusterHandle>,
     audit_log: watch::Sender<AuditLog>,
     delivered: watch::Sender<AuditPositions>,
 ) {
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let history = history_if_leader(&member.consensus).unwrap_or_default();
+        let history = history_if_leader(&cluster.consensus).unwrap_or_default();
         let positions = history.delivered();
         // Forgetting a sink is no progress, so it wakes no receiver.
         delivered.send_if_modified(|local_positions| {

@@ -21,7 +21,7 @@ use crate::cluster::{
         snapshots::{GetSnapshot, GetWindows},
         to_process,
     },
-    handle::Member,
+    handle::ClusterHandle,
     questions::{self, BoxError},
 };
 
@@ -37,7 +37,11 @@ const QUIET_FACTOR: u32 = 10;
 
 /// Catches up now, and starts again after each correction (step) of this process's clock. With the
 /// wrong time, valid counts may have been discarded as expired.
-pub(crate) async fn run(member: Arc<Member>, data: DataDir, mut clocks: watch::Receiver<Clocks>) {
+pub(crate) async fn run(
+    cluster: Arc<ClusterHandle>,
+    data: DataDir,
+    mut clocks: watch::Receiver<Clocks>,
+) {
     if clocks.wait_for(|clocks| clocks.is_compared).await.is_err() {
         return;
     }
@@ -45,14 +49,14 @@ pub(crate) async fn run(member: Arc<Member>, data: DataDir, mut clocks: watch::R
     // If the clock was wrong at the start, load the stored counts again. This is not repeated after
     // later steps, which would make the file look younger than it is.
     if clocks.borrow().steps > 0 {
-        let view = member.limits.clone();
+        let view = cluster.limits.clone();
         let _ = view.scan(move |view| view.load(&data)).await;
     }
 
     loop {
         let steps = clocks.borrow().steps;
         let mut fetcher = Fetcher {
-            member: &member,
+            cluster: &cluster,
             fetched: BTreeMap::new(),
             unheard: BTreeSet::new(),
         };
@@ -93,7 +97,7 @@ impl MergedSnapshot {
 }
 
 struct Fetcher<'m> {
-    member: &'m Member,
+    cluster: &'m ClusterHandle,
     /// The last snapshot of each peer.
     fetched: BTreeMap<NodeId, MergedSnapshot>,
     /// The members that may still know counts of this node's former processes.
@@ -103,11 +107,11 @@ struct Fetcher<'m> {
 impl Fetcher<'_> {
     /// Asks all members until one has answered.
     async fn fetch_from_all(&mut self) {
-        let me = self.member.identity.node_id;
+        let me = self.cluster.identity.node_id;
         for attempt in 0..u32::MAX {
             // Members that this node remembers as stopped may be running again.
-            let cluster = self.member.consensus.cluster().borrow().clone();
-            let others: Vec<NodeId> = cluster
+            let cluster_state = self.cluster.consensus.cluster().borrow().clone();
+            let others: Vec<NodeId> = cluster_state
                 .nodes
                 .keys()
                 .copied()
@@ -128,15 +132,15 @@ impl Fetcher<'_> {
 
             tokio::select! {
                 () = sleep(BACKOFF.jittered_delay(attempt)) => {}
-                () = self.member.limits.until_lag() => {}
+                () = self.cluster.limits.until_lag() => {}
             }
         }
-        self.member.limits.has_caught_up.store(true, Relaxed);
+        self.cluster.limits.has_caught_up.store(true, Relaxed);
     }
 
     /// Fetches a snapshot whenever this node has missed counts of a peer. Never returns.
     async fn follow_lags(&mut self) {
-        let view = &self.member.limits;
+        let view = &self.cluster.limits;
         // The nodes that have not answered at the start may lack a lag, because they were heard.
         let mut needed = self.unheard.clone();
         let mut failures = 0;
@@ -179,13 +183,13 @@ impl Fetcher<'_> {
     /// Asks these nodes once, and returns those that have answered. Each leaves out the counts of
     /// the other `skipped` nodes.
     async fn fetch_each(&mut self, nodes: &[NodeId], skipped: &[NodeId]) -> Vec<NodeId> {
-        let me = self.member.identity.node_id;
+        let me = self.cluster.identity.node_id;
         let fetches = nodes.iter().map(|node| {
             let mut skipped = skipped.to_vec();
             if !self.unheard.contains(node) {
                 skipped.push(me);
             }
-            fetch(self.member, *node, skipped)
+            fetch(self.cluster, *node, skipped)
         });
         let results = join_all(fetches).await;
 
@@ -206,7 +210,7 @@ impl Fetcher<'_> {
 
 /// Fetches and merges all pages of a node's snapshot.
 async fn fetch(
-    member: &Member,
+    cluster: &ClusterHandle,
     node: NodeId,
     skipped: Vec<NodeId>,
 ) -> Result<MergedSnapshot, BoxError> {
@@ -214,11 +218,11 @@ async fn fetch(
     let mut question = GetSnapshot { skipped, cursor: 0 };
     let mut first_page = None;
     loop {
-        let view = member.limits.clone();
-        let page = match member.ask_one(node, &question, TIMEOUT).await {
+        let view = cluster.limits.clone();
+        let page = match cluster.ask_one(node, &question, TIMEOUT).await {
             Err(error) if error.to_string().contains(questions::UNKNOWN) => {
-                let question = GetWindows(member.identity.node_id);
-                let parts = member.ask_one(node, &question, TIMEOUT).await?;
+                let question = GetWindows(cluster.identity.node_id);
+                let parts = cluster.ask_one(node, &question, TIMEOUT).await?;
                 view.scan(move |view| view.merge_windows(parts)).await?;
                 break;
             }

@@ -6,7 +6,7 @@ use base::clock::Timestamp;
 use gateway_proxy::CertificateInfo;
 use model::{Certificate, Config, Name, Objects};
 
-use crate::{background::every, cluster::handle::Member};
+use crate::{background::every, cluster::handle::ClusterHandle};
 
 /// The time until the first check, in which a new member receives the config.
 const FIRST_DELAY: Duration = Duration::from_secs(10);
@@ -19,13 +19,13 @@ const WARNINGS_MAX: usize = 20;
 const DAY_S: i64 = 86_400;
 
 /// Checks the certificates at intervals.
-pub(crate) async fn watch(member: Arc<Member>) {
+pub(crate) async fn watch(cluster: Arc<ClusterHandle>) {
     tokio::time::sleep(FIRST_DELAY).await;
-    every(|| INTERVAL, |()| warn(&member)).await;
+    every(|| INTERVAL, |()| warn(&cluster)).await;
 }
 
-async fn warn(member: &Member) {
-    let config = member.consensus.config().borrow().clone();
+async fn warn(cluster: &ClusterHandle) {
+    let config = cluster.consensus.config().borrow().clone();
     let expiring = Expiries::default().expiring(&config, Timestamp::now().as_secs());
     for (name, days_left) in expiring.into_iter().take(WARNINGS_MAX) {
         if days_left < 0 {

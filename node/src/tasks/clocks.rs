@@ -21,7 +21,7 @@ use tokio::sync::watch;
 
 use crate::cluster::{
     clocks::{ClockOffsets, Clocks, GetClock, Readings, Source, TOLERANCE_MS, Timekeeper},
-    handle::{Member, others},
+    handle::{ClusterHandle, others},
 };
 
 /// How often the system clock is checked for a jump.
@@ -51,22 +51,26 @@ pub(crate) fn register_metric(registry: &Registry) -> Result<GaugeVec, prometheu
 }
 
 /// Sets the time of this process and publishes `clocks`, for as long as this node is a member.
-pub(crate) async fn keep_time(member: Arc<Member>, clocks: watch::Sender<Clocks>, gauge: GaugeVec) {
-    let me = member.identity.node_id;
-    let limiter = &member.limits.limiter;
+pub(crate) async fn keep_time(
+    cluster: Arc<ClusterHandle>,
+    clocks: watch::Sender<Clocks>,
+    gauge: GaugeVec,
+) {
+    let me = cluster.identity.node_id;
+    let limiter = &cluster.limits.limiter;
     clock::set(clock::system_time());
     // A node that has just joined learns the other members from the log.
-    let _ = member
+    let _ = cluster
         .consensus
         .cluster()
-        .wait_for(|cluster| cluster.nodes.contains_key(&me))
+        .wait_for(|cluster_state| cluster_state.nodes.contains_key(&me))
         .await;
 
     let mut keeper = Timekeeper::new(Instant::now());
     let mut reported = BTreeSet::new();
     let mut suspended = suspended_time();
     loop {
-        let readings = read_clocks(&member).await;
+        let readings = read_clocks(&cluster).await;
         let (source, compared) = keeper.decide(&readings, Instant::now());
 
         // The system clock may have jumped again since it was read, so only move by the reading.
@@ -105,18 +109,21 @@ fn update_gauge(gauge: &GaugeVec, offsets: &ClockOffsets) {
     }
 }
 
-async fn read_clocks(member: &Member) -> Readings {
-    let voters = member.consensus.status().voters;
-    let me = member.identity.node_id;
+async fn read_clocks(cluster: &ClusterHandle) -> Readings {
+    let voters = cluster.consensus.status().voters;
+    let me = cluster.identity.node_id;
     let mut members: Vec<NodeId> = voters.iter().copied().filter(|node| *node != me).collect();
     if voters == [me] {
         // Data is deleted by its age only if a second clock confirms the time.
-        members.extend(others(&member.consensus.cluster().borrow(), me).first());
+        members.extend(others(&cluster.consensus.cluster().borrow(), me).first());
     }
 
     let read = |node: NodeId| async move {
         let asked_ms = Timestamp::now().as_millis();
-        let answer = member.ask_one(node, &GetClock, ANSWER_TIMEOUT).await.ok()?;
+        let answer = cluster
+            .ask_one(node, &GetClock, ANSWER_TIMEOUT)
+            .await
+            .ok()?;
         let answered_ms = Timestamp::now().as_millis();
         // If this process was paused, the answer is older than the timeout allows.
         let is_fresh = answered_ms.saturating_sub(asked_ms) <= clock::millis(ANSWER_TIMEOUT);

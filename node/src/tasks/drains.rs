@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::{
     background::every,
-    cluster::{handle::Member, targets::FindTargets},
+    cluster::{handle::ClusterHandle, targets::FindTargets},
 };
 
 /// How often a node checks whether the drained addresses still exist.
@@ -45,16 +45,16 @@ impl Absences {
 
 /// Ends expired drains while this node is the leader. Followers also keep the time, so that a new
 /// leader does not begin again. `is_missing` is true if this node's data plane lacks an address.
-pub(crate) async fn expire(member: &Member, is_missing: impl Fn(&Name, &str) -> bool) {
+pub(crate) async fn expire(cluster: &ClusterHandle, is_missing: impl Fn(&Name, &str) -> bool) {
     every(
         || INTERVAL,
-        |absences| end_expired(member, absences, find_missing(member, &is_missing)),
+        |absences| end_expired(cluster, absences, find_missing(cluster, &is_missing)),
     )
     .await;
 }
 
-fn find_missing(member: &Member, is_missing: impl Fn(&Name, &str) -> bool) -> Vec<Drain> {
-    let drains = member.consensus.cluster().borrow().drains.clone();
+fn find_missing(cluster: &ClusterHandle, is_missing: impl Fn(&Name, &str) -> bool) -> Vec<Drain> {
+    let drains = cluster.consensus.cluster().borrow().drains.clone();
     drains
         .iter()
         .filter(|(upstream, address)| is_missing(upstream, address))
@@ -62,14 +62,18 @@ fn find_missing(member: &Member, is_missing: impl Fn(&Name, &str) -> bool) -> Ve
         .collect()
 }
 
-async fn end_expired(member: &Member, mut absences: Absences, missing: Vec<Drain>) -> Absences {
+async fn end_expired(
+    cluster: &ClusterHandle,
+    mut absences: Absences,
+    missing: Vec<Drain>,
+) -> Absences {
     let expired = absences.update(missing, Instant::now());
-    if member.leading_term().is_none() {
+    if cluster.leading_term().is_none() {
         return absences;
     }
 
     for drain in expired {
-        if let Err(error) = Box::pin(end_if_missing_everywhere(member, drain.clone())).await {
+        if let Err(error) = Box::pin(end_if_missing_everywhere(cluster, drain.clone())).await {
             tracing::debug!(%error, "an expired drain ends later");
             break;
         }
@@ -80,11 +84,11 @@ async fn end_expired(member: &Member, mut absences: Absences, missing: Vec<Drain
 
 /// Ends a drain, unless another node still has its address.
 async fn end_if_missing_everywhere(
-    member: &Member,
+    cluster: &ClusterHandle,
     (upstream, address): Drain,
 ) -> Result<(), raft::Error> {
     let question = FindTargets::one(&upstream, &address);
-    if question.ask_all(member).await.targets > 0 {
+    if question.ask_all(cluster).await.targets > 0 {
         return Ok(());
     }
 
@@ -97,7 +101,7 @@ async fn end_if_missing_everywhere(
         upstream: upstream.clone(),
         address: address.clone(),
     };
-    member
+    cluster
         .consensus
         .act(change, AUTHOR, Some(action), None, TIMEOUT)
         .await?;

@@ -11,7 +11,7 @@ use model::{
 use raft::{Consensus, Edit};
 use tokio::sync::watch;
 
-use crate::cluster::{clocks::Clocks, handle::Member};
+use crate::cluster::{clocks::Clocks, handle::ClusterHandle};
 
 /// How often the leader looks for such keys and tokens.
 const INTERVAL: Duration = Duration::from_secs(3_600);
@@ -30,12 +30,15 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Removes old keys and tokens at intervals, if this node is the leader and other members confirm
 /// its time.
-pub(crate) async fn remove_periodically(member: Arc<Member>, clocks: watch::Receiver<Clocks>) {
+pub(crate) async fn remove_periodically(
+    cluster: Arc<ClusterHandle>,
+    clocks: watch::Receiver<Clocks>,
+) {
     tokio::time::sleep(FIRST_DELAY).await;
-    member
+    cluster
         .while_leader(
             || FIRST_DELAY,
-            |()| remove_expired(&member.consensus, &clocks),
+            |()| remove_expired(&cluster.consensus, &clocks),
         )
         .await;
 }

@@ -11,7 +11,7 @@ use model::{
 use tokio::time::timeout;
 
 use crate::{
-    cluster::{handle::Member, peer_service},
+    cluster::{handle::ClusterHandle, peer_service},
     identity::NodeInfo,
 };
 
@@ -43,7 +43,7 @@ struct AddressInUse(String);
 
 /// Keeps this node's entry in the list of members up to date.
 pub(crate) struct Listing {
-    pub(crate) member: Arc<Member>,
+    pub(crate) cluster: Arc<ClusterHandle>,
     pub(crate) info: NodeInfo,
 }
 
@@ -51,13 +51,13 @@ impl Listing {
     /// Updates the entry whenever it differs from the running node's settings and version.
     /// Returns only if another process runs with this node's identity.
     pub(crate) async fn keep_updated(&self) -> Duplicate {
-        let mut cluster = self.member.consensus.cluster();
+        let mut cluster_state = self.cluster.consensus.cluster();
         let mut is_first_check = true;
         loop {
-            let listed = cluster
+            let listed = cluster_state
                 .borrow_and_update()
                 .nodes
-                .get(&self.member.identity.node_id)
+                .get(&self.cluster.identity.node_id)
                 .cloned();
 
             // Look for a duplicate before each change of the address. Also look once at each start,
@@ -76,7 +76,7 @@ impl Listing {
                 None => None,
             };
             // The member keeps the sender alive, so only a change or the timeout ends this wait.
-            let _ = timeout(backoff.unwrap_or(Duration::MAX), cluster.changed()).await;
+            let _ = timeout(backoff.unwrap_or(Duration::MAX), cluster_state.changed()).await;
         }
     }
 
@@ -113,7 +113,7 @@ impl Listing {
         listed_address: &str,
     ) -> anyhow::Result<()> {
         let updated = self.update(entry.clone()).await;
-        let placeholder = format!("node-{}.moving.invalid:1", self.member.identity.node_id);
+        let placeholder = format!("node-{}.moving.invalid:1", self.cluster.identity.node_id);
         if let Err(error) = &updated
             && error.is::<AddressInUse>()
             && listed_address != placeholder
@@ -129,11 +129,11 @@ impl Listing {
 
     async fn update(&self, node: Node) -> anyhow::Result<()> {
         let change = ClusterChange::Update {
-            node_id: self.member.identity.node_id,
+            node_id: self.cluster.identity.node_id,
             node,
         };
         let updated = self
-            .member
+            .cluster
             .consensus
             .cluster_change(change, "node", None, UPDATE_TIMEOUT)
             .await;
@@ -152,11 +152,11 @@ impl Listing {
     /// Finds another process that runs with this node's identity at the address where the cluster
     /// expects it.
     async fn find_duplicate(&self, address: &str) -> Option<Duplicate> {
-        let node = self.member.identity.node_id;
-        let asking = peer_service::confirm_start(&self.member.consensus, node, &self.member.boot);
+        let node = self.cluster.identity.node_id;
+        let asking = peer_service::confirm_start(&self.cluster.consensus, node, &self.cluster.boot);
         let session = timeout(DUPLICATE_TIMEOUT, asking).await.ok()?.ok()?;
         // The old address may still lead to this process.
-        (session.boot != self.member.boot.boot()).then(|| Duplicate {
+        (session.boot != self.cluster.boot.boot()).then(|| Duplicate {
             node,
             address: address.to_owned(),
         })

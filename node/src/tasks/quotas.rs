@@ -26,7 +26,7 @@ use self::room::{INVENTED_KEYS_MAX, Room};
 use crate::cluster::{
     clocks::Clocks,
     counters::View,
-    handle::{Member, Membership},
+    handle::{ClusterHandle, Membership},
     questions::{self, BoxError, Question},
 };
 
@@ -42,28 +42,31 @@ const ITEMS_MAX: usize = 1_000;
 const DELETIONS_MAX: usize = 10_000;
 
 /// Reports at intervals, and deletes the usage of old periods.
-pub(crate) async fn report_periodically(member: Arc<Member>, clocks: watch::Receiver<Clocks>) {
+pub(crate) async fn report_periodically(
+    cluster: Arc<ClusterHandle>,
+    clocks: watch::Receiver<Clocks>,
+) {
     // The interval includes the time that a round takes.
     let mut ticks = interval_at(Instant::now() + INTERVAL, INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let round = Box::pin(run_round(&member, &clocks));
+        let round = Box::pin(run_round(&cluster, &clocks));
         panics::contain(panics::Operation::Background, round).await;
     }
 }
 
-async fn run_round(member: &Member, clocks: &watch::Receiver<Clocks>) {
+async fn run_round(cluster: &ClusterHandle, clocks: &watch::Receiver<Clocks>) {
     let clocks = clocks.borrow().clone();
-    if member.leading_term().is_some() && clocks.is_settled {
-        let committed = member.consensus.usage().borrow().clone();
+    if cluster.leading_term().is_some() && clocks.is_settled {
+        let committed = cluster.consensus.usage().borrow().clone();
         let keys = expired(&committed, Timestamp::now());
-        if let Err(error) = delete(&member.consensus, &keys, TIMEOUT).await {
+        if let Err(error) = delete(&cluster.consensus, &keys, TIMEOUT).await {
             tracing::debug!(%error, "the usage of old periods is deleted later");
         }
     }
 
-    if let Err(error) = report(member, &clocks, TIMEOUT).await {
+    if let Err(error) = report(cluster, &clocks, TIMEOUT).await {
         // The next round reports these counts again. Until then the nodes know them from gossip.
         tracing::debug!(%error, "quota usage is not saved yet; the node tries again");
     }
@@ -105,33 +108,33 @@ impl Question for HandOverCounts {
 
 /// Answers [`HandOverCounts`].
 pub(crate) async fn respond(membership: Membership, _: HandOverCounts) -> Result<(), BoxError> {
-    let member = membership.require()?;
-    hand_over(&member, &Clocks::default()).await
+    let cluster = membership.require()?;
+    hand_over(&cluster, &Clocks::default()).await
 }
 
 /// Lets a running member hand over its counts. Returns false if it has not answered.
-pub(crate) async fn hand_over_before_removal(member: &Member, node: NodeId) -> bool {
-    let cluster = member.consensus.cluster().borrow().clone();
-    if !cluster.nodes.contains_key(&node) || cluster.is_stopped(node) {
+pub(crate) async fn hand_over_before_removal(cluster: &ClusterHandle, node: NodeId) -> bool {
+    let cluster_state = cluster.consensus.cluster().borrow().clone();
+    if !cluster_state.nodes.contains_key(&node) || cluster_state.is_stopped(node) {
         return true;
     }
-    match member.ask_one(node, &HandOverCounts, LAST_TIMEOUT).await {
+    match cluster.ask_one(node, &HandOverCounts, LAST_TIMEOUT).await {
         Ok(()) => true,
         Err(error) => error.to_string().contains(questions::UNKNOWN),
     }
 }
 
 /// Pushes the last counts to the peers, and stores the usage of quotas.
-async fn hand_over(member: &Member, clocks: &Clocks) -> Result<(), BoxError> {
-    member.limits.limiter.flush();
-    let reporting = Box::pin(report(member, clocks, LAST_TIMEOUT));
-    let (reported, ()) = tokio::join!(reporting, member.limits.until_pushed());
+async fn hand_over(cluster: &ClusterHandle, clocks: &Clocks) -> Result<(), BoxError> {
+    cluster.limits.limiter.flush();
+    let reporting = Box::pin(report(cluster, clocks, LAST_TIMEOUT));
+    let (reported, ()) = tokio::join!(reporting, cluster.limits.until_pushed());
     reported
 }
 
 /// Hands over the last counts of a stopping node, which may never start again.
-pub(crate) async fn hand_over_before_stop(member: &Member, clocks: &Clocks) {
-    if let Err(error) = hand_over(member, clocks).await {
+pub(crate) async fn hand_over_before_stop(cluster: &ClusterHandle, clocks: &Clocks) {
+    if let Err(error) = hand_over(cluster, clocks).await {
         tracing::warn!(
             %error,
             "the last usage of quotas is only in this node's data directory: start the node \
@@ -141,15 +144,19 @@ pub(crate) async fn hand_over_before_stop(member: &Member, clocks: &Clocks) {
 }
 
 /// Reports all counts that are not in the Raft log yet. `timeout` is for each log entry.
-async fn report(member: &Member, clocks: &Clocks, timeout: Duration) -> Result<(), BoxError> {
-    let consensus = &member.consensus;
+async fn report(
+    cluster: &ClusterHandle,
+    clocks: &Clocks,
+    timeout: Duration,
+) -> Result<(), BoxError> {
+    let consensus = &cluster.consensus;
     // In this order, so that the config has the policies of all keys, unless they were deleted.
     let committed = consensus.usage().borrow().clone();
     let config = consensus.config().borrow().clone();
     let capacity = usage::capacity(consensus.cluster().borrow().feature_level.level);
     let now = clocks.is_reliable().then(Timestamp::now);
 
-    let view = member.limits.clone();
+    let view = cluster.limits.clone();
     let preparing = view.scan(move |view| prepare(view, &committed, &config, capacity, now));
     let (deletions, reports) = preparing.await?;
 

@@ -21,7 +21,7 @@ use raft::{Consensus, Edit};
 use tokio::sync::watch;
 
 use crate::{
-    cluster::{clocks::Clocks, handle::Member},
+    cluster::{clocks::Clocks, handle::ClusterHandle},
     tokens,
 };
 
@@ -34,16 +34,16 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Rotates due keys every [`INTERVAL`] and after each policy change. Never returns.
 pub(crate) async fn rotate_periodically(
-    member: Arc<Member>,
+    cluster: Arc<ClusterHandle>,
     catalog: Catalog,
     clocks: watch::Receiver<Clocks>,
 ) {
-    let mut configs = member.consensus.config();
+    let mut configs = cluster.consensus.config();
     loop {
         let config = configs.borrow_and_update().clone();
-        if member.leading_term().is_some() {
+        if cluster.leading_term().is_some() {
             let is_time_confirmed = clocks.borrow().is_confirmed;
-            rotate_due(&member.consensus, &catalog, &config, is_time_confirmed).await;
+            rotate_due(&cluster.consensus, &catalog, &config, is_time_confirmed).await;
         }
 
         // The member keeps the sender alive, so only a change or the timeout ends this wait.

@@ -34,7 +34,7 @@ use super::{
     former::record_gap,
     sharing::{FetchDay, HAND_OVER_TIMEOUT, ListDays, Sharing},
 };
-use crate::{cluster::handle::Member, identity::NodeIdentity};
+use crate::{cluster::handle::ClusterHandle, identity::NodeIdentity};
 
 const MAGIC: &[u8] = b"PHXDAYS1";
 /// How long workers may take to pass on the counts of finished requests.
@@ -107,11 +107,11 @@ impl Export {
 /// Fails if the file can't be written, or if the node is stopping.
 pub(crate) async fn export(
     traffic: &Arc<Traffic>,
-    member: &Member,
+    cluster: &ClusterHandle,
     data: &Path,
     wait_max: Duration,
 ) -> anyhow::Result<Export> {
-    let sharing = Sharing::new(traffic, member);
+    let sharing = Sharing::new(traffic, cluster);
     let data = data.to_owned();
     let file = traffic
         .run_blocking(move |_| tempfile::tempfile_in(data))
@@ -119,7 +119,7 @@ pub(crate) async fn export(
     let mut export = Export::new(file);
     tokio::time::sleep(BATCH_DELAY.min(wait_max)).await;
 
-    let me = member.identity.node_id;
+    let me = cluster.identity.node_id;
     let local =
         traffic.run_blocking(move |traffic| [traffic.own_days(me), traffic.copies.days()].concat());
     let mut days_by_holder = vec![(me, local.await?)];
@@ -180,7 +180,7 @@ async fn add_best_replica(
                 return Ok(adding.await??);
             }
             Ok(None) => {}
-            Err(error) if holder == sharing.member.identity.node_id => return Err(error),
+            Err(error) if holder == sharing.cluster.identity.node_id => return Err(error),
             Err(_) => {
                 export.silent.insert(holder);
             }
@@ -198,7 +198,7 @@ async fn list_days(sharing: &Sharing<'_>, member: NodeId, wait_max: Duration) ->
 
 /// Returns the encoded summary of a day from `holder`, or `None` if it no longer has that day.
 async fn fetch(sharing: &Sharing<'_>, holder: NodeId, day: Day) -> anyhow::Result<Option<Vec<u8>>> {
-    if holder == sharing.member.identity.node_id {
+    if holder == sharing.cluster.identity.node_id {
         return sharing.load(day).await;
     }
     let text = sharing.ask(holder, FetchDay(day)).await?;

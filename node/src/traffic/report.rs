@@ -21,7 +21,7 @@ use traffic::{By, Counts, Parts, Query, Summary};
 
 use super::{DAY_S, MINUTE_S, STEP_S, Traffic};
 use crate::cluster::{
-    handle::Member,
+    handle::ClusterHandle,
     questions::{Answers, Question},
 };
 
@@ -408,12 +408,12 @@ impl Received {
 /// silent. For silent and former members, the local copies of their daily summaries are used.
 pub(crate) async fn ask(
     traffic: &Arc<Traffic>,
-    member: &Member,
+    cluster: &ClusterHandle,
     question: TrafficQuestion,
     silent: &[NodeId],
 ) -> Answers<Received> {
     let _permit = OPEN_QUESTIONS.acquire().await;
-    let answers = member
+    let answers = cluster
         .ask_except(&question, question.time_limit(), silent)
         .await;
 
@@ -436,14 +436,14 @@ pub(crate) async fn ask(
 /// Asks all members for the totals of one span.
 pub(crate) async fn ask_for(
     traffic: &Arc<Traffic>,
-    member: &Member,
+    cluster: &ClusterHandle,
     span: Span,
 ) -> Answers<Received> {
     let question = TrafficQuestion {
         sums: vec![span],
         steps: None,
     };
-    ask(traffic, member, question, &[]).await
+    ask(traffic, cluster, question, &[]).await
 }
 
 /// Returns each node's totals for the span at `index` of the question.
@@ -497,14 +497,14 @@ fn decode_answer(answer: &TrafficAnswer) -> Option<Received> {
 /// and the members that did not answer.
 pub(crate) async fn installed_at(
     traffic: &Arc<Traffic>,
-    member: &Member,
+    cluster: &ClusterHandle,
     now_s: u64,
 ) -> (BTreeMap<u64, u64>, Vec<NodeId>) {
     let span = Span::new(
         now_s.saturating_sub(INSTALL_LOOKBACK_S)..now_s + 1,
         Parts::default(),
     );
-    let Answers { answers, silent } = ask_for(traffic, member, span).await;
+    let Answers { answers, silent } = ask_for(traffic, cluster, span).await;
     (add_up(&answers, 0).totals().installs.clone(), silent)
 }
 

@@ -17,7 +17,7 @@ use super::{
     store::{DAY_PARTS, DAY_S},
 };
 use crate::cluster::{
-    handle::{Member, Membership, others},
+    handle::{ClusterHandle, Membership, others},
     questions::Question,
 };
 
@@ -131,22 +131,24 @@ impl Traffic {
 /// Exchanges daily summaries with the other members.
 pub(super) struct Sharing<'a> {
     pub(super) traffic: &'a Arc<Traffic>,
-    pub(super) member: &'a Member,
+    pub(super) cluster: &'a ClusterHandle,
 }
 
 impl<'a> Sharing<'a> {
-    pub(super) fn new(traffic: &'a Arc<Traffic>, member: &'a Member) -> Self {
-        Self { traffic, member }
+    pub(super) fn new(traffic: &'a Arc<Traffic>, cluster: &'a ClusterHandle) -> Self {
+        Self { traffic, cluster }
     }
 
     /// Returns all members except `excluded`. Empty if this node was removed, since they would
     /// reject it.
     pub(super) fn others(&self, excluded: NodeId) -> Vec<NodeId> {
-        let cluster = self.member.consensus.cluster().borrow().clone();
-        let is_member = cluster.nodes.contains_key(&self.member.identity.node_id)
-            && !self.member.consensus.was_removed_itself();
+        let cluster_state = self.cluster.consensus.cluster().borrow().clone();
+        let is_member = cluster_state
+            .nodes
+            .contains_key(&self.cluster.identity.node_id)
+            && !self.cluster.consensus.was_removed_itself();
         if is_member {
-            others(&cluster, excluded)
+            others(&cluster_state, excluded)
         } else {
             Vec::new()
         }
@@ -154,9 +156,9 @@ impl<'a> Sharing<'a> {
 
     /// Returns the encoded summary of a day that this node stores. Fails if the node is stopping.
     pub(super) async fn load(&self, day: Day) -> anyhow::Result<Option<Vec<u8>>> {
-        let me = self.member.identity.node_id;
-        let cluster = self.member.consensus.cluster().borrow().clone();
-        let name = cluster
+        let me = self.cluster.identity.node_id;
+        let cluster_state = self.cluster.consensus.cluster().borrow().clone();
+        let name = cluster_state
             .nodes
             .get(&me)
             .map(|node| node.name.clone())
@@ -171,7 +173,7 @@ impl<'a> Sharing<'a> {
         id: NodeId,
         question: Q,
     ) -> anyhow::Result<Q::Answer> {
-        self.member
+        self.cluster
             .ask_one(id, &question, ANSWER_TIMEOUT)
             .await
             .map_err(|error| anyhow!(error))
@@ -183,7 +185,7 @@ impl<'a> Sharing<'a> {
         // Only accept a member's own summaries and the summaries of former members.
         let third_parties = self.others(id);
         days.retain(|day| {
-            day.node != self.member.identity.node_id && !third_parties.contains(&day.node)
+            day.node != self.cluster.identity.node_id && !third_parties.contains(&day.node)
         });
         days.sort_unstable();
 
@@ -210,7 +212,7 @@ impl<'a> Sharing<'a> {
     /// Makes the member `to` copy the days of the member `from`. A failure is only logged.
     async fn hand_over_to(&self, from: NodeId, to: NodeId) {
         let copying = async {
-            if to == self.member.identity.node_id {
+            if to == self.cluster.identity.node_id {
                 self.copy_from(from).await
             } else {
                 self.ask(to, CopyDays(from)).await
@@ -231,12 +233,12 @@ impl<'a> Sharing<'a> {
 
     /// Copies the days of all other members, and waits until it is time for the next round.
     async fn run_round(&self) {
-        let me = self.member.identity.node_id;
-        let mut cluster = self.member.consensus.cluster();
+        let me = self.cluster.identity.node_id;
+        let mut cluster_state = self.cluster.consensus.cluster();
         let mut delay = INTERVAL;
         // Unlike `self.others`, this list is not empty after a removal, so it can be compared
         // below.
-        let members = others(&cluster.borrow(), me);
+        let members = others(&cluster_state.borrow(), me);
         for id in self.others(me) {
             if let Err(error) = self.copy_from(id).await {
                 tracing::debug!(node = %id, %error, "can't copy the statistics of earlier traffic");
@@ -245,7 +247,8 @@ impl<'a> Sharing<'a> {
         }
 
         // The member keeps the sender alive, so only a change or the timeout ends this wait.
-        let members_changed = cluster.wait_for(|cluster| others(cluster, me) != members);
+        let members_changed =
+            cluster_state.wait_for(|cluster_state| others(cluster_state, me) != members);
         let _ = tokio::time::timeout(delay, members_changed).await;
     }
 }
@@ -258,15 +261,15 @@ pub(super) async fn list_days(
     (traffic, membership): Handles,
     _: ListDays,
 ) -> Result<Vec<Day>, String> {
-    let member = &*membership.require()?;
-    let me = member.identity.node_id;
+    let cluster = &*membership.require()?;
+    let me = cluster.identity.node_id;
     let mut days = traffic
         .run_blocking(move |traffic| traffic.own_days(me))
         .await
         .map_err(|error| error.to_string())?;
 
     // Skip the copies of current members: they serve their own summaries, which are never older.
-    let members = Sharing::new(&traffic, member).others(me);
+    let members = Sharing::new(&traffic, cluster).others(me);
     let mut copies = traffic.copies.days();
     copies.retain(|day| !members.contains(&day.node));
     days.extend(copies);
@@ -278,8 +281,8 @@ pub(super) async fn fetch_day(
     (traffic, membership): Handles,
     FetchDay(day): FetchDay,
 ) -> Result<Option<String>, String> {
-    let member = membership.require()?;
-    let sharing = Sharing::new(&traffic, &member);
+    let cluster = membership.require()?;
+    let sharing = Sharing::new(&traffic, &cluster);
     let encoded = sharing.load(day).await.map_err(|error| error.to_string())?;
     Ok(encoded.map(|encoded| STANDARD.encode(encoded)))
 }
@@ -289,8 +292,8 @@ pub(super) async fn copy_days(
     (traffic, membership): Handles,
     CopyDays(from): CopyDays,
 ) -> Result<(), String> {
-    let member = membership.require()?;
-    Sharing::new(&traffic, &member)
+    let cluster = membership.require()?;
+    Sharing::new(&traffic, &cluster)
         .copy_from(from)
         .await
         .map_err(|error| error.to_string())
@@ -299,21 +302,21 @@ pub(super) async fn copy_days(
 /// Makes the other members copy all daily summaries of a member that is about to be removed.
 pub(crate) async fn hand_over_before_removal(
     traffic: &Arc<Traffic>,
-    member: &Member,
+    cluster: &ClusterHandle,
     leaving: NodeId,
 ) {
-    let cluster = member.consensus.cluster().borrow().clone();
-    if !cluster.nodes.contains_key(&leaving) {
+    let cluster_state = cluster.consensus.cluster().borrow().clone();
+    if !cluster_state.nodes.contains_key(&leaving) {
         return;
     }
-    if !cluster.is_stopped(leaving) {
+    if !cluster_state.is_stopped(leaving) {
         tokio::time::sleep(COLLECTION_DELAY).await;
     }
-    Sharing::new(traffic, member).hand_over(leaving).await;
+    Sharing::new(traffic, cluster).hand_over(leaving).await;
 }
 
 /// Lets the other members copy today's statistics of this node, which may never start again.
-pub(crate) async fn hand_over_before_stop(traffic: &Arc<Traffic>, member: &Member) {
+pub(crate) async fn hand_over_before_stop(traffic: &Arc<Traffic>, cluster: &ClusterHandle) {
     // The disk may hang.
     let counting = tokio::time::timeout(
         HAND_OVER_TIMEOUT,
@@ -322,16 +325,16 @@ pub(crate) async fn hand_over_before_stop(traffic: &Arc<Traffic>, member: &Membe
     if let Ok(Ok(requests)) = counting.await
         && requests > 0
     {
-        Sharing::new(traffic, member)
-            .hand_over(member.identity.node_id)
+        Sharing::new(traffic, cluster)
+            .hand_over(cluster.identity.node_id)
             .await;
     }
 }
 
 /// Copies the other members' daily summaries every hour, and after each membership change.
-pub(crate) async fn keep_copies(traffic: Arc<Traffic>, member: Arc<Member>) {
+pub(crate) async fn keep_copies(traffic: Arc<Traffic>, cluster: Arc<ClusterHandle>) {
     loop {
         tokio::time::sleep(SETTLE_DELAY).await;
-        Sharing::new(&traffic, &member).run_round().await;
+        Sharing::new(&traffic, &cluster).run_round().await;
     }
 }

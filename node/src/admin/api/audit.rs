@@ -12,7 +12,7 @@ use model::{
 use super::history::{self, Filter};
 use crate::{
     admin::server::{Answer, Call, Context, Refusal, reply},
-    cluster::{handle::Member, questions::Answers},
+    cluster::{handle::ClusterHandle, questions::Answers},
     node::{Node, questions::GetRefusals},
 };
 
@@ -39,8 +39,8 @@ async fn list(node: Arc<Node>, call: Call<ListAuditEvents>) -> Answer<AuditRepor
 /// Asks all nodes for the attempts that they have refused.
 async fn list_refusals(node: Arc<Node>, call: Call<ListRefusals>) -> Answer<RefusalReport> {
     let filter = Filter::new(&call.parameters.filter, LIMIT_MAX)?;
-    let member = &*node.member()?;
-    let Answers { answers, silent } = member.ask(&GetRefusals).await;
+    let cluster = &*node.cluster()?;
+    let Answers { answers, silent } = cluster.ask(&GetRefusals).await;
 
     let mut items = Vec::new();
     for (id, attempts) in answers {
@@ -61,7 +61,7 @@ async fn list_refusals(node: Arc<Node>, call: Call<ListRefusals>) -> Answer<Refu
 /// Records a read-only action, such as a backup, in the audit log. Returns `false` if the action
 /// was only logged locally, for example without a quorum. Fails if the leader rejects the token.
 pub(super) async fn record(
-    member: &Member,
+    cluster: &ClusterHandle,
     call: &Context,
     message: String,
 ) -> Result<bool, Refusal> {
@@ -70,7 +70,7 @@ pub(super) async fn record(
         message: message.clone(),
         ..call.action.clone()
     };
-    let recorded = member
+    let recorded = cluster
         .consensus
         .act(
             ClusterChange::Record,

@@ -37,14 +37,14 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
         return Err(Refusal::from_code(model::Code::Exhausted, reason));
     };
 
-    let member = &*node.member()?;
+    let cluster = &*node.cluster()?;
     if call.parameters.stale != Some(true) {
-        catch_up(member, &call, WriteOptions::read(&call)?.timeout()).await?;
+        catch_up(cluster, &call, WriteOptions::read(&call)?.timeout()).await?;
     }
 
-    let backup = member.consensus.backup().await?;
-    call.caller.check_credential(member)?;
-    audit::record(member, &call, String::new()).await?;
+    let backup = cluster.consensus.backup().await?;
+    call.caller.check_credential(cluster)?;
+    audit::record(cluster, &call, String::new()).await?;
     tracing::info!(
         target: "audit",
         author = call.caller.label,
@@ -54,7 +54,7 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
     );
 
     let exporting =
-        traffic::backup::export(&node.traffic, member, &node.settings.data, Duration::MAX);
+        traffic::backup::export(&node.traffic, cluster, &node.settings.data, Duration::MAX);
     // Boxed, because the future is large.
     let exported = Box::pin(exporting).await;
     let export = exported.map_err(|error| {

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::{cluster, objects};
 use crate::{
     admin::server::{Answer, Call, Refusal, reply},
-    cluster::handle::Member,
+    cluster::handle::ClusterHandle,
     node::Node,
     tasks::acme::{self, Target},
 };
@@ -33,23 +33,23 @@ async fn renew(node: Arc<Node>, call: Call<RenewCertificate>) -> Answer<RenewalS
     } = call;
     let config = objects::fetch_newest_config(&node, &call).await?;
     let target = find_target(&config, &name)?;
-    let member = &*node.member()?;
+    let cluster = &*node.cluster()?;
     let change = OrderChange::Request {
         name,
         leaf: target.fingerprint.clone(),
     };
-    cluster::propose(member, &call, ClusterChange::Order { change }).await?;
+    cluster::propose(cluster, &call, ClusterChange::Order { change }).await?;
     reply::json(&RenewalStatus {
         pending: true,
-        ..renewal_status(member, &target)
+        ..renewal_status(cluster, &target)
     })
 }
 
 async fn renewal(node: Arc<Node>, call: Call<GetRenewal>) -> Answer<RenewalStatus> {
     let config = objects::config(&node, &call).await?;
     let target = find_target(&config, &call.parameters.name)?;
-    let member = &*node.member()?;
-    reply::json(&renewal_status(member, &target))
+    let cluster = &*node.cluster()?;
+    reply::json(&renewal_status(cluster, &target))
 }
 
 /// Returns the certificate as a target of ACME renewal. Fails if no ACME authority manages it.
@@ -71,14 +71,14 @@ fn find_target(config: &Config, name: &Name) -> Result<Target, Refusal> {
     )))
 }
 
-fn renewal_status(member: &Member, target: &Target) -> RenewalStatus {
-    let cluster = member.consensus.cluster().borrow().clone();
-    let order = target.order(&cluster.orders);
+fn renewal_status(cluster: &ClusterHandle, target: &Target) -> RenewalStatus {
+    let cluster_state = cluster.consensus.cluster().borrow().clone();
+    let order = target.order(&cluster_state.orders);
     RenewalStatus {
         fingerprint: target.fingerprint.clone(),
         pending: order.is_some(),
         error: order.and_then(|order| order.error),
-        wait_s: target.wait_s(&cluster.orders, Timestamp::now().as_secs()),
+        wait_s: target.wait_s(&cluster_state.orders, Timestamp::now().as_secs()),
     }
 }
 

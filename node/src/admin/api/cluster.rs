@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     admin::server::{Answer, Call, Context, Refusal, reply},
-    cluster::handle::Member,
+    cluster::handle::ClusterHandle,
     node::Node,
 };
 
@@ -42,18 +42,18 @@ const REASON_BYTES_MAX: usize = 300;
 
 /// Proposes a cluster change, and waits until this node has applied it.
 pub(super) async fn propose(
-    member: &Member,
+    cluster: &ClusterHandle,
     call: &Context,
     change: ClusterChange,
 ) -> Result<(), Refusal> {
     let options = WriteOptions::read(call)?;
-    check_still_allowed(member, call)?;
+    check_still_allowed(cluster, call)?;
 
     let author = &call.caller.label;
     let what = variant_name(&change);
     let action = options.action();
     let key = options.idempotency_key();
-    let outcome = member
+    let outcome = cluster
         .consensus
         .act(change, author, action, key, options.timeout())
         .await;
@@ -68,7 +68,7 @@ pub(super) async fn propose(
 
     outcome_to_result(outcome?)?;
     // The change is committed, so it's done even if this node takes longer to apply it.
-    let _ = member.consensus.read_barrier(APPLY_TIMEOUT).await;
+    let _ = cluster.consensus.read_barrier(APPLY_TIMEOUT).await;
     Ok(())
 }
 
@@ -115,41 +115,41 @@ async fn join(node: Arc<Node>, call: Call<JoinCluster>) -> Answer<JoinResult> {
 }
 
 async fn leave(node: Arc<Node>, call: Call<LeaveCluster>) -> Answer<()> {
-    let member = &*node.member()?;
-    remove_member(&node, member, &call, member.identity.node_id).await
+    let cluster = &*node.cluster()?;
+    remove_member(&node, cluster, &call, cluster.identity.node_id).await
 }
 
 /// Removes a member. Repeating this has no effect.
 async fn remove_member(
     node: &Node,
-    member: &Member,
+    cluster: &ClusterHandle,
     call: &Context,
     node_id: NodeId,
 ) -> Answer<()> {
     let options = WriteOptions::read(call)?;
     let (has_counts, ()) = tokio::join!(
         Box::pin(crate::tasks::quotas::hand_over_before_removal(
-            member, node_id
+            cluster, node_id
         )),
         Box::pin(crate::traffic::hand_over_before_removal(
             &node.traffic,
-            member,
+            cluster,
             node_id
         )),
     );
-    let silence = member.silences()(node_id);
+    let silence = cluster.silences()(node_id);
 
     // A removed node may repeat `leave`, so skip the check that would refuse it.
     let has_already_left =
-        node_id == member.identity.node_id && member.consensus.was_removed_itself();
+        node_id == cluster.identity.node_id && cluster.consensus.was_removed_itself();
     if !has_already_left {
-        check_still_allowed(member, call)?;
+        check_still_allowed(cluster, call)?;
     }
 
     let author = &call.caller.label;
     let action = options.action();
     let key = options.idempotency_key();
-    let outcome = member
+    let outcome = cluster
         .consensus
         .remove(node_id, author, action, key, options.timeout())
         .await;
@@ -169,8 +169,8 @@ async fn remove_member(
 }
 
 async fn remove(node: Arc<Node>, call: Call<RemoveMember>) -> Answer<()> {
-    let member = &*node.member()?;
-    remove_member(&node, member, &call, call.parameters.id).await
+    let cluster = &*node.cluster()?;
+    remove_member(&node, cluster, &call, call.parameters.id).await
 }
 
 async fn freeze(node: Arc<Node>, call: Call<FreezeConfig>) -> Answer<()> {
@@ -182,28 +182,28 @@ async fn freeze(node: Arc<Node>, call: Call<FreezeConfig>) -> Answer<()> {
         return Err(Refusal::invalid("reason must be a line of 1 to 300 bytes"));
     }
 
-    let member = &*node.member()?;
+    let cluster = &*node.cluster()?;
     let by = call.caller.label.clone();
-    propose(member, &call, ClusterChange::Freeze { reason, by }).await?;
+    propose(cluster, &call, ClusterChange::Freeze { reason, by }).await?;
     Ok(reply::empty())
 }
 
 async fn unfreeze(node: Arc<Node>, call: Call<UnfreezeConfig>) -> Answer<()> {
-    let member = &*node.member()?;
-    propose(member, &call, ClusterChange::Unfreeze).await?;
+    let cluster = &*node.cluster()?;
+    propose(cluster, &call, ClusterChange::Unfreeze).await?;
     Ok(reply::empty())
 }
 
 async fn raise_level(node: Arc<Node>, call: Call<RaiseFeatureLevel>) -> Answer<()> {
-    let member = &*node.member()?;
+    let cluster = &*node.cluster()?;
     let level = supported_level();
-    propose(member, &call, ClusterChange::RaiseFeatureLevel { level }).await?;
+    propose(cluster, &call, ClusterChange::RaiseFeatureLevel { level }).await?;
     Ok(reply::empty())
 }
 
 async fn reconnect(node: Arc<Node>, call: Call<Reconnect>) -> Answer<ReconnectResult> {
-    let member = &*node.member()?;
-    let reached = member
+    let cluster = &*node.cluster()?;
+    let reached = cluster
         .consensus
         .reconnect(call.body.addresses.clone())
         .await?;
@@ -219,11 +219,11 @@ async fn reconnect(node: Arc<Node>, call: Call<Reconnect>) -> Answer<ReconnectRe
 
 async fn transfer(node: Arc<Node>, call: Call<TransferLeadership>) -> Answer<TransferResult> {
     let options = WriteOptions::read(&call)?;
-    let member = &*node.member()?;
+    let cluster = &*node.cluster()?;
     // A transfer is not a log entry, so the leader does not check the token.
-    catch_up(member, &call, options.timeout()).await?;
+    catch_up(cluster, &call, options.timeout()).await?;
 
-    let leader = member
+    let leader = cluster
         .consensus
         .transfer(call.body.to, options.timeout())
         .await?;
@@ -234,6 +234,6 @@ async fn transfer(node: Arc<Node>, call: Call<TransferLeadership>) -> Answer<Tra
         %leader,
         "the leadership was transferred"
     );
-    audit::record(member, &call, String::new()).await?;
+    audit::record(cluster, &call, String::new()).await?;
     reply::json(&TransferResult { leader })
 }

@@ -32,9 +32,9 @@ pub(crate) async fn find(
     let after = config.with_ops(&ops);
     let mut requests = Vec::new();
     let needs_requests = ops.iter().any(affects_requests);
-    if needs_requests && let Some(member) = node.member.get() {
+    if needs_requests && let Some(cluster) = node.cluster.get() {
         let question = GetRecentRequests(MatchedNames::new(&[config, &after]));
-        let answers = member.ask_within(&question, ANSWER_TIMEOUT).await.answers;
+        let answers = cluster.ask_within(&question, ANSWER_TIMEOUT).await.answers;
         requests.extend(answers.into_values().flatten());
     }
 
@@ -76,9 +76,9 @@ pub(super) async fn find_applied(
 
     // The committed config saves parsing the change again, unless it has other changes too.
     let committed = node
-        .member
+        .cluster
         .get()
-        .map(|member| member.consensus.config().borrow().clone());
+        .map(|cluster| cluster.consensus.config().borrow().clone());
     let new = match committed {
         Some(config) if config.revision == revision && revision == before.revision.next() => config,
         _ => Arc::new(before.with_ops(&ops)),

@@ -24,7 +24,7 @@ use crate::{
     admin::server::{Context, Refusal},
     cluster::{
         admission,
-        handle::Member,
+        handle::ClusterHandle,
         questions::{BoxError, Question, Responders},
     },
     node::Node,
@@ -72,14 +72,14 @@ pub(super) struct PreparedGuard {
 /// transfers the leadership beforehand.
 pub(super) async fn prepare(
     node: &Node,
-    member: &Member,
+    cluster: &ClusterHandle,
     call: &Context,
     ops: &[Op],
     timeout: Duration,
 ) -> Result<PreparedGuard, Refusal> {
-    let cluster = member.consensus.cluster().borrow().clone();
+    let cluster_state = cluster.consensus.cluster().borrow().clone();
     let config = node.config.borrow().clone();
-    let settings = choose_settings(&node.catalog, call, &cluster, &config, ops)?;
+    let settings = choose_settings(&node.catalog, call, &cluster_state, &config, ops)?;
     let Some(GuardSettings { duration, first }) = settings else {
         return Ok(PreparedGuard::default());
     };
@@ -105,28 +105,28 @@ pub(super) async fn prepare(
         });
     };
 
-    let first = resolve_first_node(member, first).await?;
-    let status = member.consensus.status();
+    let first = resolve_first_node(cluster, first).await?;
+    let status = cluster.consensus.status();
     // A write that will be refused must not disturb an open change or the steps of canaries.
     let can_succeed = || {
         let change = Change {
             base: config.revision,
             ops: ops.to_vec(),
         };
-        member.consensus.unconfirmed().is_none()
-            && cluster.freeze.is_none()
+        cluster.consensus.unconfirmed().is_none()
+            && cluster_state.freeze.is_none()
             && admission::check_model(&node.catalog, &config, &change).is_ok()
     };
     // The change could crash the first node, so another node must lead and be able to revert it.
     if status.leader == Some(first) && status.voters.len() > 1 && can_succeed() {
-        member.consensus.transfer(None, timeout).await?;
+        cluster.consensus.transfer(None, timeout).await?;
     }
 
     let CheckResult {
         process,
         preview,
         warnings,
-    } = ask_to_check(member, first, ops, timeout).await?;
+    } = ask_to_check(cluster, first, ops, timeout).await?;
     let Preview { moves, unprotected } = preview.map_err(Refusal::violations)?;
     Ok(PreparedGuard {
         guard: Some(Guard {
@@ -249,16 +249,16 @@ async fn get_load(node: Arc<Node>, _: GetLoad) -> Result<u64, String> {
 }
 
 /// Returns the id of the first node. Only a node that is ready reports its load, and is eligible.
-async fn resolve_first_node(member: &Member, first: FirstNode) -> Result<NodeId, Refusal> {
-    let loads = member.ask_within(&GetLoad, LOAD_TIMEOUT).await.answers;
-    let leader = member.consensus.status().leader;
-    let me = member.identity.node_id;
+async fn resolve_first_node(cluster: &ClusterHandle, first: FirstNode) -> Result<NodeId, Refusal> {
+    let loads = cluster.ask_within(&GetLoad, LOAD_TIMEOUT).await.answers;
+    let leader = cluster.consensus.status().leader;
+    let me = cluster.identity.node_id;
     match first {
         FirstNode::Named(id) if loads.contains_key(&id) => Ok(id),
         FirstNode::Named(id) => Err(Refusal::invalid(format!(
             "node {} can't go first, because it is not ready or does not answer. Nothing was \
              changed",
-            member.name_of(id)
+            cluster.name_of(id)
         ))),
         FirstNode::Busiest => {
             // Among equally busy nodes, prefer a follower, and then another node than this one.
@@ -315,32 +315,34 @@ impl Question for CheckChange {
 
 /// Sends [`CheckChange`] to the first node.
 async fn ask_to_check(
-    member: &Member,
+    cluster: &ClusterHandle,
     first: NodeId,
     ops: &[Op],
     timeout: Duration,
 ) -> Result<CheckResult, Refusal> {
-    let answer = member.ask_one(first, &CheckChange::new(ops), timeout).await;
+    let answer = cluster
+        .ask_one(first, &CheckChange::new(ops), timeout)
+        .await;
     // Reported as invalid so that clients don't retry, which could crash the next node.
     answer.map_err(|error| {
         Refusal::invalid(format!(
             "node {} did not finish the check of this change, so nothing was changed. If the node \
              has crashed, don't repeat the change: see its log. The cause: {error}",
-            member.name_of(first)
+            cluster.name_of(first)
         ))
     })
 }
 
 /// Answers [`CheckChange`] on the first node, after catching up with the leader.
 async fn check_change(node: Arc<Node>, question: CheckChange) -> Result<CheckResult, String> {
-    let member = node.member.require()?;
-    member
+    let cluster = node.cluster.require()?;
+    cluster
         .consensus
         .read_barrier(FETCH_TIMEOUT)
         .await
         .map_err(|error| error.to_string())?;
 
-    let process = member.process();
+    let process = cluster.process();
     let ops = question.into_ops().map_err(|error| error.to_string())?;
     let (preview, warnings) = match preview(&node, ops).await {
         Ok((preview, warnings)) => (Ok(preview), warnings),

@@ -19,17 +19,17 @@ use super::{
 };
 use crate::{
     admin::server::{Answer, Call, Refusal, reply},
-    cluster::{handle::Member, targets::FindTargets},
+    cluster::{handle::ClusterHandle, targets::FindTargets},
     node::Node,
 };
 
 endpoints!(targets, drain, undrain);
 
 async fn targets(node: Arc<Node>, call: Call<GetTargetHealth>) -> Answer<TargetHealthReport> {
-    let member = &*node.member()?;
+    let cluster = &*node.cluster()?;
     let GetTargetHealth { upstream, target } = call.parameters.clone();
     let scope = call.caller.scope.clone();
-    let config = member.consensus.config().borrow().clone();
+    let config = cluster.consensus.config().borrow().clone();
     if let Some(name) = &upstream {
         Refusal::unless_visible(&config, &scope, Kind::Upstream, name)?;
     }
@@ -39,38 +39,38 @@ async fn targets(node: Arc<Node>, call: Call<GetTargetHealth>) -> Answer<TargetH
         target,
         scope,
     };
-    reply::json(&question.ask_all(member).await)
+    reply::json(&question.ask_all(cluster).await)
 }
 
 async fn drain(node: Arc<Node>, call: Call<DrainTarget>) -> Answer<()> {
     let upstream = call.parameters.name.clone();
     let address = canonical_address(&call.body.target);
-    let member = &*node.member()?;
-    catch_up(member, &call, WriteOptions::read(&call)?.timeout()).await?;
+    let cluster = &*node.cluster()?;
+    catch_up(cluster, &call, WriteOptions::read(&call)?.timeout()).await?;
     // Rejects unknown targets. A drained target may be gone by now, so a repeat skips the check.
-    if !has_drain(member, &upstream, &address) {
-        find_target(member, &upstream, &address).await?;
+    if !has_drain(cluster, &upstream, &address) {
+        find_target(cluster, &upstream, &address).await?;
     }
-    propose(member, &call, ClusterChange::Drain { upstream, address }).await?;
+    propose(cluster, &call, ClusterChange::Drain { upstream, address }).await?;
     Ok(reply::empty())
 }
 
 async fn undrain(node: Arc<Node>, call: Call<UndrainTarget>) -> Answer<UndrainResult> {
     let upstream = call.parameters.name.clone();
     let address = canonical_address(&call.body.target);
-    let member = &*node.member()?;
-    catch_up(member, &call, WriteOptions::read(&call)?.timeout()).await?;
-    if has_drain(member, &upstream, &address) {
-        propose(member, &call, ClusterChange::Undrain { upstream, address }).await?;
+    let cluster = &*node.cluster()?;
+    catch_up(cluster, &call, WriteOptions::read(&call)?.timeout()).await?;
+    if has_drain(cluster, &upstream, &address) {
+        propose(cluster, &call, ClusterChange::Undrain { upstream, address }).await?;
         return reply::json(&UndrainResult { was_drained: true });
     }
 
     // The same target may have been drained under another address. If so, name that address.
-    let mut drains = find_target(member, &upstream, &address)
+    let mut drains = find_target(cluster, &upstream, &address)
         .await?
         .into_iter()
         .filter_map(|row| row.drain);
-    match drains.find(|drained_as| has_drain(member, &upstream, drained_as)) {
+    match drains.find(|drained_as| has_drain(cluster, &upstream, drained_as)) {
         Some(drained_as) => Err(Refusal::invalid(format!(
             "{address} was drained as {drained_as}: gwctl upstream undrain {upstream} {drained_as}"
         ))),
@@ -78,8 +78,8 @@ async fn undrain(node: Arc<Node>, call: Call<UndrainTarget>) -> Answer<UndrainRe
     }
 }
 
-fn has_drain(member: &Member, upstream: &Name, address: &str) -> bool {
-    member
+fn has_drain(cluster: &ClusterHandle, upstream: &Name, address: &str) -> bool {
+    cluster
         .consensus
         .cluster()
         .borrow()
@@ -87,8 +87,11 @@ fn has_drain(member: &Member, upstream: &Name, address: &str) -> bool {
         .contains(upstream, address)
 }
 
-pub(super) fn find_upstream(member: &Member, name: &Name) -> Result<Arc<Upstream>, Refusal> {
-    let config = member.consensus.config().borrow().clone();
+pub(super) fn find_upstream(
+    cluster: &ClusterHandle,
+    name: &Name,
+) -> Result<Arc<Upstream>, Refusal> {
+    let config = cluster.consensus.config().borrow().clone();
     config
         .upstreams
         .get(name)
@@ -101,13 +104,13 @@ pub(super) fn find_upstream(member: &Member, name: &Name) -> Result<Arc<Upstream
 
 /// Returns the rows of a target. Fails unless the config or a node has the target.
 async fn find_target(
-    member: &Member,
+    cluster: &ClusterHandle,
     upstream: &Name,
     address: &str,
 ) -> Result<Vec<TargetHealth>, Refusal> {
-    let spec = find_upstream(member, upstream)?;
+    let spec = find_upstream(cluster, upstream)?;
     let question = FindTargets::one(upstream, address);
-    let rows = question.ask_all(member).await.items;
+    let rows = question.ask_all(cluster).await.items;
     let is_configured = spec
         .targets
         .iter()

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     admin::server::{Answer, Call, Context, Refusal, memory, reply},
-    cluster::handle::Member,
+    cluster::handle::ClusterHandle,
     node::{Node, wait},
 };
 
@@ -43,7 +43,7 @@ const CONFLICT_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) async fn read_past(node: &Node, call: &Context) -> Result<Past, Refusal> {
     // Called for its wait: it catches up with the leader if the request asks for that.
     objects::config(node, call).await?;
-    Ok(node.member()?.consensus.past())
+    Ok(node.cluster()?.consensus.past())
 }
 
 /// Selects the events of a response.
@@ -190,9 +190,9 @@ async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport>
     // A guarded change is also unconfirmed, but it does not wait for the user. No change waits for
     // a team.
     let unconfirmed = node
-        .member
+        .cluster
         .get()
-        .and_then(|member| member.consensus.unconfirmed())
+        .and_then(|cluster| cluster.consensus.unconfirmed())
         .filter(|open| open.change.guard.is_none() && scope.is_all());
     let history = &past.history;
     if let Some((kind, name)) = object
@@ -243,7 +243,7 @@ async fn get(node: Arc<Node>, call: Call<GetChange>) -> Answer<ChangeReport> {
     let event = show_event(event, &call.caller.scope);
     let guard = event.action.guard.as_deref().cloned();
     if guard.is_some() && call.common.wait == Some(WaitFor::All) {
-        wait::until_served(&*node.member()?).await;
+        wait::until_served(&*node.cluster()?).await;
     }
     reply::json(&ChangeReport {
         event,
@@ -460,8 +460,8 @@ async fn undo(
 
 async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed> {
     objects::fetch_newest_config(&node, &call).await?;
-    let member = &*node.member()?;
-    let open = member.consensus.unconfirmed().map(|open| open.change);
+    let cluster = &*node.cluster()?;
+    let open = cluster.consensus.unconfirmed().map(|open| open.change);
     let open_revision = open.as_ref().map(|change| change.revision);
     let Some(revision) = call.body.revision.or(open_revision) else {
         return Err(Refusal::from_code(
@@ -470,10 +470,10 @@ async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed
         ));
     };
 
-    cluster::propose(member, &call, ClusterChange::Confirm { revision }).await?;
+    cluster::propose(cluster, &call, ClusterChange::Confirm { revision }).await?;
     // The other nodes only begin to serve a change with a first node once it is confirmed.
     if open.is_some_and(|change| change.first_node().is_some()) {
-        wait::until_served(member).await;
+        wait::until_served(cluster).await;
     }
     reply::json(&Confirmed { revision })
 }
@@ -481,21 +481,21 @@ async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed
 /// Describes the changes between the request's `base` revision and the `current` one, for a
 /// conflict error. The result is empty or begins with `. `, so it can be appended to a sentence.
 pub(super) async fn describe_since(
-    member: &Member,
+    cluster: &ClusterHandle,
     call: &Context,
     base: Revision,
     current: Revision,
 ) -> String {
-    let mut config = member.consensus.config();
+    let mut config = cluster.consensus.config();
     // Another node may be ahead of this one. After a timeout, the description is just incomplete.
     let catching_up = config.wait_for(|config| config.revision >= current);
     let _ = tokio::time::timeout(CONFLICT_CATCH_UP_TIMEOUT, catching_up).await;
 
-    let changes =
-        member
-            .consensus
-            .past()
-            .events_after(call.caller.scope.owner(), base, LISTED_REVISIONS_MAX);
+    let changes = cluster.consensus.past().events_after(
+        call.caller.scope.owner(),
+        base,
+        LISTED_REVISIONS_MAX,
+    );
     if changes.is_empty() {
         return String::new();
     }

@@ -337,8 +337,8 @@ pub(super) async fn add_last_use(node: &Node, keys: &mut [Object]) -> Result<Vec
         first: first.clone(),
         last: last.clone(),
     };
-    let member = &*node.member()?;
-    let Answers { answers, silent } = member.ask(&question).await;
+    let cluster = &*node.cluster()?;
+    let Answers { answers, silent } = cluster.ask(&question).await;
 
     // A key is only known to be unused for the period that all nodes have observed.
     let observed_since_s = answers.values().map(|answer| answer.since_s).max();

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     admin::server::{Answer, Call, Refusal, reply},
-    cluster::{handle::Member, leases::RenewLease, targets::FindTargets},
+    cluster::{handle::ClusterHandle, leases::RenewLease, targets::FindTargets},
     node::Node,
 };
 
@@ -30,13 +30,13 @@ async fn register(node: Arc<Node>, call: Call<RegisterTarget>) -> Answer<Registe
         return Err(Refusal::invalid("ttl must be from 2s to 1h"));
     }
 
-    let member = &*node.member()?;
+    let cluster = &*node.cluster()?;
     let timeout = WriteOptions::read(&call)?.timeout();
     // A renewal is not a log entry, so only this proves the quorum and that the token still exists.
-    catch_up(member, &call, timeout).await?;
-    check_admitted(&upstream, &*find_upstream(member, &upstream)?, address)?;
+    catch_up(cluster, &call, timeout).await?;
+    check_admitted(&upstream, &*find_upstream(cluster, &upstream)?, address)?;
 
-    let leader = member
+    let leader = cluster
         .consensus
         .status()
         .leader
@@ -46,7 +46,7 @@ async fn register(node: Arc<Node>, call: Call<RegisterTarget>) -> Answer<Registe
         address,
         ttl,
     };
-    let is_renewed = member
+    let is_renewed = cluster
         .ask_one(leader, &renewal, timeout)
         .await
         .map_err(|error| {
@@ -62,7 +62,7 @@ async fn register(node: Arc<Node>, call: Call<RegisterTarget>) -> Answer<Registe
             address,
             ttl,
         };
-        propose(member, &call, change).await?;
+        propose(cluster, &call, change).await?;
     }
     reply::json(&RegisterResult { ttl })
 }
@@ -70,11 +70,11 @@ async fn register(node: Arc<Node>, call: Call<RegisterTarget>) -> Answer<Registe
 async fn deregister(node: Arc<Node>, call: Call<DeregisterTarget>) -> Answer<DeregisterResult> {
     let upstream = &call.parameters.name;
     let address = parse_address(&call.parameters.address)?;
-    let member = &*node.member()?;
-    catch_up(member, &call, WriteOptions::read(&call)?.timeout()).await?;
-    find_upstream(member, upstream)?;
+    let cluster = &*node.cluster()?;
+    catch_up(cluster, &call, WriteOptions::read(&call)?.timeout()).await?;
+    find_upstream(cluster, upstream)?;
 
-    let was_registered = member
+    let was_registered = cluster
         .consensus
         .cluster()
         .borrow()
@@ -86,12 +86,12 @@ async fn deregister(node: Arc<Node>, call: Call<DeregisterTarget>) -> Answer<Der
             upstream: upstream.clone(),
             address,
         };
-        propose(member, &call, change).await?;
+        propose(cluster, &call, change).await?;
     }
 
     reply::json(&DeregisterResult {
         was_registered,
-        pending: find_pending(member, upstream, address).await,
+        pending: find_pending(cluster, upstream, address).await,
     })
 }
 
@@ -120,15 +120,19 @@ fn check_admitted(name: &Name, upstream: &Upstream, address: SocketAddr) -> Resu
 
 /// Returns a line for each node that may still use the target. A node lists a deregistered target
 /// until its last request has ended. A silent node may be partitioned, and still send requests.
-async fn find_pending(member: &Member, upstream: &Name, address: SocketAddr) -> Vec<String> {
+async fn find_pending(
+    cluster: &ClusterHandle,
+    upstream: &Name,
+    address: SocketAddr,
+) -> Vec<String> {
     let question = FindTargets::one(upstream, &address.to_string());
-    let report = question.ask_all(member).await;
+    let report = question.ask_all(cluster).await;
     let registered = report
         .items
         .iter()
         .filter(|item| item.source == "registered");
     let busy = registered.flat_map(|item| &item.nodes).map(|node| {
-        let name = member.name_of(node.node_id);
+        let name = cluster.name_of(node.node_id);
         match node.open_requests {
             0 => format!("{name} still has the target {address}"),
             1 => format!("{name} has 1 open request at {address}"),
@@ -138,7 +142,7 @@ async fn find_pending(member: &Member, upstream: &Name, address: SocketAddr) -> 
     let silent = report
         .silent
         .iter()
-        .map(|id| format!("{} does not answer", member.name_of(*id)));
+        .map(|id| format!("{} does not answer", cluster.name_of(*id)));
     busy.chain(silent).collect()
 }
 

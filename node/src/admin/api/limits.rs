@@ -16,7 +16,7 @@ use crate::{
     admin::server::{Answer, Call, Refusal, reply},
     cluster::{
         counters::{NamedKeyUsage, resets::FindKeys},
-        handle::Member,
+        handle::ClusterHandle,
     },
     node::Node,
 };
@@ -38,10 +38,10 @@ async fn report(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
         consumer: consumer.clone(),
         ..KeySelection::default()
     };
-    let member = &*node.member()?;
-    let view = &member.limits;
+    let cluster = &*node.cluster()?;
+    let view = &cluster.limits;
     let scope = &call.caller.scope;
-    let names = find_names(member, scope, &selection).await;
+    let names = find_names(cluster, scope, &selection).await;
     let rate_limits = view.most_used(
         rows_max,
         |rule| rule.window().is_some(),
@@ -52,7 +52,7 @@ async fn report(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
     let concurrency_limits =
         view.most_used(rows_max, Rule::is_in_flight, scope, &selection, &names);
 
-    let config = member.consensus.config().borrow().clone();
+    let config = cluster.consensus.config().borrow().clone();
     let mut items: Vec<_> = rate_limits
         .items
         .into_iter()
@@ -64,7 +64,7 @@ async fn report(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
         .map(|used| to_concurrency_item(used, view.me()))
         .collect();
     if items.is_empty() && in_flight.is_empty() {
-        check_names(member, scope, &selection)?;
+        check_names(cluster, scope, &selection)?;
     }
     if !call.caller.role.may_see_values() {
         for item in &mut items {
@@ -88,11 +88,11 @@ async fn report(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
 /// Fails if the policy or consumer of a selection does not exist. Call it only if no key matches,
 /// because deleted objects can still have counts.
 pub(super) fn check_names(
-    member: &Member,
+    cluster: &ClusterHandle,
     scope: &model::Scope,
     selection: &KeySelection,
 ) -> Result<(), Refusal> {
-    let config = member.consensus.config().borrow().clone();
+    let config = cluster.consensus.config().borrow().clone();
     let objects = [
         (Kind::Policy, &selection.policy),
         (Kind::Consumer, &selection.consumer),
@@ -108,7 +108,7 @@ pub(super) fn check_names(
 /// Asks all nodes for the names of the selected keys, because a node only knows the names of the
 /// keys that it has counted itself. The keys of all owners would be too many.
 async fn find_names(
-    member: &Member,
+    cluster: &ClusterHandle,
     scope: &model::Scope,
     selection: &KeySelection,
 ) -> HashMap<Key, KeyName> {
@@ -121,7 +121,7 @@ async fn find_names(
         scope: scope.clone(),
         of_quotas: false,
     };
-    let answers = member.ask(&question).await.answers;
+    let answers = cluster.ask(&question).await.answers;
     answers
         .into_values()
         .flatten()

@@ -72,10 +72,10 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
         body,
         ..
     } = call;
-    let member = node.member()?;
+    let cluster = node.cluster()?;
     let team = body.team.clone();
     let proof = read_proof(body)?;
-    check_still_allowed(&member, &call)?;
+    check_still_allowed(&cluster, &call)?;
 
     let client = client_address(&call);
     // Rate-limits the redemption of authorization codes for each client network.
@@ -127,7 +127,7 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
     call.caller = Caller::new(&label, role);
     call.action.role = Some(role);
     let id = token.id.clone();
-    cluster::propose(&member, &call, ClusterChange::LogIn { id, login }).await?;
+    cluster::propose(&cluster, &call, ClusterChange::LogIn { id, login }).await?;
 
     let reply = reply::json(&NewLogin {
         token: token.text(),
@@ -150,9 +150,9 @@ fn describe_missing_grant(verified: &Verified, label: &str, owner: Owner<'_>) ->
 }
 
 async fn log_out(node: Arc<Node>, call: Call<LogOut>) -> Answer<()> {
-    let member = node.member()?;
+    let cluster = node.cluster()?;
     let id = call.caller.token_id.clone();
-    let is_login = member
+    let is_login = cluster
         .consensus
         .cluster()
         .borrow()
@@ -160,7 +160,7 @@ async fn log_out(node: Arc<Node>, call: Call<LogOut>) -> Answer<()> {
         .get(&id)
         .is_some();
     if is_login {
-        cluster::propose(&member, &call, ClusterChange::DeleteAdminToken { id }).await?;
+        cluster::propose(&cluster, &call, ClusterChange::DeleteAdminToken { id }).await?;
     }
     Ok(reply::empty())
 }

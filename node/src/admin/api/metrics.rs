@@ -29,13 +29,13 @@ struct ComputedMetric {
 /// Returns the metrics about the cluster. Most have no value until the node has joined one.
 /// With `None`, only the names and help texts are filled in.
 fn cluster_metrics(node: Option<&Node>) -> [ComputedMetric; 13] {
-    let member = node.and_then(|node| node.member.get());
-    let consensus = member.as_ref().map(|member| &member.consensus);
+    let cluster = node.and_then(|node| node.cluster.get());
+    let consensus = cluster.as_ref().map(|cluster| &cluster.consensus);
     let status = consensus.map(Consensus::status);
     let disk = consensus.map(Consensus::disk_usage);
     let from_status =
         |read: fn(&raft::Status) -> u64| status.as_ref().map(|status| read(status) as f64);
-    let joined_node = if member.is_some() { node } else { None };
+    let joined_node = if cluster.is_some() { node } else { None };
 
     [
         ComputedMetric {

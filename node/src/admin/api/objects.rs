@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     admin::server::{Answer, Call, Caller, Context, Refusal, Reply, memory, reply},
-    cluster::{admission, handle::Member},
+    cluster::{admission, handle::ClusterHandle},
     node::Node,
 };
 
@@ -127,7 +127,7 @@ pub(super) async fn config(node: &Node, call: &Context) -> Result<Arc<Config>, R
     if call.common.consistency == Some(Consistency::Linearizable) {
         return fetch_newest_config(node, call).await;
     }
-    Ok(node.member()?.consensus.config().borrow().clone())
+    Ok(node.cluster()?.consensus.config().borrow().clone())
 }
 
 /// Returns a config that includes every change committed before this call.
@@ -138,9 +138,9 @@ pub(super) async fn fetch_newest_config(
     let timeout = write::WriteOptions::read(call)?
         .timeout()
         .min(BARRIER_TIMEOUT);
-    let member = &*node.member()?;
-    write::catch_up(member, call, timeout).await?;
-    Ok(member.consensus.config().borrow().clone())
+    let cluster = &*node.cluster()?;
+    write::catch_up(cluster, call, timeout).await?;
+    Ok(cluster.consensus.config().borrow().clone())
 }
 
 /// Returns the config with which a document is compared. Objects that don't differ are left out of
@@ -422,9 +422,12 @@ async fn preview(
     if violations.is_empty() || call.caller.scope.is_all() {
         violations.extend(admission::violations(&node.catalog, config, &change));
     }
-    if let Some(member) = node.member.get() {
-        let cluster = member.consensus.cluster().borrow().clone();
-        violations.extend(model::check::floating_ips_of_members(&change.ops, &cluster));
+    if let Some(cluster) = node.cluster.get() {
+        let cluster_state = cluster.consensus.cluster().borrow().clone();
+        violations.extend(model::check::floating_ips_of_members(
+            &change.ops,
+            &cluster_state,
+        ));
     }
     Refusal::unless_empty(violations)?;
 
@@ -486,7 +489,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
         }
         keys::delete_expired(&config, &mut change.ops);
         if request.dry_run {
-            let member = &*node.member()?;
+            let cluster = &*node.cluster()?;
             if let Some(base) = requested_base {
                 let condition = BaseCondition {
                     base,
@@ -494,7 +497,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
                     ops: &change.ops,
                     keep: &request.keep,
                 };
-                check_base(member, &call, &condition).await?;
+                check_base(cluster, &call, &condition).await?;
             }
             return preview(&node, &call, &config, change).await;
         }
@@ -529,17 +532,17 @@ fn check_owner(config: &Config, document: &Document, call: &Context) -> Result<(
 
 /// For a dry run, fails if a write with `If-Match` would be refused.
 async fn check_base(
-    member: &Member,
+    cluster: &ClusterHandle,
     call: &Context,
     condition: &BaseCondition<'_>,
 ) -> Result<(), Refusal> {
-    let past = member.consensus.past();
+    let past = cluster.consensus.past();
     if past.fulfills(condition) {
         return Ok(());
     }
 
     let current = past.config.revision;
-    let later_changes = history::describe_since(member, call, condition.base, current).await;
+    let later_changes = history::describe_since(cluster, call, condition.base, current).await;
     let detail = format!("the config is at revision {current}{later_changes}");
     Err(write::precondition_failed(detail))
 }

@@ -28,8 +28,8 @@ async fn report(node: Arc<Node>, call: Call<GetPolicyStats>) -> Answer<PolicySta
         Refusal::unless_visible(&config, scope, Kind::Policy, name)?;
     }
 
-    let member = &*node.member()?;
-    let Answers { answers, silent } = member.ask(&GetPolicyCounts { policy }).await;
+    let cluster = &*node.cluster()?;
+    let Answers { answers, silent } = cluster.ask(&GetPolicyCounts { policy }).await;
     let mut report = PolicyStatsReport {
         silent,
         ..PolicyStatsReport::default()

@@ -46,7 +46,7 @@ pub(super) fn adapt(admin::Endpoint { signature, start }: admin::Endpoint) -> En
             let response = start(node.clone(), Box::new(caller), parameters, body)?;
             Ok(Box::pin(async move {
                 // Fails before the handler runs if this node is in no cluster.
-                node.member()?;
+                node.cluster()?;
                 Ok(Reply::raw(reply::full_body(response.await?)))
             }))
         }),
@@ -81,14 +81,14 @@ async fn purge(node: &Node, call: &Context, purges: Vec<Purge>) -> Result<PurgeR
     }
 
     let options = WriteOptions::read(call)?;
-    let member = &*node.member()?;
-    write::check_still_allowed(member, call)?;
-    options.check(member)?;
+    let cluster = &*node.cluster()?;
+    write::check_still_allowed(cluster, call)?;
+    options.check(cluster)?;
 
     let author = &call.caller.label;
     let count = purges.len();
     let change = ClusterChange::Purge { purges };
-    let purged = member
+    let purged = cluster
         .consensus
         .act(change, author, options.action(), None, options.timeout())
         .await;
@@ -111,7 +111,7 @@ async fn purge(node: &Node, call: &Context, purges: Vec<Purge>) -> Result<PurgeR
             ));
         }
     };
-    let lagging = write::wait_for(node, member, &options, Goal::Purged(number)).await;
+    let lagging = write::wait_for(node, cluster, &options, Goal::Purged(number)).await;
     Ok(PurgeResult { number, lagging })
 }
 

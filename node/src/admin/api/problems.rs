@@ -17,26 +17,26 @@ use crate::{
 endpoints!(list, accept, test_sink);
 
 async fn list(node: Arc<Node>, call: Call<ListProblems>) -> Answer<ProblemReport> {
-    let member = &*node.member()?;
-    reply::json(&doctor::report(&node, member, &call.caller.scope).await)
+    let cluster = &*node.cluster()?;
+    reply::json(&doctor::report(&node, cluster, &call.caller.scope).await)
 }
 
 /// Accepts the present traffic of a route as its new baseline, which closes its open problem.
 async fn accept(node: Arc<Node>, call: Call<AcceptTraffic>) -> Answer<()> {
     let route = &call.parameters.route;
     let scope = &call.caller.scope;
-    let member = &*node.member()?;
+    let cluster = &*node.cluster()?;
     let (answers, condition) = if scope.is_all() {
         let question = doctor::Accept(route.to_string());
-        (member.ask(&question).await.answers, "")
+        (cluster.ask(&question).await.answers, "")
     } else {
-        let config = member.consensus.config().borrow().clone();
+        let config = cluster.consensus.config().borrow().clone();
         Refusal::unless_visible(&config, scope, Kind::Route, route)?;
         let question = doctor::AcceptWithin {
             route: route.to_string(),
             scope: scope.clone(),
         };
-        let answers = member.ask(&question).await.answers;
+        let answers = cluster.ask(&question).await.answers;
         (answers, " that the team can accept without the platform")
     };
 
@@ -51,7 +51,7 @@ async fn accept(node: Arc<Node>, call: Call<AcceptTraffic>) -> Answer<()> {
 
 async fn test_sink(node: Arc<Node>, call: Call<TestSink>) -> Answer<SinkTestResult> {
     let name = &call.parameters.name;
-    let member = node.member()?;
+    let cluster = node.cluster()?;
     let webhooks = node
         .with_gateway(gateway_proxy::Gateway::webhooks)
         .map_err(|_| Refusal::draining())?;
@@ -65,6 +65,6 @@ async fn test_sink(node: Arc<Node>, call: Call<TestSink>) -> Answer<SinkTestResu
         });
     };
     reply::json(&SinkTestResult {
-        error: notify::send_test(&node, &member, webhook).await.err(),
+        error: notify::send_test(&node, &cluster, webhook).await.err(),
     })
 }

@@ -40,8 +40,12 @@ async fn get(node: Arc<Node>, call: Call<GetFailedRequest>) -> Answer<FailedRequ
         return reply::json(&report);
     }
 
-    let member = node.member()?;
-    let silent: Vec<String> = report.silent.iter().map(|id| member.name_of(*id)).collect();
+    let cluster = node.cluster()?;
+    let silent: Vec<String> = report
+        .silent
+        .iter()
+        .map(|id| cluster.name_of(*id))
+        .collect();
     let summary = if silent.is_empty() {
         format!("no node has the request {id}")
     } else {
@@ -75,10 +79,10 @@ async fn find(
         filter,
         scope: scope.clone(),
     };
-    let member = &*node.member()?;
-    let Answers { answers, silent } = member.ask(&question).await;
+    let cluster = &*node.cluster()?;
+    let Answers { answers, silent } = cluster.ask(&question).await;
 
-    let config = member.consensus.config().borrow().clone();
+    let config = cluster.consensus.config().borrow().clone();
     let mut items = Vec::new();
     for (node_id, requests) in answers {
         for mut request in requests {

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     admin::server::{Answer, Call, Context, Refusal, reply},
-    cluster::{counters::resets::FindKeys, handle::Member},
+    cluster::{counters::resets::FindKeys, handle::ClusterHandle},
     node::{
         Node,
         wait::{self, Goal},
@@ -73,17 +73,17 @@ async fn reset(
     }
 
     let options = WriteOptions::read(call)?;
-    let member = &*node.member()?;
+    let cluster = &*node.cluster()?;
     // A reset increments the key's reset counter. Starting from a stale value would have no effect.
-    write::catch_up(member, call, options.timeout()).await?;
+    write::catch_up(cluster, call, options.timeout()).await?;
 
-    let keys = find_keys(member, selection, limit_type).await;
+    let keys = find_keys(cluster, selection, limit_type).await;
     let Some(last) = keys.last() else {
-        limits::check_names(member, &call.caller.scope, selection)?;
+        limits::check_names(cluster, &call.caller.scope, selection)?;
         return Err(Refusal::not_found(limit_type.no_match_message()));
     };
-    commit_resets(member, call, &options, &keys).await?;
-    let lagging = wait_for_reset(member, last).await;
+    commit_resets(cluster, call, &options, &keys).await?;
+    let lagging = wait_for_reset(cluster, last).await;
 
     let items = keys.iter().take(limits::DEFAULT_ROWS).map(|key| ResetKey {
         policy: key.policy.clone(),
@@ -99,7 +99,7 @@ async fn reset(
 
 /// Commits the resets in batches, and checks that the cluster has stored all of them.
 async fn commit_resets(
-    member: &Member,
+    cluster: &ClusterHandle,
     call: &Context,
     options: &WriteOptions,
     keys: &[QuotaUsage],
@@ -110,7 +110,7 @@ async fn commit_resets(
         let change = ClusterChange::ResetUsage {
             keys: keys.to_vec(),
         };
-        let outcome = member
+        let outcome = cluster
             .consensus
             .act(change, author, options.action(), None, options.timeout())
             .await;
@@ -125,8 +125,8 @@ async fn commit_resets(
         outcome?;
     }
 
-    member.consensus.read_barrier(options.timeout()).await?;
-    let committed = member.consensus.usage().borrow().clone();
+    cluster.consensus.read_barrier(options.timeout()).await?;
+    let committed = cluster.consensus.usage().borrow().clone();
     if keys.iter().any(|key| committed.get(key.key).is_none()) {
         let detail = "not all keys were reset, because the cluster remembers too many resets: try \
                       again in two days";
@@ -136,17 +136,17 @@ async fn commit_resets(
 }
 
 /// Waits briefly until all members have applied the last reset. Returns the members that have not.
-async fn wait_for_reset(member: &Member, last: &QuotaUsage) -> Vec<NodeId> {
+async fn wait_for_reset(cluster: &ClusterHandle, last: &QuotaUsage) -> Vec<NodeId> {
     let goal = Goal::Reset {
         key: last.key,
         resets: last.resets,
     };
-    let mut lagging = wait::briefly(member, goal, ANSWER_TIMEOUT).await;
+    let mut lagging = wait::briefly(cluster, goal, ANSWER_TIMEOUT).await;
 
     // Stopped members have not applied the reset either.
-    let cluster = member.consensus.cluster().borrow().clone();
-    for &id in cluster.nodes.keys() {
-        if cluster.is_stopped(id) && id != member.identity.node_id {
+    let cluster_state = cluster.consensus.cluster().borrow().clone();
+    for &id in cluster_state.nodes.keys() {
+        if cluster_state.is_stopped(id) && id != cluster.identity.node_id {
             lagging.push(id);
         }
     }
@@ -157,7 +157,7 @@ async fn wait_for_reset(member: &Member, last: &QuotaUsage) -> Vec<NodeId> {
 
 /// Returns the selected keys in the order of their names, each with its next number of resets.
 async fn find_keys(
-    member: &Member,
+    cluster: &ClusterHandle,
     selection: &KeySelection,
     limit_type: LimitType,
 ) -> Vec<QuotaUsage> {
@@ -166,8 +166,8 @@ async fn find_keys(
         scope: model::Scope::ALL,
         of_quotas: limit_type == LimitType::Quota,
     };
-    let answers = member.ask(&question).await.answers;
-    let committed = member.consensus.usage().borrow().clone();
+    let answers = cluster.ask(&question).await.answers;
+    let committed = cluster.consensus.usage().borrow().clone();
 
     // Quotas are also in the replicated state, even if no running node has counted them.
     let mut by_key = BTreeMap::new();

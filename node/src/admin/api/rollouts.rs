@@ -26,13 +26,13 @@ endpoints!(status, promote, abort, restart, set_default, delete_default);
 const RETRIES: usize = 4;
 
 async fn status(node: Arc<Node>, call: Call<GetRollouts>) -> Answer<RolloutStatus> {
-    let member = &*node.member()?;
+    let cluster = &*node.cluster()?;
     let scope = &call.caller.scope;
-    let (change, mut canaries) = rollout::status(member).await;
+    let (change, mut canaries) = rollout::status(cluster).await;
     canaries.retain(|canary| scope.includes(canary.route.as_str()));
 
     // Only the changes of the platform have guards.
-    let default_guard = member.consensus.cluster().borrow().default_guard;
+    let default_guard = cluster.consensus.cluster().borrow().default_guard;
     reply::json(&RolloutStatus {
         change: change.filter(|_| scope.is_all()),
         canaries,
@@ -95,8 +95,8 @@ async fn move_canary(
     loop {
         let config = objects::fetch_newest_config(node, &call).await?;
         Refusal::unless_visible(&config, &call.caller.scope, Kind::Route, route)?;
-        let member = &*node.member()?;
-        let Some(progress) = rollout::next_step(member, &config, route).await else {
+        let cluster = &*node.cluster()?;
+        let Some(progress) = rollout::next_step(cluster, &config, route).await else {
             return Err(Refusal::not_found(format!("route {route} has no canary")));
         };
 
@@ -108,9 +108,9 @@ async fn move_canary(
             route: route.clone(),
             progress: Box::new(progress),
         };
-        match cluster::propose(member, &call, proposal).await {
+        match cluster::propose(cluster, &call, proposal).await {
             Ok(()) => {
-                wait::until_served(member).await;
+                wait::until_served(cluster).await;
                 let note = if has_failed {
                     rollout::warn_of_abort(node, route).await
                 } else {
@@ -153,9 +153,9 @@ async fn change_default(node: &Node, mut call: Context, guard: Option<DefaultGua
         }
     };
 
-    let member = &*node.member()?;
-    cluster::propose(member, &call, ClusterChange::SetDefaultGuard { guard }).await?;
+    let cluster = &*node.cluster()?;
+    cluster::propose(cluster, &call, ClusterChange::SetDefaultGuard { guard }).await?;
     // Each node applies the default to the writes that it receives, so all nodes must know it.
-    wait::until_served(member).await;
+    wait::until_served(cluster).await;
     Ok(reply::empty())
 }

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     admin::server::{Answer, Call, Context, Refusal, reply},
-    cluster::handle::Member,
+    cluster::handle::ClusterHandle,
     identity,
     node::Node,
     tasks::{acme, rotation},
@@ -37,40 +37,40 @@ const NAMES_MAX: usize = 1_000;
 /// Replaces the keys of policies, the CA and the members' shared secrets. The response lists what
 /// the operator must still rotate by hand.
 async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecretsResult> {
-    let member = &*node.member()?;
+    let cluster = &*node.cluster()?;
     let started_at = Instant::now();
     let requested_timeout = WriteOptions::read(&call)?.timeout();
     let deadline = started_at + requested_timeout.min(RENEWAL_TIMEOUT);
 
     // A node that lags would miss the newest keys.
-    write::catch_up(member, &call, APPLY_TIMEOUT).await?;
+    write::catch_up(cluster, &call, APPLY_TIMEOUT).await?;
 
     // The CA comes last. If something fails before that, the caller still trusts the nodes and can
     // repeat the request.
     rotation::rotate_all(
-        &member.consensus,
+        &cluster.consensus,
         &node.catalog,
         &call.caller.label,
         &call.action,
     )
     .await?;
 
-    let old_ca = read_ca(member)?;
-    let authority = identity::Authority::generate(&member.identity.cluster_id)?;
-    let cluster_before = member.consensus.cluster().borrow().clone();
-    let counts_lost_reason = replace_secrets(member, &call, &authority).await?;
-    wait_for_new_ca(member, &old_ca).await?;
+    let old_ca = read_ca(cluster)?;
+    let authority = identity::Authority::generate(&cluster.identity.cluster_id)?;
+    let cluster_before = cluster.consensus.cluster().borrow().clone();
+    let counts_lost_reason = replace_secrets(cluster, &call, &authority).await?;
+    wait_for_new_ca(cluster, &old_ca).await?;
 
     // Another request may replace the CA again.
-    let newest_ca = || read_ca(member).unwrap_or_else(|_| authority.certificate_pem.clone());
+    let newest_ca = || read_ca(cluster).unwrap_or_else(|_| authority.certificate_pem.clone());
     let wait_for_renewals = async {
-        while is_renewal_in_progress(member, &newest_ca()) {
+        while is_renewal_in_progress(cluster, &newest_ca()) {
             tokio::time::sleep(RENEWAL_INTERVAL).await;
         }
     };
-    let config = member.consensus.config().borrow().clone();
+    let config = cluster.consensus.config().borrow().clone();
     let handles = acme::Handles {
-        consensus: member.consensus.clone(),
+        consensus: cluster.consensus.clone(),
         cluster: node.clone(),
         connector: node.settings.options.connector(),
     };
@@ -81,7 +81,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
         acme::deactivate_accounts(&handles, &config, deadline)
     );
 
-    let cluster_after = member.consensus.cluster().borrow().clone();
+    let cluster_after = cluster.consensus.cluster().borrow().clone();
     // Includes the members that have joined or left during the rotation.
     let members = cluster_before
         .nodes
@@ -99,7 +99,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
     );
 
     let ca_certificate = newest_ca();
-    let waiting = pending_renewals(member, &ca_certificate)
+    let waiting = pending_renewals(cluster, &ca_certificate)
         .iter()
         .map(|pending| pending.node)
         .collect();
@@ -143,13 +143,13 @@ fn list_remaining_secrets(
 /// The leader decides whether all members can keep the counts. If not, the secrets are replaced
 /// anyway, because they may be stolen.
 async fn replace_secrets(
-    member: &Member,
+    cluster: &ClusterHandle,
     call: &Context,
     authority: &identity::Authority,
 ) -> Result<Option<String>, Refusal> {
     let keeps_counts = true;
     let change = generate_secrets(authority, keeps_counts);
-    let Err(refusal) = cluster::propose(member, call, change).await else {
+    let Err(refusal) = cluster::propose(cluster, call, change).await else {
         return Ok(None);
     };
     let Some(reason) = refusal.feature_level_reason() else {
@@ -158,7 +158,7 @@ async fn replace_secrets(
 
     let keeps_counts = false;
     let change = generate_secrets(authority, keeps_counts);
-    cluster::propose(member, call, change).await?;
+    cluster::propose(cluster, call, change).await?;
     tracing::warn!(
         reason,
         "quotas and rate limits start again after the rotation of secrets"
@@ -186,10 +186,10 @@ fn generate_secrets(authority: &identity::Authority, keeps_counts: bool) -> Clus
 
 /// Waits until the local state has another CA. The leader's answer is not enough, because the
 /// leader may be compromised.
-async fn wait_for_new_ca(member: &Member, old_ca: &str) -> Result<(), Refusal> {
-    let mut applied = member.consensus.cluster();
-    let replaced = applied.wait_for(|cluster| {
-        let founding = cluster.founding.as_ref();
+async fn wait_for_new_ca(cluster: &ClusterHandle, old_ca: &str) -> Result<(), Refusal> {
+    let mut applied = cluster.consensus.cluster();
+    let replaced = applied.wait_for(|cluster_state| {
+        let founding = cluster_state.founding.as_ref();
         founding.is_some_and(|founding| founding.ca_certificate != old_ca)
     });
     match timeout(APPLY_TIMEOUT, replaced).await {
@@ -207,16 +207,16 @@ fn was_node_removed(before: &Cluster, after: &Cluster) -> bool {
 }
 
 async fn ca(node: Arc<Node>, _: Call<GetCa>) -> Answer<CaCertificate> {
-    let member = &*node.member()?;
+    let cluster = &*node.cluster()?;
     reply::json(&CaCertificate {
-        pem: read_ca(member)?,
+        pem: read_ca(cluster)?,
     })
 }
 
 /// Returns the certificate of the CA in the applied state.
-fn read_ca(member: &Member) -> Result<String, Refusal> {
-    let cluster = member.consensus.cluster().borrow().clone();
-    match &cluster.founding {
+fn read_ca(cluster: &ClusterHandle) -> Result<String, Refusal> {
+    let cluster_state = cluster.consensus.cluster().borrow().clone();
+    match &cluster_state.founding {
         Some(founding) => Ok(founding.ca_certificate.clone()),
         None => Err(Refusal::not_in_cluster()),
     }
@@ -229,27 +229,27 @@ struct PendingRenewal {
 }
 
 /// True if a reachable member has no certificate from this CA yet.
-fn is_renewal_in_progress(member: &Member, ca_certificate: &str) -> bool {
-    pending_renewals(member, ca_certificate)
+fn is_renewal_in_progress(cluster: &ClusterHandle, ca_certificate: &str) -> bool {
+    pending_renewals(cluster, ca_certificate)
         .iter()
         .any(|pending| pending.is_reachable)
 }
 
 /// Returns the members without a certificate from this CA.
-fn pending_renewals(member: &Member, ca_certificate: &str) -> Vec<PendingRenewal> {
-    let cluster = member.consensus.cluster().borrow().clone();
+fn pending_renewals(cluster: &ClusterHandle, ca_certificate: &str) -> Vec<PendingRenewal> {
+    let cluster_state = cluster.consensus.cluster().borrow().clone();
     let fingerprint = identity::ca_fingerprint(ca_certificate);
-    let peers = member.gossip.peers();
-    let me = member.identity.node_id;
+    let peers = cluster.gossip.peers();
+    let me = cluster.identity.node_id;
 
     let mut pending = Vec::new();
-    if member.identity.ca_pem() != ca_certificate {
+    if cluster.identity.ca_pem() != ca_certificate {
         pending.push(PendingRenewal {
             node: me,
             is_reachable: true,
         });
     }
-    for &node in cluster.nodes.keys().filter(|node| **node != me) {
+    for &node in cluster_state.nodes.keys().filter(|node| **node != me) {
         let peer = peers.iter().find(|peer| peer.node_id == node);
         let facts = peer.and_then(|peer| peer.facts.as_ref());
         if facts.is_none_or(|facts| facts.ca != fingerprint) {

@@ -47,9 +47,9 @@ async fn begin(node: Arc<Node>, call: Call<BeginSession>) -> Answer<Session> {
         )
     };
     let token = bearer(&call.headers).ok_or_else(missing_token)?;
-    let cluster = node.member()?.consensus.cluster().borrow().clone();
+    let cluster_state = node.cluster()?.consensus.cluster().borrow().clone();
     let expires_at = Timestamp::now() + Duration::from_secs(LIFETIME_S);
-    let issued = issue(&cluster, token, expires_at).ok_or_else(missing_token)?;
+    let issued = issue(&cluster_state, token, expires_at).ok_or_else(missing_token)?;
     let has_cookie = true;
     let reply = set_cookie(
         describe(&node, call.context, has_cookie)?,

@@ -21,7 +21,7 @@ use crate::{
         server::{Answer, Call, reply},
     },
     cluster::{
-        handle::Member,
+        handle::ClusterHandle,
         reachability::{Quorum, Reachability, SILENCE_MAX},
     },
     node::Node,
@@ -33,12 +33,12 @@ endpoints!(status);
 const FOLLOWERS_TIMEOUT: Duration = Duration::from_secs(1);
 
 async fn status(node: Arc<Node>, call: Call<GetCluster>) -> Answer<ClusterStatus> {
-    let member = &*node.member()?;
+    let cluster = &*node.cluster()?;
     let (followers, pings) = tokio::join!(
-        member.consensus.followers(FOLLOWERS_TIMEOUT),
-        ping_all(member)
+        cluster.consensus.followers(FOLLOWERS_TIMEOUT),
+        ping_all(cluster)
     );
-    let mut status = describe_cluster(&node, member, followers.as_ref());
+    let mut status = describe_cluster(&node, cluster, followers.as_ref());
     for (id, ping) in pings {
         if let Some(entry) = status.members.iter_mut().find(|entry| entry.id == id) {
             entry.round_trip_ms = Some(millis(ping.round_trip));
@@ -53,9 +53,9 @@ async fn status(node: Arc<Node>, call: Call<GetCluster>) -> Answer<ClusterStatus
 }
 
 /// Pings this node, and the members that gossip has not found to be down.
-async fn ping_all(member: &Member) -> Vec<(NodeId, raft::Ping)> {
-    let mut ids = vec![member.identity.node_id];
-    for peer in member.gossip.peers() {
+async fn ping_all(cluster: &ClusterHandle) -> Vec<(NodeId, raft::Ping)> {
+    let mut ids = vec![cluster.identity.node_id];
+    for peer in cluster.gossip.peers() {
         let has_recent_contact = peer
             .last_contact
             .is_some_and(|time| time.elapsed() <= SILENCE_MAX);
@@ -64,7 +64,7 @@ async fn ping_all(member: &Member) -> Vec<(NodeId, raft::Ping)> {
         }
     }
 
-    let ping = |id: NodeId| async move { member.consensus.ping(id).await.map(|ping| (id, ping)) };
+    let ping = |id: NodeId| async move { cluster.consensus.ping(id).await.map(|ping| (id, ping)) };
     join_all(ids.into_iter().map(ping))
         .await
         .into_iter()
@@ -82,20 +82,20 @@ struct Members {
 
 fn describe_members(
     node: &Node,
-    member: &Member,
-    cluster: &Cluster,
+    cluster: &ClusterHandle,
+    cluster_state: &Cluster,
     status: &Status,
     followers: Option<&Followers>,
 ) -> Members {
-    let peers = member.gossip.peers();
-    let newest_revision = member.newest_revision();
-    let me = member.identity.node_id;
+    let peers = cluster.gossip.peers();
+    let newest_revision = cluster.newest_revision();
+    let me = cluster.identity.node_id;
 
     let mut members = Vec::new();
     let mut reached = BTreeSet::new();
-    for (id, record) in &cluster.nodes {
+    for (id, record) in &cluster_state.nodes {
         let peer = peers.iter().find(|peer| peer.node_id == *id);
-        let local_facts = (*id == me).then(|| node.facts(Some(member)));
+        let local_facts = (*id == me).then(|| node.facts(Some(cluster)));
         let facts = local_facts.as_ref().or_else(|| peer?.facts.as_ref());
         let since_contact = match local_facts {
             Some(_) => Some(Duration::ZERO),
@@ -108,7 +108,7 @@ fn describe_members(
         // The last report of a member outlives its process by some seconds.
         let is_running = reachability.gossips || reachability.replicates == Some(true);
         let fault = if is_running {
-            member.consensus.fault(*id)
+            cluster.consensus.fault(*id)
         } else {
             None
         };
@@ -142,7 +142,7 @@ fn describe_members(
             version: facts
                 .map_or(&record.version, |facts| &facts.version)
                 .clone(),
-            feature_level: member.consensus.feature_level(*id),
+            feature_level: cluster.consensus.feature_level(*id),
             certificate_expires_at_ms: facts.map(|facts| facts.certificate_expires_at_ms),
             floating_ips: node.floating.held_by(*id),
         });
@@ -152,65 +152,69 @@ fn describe_members(
 
 /// Returns the status without the results of pings. `followers` is the leader's view of the
 /// members.
-fn describe_cluster(node: &Node, member: &Member, followers: Option<&Followers>) -> ClusterStatus {
-    let mut status = member.consensus.status();
-    let revision = member.consensus.config().borrow().revision;
-    let cluster = member.consensus.cluster().borrow().clone();
-    let me = member.identity.node_id;
+fn describe_cluster(
+    node: &Node,
+    cluster: &ClusterHandle,
+    followers: Option<&Followers>,
+) -> ClusterStatus {
+    let mut status = cluster.consensus.status();
+    let revision = cluster.consensus.config().borrow().revision;
+    let cluster_state = cluster.consensus.cluster().borrow().clone();
+    let me = cluster.identity.node_id;
     let Members {
         mut members,
         mut reached,
-    } = describe_members(node, member, &cluster, &status, followers);
+    } = describe_members(node, cluster, &cluster_state, &status, followers);
 
     // Raft remembers a dead leader until another one is elected.
     status.leader = status
         .leader
         .filter(|id| status.quorum || *id == me || reached.contains(id));
 
-    let planned_voters = member
+    let planned_voters = cluster
         .consensus
         .planned_voters(|id| id == me || reached.contains(&id));
-    let scaled_in = member.scaled_in(node.settings.cluster_size);
+    let scaled_in = cluster.scaled_in(node.settings.cluster_size);
     for entry in &mut members {
         entry.role = role(entry.id, &status, &planned_voters).to_owned();
         // Without a quorum, a member can't announce that it has started again.
         let has_started = entry.id == me || entry.phase == "starting";
-        if cluster.is_stopped(entry.id) && !has_started {
+        if cluster_state.is_stopped(entry.id) && !has_started {
             reached.remove(&entry.id);
             let is_scaled_in = scaled_in.contains(&entry.id);
             describe_stopped(entry, is_scaled_in);
         }
     }
 
-    let quorum = Quorum::judge(member, &status, followers, |id| reached.contains(&id));
+    let quorum = Quorum::judge(cluster, &status, followers, |id| reached.contains(&id));
     ClusterStatus {
         is_busy: ALLOWANCES.is_busy(),
-        cluster_id: Some(member.identity.cluster_id.clone()),
-        epoch: member.identity.epoch,
+        cluster_id: Some(cluster.identity.cluster_id.clone()),
+        epoch: cluster.identity.epoch,
         node_id: Some(me),
         leader: status.leader,
         term: status.term,
         quorum: quorum == Quorum::Held,
         is_electing: quorum == Quorum::Electing,
-        removed: member.consensus.was_removed_itself(),
+        removed: cluster.consensus.was_removed_itself(),
         tolerates: if status.quorum {
             status.tolerates(|id| reached.contains(&id))
         } else {
             0
         },
-        tolerates_zone: status.tolerates_zone(&cluster, |id| reached.contains(&id)),
+        tolerates_zone: status.tolerates_zone(&cluster_state, |id| reached.contains(&id)),
         revision,
         leader_contact_ms: status.leader_contact.map(millis),
         confirmed_ms: node.freshness.age().map(millis),
-        feature_level: cluster.feature_level.level,
-        held_back_by: find_outdated(&cluster, &members),
-        freeze: cluster.freeze.clone(),
-        unconfirmed: member
+        feature_level: cluster_state.feature_level.level,
+        held_back_by: find_outdated(&cluster_state, &members),
+        freeze: cluster_state.freeze.clone(),
+        unconfirmed: cluster
             .consensus
             .unconfirmed()
             .filter(|open| open.change.guard.is_none())
             .map(|open| open.change.revision),
-        leaving: cluster.leaving.keys().copied().collect(),
+        leaving: cluster_state.leaving.keys().copied().collect(),
         members,
     }
 }

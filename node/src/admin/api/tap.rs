@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::audit;
 use crate::{
     admin::server::{Answer, Call, Caller, Refusal, Reply},
-    cluster::{handle::Member, questions::Answers},
+    cluster::{handle::ClusterHandle, questions::Answers},
     node::{
         Node,
         questions::{CloseTap, PollTap},
@@ -58,7 +58,7 @@ async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
     }
 
     let id = hex::encode(&tokens::random::<16>());
-    let member = node.member()?;
+    let cluster = node.cluster()?;
     open_locally(&node, &id, &filter).await?;
     if filter.shows_content() {
         let what = describe(&filter, duration);
@@ -69,12 +69,12 @@ async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
             what,
             "tap"
         );
-        audit::record(&member, &call, what).await?;
+        audit::record(&cluster, &call, what).await?;
     }
 
     let tap = Tap {
         node,
-        member,
+        cluster,
         caller: call.context.caller,
         id,
         filter,
@@ -172,7 +172,7 @@ enum PollMode {
 /// A tap on all nodes.
 struct Tap {
     node: Arc<Node>,
-    member: Arc<Member>,
+    cluster: Arc<ClusterHandle>,
     caller: Caller,
     id: String,
     filter: TapFilter,
@@ -199,7 +199,7 @@ impl Tap {
         }
 
         let close = CloseTap { id: self.id };
-        stop.run_until_cancelled(self.member.ask(&close)).await;
+        stop.run_until_cancelled(self.cluster.ask(&close)).await;
     }
 
     /// Polls the nodes and sends their lines until `end`. Returns `None` if the tap ends early.
@@ -241,19 +241,19 @@ impl Tap {
     /// Polls the tap on all nodes, which keeps it alive. Returns `None` if this node has left its
     /// cluster, or if the caller's token is no longer valid.
     async fn poll(&self, mode: PollMode) -> Option<NodeAnswers> {
-        self.caller.check_credential(&self.member).ok()?;
+        self.caller.check_credential(&self.cluster).ok()?;
         let question = PollTap {
             id: self.id.clone(),
             filter: self.filter.clone(),
             takes: mode == PollMode::Drain,
             token_id: self.caller.token_id.clone(),
         };
-        Some(self.member.ask(&question).await)
+        Some(self.cluster.ask(&question).await)
     }
 
     /// Encodes these answers as lines, or returns an empty keep-alive line.
     fn encode_part(&mut self, answers: NodeAnswers) -> Part {
-        let lines = merge_into_lines(answers, &mut self.missing, |id| self.member.name_of(id));
+        let lines = merge_into_lines(answers, &mut self.missing, |id| self.cluster.name_of(id));
         let lines: Vec<String> = lines
             .iter()
             .map(serde_json::to_string)

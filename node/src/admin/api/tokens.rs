@@ -51,16 +51,19 @@ fn parse_ttl_ms(text: Option<&str>) -> Result<Option<u64>, Refusal> {
 }
 
 async fn list_join(node: Arc<Node>, _: Call<ListJoinTokens>) -> Answer<Items<TokenInfo>> {
-    let cluster = node.member()?.consensus.cluster().borrow().clone();
-    let tokens = cluster.join_tokens.iter().map(|(id, token)| TokenInfo {
-        id: id.clone(),
-        role: None,
-        upstream: None,
-        team: None,
-        label: String::new(),
-        expires_at_ms: Some(token.expires_at_ms),
-        uses_left: Some(token.uses_left),
-    });
+    let cluster_state = node.cluster()?.consensus.cluster().borrow().clone();
+    let tokens = cluster_state
+        .join_tokens
+        .iter()
+        .map(|(id, token)| TokenInfo {
+            id: id.clone(),
+            role: None,
+            upstream: None,
+            team: None,
+            label: String::new(),
+            expires_at_ms: Some(token.expires_at_ms),
+            uses_left: Some(token.uses_left),
+        });
     reply::json(&Items {
         items: tokens.collect(),
     })
@@ -75,10 +78,10 @@ async fn create_join(node: Arc<Node>, call: Call<CreateJoinToken>) -> Answer<New
 
     let expires_at_ms =
         Timestamp::now().as_millis() + parse_ttl_ms(request.ttl.as_deref())?.unwrap_or(JOIN_TTL_MS);
-    let member = &*node.member()?;
-    let cluster = member.consensus.cluster().borrow().clone();
+    let cluster = &*node.cluster()?;
+    let cluster_state = cluster.consensus.cluster().borrow().clone();
     // This node's own certificate may still be signed by a replaced CA.
-    let founding = cluster
+    let founding = cluster_state
         .founding
         .as_ref()
         .ok_or_else(Refusal::not_in_cluster)?;
@@ -87,7 +90,7 @@ async fn create_join(node: Arc<Node>, call: Call<CreateJoinToken>) -> Answer<New
         id: token.id.clone(),
         token: token.stored(expires_at_ms, uses),
     };
-    cluster::propose(member, &call, change).await?;
+    cluster::propose(cluster, &call, change).await?;
 
     let address = node.advertised();
     let data = std::path::absolute(&node.settings.data)
@@ -105,23 +108,25 @@ async fn create_join(node: Arc<Node>, call: Call<CreateJoinToken>) -> Answer<New
 }
 
 async fn delete_join(node: Arc<Node>, call: Call<DeleteJoinToken>) -> Answer<()> {
-    let member = &*node.member()?;
+    let cluster = &*node.cluster()?;
     let id = call.parameters.id.clone();
-    cluster::propose(member, &call, ClusterChange::DeleteJoinToken { id }).await?;
+    cluster::propose(cluster, &call, ClusterChange::DeleteJoinToken { id }).await?;
     Ok(reply::empty())
 }
 
 async fn list_admin(node: Arc<Node>, _: Call<ListAdminTokens>) -> Answer<Items<TokenInfo>> {
-    let cluster = node.member()?.consensus.cluster().borrow().clone();
-    let tokens = cluster.all_admin_tokens().map(|(id, token)| TokenInfo {
-        id: id.clone(),
-        role: Some(token.role),
-        upstream: token.upstream.clone(),
-        team: token.team.clone(),
-        label: token.label.clone(),
-        expires_at_ms: token.expires_at_ms,
-        uses_left: None,
-    });
+    let cluster_state = node.cluster()?.consensus.cluster().borrow().clone();
+    let tokens = cluster_state
+        .all_admin_tokens()
+        .map(|(id, token)| TokenInfo {
+            id: id.clone(),
+            role: Some(token.role),
+            upstream: token.upstream.clone(),
+            team: token.team.clone(),
+            label: token.label.clone(),
+            expires_at_ms: token.expires_at_ms,
+            uses_left: None,
+        });
     reply::json(&Items {
         items: tokens.collect(),
     })
@@ -167,8 +172,8 @@ async fn create_admin(node: Arc<Node>, call: Call<CreateAdminToken>) -> Answer<N
         token: stored,
     };
 
-    let member = &*node.member()?;
-    cluster::propose(member, &call, change).await?;
+    let cluster = &*node.cluster()?;
+    cluster::propose(cluster, &call, change).await?;
     reply::json(&NewAdminToken {
         id: token.id.clone(),
         token: token.text(),
@@ -184,10 +189,10 @@ async fn check_team(node: &Node, call: &Context, team: &Name, role: Role) -> Res
         )));
     }
 
-    let member = &*node.member()?;
+    let cluster = &*node.cluster()?;
     let timeout = WriteOptions::read(call)?.timeout();
-    catch_up(member, call, timeout).await?;
-    let config = member.consensus.config().borrow().clone();
+    catch_up(cluster, call, timeout).await?;
+    let config = cluster.consensus.config().borrow().clone();
     if config.teams.contains_key(team) {
         return Ok(());
     }
@@ -200,8 +205,8 @@ async fn check_team(node: &Node, call: &Context, team: &Name, role: Role) -> Res
 }
 
 async fn delete_admin(node: Arc<Node>, call: Call<DeleteAdminToken>) -> Answer<()> {
-    let member = &*node.member()?;
+    let cluster = &*node.cluster()?;
     let id = call.parameters.id.clone();
-    cluster::propose(member, &call, ClusterChange::DeleteAdminToken { id }).await?;
+    cluster::propose(cluster, &call, ClusterChange::DeleteAdminToken { id }).await?;
     Ok(reply::empty())
 }

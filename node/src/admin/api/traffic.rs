@@ -30,7 +30,7 @@ use self::{
 use super::{limits, search};
 use crate::{
     admin::server::{Answer, Call, Refusal, reply},
-    cluster::{handle::Member, questions::Answers},
+    cluster::{handle::ClusterHandle, questions::Answers},
     node::Node,
     traffic::{MINUTE_S, Received, Span, add_up, ask_for, summaries},
 };
@@ -94,17 +94,17 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
     let range_s = time_range_s(&call.parameters.period, now_s)?;
     let scope = &call.caller.scope;
     let query = read_query(&call.parameters, scope)?;
-    let member = &*node.member()?;
+    let cluster = &*node.cluster()?;
     let span = Span::new(range_s.clone(), query.parts()).within(scope);
     let Answers {
         mut answers,
         mut silent,
-    } = ask_for(&node.traffic, member, span).await;
-    let cluster = member.consensus.cluster().borrow().clone();
-    select_node(member, call.parameters.node, &mut answers, &mut silent)?;
+    } = ask_for(&node.traffic, cluster, span).await;
+    let cluster_state = cluster.consensus.cluster().borrow().clone();
+    select_node(cluster, call.parameters.node, &mut answers, &mut silent)?;
 
     let sum = sum_by_node(&answers);
-    let config = member.consensus.config().borrow().clone();
+    let config = cluster.consensus.config().borrow().clone();
     check_label(&query, &config, scope)?;
     let label_of_route = |route: &str| {
         let route = config.routes.get(route)?;
@@ -121,7 +121,7 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
     let (members, former_members): (Vec<NodeId>, Vec<NodeId>) = answers
         .keys()
         .copied()
-        .partition(|id| cluster.nodes.contains_key(id));
+        .partition(|id| cluster_state.nodes.contains_key(id));
     let report = TrafficReport {
         from_s: earliest_recorded_s(&answers).unwrap_or(range_s.start),
         to_s: range_s.end.min(now_s),
@@ -137,18 +137,18 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
             .into_iter()
             .filter(|id| answers[id].is_partial)
             .collect(),
-        former: former_nodes(member, &answers),
+        former: former_nodes(cluster, &answers),
         silent,
     };
     reply::json(&report)
 }
 
 /// Returns the former members among `answers` whose names are known.
-fn former_nodes(member: &Member, answers: &BTreeMap<NodeId, Received>) -> Vec<FormerNode> {
-    let cluster = member.consensus.cluster().borrow().clone();
-    let former = answers
-        .iter()
-        .filter(|(id, received)| !cluster.nodes.contains_key(*id) && !received.name.is_empty());
+fn former_nodes(cluster: &ClusterHandle, answers: &BTreeMap<NodeId, Received>) -> Vec<FormerNode> {
+    let cluster_state = cluster.consensus.cluster().borrow().clone();
+    let former = answers.iter().filter(|(id, received)| {
+        !cluster_state.nodes.contains_key(*id) && !received.name.is_empty()
+    });
     former
         .map(|(id, received)| FormerNode {
             id: *id,
@@ -159,7 +159,7 @@ fn former_nodes(member: &Member, answers: &BTreeMap<NodeId, Received>) -> Vec<Fo
 
 /// Keeps only the answer of one node, if the request names one.
 fn select_node(
-    member: &Member,
+    cluster: &ClusterHandle,
     selected: Option<NodeId>,
     answers: &mut BTreeMap<NodeId, Received>,
     silent: &mut Vec<NodeId>,
@@ -167,8 +167,8 @@ fn select_node(
     let Some(selected) = selected else {
         return Ok(());
     };
-    let cluster = member.consensus.cluster().borrow().clone();
-    if !cluster.nodes.contains_key(&selected) && !answers.contains_key(&selected) {
+    let cluster_state = cluster.consensus.cluster().borrow().clone();
+    if !cluster_state.nodes.contains_key(&selected) && !answers.contains_key(&selected) {
         return Err(Refusal::not_found(format!("there is no node {selected}")));
     }
     answers.retain(|id, _| *id == selected);
@@ -317,9 +317,9 @@ pub(super) async fn traffic_by_object(
         ..Query::new(by)
     };
     let now_s = Timestamp::now().as_secs();
-    let member = &*node.member()?;
+    let cluster = &*node.cluster()?;
     let span = Span::new(time_range_s(period, now_s)?, query.parts()).within(scope);
-    let Answers { answers, silent } = ask_for(&node.traffic, member, span).await;
+    let Answers { answers, silent } = ask_for(&node.traffic, cluster, span).await;
 
     let sum = sum_by_node(&answers);
     // These queries don't group by label, so they need no lookup of labels.
@@ -351,16 +351,16 @@ pub(super) async fn traffic_by_object(
 async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedRoutes> {
     let now_s = Timestamp::now().as_secs();
     let from_s = now_s.saturating_sub(period_length_s(call.parameters.since, UNUSED_PERIOD_S));
-    let member = &*node.member()?;
+    let cluster = &*node.cluster()?;
     let scope = &call.caller.scope;
     let span = Span::new(from_s..now_s + 1, Parts::ROUTES)
         .within(scope)
         .with_overlapping_days();
-    let Answers { answers, silent } = ask_for(&node.traffic, member, span).await;
+    let Answers { answers, silent } = ask_for(&node.traffic, cluster, span).await;
 
     let counts = add_up(&answers, FIRST_SPAN);
     let recorded_since_s = earliest_recorded_s(&answers).unwrap_or(now_s).min(now_s);
-    let config = member.consensus.config().borrow().clone();
+    let config = cluster.consensus.config().borrow().clone();
     let routes = config
         .visible_names(scope, Kind::Route)
         .filter(|name| counts.route(name.as_str()).is_none())

@@ -19,7 +19,7 @@ use crate::{
     admin::server::{Answer, Call, reply},
     cluster::{
         counters::quotas::{GetLiveUsage, LiveKey},
-        handle::Member,
+        handle::ClusterHandle,
     },
     node::{Node, crashes},
 };
@@ -43,14 +43,14 @@ async fn report(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
         consumer: consumer.clone(),
         ..KeySelection::default()
     };
-    let member = &*node.member()?;
-    let config = member.consensus.config().borrow().clone();
+    let cluster = &*node.cluster()?;
+    let config = cluster.consensus.config().borrow().clone();
     let question = live_question(&config, &call.caller.scope, &selection);
     let now_s = Timestamp::now().as_secs();
     let (known, mut crashes) = tokio::join!(
-        Box::pin(KnownUsage::collect(member, &question)),
+        Box::pin(KnownUsage::collect(cluster, &question)),
         Box::pin(crashes::find(
-            member,
+            cluster,
             now_s.saturating_sub(PERIOD_S_MAX)..u64::MAX
         )),
     );
@@ -66,7 +66,7 @@ async fn report(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
 
     let keys = items.len();
     if keys == 0 {
-        limits::check_names(member, &call.caller.scope, &selection)?;
+        limits::check_names(cluster, &call.caller.scope, &selection)?;
     }
     items.truncate(rows_max);
     if !call.caller.role.may_see_values() {
@@ -105,18 +105,18 @@ struct KnownUsage {
 }
 
 impl KnownUsage {
-    async fn collect(member: &Member, question: &GetLiveUsage) -> Self {
-        let answers = member.ask(question).await;
+    async fn collect(cluster: &ClusterHandle, question: &GetLiveUsage) -> Self {
+        let answers = cluster.ask(question).await;
         // An answer lacks what its node has committed. Without a quorum, members are silent anyway.
-        if member.consensus.status().quorum {
-            let _ = member.consensus.read_barrier(BARRIER_TIMEOUT).await;
+        if cluster.consensus.status().quorum {
+            let _ = cluster.consensus.read_barrier(BARRIER_TIMEOUT).await;
         }
-        let committed = member.consensus.usage().borrow().clone();
+        let committed = cluster.consensus.usage().borrow().clone();
 
         // A node reports its last counts before it announces its stop.
-        let cluster = member.consensus.cluster().borrow().clone();
+        let cluster_state = cluster.consensus.cluster().borrow().clone();
         let mut silent = answers.silent;
-        silent.retain(|node| !cluster.is_stopped(*node));
+        silent.retain(|node| !cluster_state.is_stopped(*node));
         let mut known = Self {
             usage: committed.clone(),
             committed,

@@ -25,7 +25,7 @@ use crate::{
         allowance::{ALLOWANCES, Allowance},
         server::{Caller, Context, Refusal},
     },
-    cluster::{gossip::PeerFacts, handle::Member},
+    cluster::{gossip::PeerFacts, handle::ClusterHandle},
     node::{
         Node,
         refusals::RefusalReason,
@@ -99,9 +99,9 @@ impl WriteOptions {
     }
 
     /// Fails if the client wants to wait for a node that is not a member.
-    pub(crate) fn check(&self, member: &Member) -> Result<(), Refusal> {
+    pub(crate) fn check(&self, cluster: &ClusterHandle) -> Result<(), Refusal> {
         match self.wait {
-            WaitFor::Node(id) if !member.consensus.cluster().borrow().nodes.contains_key(&id) => {
+            WaitFor::Node(id) if !cluster.consensus.cluster().borrow().nodes.contains_key(&id) => {
                 Err(Refusal::invalid(format!(
                     "wait is {id}, and no member has that id; nothing was changed"
                 )))
@@ -179,25 +179,25 @@ pub(crate) fn if_match(headers: &HeaderMap) -> Result<Option<Revision>, Refusal>
 }
 
 /// Fails if the caller's token is no longer valid, or if this node was removed.
-pub(crate) fn check_still_allowed(member: &Member, call: &Context) -> Result<(), Refusal> {
+pub(crate) fn check_still_allowed(cluster: &ClusterHandle, call: &Context) -> Result<(), Refusal> {
     // This also applies to the local socket. Members reject all calls from a removed node, so a
     // write would fail with a misleading quorum error.
-    if member.consensus.was_removed_itself() {
+    if cluster.consensus.was_removed_itself() {
         return Err(Refusal::removed());
     }
-    call.caller.check_credential(member)
+    call.caller.check_credential(cluster)
 }
 
 /// Waits until this node has applied everything that was committed before this call. Fails if that
 /// includes the deletion of the caller's token.
 pub(crate) async fn catch_up(
-    member: &Member,
+    cluster: &ClusterHandle,
     call: &Context,
     timeout: Duration,
 ) -> Result<(), Refusal> {
-    check_still_allowed(member, call)?;
-    member.consensus.read_barrier(timeout).await?;
-    check_still_allowed(member, call)
+    check_still_allowed(cluster, call)?;
+    cluster.consensus.read_barrier(timeout).await?;
+    check_still_allowed(cluster, call)
 }
 
 /// Makes a change for a save of the files that `gwnode serve` follows, and waits until it is
@@ -264,7 +264,7 @@ pub(crate) async fn submit(
     call: &Context,
     edit: Edit,
 ) -> Result<WriteResult, Refusal> {
-    let before = node.member()?.consensus.config().borrow().clone();
+    let before = node.cluster()?.consensus.config().borrow().clone();
     let routing_ops = warnings::routing_ops(&edit.ops);
 
     // While a guarded change is served by one other node first, only that node may compile it.
@@ -300,15 +300,15 @@ async fn commit_and_wait(
     allowance: &Allowance,
 ) -> Result<WriteResult, Refusal> {
     let mut options = WriteOptions::read(call)?;
-    let member = &*node.member()?;
-    check_edit(node, member, call, &options, &edit)?;
+    let cluster = &*node.cluster()?;
+    check_edit(node, cluster, call, &options, &edit)?;
 
     let timeout = allowance.extend(options.timeout);
-    let prepared = Box::pin(guard::prepare(node, member, call, &edit.ops, timeout)).await?;
+    let prepared = Box::pin(guard::prepare(node, cluster, call, &edit.ops, timeout)).await?;
     let has_guard = prepared.guard.is_some();
 
     // The commit consumes the operations, so everything that depends on them is derived first.
-    let mut warnings = find_early_warnings(node, member, &edit.ops);
+    let mut warnings = find_early_warnings(node, cluster, &edit.ops);
     let needed_keys = rotation::needed_keys(&node.catalog, &edit.ops);
     let must_await_revocation = call.common.wait.is_none() && revokes_access(node, &edit.ops);
     let is_quick_revocation = node.config.borrow().is_quick_revocation(&edit.ops);
@@ -330,13 +330,13 @@ async fn commit_and_wait(
         ..edit
     };
     let timeout = allowance.extend(options.timeout);
-    let Committed { revision, changed } = commit(node, member, call, edit, timeout).await?;
+    let Committed { revision, changed } = commit(node, cluster, call, edit, timeout).await?;
 
     if must_await_revocation {
         // Followers learn of a commit only after the leader. If the leader failed right after its
         // answer, they would accept the revoked credential until the next election has ended (ADR
         // 0069).
-        wait::briefly(member, goal(revision), REVOCATION_WAIT).await;
+        wait::briefly(cluster, goal(revision), REVOCATION_WAIT).await;
     }
     options.timeout = allowance.extend(options.timeout);
 
@@ -345,7 +345,7 @@ async fn commit_and_wait(
     let mut usable_revision = revision;
     if !needed_keys.is_empty() && options.wait != WaitFor::Nobody {
         let waiting =
-            rotation::wait_for_keys(&member.consensus, revision, &needed_keys, options.timeout);
+            rotation::wait_for_keys(&cluster.consensus, revision, &needed_keys, options.timeout);
         match waiting.await {
             Some(with_keys) => usable_revision = with_keys,
             None => warnings.push(
@@ -353,11 +353,11 @@ async fn commit_and_wait(
             ),
         }
     }
-    let lagging = wait_for(node, member, &options, goal(usable_revision)).await;
+    let lagging = wait_for(node, cluster, &options, goal(usable_revision)).await;
 
     if options.wait == WaitFor::All {
-        let cluster = member.consensus.cluster();
-        warnings.extend(warnings::stopped_members(&cluster.borrow()));
+        let cluster_state = cluster.consensus.cluster();
+        warnings.extend(warnings::stopped_members(&cluster_state.borrow()));
     }
     if changed {
         warnings.extend(prepared.warnings);
@@ -384,7 +384,7 @@ struct Committed {
 /// Sends an edit to the leader, waits for the outcome, and logs it.
 async fn commit(
     node: &Node,
-    member: &Member,
+    cluster: &ClusterHandle,
     call: &Context,
     edit: Edit,
     timeout: Duration,
@@ -395,7 +395,7 @@ async fn commit(
     let is_conditional = call.headers.contains_key(header::IF_MATCH) || !edit.expect.is_empty();
     let base = edit.base;
 
-    let (revision, changed) = match member.consensus.change(edit, timeout).await {
+    let (revision, changed) = match cluster.consensus.change(edit, timeout).await {
         Ok(Outcome::Applied(revision)) => (revision, true),
         Ok(Outcome::Unchanged(revision)) => (revision, false),
         Ok(Outcome::Conflict(current)) => {
@@ -412,7 +412,7 @@ async fn commit(
                     .add(RefusalReason::RoleTooLow, Some(author), call.action.clone());
             }
             if is_conditional {
-                return Err(refuse_conditional(member, call, error, base).await);
+                return Err(refuse_conditional(cluster, call, error, base).await);
             }
             return Err(error.into());
         }
@@ -424,7 +424,7 @@ async fn commit(
 
 /// Converts the error of a request with preconditions. A conflict means that they don't hold.
 async fn refuse_conditional(
-    member: &Member,
+    cluster: &ClusterHandle,
     call: &Context,
     error: Error,
     base: Option<Revision>,
@@ -433,7 +433,7 @@ async fn refuse_conditional(
         return error.into();
     };
     let later_changes = match base {
-        Some(base) => history::describe_since(member, call, base, current).await,
+        Some(base) => history::describe_since(cluster, call, base, current).await,
         None => String::new(),
     };
     precondition_failed(format!("{error}{later_changes}"))
@@ -448,9 +448,9 @@ fn name_objects(ops: &[Op]) -> Vec<String> {
 }
 
 /// Returns the warnings that can be found before the change is made.
-fn find_early_warnings(node: &Node, member: &Member, ops: &[Op]) -> Vec<String> {
+fn find_early_warnings(node: &Node, cluster: &ClusterHandle, ops: &[Op]) -> Vec<String> {
     let mut warnings = warnings::missing_listeners(&node.settings, ops);
-    let before = member.consensus.config().borrow().clone();
+    let before = cluster.consensus.config().borrow().clone();
     warnings.extend(warnings::losses_of_owners(&before, ops));
     warnings.extend(warnings::certificates(node, &before, ops));
     warnings
@@ -469,16 +469,16 @@ fn revokes_access(node: &Node, ops: &[Op]) -> bool {
 /// Runs the checks that depend on this node or on the request. The leader checks the content.
 fn check_edit(
     node: &Node,
-    member: &Member,
+    cluster: &ClusterHandle,
     call: &Context,
     options: &WriteOptions,
     edit: &Edit,
 ) -> Result<(), Refusal> {
-    check_still_allowed(member, call)?;
-    options.check(member)?;
-    check_team(member, call, edit)?;
-    check_policy_types(node, member, &edit.ops)?;
-    check_served_files(node, member, call, edit)?;
+    check_still_allowed(cluster, call)?;
+    options.check(cluster)?;
+    check_team(cluster, call, edit)?;
+    check_policy_types(node, cluster, &edit.ops)?;
+    check_served_files(node, cluster, call, edit)?;
     if options.confirm_within.is_some() {
         history::check_reversible("confirm_within", &edit.ops)?;
     }
@@ -487,7 +487,7 @@ fn check_edit(
 
 /// Fails if a team opens a change, or writes an object of another owner. The leader checks this
 /// too, but until then this node would already look at these objects.
-fn check_team(member: &Member, call: &Context, edit: &Edit) -> Result<(), Refusal> {
+fn check_team(cluster: &ClusterHandle, call: &Context, edit: &Edit) -> Result<(), Refusal> {
     let Some(team) = call.caller.scope.team() else {
         return Ok(());
     };
@@ -499,7 +499,7 @@ fn check_team(member: &Member, call: &Context, edit: &Edit) -> Result<(), Refusa
         )));
     }
 
-    let config = member.consensus.config().borrow().clone();
+    let config = cluster.consensus.config().borrow().clone();
     Refusal::unless_empty(model::check::ownership(
         &config,
         &edit.ops,
@@ -511,17 +511,17 @@ fn check_team(member: &Member, call: &Context, edit: &Edit) -> Result<(), Refusa
 /// can still be reverted, because it blocks all saves.
 fn check_served_files(
     node: &Node,
-    member: &Member,
+    cluster: &ClusterHandle,
     call: &Context,
     edit: &Edit,
 ) -> Result<(), Refusal> {
-    let has_other_members = member.consensus.cluster().borrow().nodes.len() > 1;
+    let has_other_members = cluster.consensus.cluster().borrow().nodes.len() > 1;
     let is_from_files = call.action.request == SERVE_REQUEST;
     if has_other_members || is_from_files || edit.reverts_unconfirmed.is_some() {
         return Ok(());
     }
 
-    let config = member.consensus.config().borrow().clone();
+    let config = cluster.consensus.config().borrow().clone();
     let served = node.served.lock();
     match served.find_overwritten(&config, &edit.ops) {
         Some(violation) => Err(Refusal::violations(vec![violation])),
@@ -531,8 +531,8 @@ fn check_served_files(
 
 /// Fails if a reachable member lacks the type of a policy. That member could not install the
 /// config, and would serve routes without the policy.
-fn check_policy_types(node: &Node, member: &Member, ops: &[Op]) -> Result<(), Refusal> {
-    let peers = member.gossip.peers();
+fn check_policy_types(node: &Node, cluster: &ClusterHandle, ops: &[Op]) -> Result<(), Refusal> {
+    let peers = cluster.gossip.peers();
     for op in ops {
         let Op::Put {
             kind: Kind::Policy,
@@ -551,7 +551,7 @@ fn check_policy_types(node: &Node, member: &Member, ops: &[Op]) -> Result<(), Re
         if let Some(peer) = peers.iter().find(|peer| lacks_policy_type(peer, &kind))
             && node.catalog.get(&kind).is_some()
         {
-            let peer_name = member.name_of(peer.node_id);
+            let peer_name = cluster.name_of(peer.node_id);
             let message = format!(
                 "node {peer_name} has no policy type {kind}; first install the same binary on all \
                  nodes"
@@ -577,18 +577,18 @@ fn lacks_policy_type(peer: &PeerFacts, kind: &str) -> bool {
 /// Waits until the nodes that the client named have reached the goal. Returns the late nodes.
 pub(crate) async fn wait_for(
     node: &Node,
-    member: &Member,
+    cluster: &ClusterHandle,
     options: &WriteOptions,
     goal: Goal,
 ) -> Vec<NodeId> {
     match options.wait {
         WaitFor::Nobody => Vec::new(),
-        WaitFor::Node(id) => wait::for_members(member, vec![id], 1, goal, options.timeout).await,
-        WaitFor::All => wait::for_all(node, member, goal, options.timeout).await,
+        WaitFor::Node(id) => wait::for_members(cluster, vec![id], 1, goal, options.timeout).await,
+        WaitFor::All => wait::for_all(node, cluster, goal, options.timeout).await,
         WaitFor::Quorum => {
-            let voters = member.consensus.status().voters;
+            let voters = cluster.consensus.status().voters;
             let majority = voters.len() / 2 + 1;
-            wait::for_members(member, voters, majority, goal, options.timeout).await
+            wait::for_members(cluster, voters, majority, goal, options.timeout).await
         }
     }
 }

@@ -14,7 +14,7 @@ use model::{
 use super::{Origin, credentials, reply::Refusal};
 use crate::{
     auth_failures::ADMIN_PORT,
-    cluster::handle::Member,
+    cluster::handle::ClusterHandle,
     node::{Node, refusals::RefusalReason},
     tokens::{admin_label, verify_admin},
 };
@@ -100,15 +100,15 @@ impl Caller {
 
     /// Fails if the caller's token or session has expired or was deleted since the request began,
     /// or if this node was removed. Long-running and streaming requests must repeat this check.
-    pub(crate) fn check_credential(&self, member: &Member) -> Result<(), Refusal> {
+    pub(crate) fn check_credential(&self, cluster: &ClusterHandle) -> Result<(), Refusal> {
         let Some(credential) = &self.credential else {
             return Ok(());
         };
-        if member.consensus.was_removed_itself() {
+        if cluster.consensus.was_removed_itself() {
             return Err(Refusal::removed());
         }
 
-        let caller = credential.verify(&member.consensus.cluster().borrow());
+        let caller = credential.verify(&cluster.consensus.cluster().borrow());
         if caller.is_none() {
             return Err(Refusal::unauthenticated(
                 "the admin token or the session has expired or was revoked",
@@ -148,8 +148,8 @@ fn check_membership(node: &Node, operation: &Declaration, origin: &Origin) -> Re
     if is_local || is_public || operation.works_when_removed {
         return Ok(());
     }
-    match node.member.get() {
-        Some(member) if member.consensus.was_removed_itself() => Err(Refusal::removed()),
+    match node.cluster.get() {
+        Some(cluster) if cluster.consensus.was_removed_itself() => Err(Refusal::removed()),
         _ => Ok(()),
     }
 }
@@ -192,7 +192,7 @@ fn authorize(
     }
 
     if let Some(team) = requested_team {
-        let config = node.member()?.consensus.config().borrow().clone();
+        let config = node.cluster()?.consensus.config().borrow().clone();
         if !config.teams.contains_key(&team) {
             return Err(Refusal::unknown_object(
                 &config,
@@ -332,13 +332,13 @@ fn identify(
         ));
     }
 
-    let member = &*node.member()?;
-    let cluster = member.consensus.cluster().borrow().clone();
+    let cluster = &*node.cluster()?;
+    let cluster_state = cluster.consensus.cluster().borrow().clone();
     if let Some(token) = token {
         let credential = Credential::Token(Secret(token.to_owned()));
-        let Some(caller) = credential.verify(&cluster) else {
+        let Some(caller) = credential.verify(&cluster_state) else {
             let detail = "the admin token is unknown, expired or mistyped";
-            return Err(record_invalid(admin_label(&cluster, token), detail));
+            return Err(record_invalid(admin_label(&cluster_state, token), detail));
         };
         return Ok(Some(caller));
     }
@@ -347,7 +347,7 @@ fn identify(
         cookie: Secret(cookie.to_owned()),
         key: Secret(credentials::key(request.headers()).to_owned()),
     });
-    match session.and_then(|session| session.verify(&cluster)) {
+    match session.and_then(|session| session.verify(&cluster_state)) {
         // The origin check prevents cross-site request forgery.
         Some(caller) if credentials::is_same_origin(request) => Ok(Some(caller)),
         // For a public operation, a caller without a usable session is anonymous.

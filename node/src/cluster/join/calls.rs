@@ -22,7 +22,7 @@ use tokio_rustls::server::TlsStream;
 
 use super::{connect, server_ca_sha256};
 use crate::{
-    cluster::handle::Member,
+    cluster::handle::ClusterHandle,
     tokens::{self, JoinSecret},
 };
 
@@ -103,9 +103,13 @@ fn prove<D>(
 
 /// Calls the `addresses` at which no member answers. The leader does this, or each voter that has
 /// no leader.
-pub(crate) async fn keep_calling(member: Arc<Member>, addresses: Vec<String>, secret: JoinSecret) {
-    let consensus = &member.consensus;
-    let me = member.identity.node_id;
+pub(crate) async fn keep_calling(
+    cluster: Arc<ClusterHandle>,
+    addresses: Vec<String>,
+    secret: JoinSecret,
+) {
+    let consensus = &cluster.consensus;
+    let me = cluster.identity.node_id;
     loop {
         sleep(INTERVAL).await;
         let status = consensus.status();
@@ -115,15 +119,15 @@ pub(crate) async fn keep_calling(member: Arc<Member>, addresses: Vec<String>, se
             Role::Voter if !status.quorum && !consensus.was_removed_itself() => Followers::new(),
             Role::Voter | Role::Learner => continue,
         };
-        let cluster = consensus.cluster().borrow().clone();
-        let Some(this_node) = cluster.nodes.get(&me) else {
+        let cluster_state = consensus.cluster().borrow().clone();
+        let Some(this_node) = cluster_state.nodes.get(&me) else {
             continue;
         };
 
         let answering: Vec<&String> = followers
             .iter()
             .filter(|(_, silence)| silence.is_some_and(|time| time < TIMEOUT))
-            .filter_map(|(id, _)| cluster.nodes.get(id))
+            .filter_map(|(id, _)| cluster_state.nodes.get(id))
             .chain([this_node])
             .map(|node| &node.address)
             .collect();

@@ -6,7 +6,7 @@ use base::clock::Timestamp;
 use model::cluster::ClusterChange;
 use raft::Consensus;
 
-use crate::{cluster::handle::Member, identity, tokens::JoinSecret};
+use crate::{cluster::handle::ClusterHandle, identity, tokens::JoinSecret};
 
 /// How often the leader checks that the token exists.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -21,9 +21,9 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// On the leader, creates the join token derived from this secret whenever it is missing:
 /// initially, after the removal of a node that used it, and after a CA rotation.
-pub(crate) async fn keep_invitation(member: Arc<Member>, secret: JoinSecret) {
-    member
-        .while_leader(|| INTERVAL, |()| invite(&member.consensus, &secret))
+pub(crate) async fn keep_invitation(cluster: Arc<ClusterHandle>, secret: JoinSecret) {
+    cluster
+        .while_leader(|| INTERVAL, |()| invite(&cluster.consensus, &secret))
         .await;
 }
 

@@ -12,7 +12,7 @@ use model::{
 };
 use raft::Consensus;
 
-use crate::cluster::handle::Member;
+use crate::cluster::handle::ClusterHandle;
 
 /// How often the leader checks the members.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,11 +27,15 @@ type FirstSeen = BTreeMap<NodeId, Instant>;
 
 /// On the leader, removes members that have been silent for `remove_after`, until `size` members
 /// are left.
-pub(crate) async fn remove_surplus(member: Arc<Member>, size: usize, remove_after: Duration) {
-    member
+pub(crate) async fn remove_surplus(
+    cluster: Arc<ClusterHandle>,
+    size: usize,
+    remove_after: Duration,
+) {
+    cluster
         .while_leader(
             || CHECK_INTERVAL,
-            |first_seen_by_id| remove_one(&member.consensus, first_seen_by_id, size, remove_after),
+            |first_seen_by_id| remove_one(&cluster.consensus, first_seen_by_id, size, remove_after),
         )
         .await;
 }

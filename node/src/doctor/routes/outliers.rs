@@ -8,7 +8,7 @@ use traffic::{By, Columns, Quantiles, Query, Row, Sum, Symptom};
 
 use super::{Incident, describe::is_abandoned};
 use crate::{
-    cluster::handle::Member,
+    cluster::handle::ClusterHandle,
     doctor::Doctor,
     node::Node,
     traffic::{Span, ask_for, summaries},
@@ -76,7 +76,11 @@ impl Attempts {
 }
 
 /// Updates the targets of the open incidents from the statistics of all nodes.
-pub(in crate::doctor) async fn find_outliers(doctor: &Doctor, node: &Node, member: &Member) {
+pub(in crate::doctor) async fn find_outliers(
+    doctor: &Doctor,
+    node: &Node,
+    cluster: &ClusterHandle,
+) {
     let since_s = {
         let incidents = doctor.incidents.lock();
         incidents
@@ -90,7 +94,7 @@ pub(in crate::doctor) async fn find_outliers(doctor: &Doctor, node: &Node, membe
     let now_s = Timestamp::now().as_secs();
     let times_s = since_s.max(now_s.saturating_sub(WINDOW_MAX_S))..now_s + 1;
     let span = Span::new(times_s, Query::new(By::Target).parts());
-    let answers = ask_for(&node.traffic, member, span).await.answers;
+    let answers = ask_for(&node.traffic, cluster, span).await.answers;
     let mut sum = Sum::default();
     // The span has only one time range, and the query does not group by node, so it needs no names.
     for (_, summary) in summaries(&answers, 0) {

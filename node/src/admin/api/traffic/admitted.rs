@@ -31,13 +31,13 @@ pub(super) async fn admitted_requests(
         top: usize::MAX,
         ..Query::new(By::Consumer)
     };
-    let member = &*node.member()?;
+    let cluster = &*node.cluster()?;
     let scope = &call.caller.scope;
     let span = Span::new(times_s.clone(), query.parts()).within(scope);
     // Both may wait for a node that does not respond.
     let (Answers { answers, silent }, crashes) = tokio::join!(
-        ask_for(&node.traffic, member, span),
-        crashes::find(member, times_s.clone())
+        ask_for(&node.traffic, cluster, span),
+        crashes::find(cluster, times_s.clone())
     );
     let sum = sum_by_node(&answers);
     let rows = query
@@ -62,7 +62,7 @@ pub(super) async fn admitted_requests(
         }
     }
 
-    let config = member.consensus.config().borrow().clone();
+    let config = cluster.consensus.config().borrow().clone();
     if items.is_empty() {
         check_names(&query, &config, scope)?;
     }
@@ -95,7 +95,7 @@ pub(super) async fn admitted_requests(
         unassigned,
         silent,
         left,
-        former: former_nodes(member, &answers),
+        former: former_nodes(cluster, &answers),
         crashes,
     };
     reply::json(&report)

@@ -54,7 +54,7 @@ pub(super) async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Ans
         None => call.parameters.route.as_deref(),
     };
 
-    let member = &*node.member()?;
+    let cluster = &*node.cluster()?;
     let scope = &call.caller.scope;
     // Only the installed revisions are read from this sum, so it needs no scope.
     let sums = vec![Span::new(times_s.clone(), Parts::default())];
@@ -68,8 +68,8 @@ pub(super) async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Ans
     let Answers {
         mut answers,
         mut silent,
-    } = ask(&node.traffic, member, TrafficQuestion { sums, steps }, &[]).await;
-    select_node(member, call.parameters.node, &mut answers, &mut silent)?;
+    } = ask(&node.traffic, cluster, TrafficQuestion { sums, steps }, &[]).await;
+    select_node(cluster, call.parameters.node, &mut answers, &mut silent)?;
 
     let mut counts_by_start = BTreeMap::<u64, Counts>::new();
     for step in answers.values().flat_map(|received| &received.steps) {
@@ -82,7 +82,7 @@ pub(super) async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Ans
         .collect();
 
     // The chart marks the installation of each revision that concerns the selected object.
-    let past = member.consensus.past();
+    let past = cluster.consensus.past();
     let objects = selected_object(&call.parameters)
         .map(|(kind, name)| history::find_related(&node, &past.config, kind, &name));
     let mut installs = add_up(&answers, FIRST_SPAN).totals().installs.clone();

@@ -16,7 +16,7 @@ use crate::{
         server::{Answer, Call, Refusal, reply},
     },
     blame::change_of,
-    cluster::{handle::Member, questions::Answers},
+    cluster::{handle::ClusterHandle, questions::Answers},
     node::Node,
     traffic::{MINUTE_S, Span, TrafficQuestion, add_up, ask, installed_at},
 };
@@ -40,8 +40,8 @@ pub(super) async fn compare(
     call: Call<CompareTraffic>,
 ) -> Answer<TrafficComparison> {
     let Revision(revision) = call.parameters.revision;
-    let member = &*node.member()?;
-    let config_history = member.consensus.past();
+    let cluster = &*node.cluster()?;
+    let config_history = cluster.consensus.past();
     let scope = &call.caller.scope;
     history::check_visible(&config_history, scope, Revision(revision))?;
     let newest = config_history.config.revision;
@@ -59,7 +59,7 @@ pub(super) async fn compare(
             installed_s: committed_s,
             unresponsive: Vec::new(),
         },
-        None => ask_install_time(&node, member, revision).await?,
+        None => ask_install_time(&node, cluster, revision).await?,
     };
 
     // Skip the minute of the change, because it has traffic from both revisions.
@@ -77,7 +77,7 @@ pub(super) async fn compare(
     ];
     // Query each node for its totals in both windows. `silent` lists the nodes that don't answer.
     let question = TrafficQuestion { sums, steps: None };
-    let Answers { answers, silent } = ask(&node.traffic, member, question, &unresponsive).await;
+    let Answers { answers, silent } = ask(&node.traffic, cluster, question, &unresponsive).await;
     let before = add_up(&answers, BEFORE_SPAN);
     let after = add_up(&answers, AFTER_SPAN);
 
@@ -122,11 +122,11 @@ pub(super) async fn compare(
 /// Asks all nodes when a revision was installed.
 async fn ask_install_time(
     node: &Node,
-    member: &Member,
+    cluster: &ClusterHandle,
     revision: u64,
 ) -> Result<InstallTime, Refusal> {
     let (installs, unresponsive) =
-        installed_at(&node.traffic, member, Timestamp::now().as_secs()).await;
+        installed_at(&node.traffic, cluster, Timestamp::now().as_secs()).await;
     if let Some(installed_s) = installs.get(&revision) {
         return Ok(InstallTime {
             installed_s: *installed_s,

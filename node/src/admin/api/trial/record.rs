@@ -39,8 +39,8 @@ pub(super) async fn record(
     description: &str,
     uses: &[SecretUse],
 ) -> Result<(), Refusal> {
-    let member = &*node.member()?;
-    if member.consensus.cluster().borrow().freeze.is_some() {
+    let cluster = &*node.cluster()?;
+    if cluster.consensus.cluster().borrow().freeze.is_some() {
         check_no_secrets(uses, "the config is frozen")?;
     }
 
@@ -50,7 +50,7 @@ pub(super) async fn record(
         )
     })?;
     for message in messages {
-        if !audit::record(member, call, message).await? {
+        if !audit::record(cluster, call, message).await? {
             return check_no_secrets(uses, "the audit log has no quorum");
         }
     }
