@@ -12,8 +12,8 @@ use cluster_proto::{
 use model::{
     Change, Code, Kind, Name, NodeId, Op, Outcome, Revision,
     cluster::{
-        AdminToken, ClusterChange, ClusterOutcome, Founding, GossipKey, JoinToken, MemberSecrets,
-        Node, Role, Secret,
+        AdminToken, ClusterChange, ClusterMember, ClusterOutcome, Founding, GossipKey, JoinToken,
+        MemberSecrets, Role, Secret,
     },
     usage::{Count, NodeProcess, QuotaUsage},
 };
@@ -54,17 +54,17 @@ fn change() -> impl Strategy<Value = Change> {
     })
 }
 
-fn node() -> impl Strategy<Value = Node> {
+fn node() -> impl Strategy<Value = ClusterMember> {
     (any::<[String; 5]>(), any::<u64>()).prop_map(|(text, joined_at_ms)| {
         let [name, address, admin, public_key, version] = text;
-        Node {
+        ClusterMember {
             name,
             address,
             admin,
             public_key,
             version,
             joined_at_ms,
-            ..Node::default()
+            ..ClusterMember::default()
         }
     })
 }

@@ -52,7 +52,7 @@ pub struct Cluster {
     /// The identity and long-lived secrets of the cluster.
     pub founding: Option<Founding>,
     /// The members by id, with a vote or without.
-    pub nodes: BTreeMap<NodeId, Node>,
+    pub nodes: BTreeMap<NodeId, ClusterMember>,
     /// Tokens that let nodes join, by id.
     pub join_tokens: BTreeMap<String, JoinToken>,
     /// The tokens for the admin API that admins have created, by id.
@@ -131,7 +131,7 @@ pub struct Founding {
 
 /// A member of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Node {
+pub struct ClusterMember {
     /// The human-readable name of the node.
     pub name: String,
     /// `host:port` at which the other nodes reach this node, for Raft (TCP) and gossip (UDP).

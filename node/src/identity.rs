@@ -15,7 +15,7 @@ use base::{clock::Timestamp, hex};
 use journal::DataDir;
 use model::{
     Code, NodeId,
-    cluster::{Cluster, ClusterChange, Founding, Node, Presence, Role, Secret, Voting},
+    cluster::{Cluster, ClusterChange, ClusterMember, Founding, Presence, Role, Secret, Voting},
 };
 use raft::PublicKeys;
 
@@ -134,8 +134,8 @@ pub(crate) struct NodeInfo {
 
 impl NodeInfo {
     /// Returns the entry of this node for the list of members.
-    pub(crate) fn entry(&self, public_key: String, joined_at_ms: u64) -> Node {
-        Node {
+    pub(crate) fn entry(&self, public_key: String, joined_at_ms: u64) -> ClusterMember {
+        ClusterMember {
             name: self.name.clone(),
             address: self.advertise.clone(),
             admin: self.admin.clone(),
@@ -199,7 +199,7 @@ pub(crate) fn found_restored(
     info: &NodeInfo,
     cluster: &Cluster,
     node_id: NodeId,
-) -> Result<(NodeIdentity, Node), Error> {
+) -> Result<(NodeIdentity, ClusterMember), Error> {
     let founding = founding(cluster)?;
     let authority = Authority::load(founding)?;
     let epoch = founding.epoch + 1;
@@ -214,7 +214,7 @@ fn create_first_member(
     cluster_id: &str,
     epoch: u64,
     node_id: NodeId,
-) -> Result<(NodeIdentity, Node), Error> {
+) -> Result<(NodeIdentity, ClusterMember), Error> {
     check_address("the advertised address", &info.advertise)?;
     let key = Key::generate()?;
     let node = info.entry(key.public_key_sha256(), Timestamp::now().as_millis());
@@ -333,7 +333,7 @@ impl NodeIdentity {
     }
 
     /// True if the node's certificate is valid for the node's current addresses.
-    pub(crate) fn covers_addresses_of(&self, node: &Node) -> bool {
+    pub(crate) fn covers_addresses_of(&self, node: &ClusterMember) -> bool {
         let names = ca::names(&self.cluster_id, self.node_id, node);
         names
             .into_iter()

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use super::Violations;
 use crate::{
     Config, FloatingIp, Kind, Name, Op, Violation,
-    cluster::{Cluster, Node},
+    cluster::{Cluster, ClusterMember},
     floating_ip::FLOATING_IPS_MAX,
 };
 
@@ -93,7 +93,7 @@ pub struct AdvertisedFloatingIp {
 ///
 /// # Errors
 /// Fails if its peer address or its admin address is a floating IP.
-pub fn member_addresses(node: &Node, config: &Config) -> Result<(), AdvertisedFloatingIp> {
+pub fn member_addresses(node: &ClusterMember, config: &Config) -> Result<(), AdvertisedFloatingIp> {
     for (name, entry) in &config.floating_ips {
         if has_address(node, entry.spec.ip) {
             return Err(AdvertisedFloatingIp {
@@ -106,7 +106,7 @@ pub fn member_addresses(node: &Node, config: &Config) -> Result<(), AdvertisedFl
 }
 
 /// True if the node is listed with this address. DNS names are not resolved.
-fn has_address(node: &Node, ip: IpAddr) -> bool {
+fn has_address(node: &ClusterMember, ip: IpAddr) -> bool {
     [&node.address, &node.admin]
         .into_iter()
         .filter_map(|text| text.parse::<SocketAddr>().ok())
@@ -195,10 +195,10 @@ mod tests {
     fn a_member_and_a_floating_ip_cannot_share_an_address_whichever_comes_last() {
         let address = "192.0.2.1:7000".to_owned();
         let admin = "[2001:db8::1]:7001".to_owned();
-        let node = Node {
+        let node = ClusterMember {
             address,
             admin,
-            ..Node::default()
+            ..ClusterMember::default()
         };
         let cluster = Cluster {
             nodes: [(NodeId(1), node.clone())].into(),

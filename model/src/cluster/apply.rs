@@ -3,8 +3,8 @@
 use base::clock::Timestamp;
 
 use super::{
-    AdminToken, Cluster, ClusterChange, ClusterOutcome, ConfigFreeze, GossipKey, JoinToken,
-    MemberSecrets, NODES_MAX, Node, Secret, TOKENS_MAX,
+    AdminToken, Cluster, ClusterChange, ClusterMember, ClusterOutcome, ConfigFreeze, GossipKey,
+    JoinToken, MemberSecrets, NODES_MAX, Secret, TOKENS_MAX,
 };
 use crate::{Code, Name, NodeId, drain::DRAINS_MAX};
 
@@ -158,7 +158,7 @@ impl Cluster {
         &mut self,
         token_id: &str,
         digest: &str,
-        node: &Node,
+        node: &ClusterMember,
         new_id: NodeId,
         proposed_at_ms: u64,
     ) -> Result<NodeId, Refusal> {
@@ -176,7 +176,7 @@ impl Cluster {
             .nodes
             .iter()
             .find(|(_, member)| member.public_key == node.public_key);
-        if let Some((&id, &Node { joined_at_ms, .. })) = existing {
+        if let Some((&id, &ClusterMember { joined_at_ms, .. })) = existing {
             self.check_address(&node.address, Some(id))?;
             self.record_join(id, node, token_id, joined_at_ms);
             return Ok(id);
@@ -193,7 +193,7 @@ impl Cluster {
     /// Checks that the token is still usable, and that the cluster can take the node.
     fn check_new_member(
         &self,
-        node: &Node,
+        node: &ClusterMember,
         token: &JoinToken,
         proposed_at_ms: u64,
     ) -> Result<(), Refusal> {
@@ -227,8 +227,8 @@ impl Cluster {
     }
 
     /// Stores a member, and remembers the token that it has used.
-    fn record_join(&mut self, id: NodeId, node: &Node, token_id: &str, joined_at_ms: u64) {
-        let member = Node {
+    fn record_join(&mut self, id: NodeId, node: &ClusterMember, token_id: &str, joined_at_ms: u64) {
+        let member = ClusterMember {
             joined_at_ms,
             ..node.clone()
         };
@@ -238,14 +238,14 @@ impl Cluster {
         }
     }
 
-    fn update_node(&mut self, id: NodeId, node: &Node) -> Result<(), Refusal> {
+    fn update_node(&mut self, id: NodeId, node: &ClusterMember) -> Result<(), Refusal> {
         let Some(member) = self.nodes.get(&id) else {
             return Err(Refusal::new(Code::NotFound, "no such node in the cluster"));
         };
         self.check_address(&node.address, Some(id))?;
 
         // The public key identifies the node, so it never changes.
-        let updated = Node {
+        let updated = ClusterMember {
             public_key: member.public_key.clone(),
             ..node.clone()
         };

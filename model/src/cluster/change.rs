@@ -4,7 +4,9 @@ use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{AdminToken, Founding, GossipKey, JoinToken, Login, MemberSecrets, Node, Secret};
+use super::{
+    AdminToken, ClusterMember, Founding, GossipKey, JoinToken, Login, MemberSecrets, Secret,
+};
 use crate::{
     Code, Name, NodeId, Purge, Revision, Scope,
     orders::OrderChange,
@@ -24,7 +26,7 @@ pub enum ClusterChange {
         /// The id of the first node.
         node_id: NodeId,
         /// The first node.
-        node: Node,
+        node: ClusterMember,
         /// The id of the first admin token.
         admin_token_id: String,
         /// The first admin token.
@@ -41,7 +43,7 @@ pub enum ClusterChange {
         /// The SHA-256 of the secret that the node presented: 64 hexadecimal digits.
         token_digest: String,
         /// The new node.
-        node: Node,
+        node: ClusterMember,
         /// The feature level that the node understands.
         #[serde(default)]
         feature_level: u32,
@@ -51,7 +53,7 @@ pub enum ClusterChange {
         /// The id of the member.
         node_id: NodeId,
         /// The new data. The public key is ignored, because it identifies the node.
-        node: Node,
+        node: ClusterMember,
     },
     /// Remove a member permanently. Join tokens that the member has used are deleted, because it
     /// could join again with them.

@@ -6,8 +6,8 @@ use base::clock::Timestamp;
 use model::{
     Code, NodeId,
     cluster::{
-        AdminToken, Cluster, ClusterChange, ClusterOutcome, Founding, GossipKey, JoinToken,
-        MemberSecrets, NODES_MAX, Node, Role, Secret, TOKENS_MAX,
+        AdminToken, Cluster, ClusterChange, ClusterMember, ClusterOutcome, Founding, GossipKey,
+        JoinToken, MemberSecrets, NODES_MAX, Role, Secret, TOKENS_MAX,
     },
 };
 use proptest::{collection::vec, prelude::*};
@@ -15,8 +15,8 @@ use proptest::{collection::vec, prelude::*};
 /// The log index of the entry that forms the cluster.
 const FORMED_AT: u64 = 1;
 
-fn node(number: u8, address: u8) -> Node {
-    Node {
+fn node(number: u8, address: u8) -> ClusterMember {
+    ClusterMember {
         name: format!("n{number}"),
         address: format!("10.0.0.{address}:7000"),
         admin: String::new(),
@@ -85,7 +85,7 @@ fn put_token(id: &str, uses_left: u32, expires_at_ms: u64) -> ClusterChange {
     }
 }
 
-fn admit(token: &str, node: Node) -> ClusterChange {
+fn admit(token: &str, node: ClusterMember) -> ClusterChange {
     let token_digest = format!("digest of {token}");
     ClusterChange::Admit {
         token_id: token.into(),
@@ -406,7 +406,7 @@ fn nodes_and_tokens_are_limited() {
         assert_eq!(code(&outcome), None);
     }
 
-    let extra = Node {
+    let extra = ClusterMember {
         name: "extra".into(),
         address: "10.0.1.1:7000".into(),
         public_key: "extra".into(),

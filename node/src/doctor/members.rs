@@ -421,7 +421,7 @@ mod tests {
 
     #[test]
     fn a_silent_member_is_down_unless_only_udp_is_blocked() {
-        let node = model::cluster::Node {
+        let node = model::cluster::ClusterMember {
             name: "b".into(),
             address: "10.0.0.2:7000".into(),
             admin: String::new(),

@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use model::{
     NodeId,
-    cluster::{Founding, Node, Secret},
+    cluster::{ClusterMember, Founding, Secret},
 };
 use raft::server_name;
 use rcgen::{
@@ -115,7 +115,12 @@ impl Authority {
     }
 
     /// Signs a certificate (PEM) for the key in this request, with the names of this node.
-    pub(crate) fn sign(&self, csr_der: &[u8], id: NodeId, node: &Node) -> Result<String, Error> {
+    pub(crate) fn sign(
+        &self,
+        csr_der: &[u8],
+        id: NodeId,
+        node: &ClusterMember,
+    ) -> Result<String, Error> {
         let key_der = csr::public_key(csr_der).map_err(certificate_error)?;
         let key = SubjectPublicKeyInfo::from_der(key_der).map_err(certificate_error)?;
 
@@ -159,7 +164,7 @@ impl Authority {
 }
 
 /// The DNS names and IP addresses in this node's certificate.
-pub(super) fn names(cluster_id: &str, id: NodeId, node: &Node) -> Vec<String> {
+pub(super) fn names(cluster_id: &str, id: NodeId, node: &ClusterMember) -> Vec<String> {
     let mut names = vec![
         server_name(id, cluster_id),
         "localhost".to_owned(),

@@ -222,7 +222,7 @@ fn move_entries(data: &Path, old: &Path, preserved: &[&str]) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use model::cluster::Node;
+    use model::cluster::ClusterMember;
 
     use super::*;
 
@@ -233,9 +233,9 @@ mod tests {
         for id in 1..=3 {
             cluster.nodes.insert(
                 NodeId(id),
-                Node {
+                ClusterMember {
                     address: format!("gw{id}:7000"),
-                    ..Node::default()
+                    ..ClusterMember::default()
                 },
             );
         }

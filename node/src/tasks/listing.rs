@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use anyhow::{Context, bail};
 use model::{
     Code, NodeId,
-    cluster::{ClusterChange, ClusterOutcome, Node},
+    cluster::{ClusterChange, ClusterMember, ClusterOutcome},
 };
 use tokio::time::timeout;
 
@@ -81,7 +81,7 @@ impl Listing {
     }
 
     /// Updates the listed entry if it is out of date. Returns the backoff if that has failed.
-    async fn reconcile(&self, listed: &Node) -> Option<Duration> {
+    async fn reconcile(&self, listed: &ClusterMember) -> Option<Duration> {
         let entry = self
             .info
             .entry(listed.public_key.clone(), listed.joined_at_ms);
@@ -109,7 +109,7 @@ impl Listing {
     /// address that this node announces to them.
     async fn update_or_release_address(
         &self,
-        entry: Node,
+        entry: ClusterMember,
         listed_address: &str,
     ) -> anyhow::Result<()> {
         let updated = self.update(entry.clone()).await;
@@ -118,7 +118,7 @@ impl Listing {
             && error.is::<AddressInUse>()
             && listed_address != placeholder
         {
-            self.update(Node {
+            self.update(ClusterMember {
                 address: placeholder,
                 ..entry
             })
@@ -127,7 +127,7 @@ impl Listing {
         updated
     }
 
-    async fn update(&self, node: Node) -> anyhow::Result<()> {
+    async fn update(&self, node: ClusterMember) -> anyhow::Result<()> {
         let change = ClusterChange::Update {
             node_id: self.cluster.identity.node_id,
             node,

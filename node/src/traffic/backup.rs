@@ -25,7 +25,7 @@ use futures::future::join_all;
 use journal::DataDir;
 use model::{
     NodeId,
-    cluster::{Node, Presence},
+    cluster::{ClusterMember, Presence},
 };
 
 use super::{
@@ -247,7 +247,11 @@ impl Days {
     ///
     /// # Errors
     /// The error of the operating system.
-    pub(crate) fn restore(&self, data: &Path, members: &BTreeMap<NodeId, Node>) -> io::Result<()> {
+    pub(crate) fn restore(
+        &self,
+        data: &Path,
+        members: &BTreeMap<NodeId, ClusterMember>,
+    ) -> io::Result<()> {
         let copies = open_copies(data);
         for frame in &self.0 {
             match frame {
@@ -341,7 +345,7 @@ fn read_u64(input: &mut impl Read) -> io::Result<u64> {
 pub(crate) fn restore_from_member(
     member_data: &DataDir,
     data: &Path,
-    members: &BTreeMap<NodeId, Node>,
+    members: &BTreeMap<NodeId, ClusterMember>,
 ) -> io::Result<()> {
     copy_folder(&member_data.path().join(FOLDER), &data.join(FOLDER))?;
 

@@ -4,7 +4,7 @@
 use std::{io, path::Path};
 
 use base::clock::Timestamp;
-use model::{NodeId, cluster::Node};
+use model::{NodeId, cluster::ClusterMember};
 use tokio::sync::watch;
 use traffic::{Counts, Parts, Summary};
 
@@ -35,7 +35,12 @@ pub(crate) fn copy_own_days(folder: &Path, id: NodeId, name: &str) -> anyhow::Re
 
 /// Records that the counts of a member are lost, from its newest copy until the Unix time `end_s`.
 /// Days without a copy get an empty one. The gap is thus replicated and backed up like any day.
-pub(super) fn record_gap(copies: &Copies, id: NodeId, node: &Node, end_s: u64) -> io::Result<()> {
+pub(super) fn record_gap(
+    copies: &Copies,
+    id: NodeId,
+    node: &ClusterMember,
+    end_s: u64,
+) -> io::Result<()> {
     let joined_s = node.joined_at_ms / 1_000;
     let last_day = end_s / DAY_S;
     let newest = copies.days().into_iter().rfind(|day| day.node == id);
@@ -99,7 +104,7 @@ mod tests {
                 .unwrap();
         }
 
-        record_gap(&copies, node, &Node::default(), 12 * DAY_S + 5).unwrap();
+        record_gap(&copies, node, &ClusterMember::default(), 12 * DAY_S + 5).unwrap();
         let mut days = Vec::new();
         copies.read(node, &(0..20 * DAY_S), Parts::ALL, &mut |day| {
             days.push((day.requests(), day.has_gap))

@@ -124,12 +124,12 @@ impl Levels {
 
 #[cfg(test)]
 mod tests {
-    use model::cluster::Node;
+    use model::cluster::ClusterMember;
 
     use super::*;
 
     fn cluster(nodes: &[u64]) -> Cluster {
-        let node = |id: &u64| Node {
+        let node = |id: &u64| ClusterMember {
             name: format!("n{id}"),
             address: format!("10.0.0.{id}:7000"),
             admin: String::new(),

@@ -372,7 +372,7 @@ fn choose_successor(consensus: &Consensus, metrics: &Metrics) -> Result<NodeId, 
 
 #[cfg(test)]
 mod tests {
-    use model::cluster::Node;
+    use model::cluster::ClusterMember;
 
     use super::*;
 
@@ -403,9 +403,9 @@ mod tests {
         let node = |id: &u64| {
             (
                 NodeId(*id),
-                Node {
+                ClusterMember {
                     address: "a".into(),
-                    ..Node::default()
+                    ..ClusterMember::default()
                 },
             )
         };

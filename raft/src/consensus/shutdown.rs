@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use model::{
     NodeId,
-    cluster::{ClusterChange, Node, Presence},
+    cluster::{ClusterChange, ClusterMember, Presence},
 };
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, sleep, timeout};
@@ -37,7 +37,7 @@ impl Consensus {
 
         let change = ClusterChange::Update {
             node_id,
-            node: Node { presence, ..listed },
+            node: ClusterMember { presence, ..listed },
         };
         tokio::select! {
             biased;

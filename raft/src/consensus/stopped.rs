@@ -78,16 +78,16 @@ impl ReplicationGate {
 
 #[cfg(test)]
 mod tests {
-    use model::cluster::{Node, Presence};
+    use model::cluster::{ClusterMember, Presence};
 
     use super::*;
 
     #[tokio::test(start_paused = true)]
     async fn a_stopped_member_that_answers_is_served_without_a_probe() {
         let id = NodeId(2);
-        let node = Node {
+        let node = ClusterMember {
             presence: Presence::Stopped,
-            ..Node::default()
+            ..ClusterMember::default()
         };
         let cluster = Cluster {
             nodes: BTreeMap::from([(id, node)]),

@@ -463,7 +463,7 @@ impl Directory {
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;
-    use model::cluster::{Founding, Node, Secret};
+    use model::cluster::{ClusterMember, Founding, Secret};
 
     use super::*;
 
@@ -474,8 +474,8 @@ mod tests {
         }
     }
 
-    fn node(key: &str) -> Node {
-        Node {
+    fn node(key: &str) -> ClusterMember {
+        ClusterMember {
             name: String::new(),
             address: key.into(),
             admin: String::new(),

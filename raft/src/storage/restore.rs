@@ -16,7 +16,7 @@ use base::clock::Timestamp;
 use journal::DataDir;
 use model::{
     NodeId, PolicyCatalog, Revision,
-    cluster::{Cluster, GossipKey, Node},
+    cluster::{Cluster, ClusterMember, GossipKey},
     rotation,
     secrets::{self, StoredSecrets},
 };
@@ -129,7 +129,7 @@ impl RestoreSource {
     pub async fn found(
         self,
         data: &DataDir,
-        node: Node,
+        node: ClusterMember,
         gossip_key: GossipKey,
     ) -> Result<Revision, Error> {
         let node_id = self.index;

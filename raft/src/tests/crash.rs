@@ -11,7 +11,7 @@ use futures::stream;
 use journal::{DataDir, encryption::Cipher};
 use model::{
     Change, Kind, Name, NodeId, Op, Outcome, Purge, Revision,
-    cluster::{AdminToken, ClusterChange, Founding, GossipKey, Login, Node, Role, Secret},
+    cluster::{AdminToken, ClusterChange, ClusterMember, Founding, GossipKey, Login, Role, Secret},
     usage::{NodeProcess, QuotaUsage},
 };
 use openraft::{
@@ -78,7 +78,7 @@ fn change(index: u64, base: u64, key: Option<&str>, op: Op) -> Entry {
 }
 
 fn form(index: u64) -> Entry {
-    let node = Node {
+    let node = ClusterMember {
         name: "one".into(),
         address: "127.0.0.1:1".into(),
         admin: String::new(),

@@ -23,8 +23,8 @@ use journal::DataDir;
 use model::{
     Change, Code, Config, Kind, Name, NodeId, Op, Outcome, Revision, Violation,
     cluster::{
-        AdminToken, ClusterChange, ClusterOutcome, Founding, GossipKey, JoinToken, Node, Role,
-        Secret,
+        AdminToken, ClusterChange, ClusterMember, ClusterOutcome, Founding, GossipKey, JoinToken,
+        Role, Secret,
     },
     feature::{FEATURE_LEVEL, FeatureLevel},
 };
@@ -306,8 +306,8 @@ impl Running {
     }
 }
 
-fn node(address: SocketAddr, key: &KeyPair) -> Node {
-    Node {
+fn node(address: SocketAddr, key: &KeyPair) -> ClusterMember {
+    ClusterMember {
         name: address.to_string(),
         address: address.to_string(),
         admin: String::new(),

@@ -4,7 +4,7 @@ use base::clock::Timestamp;
 use journal::DataDir;
 use model::{
     Revision,
-    cluster::{ClusterChange, MemberSecrets, Node},
+    cluster::{ClusterChange, ClusterMember, MemberSecrets},
 };
 use tempfile::TempDir;
 
@@ -16,8 +16,8 @@ use super::{
 };
 use crate::tokens;
 
-fn node(address: SocketAddr) -> Node {
-    Node {
+fn node(address: SocketAddr) -> ClusterMember {
+    ClusterMember {
         name: String::new(),
         // With a name, the test includes a look-up. This one needs no /etc/hosts.
         address: address.to_string().replace("127.0.0.1", "localhost"),

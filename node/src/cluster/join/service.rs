@@ -24,7 +24,8 @@ use cluster_proto::{
 use model::{
     Code, NodeId,
     cluster::{
-        Cluster, ClusterChange, ClusterOutcome, JoinToken, NODES_MAX, Node, Presence, Voting,
+        Cluster, ClusterChange, ClusterMember, ClusterOutcome, JoinToken, NODES_MAX, Presence,
+        Voting,
     },
 };
 use rustls::CertificateError;
@@ -502,8 +503,8 @@ fn check_token(cluster: &Cluster, id: &str, digest: &str, public_key: &str) -> R
 }
 
 /// Returns the joining node's entry for the list of members.
-fn new_member(request: &JoinRequest, public_key: String) -> Node {
-    Node {
+fn new_member(request: &JoinRequest, public_key: String) -> ClusterMember {
+    ClusterMember {
         name: request.name.clone(),
         address: request.advertise.clone(),
         admin: request.admin.clone(),

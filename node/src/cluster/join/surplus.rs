@@ -140,7 +140,7 @@ fn choose_member_to_remove(
 
 #[cfg(test)]
 mod tests {
-    use model::cluster::{Node, Presence};
+    use model::cluster::{ClusterMember, Presence};
 
     use super::*;
 
@@ -149,7 +149,7 @@ mod tests {
         let spare = |may_vote: u64, voters: &[u64]| {
             let mut cluster = Cluster::default();
             for id in 1..=5 {
-                let mut node = Node::default();
+                let mut node = ClusterMember::default();
                 node.voting.never_votes = id > may_vote;
                 node.voting.voters_max = Some(3);
                 cluster.nodes.insert(NodeId(id), node);
@@ -173,9 +173,9 @@ mod tests {
             } else {
                 Presence::Running
             };
-            let mut node = Node {
+            let mut node = ClusterMember {
                 presence,
-                ..Node::default()
+                ..ClusterMember::default()
             };
             node.voting.never_votes = id == 5;
             cluster.nodes.insert(NodeId(id), node);

@@ -9,7 +9,7 @@ use cluster_proto::{common::KnownMember, peer::join_server::Join};
 use futures::future::BoxFuture;
 use model::{
     NodeId,
-    cluster::{Cluster, ClusterChange, ClusterOutcome, NODES_MAX, Node, Presence, Role},
+    cluster::{Cluster, ClusterChange, ClusterMember, ClusterOutcome, NODES_MAX, Presence, Role},
 };
 use raft::server_name;
 use tempfile::TempDir;
@@ -65,7 +65,7 @@ impl Group for Shared {
     }
 
     fn members(&self) -> Vec<KnownMember> {
-        let member = |(id, node): (&NodeId, &Node)| KnownMember {
+        let member = |(id, node): (&NodeId, &ClusterMember)| KnownMember {
             node_id: id.0,
             public_key: node.public_key.clone(),
             address: node.address.clone(),
@@ -335,9 +335,9 @@ async fn a_join_into_a_full_cluster_evicts_a_stopped_member() {
             };
             Arc::make_mut(cluster).nodes.insert(
                 NodeId(id),
-                Node {
+                ClusterMember {
                     presence,
-                    ..Node::default()
+                    ..ClusterMember::default()
                 },
             );
         }

@@ -1,4 +1,4 @@
-use model::cluster::{Node, Voting};
+use model::cluster::{ClusterMember, Voting};
 use proptest::{collection::vec, prelude::*, sample::select};
 
 use super::{
@@ -8,13 +8,13 @@ use super::{
 
 /// Members with ids from 1 on. Each letter is the zone of one member, and `-` never votes.
 fn cluster(zones: &str, voters_max: u32) -> Cluster {
-    let node = |zone: char| Node {
+    let node = |zone: char| ClusterMember {
         voting: Voting {
             zone: zone.to_string(),
             never_votes: zone == '-',
             voters_max: Some(voters_max),
         },
-        ..Node::default()
+        ..ClusterMember::default()
     };
     Cluster {
         nodes: (1..).map(NodeId).zip(zones.chars().map(node)).collect(),

@@ -7,8 +7,8 @@ use futures::future::join_all;
 use model::{
     NodeId,
     cluster::{
-        AdminToken, ClusterChange, ClusterOutcome, Founding, GossipKey, JoinToken, Node, Presence,
-        Role, Secret, Voting,
+        AdminToken, ClusterChange, ClusterMember, ClusterOutcome, Founding, GossipKey, JoinToken,
+        Presence, Role, Secret, Voting,
     },
     feature::FEATURE_LEVEL,
 };
@@ -41,9 +41,9 @@ const FIRST_STEPS: [&str; 5] = [
 ];
 
 impl Group {
-    fn new_entry(&self, address: &str) -> Node {
+    fn new_entry(&self, address: &str) -> ClusterMember {
         let zone = below(self.zones.get()).to_string();
-        Node {
+        ClusterMember {
             name: address.to_owned(),
             address: address.to_owned(),
             public_key: address.to_owned(),
@@ -53,7 +53,7 @@ impl Group {
                 never_votes: false,
                 voters_max: self.voters_max.get(),
             },
-            ..Node::default()
+            ..ClusterMember::default()
         }
     }
 
@@ -309,7 +309,7 @@ impl Group {
 
                     let change = ClusterChange::Update {
                         node_id,
-                        node: Node {
+                        node: ClusterMember {
                             presence: Presence::Running,
                             ..listed
                         },

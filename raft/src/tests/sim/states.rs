@@ -70,7 +70,7 @@ fn a_state_with_other_members_is_found() {
     let mut other = State::default();
     Arc::make_mut(&mut other.cluster)
         .nodes
-        .insert(model::NodeId(1), model::cluster::Node::default());
+        .insert(model::NodeId(1), model::cluster::ClusterMember::default());
     assert!(states.record(1, &first) && states.record(1, &first) && states.record(2, &other));
     assert!(!states.record(1, &other));
 }

@@ -58,7 +58,7 @@ fn check_bodies(data: &[u8]) {
         api::AdminTokenRequest, api::NewAdminToken, api::TokenInfo, api::TransferRequest,
         api::ClusterStatus, api::MemberStatus, api::Problem, Violation, model::Upstream,
         model::Policy, model::Group, model::Consumer, model::Route, model::Key, cluster::Founding,
-        cluster::Node, api::LoginRequest, api::Registration, api::RegisterResult,
+        cluster::ClusterMember, api::LoginRequest, api::Registration, api::RegisterResult,
         api::DeregisterResult,
     );
 }
