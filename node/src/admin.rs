@@ -36,7 +36,7 @@ use tokio::{sync::Semaphore, task::block_in_place};
 use self::{
     api::all_endpoints,
     server::{
-        Body, Context, Endpoint, Origin, Refusal, access::check_access, listen::Api, memory, reply,
+        ApiError, Body, Context, Endpoint, Origin, access::check_access, listen::Api, memory, reply,
     },
 };
 pub(crate) use self::{
@@ -119,7 +119,7 @@ async fn answer(node: &Arc<Node>, request: Request<Incoming>, origin: &Origin) -
     };
     let result = tokio::select! {
         result = with_progress_timeout(routing, progress) => result,
-        () = stopped => Err(Refusal::new(
+        () = stopped => Err(ApiError::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "unknown_outcome",
             "the node has stopped. Repeat the request at another node with the same \
@@ -127,8 +127,8 @@ async fn answer(node: &Arc<Node>, request: Request<Incoming>, origin: &Origin) -
         )),
     };
 
-    let mut response = result.unwrap_or_else(|refusal| {
-        refusal
+    let mut response = result.unwrap_or_else(|error| {
+        error
             .blame_disk(|| storage_fault(node))
             .response(&request_id)
     });
@@ -140,7 +140,7 @@ async fn answer(node: &Arc<Node>, request: Request<Incoming>, origin: &Origin) -
 }
 
 /// Logs the panic of a handler, and returns the error for the client.
-fn report_panic(panic: panics::Panic, method: &Method, path: &str, request_id: &str) -> Refusal {
+fn report_panic(panic: panics::Panic, method: &Method, path: &str, request_id: &str) -> ApiError {
     panic
         .label("method", method.as_str())
         .label("path", path)
@@ -149,7 +149,7 @@ fn report_panic(panic: panics::Panic, method: &Method, path: &str, request_id: &
 
     let detail = "a bug has ended this call. If it was a change, check whether it was made. Please \
                   report the line with this request id in the log of the node";
-    Refusal::from_code(Code::Internal, detail)
+    ApiError::from_code(Code::Internal, detail)
 }
 
 /// Runs a request until it is answered, or until `progress` has not changed for
@@ -159,7 +159,7 @@ async fn with_progress_timeout<F>(
     progress: impl Fn() -> u64 + Copy,
 ) -> F::Output
 where
-    F: Future<Output = Result<Response<Body>, Refusal>>,
+    F: Future<Output = Result<Response<Body>, ApiError>>,
 {
     loop {
         let result = raft::while_progressing(REQUEST_TIMEOUT, progress, routing.as_mut()).await;
@@ -169,7 +169,7 @@ where
         // The extra time of any request counts, because this one may be queued behind that work.
         if !allowance::ALLOWANCES.is_busy() {
             let detail = "the request made no progress for 90 s";
-            return Err(Refusal::from_code(Code::Timeout, detail));
+            return Err(ApiError::from_code(Code::Timeout, detail));
         }
     }
 }
@@ -196,7 +196,7 @@ async fn route(
     origin: &Origin,
     request_id: &str,
     body_bytes: &AtomicU64,
-) -> Result<Response<Body>, Refusal> {
+) -> Result<Response<Body>, ApiError> {
     // A request for an unknown endpoint counts as unauthenticated, so its connection may be
     // evicted.
     let (endpoint, path_values) = find_endpoint(node, request.method(), request.uri().path())
@@ -275,7 +275,7 @@ fn find_endpoint(
     node: &Node,
     method: &Method,
     path: &str,
-) -> Result<(&'static Endpoint, PathValues), Refusal> {
+) -> Result<(&'static Endpoint, PathValues), ApiError> {
     let mut allowed = Vec::new();
     for endpoint in all_endpoints(&node.catalog) {
         let operation = &endpoint.signature.declaration;
@@ -292,10 +292,10 @@ fn find_endpoint(
     if allowed.is_empty() {
         let detail =
             format!("there is no operation at {path}. GET /openapi.json lists all of them");
-        return Err(Refusal::not_found(detail));
+        return Err(ApiError::not_found(detail));
     }
     let detail = format!("{path} takes {}", allowed.join(", "));
-    Err(Refusal::new(
+    Err(ApiError::new(
         StatusCode::METHOD_NOT_ALLOWED,
         "method_not_allowed",
         detail,
@@ -313,13 +313,13 @@ fn omit_if_unmodified(response: &mut Response<Body>, cached_etag: &header::Heade
 
 /// Acquires a permit for a login. Logins have their own budget, so they can't delay callers with a
 /// token.
-fn admit_login(node: &Node, origin: &Origin) -> Result<Permit, Refusal> {
+fn admit_login(node: &Node, origin: &Origin) -> Result<Permit, ApiError> {
     let client = match origin {
         Origin::Socket => None,
         Origin::Network { address, .. } => Some(*address),
     };
     let busy = || {
-        Refusal::from_code(
+        ApiError::from_code(
             Code::Exhausted,
             "too many logins are in progress: try again later",
         )
@@ -332,10 +332,10 @@ async fn read_login(
     body: Incoming,
     bytes_max: usize,
     received: &AtomicU64,
-) -> Result<Bytes, Refusal> {
+) -> Result<Bytes, ApiError> {
     let reading = read_body(body, bytes_max, received, None);
     let read = tokio::time::timeout(LOGIN_BODY_TIMEOUT, reading).await;
-    read.map_err(|_| Refusal::invalid("the body of a login must arrive within 10 s"))?
+    read.map_err(|_| ApiError::invalid("the body of a login must arrive within 10 s"))?
 }
 
 /// A group of handlers with its own threads, so that reads and revocations wait for no compilation.
@@ -443,7 +443,7 @@ async fn read_body(
     bytes_max: usize,
     received: &AtomicU64,
     mut reservation: Option<&mut memory::BodyReservation<'static>>,
-) -> Result<Bytes, Refusal> {
+) -> Result<Bytes, ApiError> {
     let mut buffer: Vec<u8> = Vec::new();
     loop {
         let data = match body.frame().await {
@@ -469,7 +469,7 @@ async fn read_body(
     // After the timeout, the connection is closed.
     let _ = tokio::time::timeout(DISCARD_TIMEOUT, discard).await;
     let detail = format!("the body has more than {bytes_max} bytes, or the connection broke");
-    Err(Refusal::new(
+    Err(ApiError::new(
         StatusCode::PAYLOAD_TOO_LARGE,
         "too_large",
         detail,

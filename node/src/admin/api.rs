@@ -60,7 +60,7 @@ pub(crate) use self::{
     write::{write_initial, write_served},
 };
 use crate::{
-    admin::server::{Answer, Call, Endpoint, Refusal, Reply, reply},
+    admin::server::{Answer, ApiError, Call, Endpoint, Reply, reply},
     node::Node,
 };
 
@@ -149,7 +149,7 @@ async fn liveness(_: Arc<Node>, _: Call<CheckLiveness>) -> Answer<ProbeResult> {
 
 async fn readiness(node: Arc<Node>, _: Call<CheckReadiness>) -> Answer<ProbeResult> {
     node.ready()
-        .map_err(|why| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", why))?;
+        .map_err(|why| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", why))?;
     reply::json(&ProbeResult {
         status: "ready".to_owned(),
     })

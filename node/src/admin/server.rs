@@ -17,7 +17,7 @@ use self::connections::Permit;
 pub(super) use self::{
     access::Caller,
     endpoint::{Call, Context, Endpoint},
-    reply::{Answer, Body, Refusal, Reply},
+    reply::{Answer, ApiError, Body, Reply},
 };
 use crate::{cluster::handle::ClusterHandle, node::Node};
 
@@ -47,8 +47,8 @@ impl Origin {
 }
 
 impl Node {
-    /// Returns the cluster handle, or the refusal for a node that is in no cluster.
-    pub(super) fn cluster(&self) -> Result<Arc<ClusterHandle>, Refusal> {
-        self.cluster.get().ok_or_else(Refusal::not_in_cluster)
+    /// Returns the cluster handle, or the error for a node that is in no cluster.
+    pub(super) fn cluster(&self) -> Result<Arc<ClusterHandle>, ApiError> {
+        self.cluster.get().ok_or_else(ApiError::not_in_cluster)
     }
 }

@@ -177,7 +177,7 @@ async fn apply(
         let now_owned = if written.is_ok() { &objects } else { &owned };
         store_ownership(node, now_owned)?;
 
-        let written = written.map_err(|refusal| match refusal.into_violations() {
+        let written = written.map_err(|error| match error.into_violations() {
             Ok(violations) => invalid(violations),
             Err(error) => Failure::transient(error),
         })?;

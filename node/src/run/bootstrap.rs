@@ -199,10 +199,10 @@ impl Runner {
             && !node.stopping().is_cancelled()
         {
             let ops = Document::read(text)?.change(&Config::default()).ops;
-            let Err(refusal) = admin::write_initial(node, ops).await else {
+            let Err(error) = admin::write_initial(node, ops).await else {
                 break;
             };
-            match refusal.into_violations() {
+            match error.into_violations() {
                 Ok(violations) => return Err(violations),
                 Err(error) => tracing::info!(%error, "initial_config is not applied yet"),
             }

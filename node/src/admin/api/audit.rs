@@ -11,7 +11,7 @@ use model::{
 
 use super::history::{self, Filter};
 use crate::{
-    admin::server::{Answer, Call, Context, Refusal, reply},
+    admin::server::{Answer, ApiError, Call, Context, reply},
     cluster::{handle::ClusterHandle, questions::Answers},
     node::{Node, questions::GetRefusals},
 };
@@ -64,7 +64,7 @@ pub(super) async fn record(
     cluster: &ClusterHandle,
     call: &Context,
     message: String,
-) -> Result<bool, Refusal> {
+) -> Result<bool, ApiError> {
     let author = &call.caller.label;
     let action = Action {
         message: message.clone(),

@@ -15,7 +15,7 @@ use super::{
     write::{WriteOptions, catch_up},
 };
 use crate::{
-    admin::server::{Answer, Call, Refusal, Reply},
+    admin::server::{Answer, ApiError, Call, Reply},
     backup::{Content, PART_BYTES},
     node::Node,
     traffic,
@@ -34,7 +34,7 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
     let Ok(slot) = CONCURRENT_BACKUPS.try_acquire() else {
         let reason =
             "this node is already sending two backups. Try again later, or at another node";
-        return Err(Refusal::from_code(model::Code::Exhausted, reason));
+        return Err(ApiError::from_code(model::Code::Exhausted, reason));
     };
 
     let cluster = &*node.cluster()?;
@@ -59,7 +59,7 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
     let exported = Box::pin(exporting).await;
     let export = exported.map_err(|error| {
         let reason = format!("can't collect the traffic statistics: {error:#}. Try another node");
-        Refusal::from_code(model::Code::Unavailable, reason)
+        ApiError::from_code(model::Code::Unavailable, reason)
     })?;
 
     let traffic_days = export.days.len();

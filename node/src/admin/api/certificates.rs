@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::{cluster, objects};
 use crate::{
-    admin::server::{Answer, Call, Refusal, reply},
+    admin::server::{Answer, ApiError, Call, reply},
     cluster::handle::ClusterHandle,
     node::Node,
     tasks::acme::{self, Target},
@@ -53,19 +53,19 @@ async fn renewal(node: Arc<Node>, call: Call<GetRenewal>) -> Answer<RenewalStatu
 }
 
 /// Returns the certificate as a target of ACME renewal. Fails if no ACME authority manages it.
-fn find_target(config: &Config, name: &Name) -> Result<Target, Refusal> {
+fn find_target(config: &Config, name: &Name) -> Result<Target, ApiError> {
     if let Some(target) = Target::find(config, name) {
         return Ok(target);
     }
     if !config.certificates.contains_key(name) {
-        return Err(Refusal::unknown_object(
+        return Err(ApiError::unknown_object(
             config,
             &model::Scope::ALL,
             Kind::Certificate,
             name,
         ));
     }
-    Err(Refusal::invalid(format!(
+    Err(ApiError::invalid(format!(
         "no ACME authority renews certificate {name}. To replace it: gwctl certificate set {name} \
          --chain FILE --key FILE"
     )))

@@ -18,7 +18,7 @@ use super::{
     write::{WriteOptions, catch_up, check_still_allowed},
 };
 use crate::{
-    admin::server::{Answer, Call, Context, Refusal, reply},
+    admin::server::{Answer, ApiError, Call, Context, reply},
     cluster::handle::ClusterHandle,
     node::Node,
 };
@@ -45,7 +45,7 @@ pub(super) async fn propose(
     cluster: &ClusterHandle,
     call: &Context,
     change: ClusterChange,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     let options = WriteOptions::read(call)?;
     check_still_allowed(cluster, call)?;
 
@@ -78,10 +78,10 @@ fn variant_name(change: &ClusterChange) -> String {
     debug.split(' ').next().unwrap_or_default().to_owned()
 }
 
-fn outcome_to_result(outcome: ClusterOutcome) -> Result<(), Refusal> {
+fn outcome_to_result(outcome: ClusterOutcome) -> Result<(), ApiError> {
     match outcome {
         ClusterOutcome::Done | ClusterOutcome::Admitted(_) | ClusterOutcome::Purged(_) => Ok(()),
-        ClusterOutcome::Refused { code, reason } => Err(Refusal::from_code(code, reason)),
+        ClusterOutcome::Refused { code, reason } => Err(ApiError::from_code(code, reason)),
     }
 }
 
@@ -179,7 +179,7 @@ async fn freeze(node: Arc<Node>, call: Call<FreezeConfig>) -> Answer<()> {
         || reason.len() > REASON_BYTES_MAX
         || reason.chars().any(char::is_control)
     {
-        return Err(Refusal::invalid("reason must be a line of 1 to 300 bytes"));
+        return Err(ApiError::invalid("reason must be a line of 1 to 300 bytes"));
     }
 
     let cluster = &*node.cluster()?;

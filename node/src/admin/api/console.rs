@@ -18,7 +18,7 @@ use model::api::{GetConsole, GetConsoleFile, GetConsoleModule, RedirectToConsole
 
 use self::encoding::accepts_gzip;
 use crate::{
-    admin::server::{Answer, Call, Context, Refusal, Reply, reply},
+    admin::server::{Answer, ApiError, Call, Context, Reply, reply},
     node::Node,
 };
 
@@ -95,9 +95,9 @@ static PREPARED: LazyLock<Vec<File>> = LazyLock::new(|| {
 });
 
 /// Fails if the console is disabled in the settings.
-pub(super) fn check_enabled(node: &Node) -> Result<(), Refusal> {
+pub(super) fn check_enabled(node: &Node) -> Result<(), ApiError> {
     if !node.settings.console {
-        return Err(Refusal::not_found(
+        return Err(ApiError::not_found(
             "this node has no web console: its setting `console` is off",
         ));
     }
@@ -132,7 +132,7 @@ async fn module(node: Arc<Node>, call: Call<GetConsoleModule>) -> Answer<String>
 fn send_versioned(node: &Node, call: &Context, version: &str, name: &str) -> Answer<String> {
     check_enabled(node)?;
     if version != *VERSION {
-        return Err(Refusal::not_found(
+        return Err(ApiError::not_found(
             "this node has another version of the console: load the page again",
         ));
     }
@@ -143,7 +143,7 @@ fn send(name: &str, call: &Context, cache_control: &'static str) -> Answer<Strin
     let file = PREPARED
         .iter()
         .find(|file| file.name == name)
-        .ok_or_else(|| Refusal::not_found(format!("the console has no file {name:?}")))?;
+        .ok_or_else(|| ApiError::not_found(format!("the console has no file {name:?}")))?;
     let content_type = match name.rsplit_once('.') {
         Some((_, "css")) => "text/css; charset=utf-8",
         Some((_, "js")) => "text/javascript; charset=utf-8",

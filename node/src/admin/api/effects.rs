@@ -10,7 +10,7 @@ use model::{
 
 use super::warnings::{WARNINGS_MAX, routing_ops};
 use crate::{
-    admin::server::Refusal,
+    admin::server::ApiError,
     node::{Node, questions::GetRecentRequests},
 };
 
@@ -24,7 +24,7 @@ pub(crate) async fn find(
     scope: &Scope,
     config: &Config,
     ops: &[Op],
-) -> Result<Effects, Refusal> {
+) -> Result<Effects, ApiError> {
     let ops = routing_ops(ops);
     if ops.is_empty() {
         return Ok(Effects::default());
@@ -40,7 +40,7 @@ pub(crate) async fn find(
 
     let plan = node
         .with_gateway(Gateway::plan)
-        .map_err(|_| Refusal::draining())?;
+        .map_err(|_| ApiError::draining())?;
     if let Some(revision) = plan.config().held_back {
         if !needs_requests {
             return Ok(Effects::default());

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::write;
 use crate::{
-    admin::server::{Answer, Call, Context, Refusal, reply},
+    admin::server::{Answer, ApiError, Call, Context, reply},
     cluster::admission,
     node::Node,
 };
@@ -57,12 +57,12 @@ async fn put(
     skip_unsupported: bool,
 ) -> Answer<WriteResult> {
     if files.is_empty() {
-        return Err(Refusal::invalid(
+        return Err(ApiError::invalid(
             "files is empty: write {\"files\": {\"NAME\": \"TEXT\"}}",
         ));
     }
 
-    let set = gateway_proxy::pack(&files).map_err(Refusal::invalid)?;
+    let set = gateway_proxy::pack(&files).map_err(ApiError::invalid)?;
     let doc = document::canonical(&json!(FileSet {
         skip_unsupported,
         ..set.clone()
@@ -70,7 +70,7 @@ async fn put(
     if doc.len() > kind.bytes_max() {
         let size_mib = doc.len() >> 20;
         let limit_mib = kind.bytes_max() >> 20;
-        return Err(Refusal::invalid(format!(
+        return Err(ApiError::invalid(format!(
             "the files have {size_mib} MiB after compression, but may have at most {limit_mib} MiB"
         )));
     }

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{effects, history};
 use crate::{
-    admin::server::{Context, Refusal},
+    admin::server::{ApiError, Context},
     cluster::{
         admission,
         handle::ClusterHandle,
@@ -76,7 +76,7 @@ pub(super) async fn prepare(
     call: &Context,
     ops: &[Op],
     timeout: Duration,
-) -> Result<PreparedGuard, Refusal> {
+) -> Result<PreparedGuard, ApiError> {
     let cluster_state = cluster.consensus.cluster().borrow().clone();
     let config = node.config.borrow().clone();
     let settings = choose_settings(&node.catalog, call, &cluster_state, &config, ops)?;
@@ -127,7 +127,7 @@ pub(super) async fn prepare(
         preview,
         warnings,
     } = ask_to_check(cluster, first, ops, timeout).await?;
-    let Preview { moves, unprotected } = preview.map_err(Refusal::violations)?;
+    let Preview { moves, unprotected } = preview.map_err(ApiError::violations)?;
     Ok(PreparedGuard {
         guard: Some(Guard {
             duration_ms,
@@ -146,11 +146,11 @@ fn choose_settings(
     cluster: &Cluster,
     config: &Config,
     ops: &[Op],
-) -> Result<Option<GuardSettings>, Refusal> {
+) -> Result<Option<GuardSettings>, ApiError> {
     let guard = match call.common.guard {
         Some(GuardChoice::Off) => None,
         Some(GuardChoice::For(duration)) => {
-            check_guard_duration(duration).map_err(Refusal::invalid)?;
+            check_guard_duration(duration).map_err(ApiError::invalid)?;
             history::check_reversible("a guard", ops)?;
             Some(DefaultGuard {
                 duration,
@@ -174,7 +174,7 @@ fn choose_settings(
     if let Some(within) = call.common.confirm_within
         && within <= duration
     {
-        return Err(Refusal::invalid(format!(
+        return Err(ApiError::invalid(format!(
             "confirm_within must be longer than the guard, which lasts {}. For no guard: --guard \
              off",
             duration::format(duration)
@@ -189,16 +189,16 @@ fn choose_first_node(
     requested: Option<&str>,
     guard: Option<DefaultGuard>,
     cluster: &Cluster,
-) -> Result<Option<FirstNode>, Refusal> {
+) -> Result<Option<FirstNode>, ApiError> {
     let is_alone = cluster.serving().count() < 2;
     let is_on_by_default = guard.is_some_and(|guard| guard.one_node_first);
     match requested {
         None if is_on_by_default && !is_alone => Ok(Some(FirstNode::Busiest)),
         None | Some("false") => Ok(None),
-        Some(_) if guard.is_none() => Err(Refusal::invalid(
+        Some(_) if guard.is_none() => Err(ApiError::invalid(
             "one node first needs a guard, such as --guard 5m",
         )),
-        Some(_) if is_alone => Err(Refusal::invalid(
+        Some(_) if is_alone => Err(ApiError::invalid(
             "one node first needs a cluster with more than one node",
         )),
         Some("" | "true") => Ok(Some(FirstNode::Busiest)),
@@ -217,14 +217,14 @@ fn gets_default_guard(catalog: &dyn PolicyCatalog, config: &Config, ops: &[Op]) 
 }
 
 /// Finds a member by its name as `gwctl` prints it, or by its id.
-fn find_member(cluster: &Cluster, name: &str) -> Result<NodeId, Refusal> {
+fn find_member(cluster: &Cluster, name: &str) -> Result<NodeId, ApiError> {
     let ids = || cluster.nodes.keys().copied();
     let member = ids()
         .find(|id| cluster.name_of(*id) == name)
         .or_else(|| ids().find(|id| id.to_string() == name));
     member.ok_or_else(|| {
         let names: Vec<String> = ids().map(|id| cluster.name_of(id)).collect();
-        Refusal::invalid(format!(
+        ApiError::invalid(format!(
             "there is no node {name}: the members are {}",
             names.join(", ")
         ))
@@ -249,13 +249,13 @@ async fn get_load(node: Arc<Node>, _: GetLoad) -> Result<u64, String> {
 }
 
 /// Returns the id of the first node. Only a node that is ready reports its load, and is eligible.
-async fn resolve_first_node(cluster: &ClusterHandle, first: FirstNode) -> Result<NodeId, Refusal> {
+async fn resolve_first_node(cluster: &ClusterHandle, first: FirstNode) -> Result<NodeId, ApiError> {
     let loads = cluster.ask_within(&GetLoad, LOAD_TIMEOUT).await.answers;
     let leader = cluster.consensus.status().leader;
     let me = cluster.identity.node_id;
     match first {
         FirstNode::Named(id) if loads.contains_key(&id) => Ok(id),
-        FirstNode::Named(id) => Err(Refusal::invalid(format!(
+        FirstNode::Named(id) => Err(ApiError::invalid(format!(
             "node {} can't go first, because it is not ready or does not answer. Nothing was \
              changed",
             cluster.name_of(id)
@@ -319,13 +319,13 @@ async fn ask_to_check(
     first: NodeId,
     ops: &[Op],
     timeout: Duration,
-) -> Result<CheckResult, Refusal> {
+) -> Result<CheckResult, ApiError> {
     let answer = cluster
         .ask_one(first, &CheckChange::new(ops), timeout)
         .await;
     // Reported as invalid so that clients don't retry, which could crash the next node.
     answer.map_err(|error| {
-        Refusal::invalid(format!(
+        ApiError::invalid(format!(
             "node {} did not finish the check of this change, so nothing was changed. If the node \
              has crashed, don't repeat the change: see its log. The cause: {error}",
             cluster.name_of(first)

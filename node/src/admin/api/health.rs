@@ -18,7 +18,7 @@ use super::{
     write::{WriteOptions, catch_up},
 };
 use crate::{
-    admin::server::{Answer, Call, Refusal, reply},
+    admin::server::{Answer, ApiError, Call, reply},
     cluster::{handle::ClusterHandle, targets::FindTargets},
     node::Node,
 };
@@ -31,7 +31,7 @@ async fn targets(node: Arc<Node>, call: Call<GetTargetHealth>) -> Answer<TargetH
     let scope = call.caller.scope.clone();
     let config = cluster.consensus.config().borrow().clone();
     if let Some(name) = &upstream {
-        Refusal::unless_visible(&config, &scope, Kind::Upstream, name)?;
+        ApiError::unless_visible(&config, &scope, Kind::Upstream, name)?;
     }
 
     let question = FindTargets {
@@ -71,7 +71,7 @@ async fn undrain(node: Arc<Node>, call: Call<UndrainTarget>) -> Answer<UndrainRe
         .into_iter()
         .filter_map(|row| row.drain);
     match drains.find(|drained_as| has_drain(cluster, &upstream, drained_as)) {
-        Some(drained_as) => Err(Refusal::invalid(format!(
+        Some(drained_as) => Err(ApiError::invalid(format!(
             "{address} was drained as {drained_as}: gwctl upstream undrain {upstream} {drained_as}"
         ))),
         None => reply::json(&UndrainResult { was_drained: false }),
@@ -90,7 +90,7 @@ fn has_drain(cluster: &ClusterHandle, upstream: &Name, address: &str) -> bool {
 pub(super) fn find_upstream(
     cluster: &ClusterHandle,
     name: &Name,
-) -> Result<Arc<Upstream>, Refusal> {
+) -> Result<Arc<Upstream>, ApiError> {
     let config = cluster.consensus.config().borrow().clone();
     config
         .upstreams
@@ -98,7 +98,7 @@ pub(super) fn find_upstream(
         .map(|entry| entry.spec.clone())
         .ok_or_else(|| {
             let known = config.upstreams.iter().map(|(known, _)| known.as_str());
-            Refusal::not_found(unknown_name("upstream", name.as_str(), known))
+            ApiError::not_found(unknown_name("upstream", name.as_str(), known))
         })
 }
 
@@ -107,7 +107,7 @@ async fn find_target(
     cluster: &ClusterHandle,
     upstream: &Name,
     address: &str,
-) -> Result<Vec<TargetHealth>, Refusal> {
+) -> Result<Vec<TargetHealth>, ApiError> {
     let spec = find_upstream(cluster, upstream)?;
     let question = FindTargets::one(upstream, address);
     let rows = question.ask_all(cluster).await.items;
@@ -116,7 +116,7 @@ async fn find_target(
         .iter()
         .any(|target| canonical_address(&target.label()) == address);
     if rows.is_empty() && !is_configured {
-        return Err(Refusal::not_found(format!(
+        return Err(ApiError::not_found(format!(
             "upstream {upstream} has no target {address}: `gwctl targets --upstream {upstream}` \
              lists them"
         )));

@@ -22,7 +22,7 @@ use super::{
     steps, warnings, write,
 };
 use crate::{
-    admin::server::{Answer, Call, Context, Refusal, memory, reply},
+    admin::server::{Answer, ApiError, Call, Context, memory, reply},
     cluster::handle::ClusterHandle,
     node::{Node, wait},
 };
@@ -40,7 +40,7 @@ const CONFLICT_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns this node's config and history. With `consistency=linearizable`, they include every
 /// change committed before this call.
-pub(super) async fn read_past(node: &Node, call: &Context) -> Result<Past, Refusal> {
+pub(super) async fn read_past(node: &Node, call: &Context) -> Result<Past, ApiError> {
     // Called for its wait: it catches up with the leader if the request asks for that.
     objects::config(node, call).await?;
     Ok(node.cluster()?.consensus.past())
@@ -56,7 +56,7 @@ pub(super) struct Filter<'a> {
 
 impl<'a> Filter<'a> {
     /// Fails if the parameters ask for more than `limit_max` events.
-    pub(super) fn new(parameters: &'a EventFilter, limit_max: usize) -> Result<Self, Refusal> {
+    pub(super) fn new(parameters: &'a EventFilter, limit_max: usize) -> Result<Self, ApiError> {
         let since_ms = parameters.since.map_or(0, |since| {
             Timestamp::now()
                 .as_millis()
@@ -64,7 +64,7 @@ impl<'a> Filter<'a> {
         });
         let limit = parameters.limit.unwrap_or(DEFAULT_PAGE_SIZE);
         if limit > limit_max {
-            return Err(Refusal::invalid(format!(
+            return Err(ApiError::invalid(format!(
                 "limit must be an integer from 1 to {limit_max}"
             )));
         }
@@ -149,11 +149,15 @@ pub(super) fn is_visible(past: &Past, scope: &Scope, revision: Revision) -> bool
 }
 
 /// Fails if a team asks for a revision that has not changed its objects.
-pub(super) fn check_visible(past: &Past, scope: &Scope, revision: Revision) -> Result<(), Refusal> {
+pub(super) fn check_visible(
+    past: &Past,
+    scope: &Scope,
+    revision: Revision,
+) -> Result<(), ApiError> {
     if is_visible(past, scope, revision) {
         return Ok(());
     }
-    Err(Refusal::not_found(format!(
+    Err(ApiError::not_found(format!(
         "the history of {} has no revision {revision}: see `gwctl history`",
         scope.owner()
     )))
@@ -198,7 +202,7 @@ async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport>
     if let Some((kind, name)) = object
         && !has_existed(&past, scope, kind, name)
     {
-        return Err(Refusal::unknown_object(&past.config, scope, kind, name));
+        return Err(ApiError::unknown_object(&past.config, scope, kind, name));
     }
 
     let objects = object.map(|(kind, name)| find_related(&node, &past.config, kind, name));
@@ -237,7 +241,7 @@ async fn get(node: Arc<Node>, call: Call<GetChange>) -> Answer<ChangeReport> {
         changes => changes?,
     };
     let event =
-        event.ok_or_else(|| Refusal::not_found(format!("revision {revision} has no event")))?;
+        event.ok_or_else(|| ApiError::not_found(format!("revision {revision} has no event")))?;
 
     let (counts, steps) = steps::compare(View::new(&node, &call.caller, &past.config), &changes);
     let event = show_event(event, &call.caller.scope);
@@ -324,7 +328,7 @@ impl Undo {
     }
 
     /// Refuses to delete consumers that have keys.
-    fn check_keys(self, config: &Config, ops: &[Op], revision: Revision) -> Result<(), Refusal> {
+    fn check_keys(self, config: &Config, ops: &[Op], revision: Revision) -> Result<(), ApiError> {
         let deleted_consumers = ops.iter().filter_map(|op| match op {
             Op::Delete {
                 kind: Kind::Consumer,
@@ -358,7 +362,7 @@ impl Undo {
                      {keys}. Nothing was changed. Add `--keep consumers`, or use `gwctl revert`"
                 ),
             };
-            return Err(Refusal::from_code(Code::Invalid, detail));
+            return Err(ApiError::from_code(Code::Invalid, detail));
         }
         Ok(())
     }
@@ -366,7 +370,7 @@ impl Undo {
 
 async fn revert(node: Arc<Node>, call: Call<Revert>) -> Answer<WriteResult> {
     if !call.body.keep.is_empty() {
-        return Err(Refusal::invalid(
+        return Err(ApiError::invalid(
             "a change is reverted as a whole: leave out keep",
         ));
     }
@@ -415,7 +419,7 @@ async fn undo(
             // The bounds of a team may have become narrower, and the preview must stay within them.
             let change = Change { base: current, ops };
             let after = past.config.with_ops(&change.ops);
-            Refusal::unless_empty(model::check::boundaries(&after, &change, &node.catalog))?;
+            ApiError::unless_empty(model::check::boundaries(&after, &change, &node.catalog))?;
             let ops = change.ops;
 
             let mut warnings = warnings::losses_of_owners(&past.config, &ops);
@@ -452,8 +456,8 @@ async fn undo(
                 applied.steps = steps;
                 return reply::tagged(&applied, applied.revision, applied.revision);
             }
-            Err(refusal) if refusal.is_conflict() && retries < RETRIES_MAX => retries += 1,
-            Err(refusal) => return Err(refusal),
+            Err(error) if error.is_conflict() && retries < RETRIES_MAX => retries += 1,
+            Err(error) => return Err(error),
         }
     }
 }
@@ -464,7 +468,7 @@ async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed
     let open = cluster.consensus.unconfirmed().map(|open| open.change);
     let open_revision = open.as_ref().map(|change| change.revision);
     let Some(revision) = call.body.revision.or(open_revision) else {
-        return Err(Refusal::from_code(
+        return Err(ApiError::from_code(
             Code::Conflict,
             "no change waits for a confirmation. If one did, `gwctl audit` says how it has ended",
         ));
@@ -528,7 +532,7 @@ pub(super) async fn config_at(
     node: &Node,
     call: &Context,
     revision: Option<Revision>,
-) -> Result<Arc<Config>, Refusal> {
+) -> Result<Arc<Config>, ApiError> {
     let Some(revision) = revision else {
         return objects::config(node, call).await;
     };
@@ -540,7 +544,7 @@ pub(super) async fn config_at(
 ///
 /// # Errors
 /// Fails if the change touches an object whose old versions are not stored.
-pub(super) fn check_reversible(option: &str, ops: &[Op]) -> Result<(), Refusal> {
+pub(super) fn check_reversible(option: &str, ops: &[Op]) -> Result<(), ApiError> {
     let Some(op) = ops.iter().find(|op| !is_reversible(op)) else {
         return Ok(());
     };
@@ -552,7 +556,7 @@ pub(super) fn check_reversible(option: &str, ops: &[Op]) -> Result<(), Refusal> 
         .collect();
     let kinds = kinds.join(", ");
     let kind = op.kind();
-    Err(Refusal::invalid(format!(
+    Err(ApiError::invalid(format!(
         "{option} works only for {kinds}: the cluster keeps no old versions of a {kind}"
     )))
 }

@@ -19,7 +19,7 @@ use raft::Expect;
 
 use super::{objects, write};
 use crate::{
-    admin::server::{Answer, Call, Context, Refusal, reply},
+    admin::server::{Answer, ApiError, Call, Context, reply},
     cluster::questions::Answers,
     node::{Node, questions::GetKeyUses},
     tokens,
@@ -48,7 +48,7 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
 
     // A conflict would tell a team that it has guessed the key of another owner.
     if request.import.is_some() && !call.caller.scope.is_all() {
-        return Err(Refusal::denied(
+        return Err(ApiError::denied(
             "import: a team can't import keys: create a new key, or ask the platform",
         ));
     }
@@ -61,11 +61,11 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
     let secrets = config
         .cluster_secrets
         .clone()
-        .ok_or_else(Refusal::not_in_cluster)?;
+        .ok_or_else(ApiError::not_in_cluster)?;
 
     check_consumer(&node, &call, &config, &request.consumer).await?;
     if request.label.len() > LABEL_BYTES_MAX {
-        return Err(Refusal::invalid("label may have at most 256 bytes"));
+        return Err(ApiError::invalid("label may have at most 256 bytes"));
     }
     let ttl_s = request.ttl.as_deref().map(parse_ttl_s).transpose()?;
 
@@ -116,7 +116,7 @@ async fn check_consumer(
     call: &Context,
     config: &Config,
     name: &Name,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     let scope = &call.caller.scope;
     if scope.includes(name.as_str()) && config.get(Kind::Consumer, name).is_some() {
         return Ok(());
@@ -124,22 +124,22 @@ async fn check_consumer(
 
     // This node may not have received the consumer yet.
     let newest = objects::fetch_newest_config(node, call).await?;
-    Refusal::unless_visible(&newest, scope, Kind::Consumer, name)?;
+    ApiError::unless_visible(&newest, scope, Kind::Consumer, name)?;
     Ok(())
 }
 
-fn parse_ttl_s(text: &str) -> Result<u64, Refusal> {
-    let ttl = model::duration::parse(text).map_err(Refusal::invalid)?;
+fn parse_ttl_s(text: &str) -> Result<u64, ApiError> {
+    let ttl = model::duration::parse(text).map_err(ApiError::invalid)?;
     if !(1..=TTL_S_MAX).contains(&ttl.as_secs()) {
-        return Err(Refusal::invalid("ttl must be from 1s to 3650d"));
+        return Err(ApiError::invalid("ttl must be from 1s to 3650d"));
     }
     Ok(ttl.as_secs())
 }
 
-fn parse_overlap_s(text: &str) -> Result<u64, Refusal> {
-    let overlap = model::duration::parse(text).map_err(Refusal::invalid)?;
+fn parse_overlap_s(text: &str) -> Result<u64, ApiError> {
+    let overlap = model::duration::parse(text).map_err(ApiError::invalid)?;
     if !overlap.is_zero() && !(1..=TTL_S_MAX).contains(&overlap.as_secs()) {
-        return Err(Refusal::invalid("overlap must be 0s, or from 1s to 3650d"));
+        return Err(ApiError::invalid("overlap must be 0s, or from 1s to 3650d"));
     }
     Ok(overlap.as_secs())
 }
@@ -159,13 +159,13 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
     let secrets = config
         .cluster_secrets
         .clone()
-        .ok_or_else(Refusal::not_in_cluster)?;
+        .ok_or_else(ApiError::not_in_cluster)?;
     let entry = config
         .get(Kind::Key, &old_id)
         .filter(|_| config.is_visible(&call.caller.scope, Kind::Key, &old_id))
-        .ok_or_else(|| Refusal::not_found(format!("there is no key {old_id}")))?;
+        .ok_or_else(|| ApiError::not_found(format!("there is no key {old_id}")))?;
     let mut old_key: model::Key = serde_json::from_slice(&entry.doc).map_err(|error| {
-        Refusal::invalid(format!("this version can't read the key {old_id}: {error}"))
+        ApiError::invalid(format!("this version can't read the key {old_id}: {error}"))
     })?;
     let credential = tokens::issue_key();
 
@@ -257,9 +257,9 @@ fn find_imported(
     secrets: &Secrets,
     credential: &str,
     consumer: &Name,
-) -> Result<Option<Name>, Refusal> {
+) -> Result<Option<Name>, ApiError> {
     if !key::is_foreign(credential) && !key::is_well_formed(credential) {
-        return Err(Refusal::invalid(format!(
+        return Err(ApiError::invalid(format!(
             "a key to import has {} to {} visible ASCII characters without spaces, and does not \
              begin with {}",
             key::FOREIGN_BYTES.start(),
@@ -275,7 +275,7 @@ fn find_imported(
         .collect();
     match config.keys.iter().find(|key| digests.contains(&key.digest)) {
         Some(key) if key.consumer == *consumer => Ok(Some(key.name())),
-        Some(key) => Err(Refusal::from_code(
+        Some(key) => Err(ApiError::from_code(
             model::Code::Conflict,
             format!(
                 "this key already exists: {}, of the consumer {}",
@@ -325,7 +325,10 @@ fn unused_key_warnings(catalog: &Catalog, config: &Config, consumer: &Name) -> V
 
 /// Asks all nodes when these API keys were last used, and adds `last_used_s` to each key, or
 /// `unused_since_s` if no node has seen it since then. Returns the nodes that have not answered.
-pub(super) async fn add_last_use(node: &Node, keys: &mut [Object]) -> Result<Vec<NodeId>, Refusal> {
+pub(super) async fn add_last_use(
+    node: &Node,
+    keys: &mut [Object],
+) -> Result<Vec<NodeId>, ApiError> {
     let names = || keys.iter().map(|key| &key.name);
     let Some(first) = names().min() else {
         return Ok(Vec::new());

@@ -15,7 +15,7 @@ use super::{
     write::{WriteOptions, catch_up},
 };
 use crate::{
-    admin::server::{Answer, Call, Refusal, reply},
+    admin::server::{Answer, ApiError, Call, reply},
     cluster::{handle::ClusterHandle, leases::RenewLease, targets::FindTargets},
     node::Node,
 };
@@ -27,7 +27,7 @@ async fn register(node: Arc<Node>, call: Call<RegisterTarget>) -> Answer<Registe
     let address = parse_address(&call.parameters.address)?;
     let ttl = call.body.ttl.unwrap_or(TTL_DEFAULT);
     if !TTL_RANGE.contains(&ttl) {
-        return Err(Refusal::invalid("ttl must be from 2s to 1h"));
+        return Err(ApiError::invalid("ttl must be from 2s to 1h"));
     }
 
     let cluster = &*node.cluster()?;
@@ -50,7 +50,7 @@ async fn register(node: Arc<Node>, call: Call<RegisterTarget>) -> Answer<Registe
         .ask_one(leader, &renewal, timeout)
         .await
         .map_err(|error| {
-            Refusal::from_code(
+            ApiError::from_code(
                 Code::Unavailable,
                 format!("the leader did not answer ({error}): try again"),
             )
@@ -96,23 +96,23 @@ async fn deregister(node: Arc<Node>, call: Call<DeregisterTarget>) -> Answer<Der
 }
 
 /// Parses `IP:PORT`. An IPv4 address has one lease, also if it is written as IPv6.
-fn parse_address(text: &str) -> Result<SocketAddr, Refusal> {
+fn parse_address(text: &str) -> Result<SocketAddr, ApiError> {
     if let Ok(address) = text.parse::<SocketAddr>() {
         let ip = address.ip().to_canonical();
         if address.port() != 0 && !ip.is_unspecified() {
             return Ok(SocketAddr::new(ip, address.port()));
         }
     }
-    Err(Refusal::invalid(format!(
+    Err(ApiError::invalid(format!(
         "{text:?} is not the IP address and port of a host, such as 10.0.5.7:8080"
     )))
 }
 
-fn check_admitted(name: &Name, upstream: &Upstream, address: SocketAddr) -> Result<(), Refusal> {
+fn check_admitted(name: &Name, upstream: &Upstream, address: SocketAddr) -> Result<(), ApiError> {
     if upstream.admitting_target(address).is_some() {
         return Ok(());
     }
-    Err(Refusal::invalid(format!(
+    Err(ApiError::invalid(format!(
         "upstream {name} does not let {address} register: add its network to `registered` in the \
          upstream's targets"
     )))

@@ -13,7 +13,7 @@ use model::{
 
 use super::content;
 use crate::{
-    admin::server::{Answer, Call, Refusal, reply},
+    admin::server::{Answer, ApiError, Call, reply},
     cluster::{
         counters::{NamedKeyUsage, resets::FindKeys},
         handle::ClusterHandle,
@@ -91,7 +91,7 @@ pub(super) fn check_names(
     cluster: &ClusterHandle,
     scope: &model::Scope,
     selection: &KeySelection,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     let config = cluster.consensus.config().borrow().clone();
     let objects = [
         (Kind::Policy, &selection.policy),
@@ -99,7 +99,7 @@ pub(super) fn check_names(
     ];
     for (kind, name) in objects {
         if let Some(name) = name {
-            Refusal::unless_visible(&config, scope, kind, name)?;
+            ApiError::unless_visible(&config, scope, kind, name)?;
         }
     }
     Ok(())

@@ -18,7 +18,7 @@ use policy::cluster::sso::{LoginError, Proof, SingleSignOn, Verified};
 
 use super::{cluster, tokens::LABEL_BYTES_MAX, write::check_still_allowed};
 use crate::{
-    admin::server::{Answer, Call, Caller, Context, Refusal, reply},
+    admin::server::{Answer, ApiError, Call, Caller, Context, reply},
     auth_failures::ADMIN_PORT,
     node::{Node, refusals::RefusalReason},
     tokens,
@@ -31,8 +31,8 @@ const DIGEST_DIGITS: usize = 32;
 /// Separates a shortened label from its digest. Percent-encoding never produces it.
 const DIGEST_SEPARATOR: &str = "%%";
 
-fn single_sign_on(node: &Node) -> Result<&Arc<dyn SingleSignOn>, Refusal> {
-    let missing = || Refusal::not_found("single sign-on needs a build with the policy type login");
+fn single_sign_on(node: &Node) -> Result<&Arc<dyn SingleSignOn>, ApiError> {
+    let missing = || ApiError::not_found("single sign-on needs a build with the policy type login");
     node.logins.sso.get().ok_or_else(missing)
 }
 
@@ -85,7 +85,7 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
         .verify(&config, &proof, client, &admit_code)
         .await;
     let verified = verified.map_err(|LoginError { code, detail }| match code {
-        Code::Exhausted => Refusal::from_code(code, detail),
+        Code::Exhausted => ApiError::from_code(code, detail),
         _ => refuse(&node, &call, None, code, detail),
     })?;
 
@@ -105,7 +105,7 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
     }
     if !node.logins.admit_token(&label, &proof, Instant::now()) {
         let text = "there are too many logins, or too many with this JWT: try again in a minute";
-        return Err(Refusal::from_code(Code::Exhausted, text));
+        return Err(ApiError::from_code(Code::Exhausted, text));
     }
 
     let default_lifetime = match proof {
@@ -165,7 +165,7 @@ async fn log_out(node: Arc<Node>, call: Call<LogOut>) -> Answer<()> {
     Ok(reply::empty())
 }
 
-fn read_proof(request: LoginRequest) -> Result<Proof, Refusal> {
+fn read_proof(request: LoginRequest) -> Result<Proof, ApiError> {
     let LoginRequest {
         sso,
         jwt,
@@ -188,14 +188,14 @@ fn read_proof(request: LoginRequest) -> Result<Proof, Refusal> {
                 iss,
             })
         }
-        _ => Err(Refusal::invalid(
+        _ => Err(ApiError::invalid(
             "send either jwt, or sso with code, verifier, nonce and redirect_uri",
         )),
     }
 }
 
 /// Records a failed login in the memory of this node, and returns the response.
-fn refuse(node: &Node, call: &Context, label: Option<&str>, code: Code, text: String) -> Refusal {
+fn refuse(node: &Node, call: &Context, label: Option<&str>, code: Code, text: String) -> ApiError {
     if let Some(address) = client_address(call) {
         node.auth_failures.refuse(ADMIN_PORT, address, label, &text);
     }
@@ -206,7 +206,7 @@ fn refuse(node: &Node, call: &Context, label: Option<&str>, code: Code, text: St
     };
     node.refusals
         .add(RefusalReason::LoginRefused, label, action);
-    Refusal::from_code(code, text)
+    ApiError::from_code(code, text)
 }
 
 /// Returns `NAME:WHO`. Logs and terminals show labels, so all but visible ASCII is percent-encoded.

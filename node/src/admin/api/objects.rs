@@ -22,7 +22,7 @@ use super::{
     warnings, write,
 };
 use crate::{
-    admin::server::{Answer, Call, Caller, Context, Refusal, Reply, memory, reply},
+    admin::server::{Answer, ApiError, Call, Caller, Context, Reply, memory, reply},
     cluster::{admission, handle::ClusterHandle},
     node::Node,
 };
@@ -123,7 +123,7 @@ fn with_required_policies(config: &Config, object: Object) -> Object {
 }
 
 /// Returns this node's config, or the latest committed one with `consistency=linearizable`.
-pub(super) async fn config(node: &Node, call: &Context) -> Result<Arc<Config>, Refusal> {
+pub(super) async fn config(node: &Node, call: &Context) -> Result<Arc<Config>, ApiError> {
     if call.common.consistency == Some(Consistency::Linearizable) {
         return fetch_newest_config(node, call).await;
     }
@@ -134,7 +134,7 @@ pub(super) async fn config(node: &Node, call: &Context) -> Result<Arc<Config>, R
 pub(super) async fn fetch_newest_config(
     node: &Node,
     call: &Context,
-) -> Result<Arc<Config>, Refusal> {
+) -> Result<Arc<Config>, ApiError> {
     let timeout = write::WriteOptions::read(call)?
         .timeout()
         .min(BARRIER_TIMEOUT);
@@ -151,7 +151,7 @@ async fn config_to_plan(
     call: &Context,
     base: Option<Revision>,
     dry_run: bool,
-) -> Result<Arc<Config>, Refusal> {
+) -> Result<Arc<Config>, ApiError> {
     let local = config(node, call).await?;
     match base {
         Some(base) if base <= local.revision => Ok(local),
@@ -178,7 +178,7 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
     let has_traffic = traffic_since.is_some();
     let search = Search::read(kind, filter, sort.as_deref(), has_traffic)?;
     if search.is_sorted() && !after.is_empty() {
-        return Err(Refusal::invalid(
+        return Err(ApiError::invalid(
             "a sorted list has only one page: leave out after, and raise limit",
         ));
     }
@@ -255,7 +255,7 @@ async fn get(node: Arc<Node>, call: Call<GetObject>) -> Answer<Object> {
     } = call;
     let config = config(&node, &call).await?;
     let view = View::new(&node, &call.caller, &config);
-    let stored = Refusal::unless_visible(&config, &call.caller.scope, kind, &name)?;
+    let stored = ApiError::unless_visible(&config, &call.caller.scope, kind, &name)?;
     let object = view.show(kind, &name, &stored);
     reply::tagged(&object, stored.changed, config.revision)
 }
@@ -267,13 +267,13 @@ async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
         body: ObjectSpec(mut value),
     } = call;
     if kind.is_generated() {
-        return Err(Refusal::invalid(format!(
+        return Err(ApiError::invalid(format!(
             "a {kind} can't be written: /openapi.json lists what creates one"
         )));
     }
     if kind == Kind::Secret && !value.get("value").is_some_and(Value::is_string) {
         // Use a fixed message, because a parser error could echo the secret.
-        return Err(Refusal::invalid("write the secret as {\"value\": \"…\"}"));
+        return Err(ApiError::invalid("write the secret as {\"value\": \"…\"}"));
     }
 
     let mut expect = write::read_preconditions(&call.headers, kind, &name)?;
@@ -287,7 +287,7 @@ async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
                 changed: copied_from,
             });
         }
-        certificates::begin_order(&mut value).map_err(Refusal::invalid)?;
+        certificates::begin_order(&mut value).map_err(ApiError::invalid)?;
     }
 
     let path = format!("{}.{name}", kind.plural());
@@ -306,7 +306,7 @@ async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
             }
             let all_violations =
                 violations::all(&node.catalog, &config, &document, invalid.violations);
-            return Err(Refusal::violations(all_violations));
+            return Err(ApiError::violations(all_violations));
         }
     };
 
@@ -331,7 +331,7 @@ async fn keep_stored_fields(
     call: &Context,
     name: &Name,
     spec: &mut Value,
-) -> Result<Option<Revision>, Refusal> {
+) -> Result<Option<Revision>, ApiError> {
     certificates::remove_facts(spec);
     let lacks_key = certificates::lacks_key(spec);
     let lacks_crl = certificates::lacks_crl(spec);
@@ -364,18 +364,18 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
     } = call.parameters;
     let call = call.context;
     if with_keys.is_some() && kind != Kind::Consumer {
-        return Err(Refusal::invalid(
+        return Err(ApiError::invalid(
             "only consumers have keys: leave out with_keys",
         ));
     }
     if kind == Kind::RotatingKey {
-        return Err(Refusal::invalid(
+        return Err(ApiError::invalid(
             "the cluster deletes this key itself; to rotate it: gwctl issuer rotate",
         ));
     }
 
     let expect = write::read_preconditions(&call.headers, kind, &name)?;
-    let find = |config: &Config| Refusal::unless_visible(config, &call.caller.scope, kind, &name);
+    let find = |config: &Config| ApiError::unless_visible(config, &call.caller.scope, kind, &name);
     let mut before = find(&*config(&node, &call).await?).ok();
     // A mistyped name is an error, but this node may not have received the object yet. The answer
     // to a precondition would tell a team whether another owner has the object.
@@ -429,7 +429,7 @@ async fn preview(
             &cluster_state,
         ));
     }
-    Refusal::unless_empty(violations)?;
+    ApiError::unless_empty(violations)?;
 
     let (counts, steps) = steps::describe(View::new(node, &call.caller, config), &change.ops);
     let mut warnings = warnings::losses_of_owners(config, &change.ops);
@@ -460,7 +460,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
         ..
     } = call;
     if !request.prune && !request.keep.is_empty() {
-        return Err(Refusal::invalid(
+        return Err(ApiError::invalid(
             "keep has no effect without prune: leave it out",
         ));
     }
@@ -472,7 +472,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
         let config = config(&node, &call).await?;
         check_owner(&config, &document, &call)?;
         let all_violations = violations::all(&node.catalog, &config, &document, parse_errors);
-        return Err(Refusal::violations(all_violations));
+        return Err(ApiError::violations(all_violations));
     }
 
     let requested_base = write::if_match(&call.headers)?;
@@ -518,16 +518,16 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
                 applied.steps = steps;
                 return reply::tagged(&applied, applied.revision, applied.revision);
             }
-            Err(refusal) if refusal.is_conflict() && retries < APPLY_RETRIES_MAX => retries += 1,
-            Err(refusal) => return Err(refusal),
+            Err(error) if error.is_conflict() && retries < APPLY_RETRIES_MAX => retries += 1,
+            Err(error) => return Err(error),
         }
     }
 }
 
 /// Fails if the document has an object of another owner than the caller acts for.
-fn check_owner(config: &Config, document: &Document, call: &Context) -> Result<(), Refusal> {
+fn check_owner(config: &Config, document: &Document, call: &Context) -> Result<(), ApiError> {
     let owner = call.caller.scope.owner();
-    Refusal::unless_empty(model::check::foreign_objects(config, document, owner))
+    ApiError::unless_empty(model::check::foreign_objects(config, document, owner))
 }
 
 /// For a dry run, fails if a write with `If-Match` would be refused.
@@ -535,7 +535,7 @@ async fn check_base(
     cluster: &ClusterHandle,
     call: &Context,
     condition: &BaseCondition<'_>,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     let past = cluster.consensus.past();
     if past.fulfills(condition) {
         return Ok(());
@@ -563,7 +563,7 @@ async fn export(node: Arc<Node>, call: Call<ExportConfig>) -> Answer<Value> {
     if call.parameters.format != Some(ExportFormat::Yaml) {
         return reply::tagged(&document, config.revision, config.revision);
     }
-    let text = yaml::to_string(&document).map_err(|error| Refusal::invalid(error.to_string()))?;
+    let text = yaml::to_string(&document).map_err(|error| ApiError::invalid(error.to_string()))?;
     let reply = Reply::raw(reply::full_body(text)).with_revisions(config.revision, config.revision);
     Ok(reply.with_header(
         http::header::CONTENT_TYPE,
@@ -574,6 +574,6 @@ async fn export(node: Arc<Node>, call: Call<ExportConfig>) -> Answer<Value> {
 async fn explain_tcp(node: Arc<Node>, call: Call<ExplainTcp>) -> Answer<TcpExplanation> {
     let explanation = node
         .with_gateway(|gateway| gateway.explain_tcp(&call.body))
-        .map_err(|_| Refusal::draining())?;
+        .map_err(|_| ApiError::draining())?;
     reply::tagged(&explanation, explanation.revision, explanation.revision)
 }

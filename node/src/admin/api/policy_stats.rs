@@ -9,7 +9,7 @@ use model::{
 
 use super::objects;
 use crate::{
-    admin::server::{Answer, Call, Refusal, reply},
+    admin::server::{Answer, ApiError, Call, reply},
     cluster::questions::Answers,
     node::{Node, questions::GetPolicyCounts},
 };
@@ -25,7 +25,7 @@ async fn report(node: Arc<Node>, call: Call<GetPolicyStats>) -> Answer<PolicySta
     let config = objects::config(&node, &call).await?;
     let scope = &call.caller.scope;
     if let Some(name) = &policy {
-        Refusal::unless_visible(&config, scope, Kind::Policy, name)?;
+        ApiError::unless_visible(&config, scope, Kind::Policy, name)?;
     }
 
     let cluster = &*node.cluster()?;

@@ -12,7 +12,7 @@ use policy::admin::{self, AdminCaller, Failure};
 
 use super::write::{self, WriteOptions};
 use crate::{
-    admin::server::{Context, Endpoint, Refusal, Reply, reply},
+    admin::server::{ApiError, Context, Endpoint, Reply, reply},
     node::{Node, wait::Goal},
 };
 
@@ -73,9 +73,9 @@ impl AdminCaller for Caller {
     }
 }
 
-async fn purge(node: &Node, call: &Context, purges: Vec<Purge>) -> Result<PurgeResult, Refusal> {
+async fn purge(node: &Node, call: &Context, purges: Vec<Purge>) -> Result<PurgeResult, ApiError> {
     if call.caller.role < Role::Operator {
-        return Err(Refusal::denied(
+        return Err(ApiError::denied(
             "purging needs the role operator; nothing was purged",
         ));
     }
@@ -103,9 +103,9 @@ async fn purge(node: &Node, call: &Context, purges: Vec<Purge>) -> Result<PurgeR
 
     let number = match purged? {
         ClusterOutcome::Purged(number) => number,
-        ClusterOutcome::Refused { code, reason } => return Err(Refusal::from_code(code, reason)),
+        ClusterOutcome::Refused { code, reason } => return Err(ApiError::from_code(code, reason)),
         ClusterOutcome::Done | ClusterOutcome::Admitted(_) => {
-            return Err(Refusal::from_code(
+            return Err(ApiError::from_code(
                 Code::Internal,
                 "the purge has no number",
             ));

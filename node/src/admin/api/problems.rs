@@ -8,7 +8,7 @@ use model::{
 };
 
 use crate::{
-    admin::server::{Answer, Call, Refusal, reply},
+    admin::server::{Answer, ApiError, Call, reply},
     doctor,
     node::Node,
     notify,
@@ -31,7 +31,7 @@ async fn accept(node: Arc<Node>, call: Call<AcceptTraffic>) -> Answer<()> {
         (cluster.ask(&question).await.answers, "")
     } else {
         let config = cluster.consensus.config().borrow().clone();
-        Refusal::unless_visible(&config, scope, Kind::Route, route)?;
+        ApiError::unless_visible(&config, scope, Kind::Route, route)?;
         let question = doctor::AcceptWithin {
             route: route.to_string(),
             scope: scope.clone(),
@@ -41,7 +41,7 @@ async fn accept(node: Arc<Node>, call: Call<AcceptTraffic>) -> Answer<()> {
     };
 
     if !answers.into_values().any(|had_problem| had_problem) {
-        return Err(Refusal::not_found(format!(
+        return Err(ApiError::not_found(format!(
             "the traffic of route {route} has no open problem{condition}: see `gwctl doctor`"
         )));
     }
@@ -54,14 +54,14 @@ async fn test_sink(node: Arc<Node>, call: Call<TestSink>) -> Answer<SinkTestResu
     let cluster = node.cluster()?;
     let webhooks = node
         .with_gateway(gateway_proxy::Gateway::webhooks)
-        .map_err(|_| Refusal::draining())?;
+        .map_err(|_| ApiError::draining())?;
     let Some(webhook) = webhooks.iter().find(|webhook| webhook.name == *name) else {
         let config = node.config.borrow().clone();
         return Err(match config.sinks.get(name) {
             Some(_) => {
-                Refusal::invalid(format!("this node does not serve sink {name} as a webhook"))
+                ApiError::invalid(format!("this node does not serve sink {name} as a webhook"))
             }
-            None => Refusal::unknown_object(&config, &Scope::ALL, Kind::Sink, name),
+            None => ApiError::unknown_object(&config, &Scope::ALL, Kind::Sink, name),
         });
     };
     reply::json(&SinkTestResult {

@@ -13,7 +13,7 @@ use model::{
 };
 
 use crate::{
-    admin::server::{Answer, Call, Refusal, reply},
+    admin::server::{Answer, ApiError, Call, reply},
     cluster::questions::Answers,
     node::{Node, questions::GetFailures},
 };
@@ -54,7 +54,7 @@ async fn get(node: Arc<Node>, call: Call<GetFailedRequest>) -> Answer<FailedRequ
             silent.join(", ")
         )
     };
-    Err(Refusal::not_found(format!(
+    Err(ApiError::not_found(format!(
         "{summary}. Nodes keep only failed and refused requests, about 30,000 each, until they \
          restart. They know the id of a client only if a request-id policy accepts it"
     )))
@@ -72,7 +72,7 @@ async fn find(
     node: &Node,
     scope: &Scope,
     filter: ListFailedRequests,
-) -> Result<FailedRequests, Refusal> {
+) -> Result<FailedRequests, ApiError> {
     check(&filter)?;
     let items_max = filter.items_max();
     let question = GetFailures {
@@ -115,7 +115,7 @@ fn predates_team(request: &FailedRequest, config: &Config, scope: &Scope) -> boo
 }
 
 /// Refuses filters that no request can match, because an empty list would suggest that all is well.
-fn check(filter: &ListFailedRequests) -> Result<(), Refusal> {
+fn check(filter: &ListFailedRequests) -> Result<(), ApiError> {
     let ListFailedRequests {
         id,
         route,
@@ -126,7 +126,7 @@ fn check(filter: &ListFailedRequests) -> Result<(), Refusal> {
     } = filter;
     let mut texts = [id, route, consumer, reason, status].into_iter().flatten();
     if texts.any(|text| text.len() > FILTER_BYTES_MAX) {
-        return Err(Refusal::invalid(format!(
+        return Err(ApiError::invalid(format!(
             "an id or a name has at most {FILTER_BYTES_MAX} bytes"
         )));
     }
@@ -134,7 +134,7 @@ fn check(filter: &ListFailedRequests) -> Result<(), Refusal> {
     if let Some(status) = status
         && StatusPattern::parse(status).is_none()
     {
-        return Err(Refusal::invalid(
+        return Err(ApiError::invalid(
             "status must be a status such as 429, or a class such as 5xx",
         ));
     }
@@ -144,7 +144,7 @@ fn check(filter: &ListFailedRequests) -> Result<(), Refusal> {
         .chain([traffic::TARGET_ERROR])
         .collect();
     match reason.as_deref().filter(|reason| !known.contains(reason)) {
-        Some(reason) => Err(Refusal::invalid(format!(
+        Some(reason) => Err(ApiError::invalid(format!(
             "the reason {}",
             document::unknown_word(reason, &known)
         ))),

@@ -16,7 +16,7 @@ use super::{
     write::{self, WriteOptions},
 };
 use crate::{
-    admin::server::{Answer, Call, Context, Refusal, reply},
+    admin::server::{Answer, ApiError, Call, Context, reply},
     cluster::{counters::resets::FindKeys, handle::ClusterHandle},
     node::{
         Node,
@@ -64,10 +64,10 @@ async fn reset(
     call: &Context,
     selection: &KeySelection,
     limit_type: LimitType,
-) -> Result<ResetResult, Refusal> {
+) -> Result<ResetResult, ApiError> {
     let is_whole_policy = selection.all && selection.policy.is_some();
     if selection.consumer.is_none() && selection.by.is_none() && !is_whole_policy {
-        return Err(Refusal::invalid(
+        return Err(ApiError::invalid(
             "a reset needs consumer, by, or all with policy; nothing was reset",
         ));
     }
@@ -80,7 +80,7 @@ async fn reset(
     let keys = find_keys(cluster, selection, limit_type).await;
     let Some(last) = keys.last() else {
         limits::check_names(cluster, &call.caller.scope, selection)?;
-        return Err(Refusal::not_found(limit_type.no_match_message()));
+        return Err(ApiError::not_found(limit_type.no_match_message()));
     };
     commit_resets(cluster, call, &options, &keys).await?;
     let lagging = wait_for_reset(cluster, last).await;
@@ -103,7 +103,7 @@ async fn commit_resets(
     call: &Context,
     options: &WriteOptions,
     keys: &[QuotaUsage],
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     let author = &call.caller.label;
     for keys in keys.chunks(KEYS_MAX) {
         let count = keys.len();
@@ -130,7 +130,7 @@ async fn commit_resets(
     if keys.iter().any(|key| committed.get(key.key).is_none()) {
         let detail = "not all keys were reset, because the cluster remembers too many resets: try \
                       again in two days";
-        return Err(Refusal::from_code(Code::Exhausted, detail));
+        return Err(ApiError::from_code(Code::Exhausted, detail));
     }
     Ok(())
 }

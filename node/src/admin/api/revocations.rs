@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::{objects, write};
 use crate::{
-    admin::server::{Answer, Call, Refusal, reply},
+    admin::server::{Answer, ApiError, Call, reply},
     node::Node,
     tasks::rotation,
     tokens,
@@ -33,12 +33,12 @@ async fn add(node: Arc<Node>, call: Call<RevokeTokens>) -> Answer<Created> {
         ..
     } = call;
     let duration = match &request.ttl {
-        Some(text) => model::duration::parse(text).map_err(Refusal::invalid)?,
+        Some(text) => model::duration::parse(text).map_err(ApiError::invalid)?,
         None => revocation::DEFAULT_DURATION,
     };
     let duration_s = duration.as_secs();
     if !(1..=DURATION_S_MAX).contains(&duration_s) {
-        return Err(Refusal::invalid("ttl must be from 1s to 3650d"));
+        return Err(ApiError::invalid("ttl must be from 1s to 3650d"));
     }
 
     let config = objects::config(&node, &call).await?;
@@ -89,7 +89,7 @@ fn find_issuer(
     catalog: &Catalog,
     config: &Config,
     name_or_address: &str,
-) -> Result<Issuer, Refusal> {
+) -> Result<Issuer, ApiError> {
     let mut matching = Vec::new();
     let mut other_addresses = BTreeSet::new();
     for (name, entry) in &config.policies {
@@ -122,7 +122,7 @@ fn find_issuer(
     if !list.is_empty() {
         detail.push_str(&format!("; write exactly one of these: {list}"));
     }
-    Err(Refusal::invalid(detail))
+    Err(ApiError::invalid(detail))
 }
 
 async fn rotate_issuer(node: Arc<Node>, call: Call<RotateIssuer>) -> Answer<WriteResult> {
@@ -138,7 +138,7 @@ async fn rotate_issuer(node: Arc<Node>, call: Call<RotateIssuer>) -> Answer<Writ
         .get(&name)
         .and_then(|entry| catalog.credentials(&name, &entry.spec));
     if !declared.is_some_and(|declared| declared.issues_tokens) {
-        return Err(Refusal::not_found(format!(
+        return Err(ApiError::not_found(format!(
             "there is no policy {name} of the type token-issuer"
         )));
     }
@@ -153,7 +153,7 @@ async fn rotate_issuer(node: Arc<Node>, call: Call<RotateIssuer>) -> Answer<Writ
             "{name} has a new key already, which is used within a day; --now rotates all keys at \
              once"
         );
-        return Err(Refusal::from_code(Code::Conflict, text));
+        return Err(ApiError::from_code(Code::Conflict, text));
     }
 
     let ops = rotation::rotate(&catalog, &config, |policy| *policy == name, request.now);

@@ -15,7 +15,7 @@ use model::{
 
 use super::{cluster, objects};
 use crate::{
-    admin::server::{Answer, Call, Context, Refusal, reply},
+    admin::server::{Answer, ApiError, Call, Context, reply},
     node::{Node, wait},
     rollout,
 };
@@ -94,14 +94,14 @@ async fn move_canary(
 ) -> Answer<CanaryStatus> {
     loop {
         let config = objects::fetch_newest_config(node, &call).await?;
-        Refusal::unless_visible(&config, &call.caller.scope, Kind::Route, route)?;
+        ApiError::unless_visible(&config, &call.caller.scope, Kind::Route, route)?;
         let cluster = &*node.cluster()?;
         let Some(progress) = rollout::next_step(cluster, &config, route).await else {
-            return Err(Refusal::not_found(format!("route {route} has no canary")));
+            return Err(ApiError::not_found(format!("route {route} has no canary")));
         };
 
         let progress =
-            change(progress).map_err(|detail| Refusal::from_code(Code::Conflict, detail))?;
+            change(progress).map_err(|detail| ApiError::from_code(Code::Conflict, detail))?;
         let status = progress.status(route);
         let has_failed = progress.failure.is_some();
         let proposal = ClusterChange::SetCanary {
@@ -118,18 +118,18 @@ async fn move_canary(
                 };
                 return reply::json(&CanaryStatus { note, ..status });
             }
-            Err(refusal) if refusal.is_conflict() && retries > 0 => {
+            Err(error) if error.is_conflict() && retries > 0 => {
                 retries -= 1;
                 // With the same idempotency key, the retry would get the stored conflict again.
                 call.headers.remove("idempotency-key");
             }
-            Err(refusal) => return Err(refusal),
+            Err(error) => return Err(error),
         }
     }
 }
 
 async fn set_default(node: Arc<Node>, call: Call<SetDefaultGuard>) -> Answer<()> {
-    check_guard_duration(call.body.duration).map_err(Refusal::invalid)?;
+    check_guard_duration(call.body.duration).map_err(ApiError::invalid)?;
     change_default(&node, call.context, Some(call.body)).await
 }
 

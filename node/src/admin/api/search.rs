@@ -12,7 +12,7 @@ use model::{
     route::PathMatch,
 };
 
-use crate::admin::server::Refusal;
+use crate::admin::server::ApiError;
 
 /// The maximum number of terms in a filter.
 const TERMS_MAX: usize = 16;
@@ -222,11 +222,11 @@ impl<'q> Search<'q> {
         filter: &'q str,
         sort: Option<&'q str>,
         has_traffic: bool,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, ApiError> {
         let check_traffic = |field: &str| {
             // Of the numeric fields, only the first one, `changed`, is not about traffic.
             if !has_traffic && ListObjects::NUMERIC_FIELDS[1..].contains(&field) {
-                return Err(Refusal::invalid(format!(
+                return Err(ApiError::invalid(format!(
                     "{field} needs the parameter traffic, as traffic=1h"
                 )));
             }
@@ -238,7 +238,7 @@ impl<'q> Search<'q> {
             .map(|word| parse_condition(kind, word))
             .collect();
         if conditions.len() > TERMS_MAX {
-            return Err(Refusal::invalid(format!(
+            return Err(ApiError::invalid(format!(
                 "q may have at most {TERMS_MAX} words"
             )));
         }
@@ -256,7 +256,7 @@ impl<'q> Search<'q> {
             ]
             .concat();
             if !fields.contains(&field) {
-                return Err(Refusal::invalid(format!(
+                return Err(ApiError::invalid(format!(
                     "sort is {field:?}: say one of {}",
                     fields.join(", ")
                 )));

@@ -15,7 +15,7 @@ use super::{
     write::{self, WriteOptions},
 };
 use crate::{
-    admin::server::{Answer, Call, Context, Refusal, reply},
+    admin::server::{Answer, ApiError, Call, Context, reply},
     cluster::handle::ClusterHandle,
     identity,
     node::Node,
@@ -146,14 +146,14 @@ async fn replace_secrets(
     cluster: &ClusterHandle,
     call: &Context,
     authority: &identity::Authority,
-) -> Result<Option<String>, Refusal> {
+) -> Result<Option<String>, ApiError> {
     let keeps_counts = true;
     let change = generate_secrets(authority, keeps_counts);
-    let Err(refusal) = cluster::propose(cluster, call, change).await else {
+    let Err(error) = cluster::propose(cluster, call, change).await else {
         return Ok(None);
     };
-    let Some(reason) = refusal.feature_level_reason() else {
-        return Err(refusal);
+    let Some(reason) = error.feature_level_reason() else {
+        return Err(error);
     };
 
     let keeps_counts = false;
@@ -186,7 +186,7 @@ fn generate_secrets(authority: &identity::Authority, keeps_counts: bool) -> Clus
 
 /// Waits until the local state has another CA. The leader's answer is not enough, because the
 /// leader may be compromised.
-async fn wait_for_new_ca(cluster: &ClusterHandle, old_ca: &str) -> Result<(), Refusal> {
+async fn wait_for_new_ca(cluster: &ClusterHandle, old_ca: &str) -> Result<(), ApiError> {
     let mut applied = cluster.consensus.cluster();
     let replaced = applied.wait_for(|cluster_state| {
         let founding = cluster_state.founding.as_ref();
@@ -214,11 +214,11 @@ async fn ca(node: Arc<Node>, _: Call<GetCa>) -> Answer<CaCertificate> {
 }
 
 /// Returns the certificate of the CA in the applied state.
-fn read_ca(cluster: &ClusterHandle) -> Result<String, Refusal> {
+fn read_ca(cluster: &ClusterHandle) -> Result<String, ApiError> {
     let cluster_state = cluster.consensus.cluster().borrow().clone();
     match &cluster_state.founding {
         Some(founding) => Ok(founding.ca_certificate.clone()),
-        None => Err(Refusal::not_in_cluster()),
+        None => Err(ApiError::not_in_cluster()),
     }
 }
 

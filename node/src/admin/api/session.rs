@@ -10,7 +10,7 @@ use model::api::{BeginSession, EndSession, GetSession, ROLE_HEADER, Session, clo
 use super::{all_endpoints, console};
 use crate::{
     admin::server::{
-        Answer, Call, Context, Refusal, Reply,
+        Answer, ApiError, Call, Context, Reply,
         credentials::{COOKIE, KEY_HEADER, bearer, cookie, issue},
         reply,
     },
@@ -35,14 +35,14 @@ async fn get(node: Arc<Node>, call: Call<GetSession>) -> Answer<Session> {
 async fn begin(node: Arc<Node>, call: Call<BeginSession>) -> Answer<Session> {
     console::check_enabled(&node)?;
     if call.headers.contains_key(ROLE_HEADER) || call.common.team.is_some() {
-        return Err(Refusal::denied(
+        return Err(ApiError::denied(
             "a session has all rights of its token: log in without X-Phalanx-Role and `team`",
         ));
     }
 
     // Require a token, so that a session can't extend itself.
     let missing_token = || {
-        Refusal::unauthenticated(
+        ApiError::unauthenticated(
             "a session begins with an admin token: Authorization: Bearer gwa1.…",
         )
     };
@@ -90,6 +90,6 @@ fn set_cookie<T>(reply: Reply<T>, value: &str, lifetime_s: u64) -> Answer<T> {
     Ok(reply.with_header(header::CACHE_CONTROL, HeaderValue::from_static("no-store")))
 }
 
-fn header_value(text: &str) -> Result<HeaderValue, Refusal> {
-    HeaderValue::from_str(text).map_err(|error| Refusal::invalid(error.to_string()))
+fn header_value(text: &str) -> Result<HeaderValue, ApiError> {
+    HeaderValue::from_str(text).map_err(|error| ApiError::invalid(error.to_string()))
 }

@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::audit;
 use crate::{
-    admin::server::{Answer, Call, Caller, Refusal, Reply},
+    admin::server::{Answer, ApiError, Call, Caller, Reply},
     cluster::{handle::ClusterHandle, questions::Answers},
     node::{
         Node,
@@ -52,7 +52,7 @@ async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
             Some(&call.caller.label),
             call.action.clone(),
         );
-        return Err(Refusal::denied(
+        return Err(ApiError::denied(
             "headers and bodies need the role operator, but the token has the role viewer",
         ));
     }
@@ -83,7 +83,7 @@ async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
     let first_answers = tap
         .poll(PollMode::KeepAlive)
         .await
-        .ok_or_else(Refusal::not_in_cluster)?;
+        .ok_or_else(ApiError::not_in_cluster)?;
     let (parts, body) = mpsc::channel(2);
     panics::spawn(
         panics::Operation::Admin,
@@ -95,8 +95,8 @@ async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
 }
 
 /// Checks the limits of the parameters, and returns the filter and the duration of the tap.
-fn check(parameters: &StartTap, scope: &Scope) -> Result<(TapFilter, Duration), Refusal> {
-    let invalid = |name: &str, reason: &str| Refusal::invalid(format!("{name}: {reason}"));
+fn check(parameters: &StartTap, scope: &Scope) -> Result<(TapFilter, Duration), ApiError> {
+    let invalid = |name: &str, reason: &str| ApiError::invalid(format!("{name}: {reason}"));
     let StartTap {
         when,
         duration,
@@ -128,14 +128,14 @@ fn check(parameters: &StartTap, scope: &Scope) -> Result<(TapFilter, Duration), 
 }
 
 /// Opens the tap on this node, which also validates the condition.
-async fn open_locally(node: &Node, id: &str, filter: &TapFilter) -> Result<(), Refusal> {
+async fn open_locally(node: &Node, id: &str, filter: &TapFilter) -> Result<(), ApiError> {
     let opening = node
         .with_gateway(|gateway| gateway.open_tap(id, filter))
-        .map_err(|_| Refusal::draining())?;
+        .map_err(|_| ApiError::draining())?;
     opening.await.map_err(|error| match error {
-        TapError::Stopping => Refusal::draining(),
-        TapError::Invalid(_) => Refusal::invalid(error.to_string()),
-        TapError::TooMany => Refusal::from_code(Code::Exhausted, error.to_string()),
+        TapError::Stopping => ApiError::draining(),
+        TapError::Invalid(_) => ApiError::invalid(error.to_string()),
+        TapError::TooMany => ApiError::from_code(Code::Exhausted, error.to_string()),
     })
 }
 

@@ -17,7 +17,7 @@ use super::{
     write::{WriteOptions, catch_up},
 };
 use crate::{
-    admin::server::{Answer, Call, Context, Refusal, reply},
+    admin::server::{Answer, ApiError, Call, Context, reply},
     identity,
     node::Node,
     tokens,
@@ -41,12 +41,12 @@ const JOIN_USES_MAX: u32 = 1_000;
 /// The longest validity of a token, in milliseconds: ten years.
 const TTL_MS_MAX: u64 = 10 * 365 * 86_400_000;
 
-fn parse_ttl_ms(text: Option<&str>) -> Result<Option<u64>, Refusal> {
+fn parse_ttl_ms(text: Option<&str>) -> Result<Option<u64>, ApiError> {
     let Some(text) = text else { return Ok(None) };
-    let ttl = model::duration::parse(text).map_err(Refusal::invalid)?;
+    let ttl = model::duration::parse(text).map_err(ApiError::invalid)?;
     match u64::try_from(ttl.as_millis()) {
         Ok(ms @ 1..=TTL_MS_MAX) => Ok(Some(ms)),
-        _ => Err(Refusal::invalid("ttl must be from 1ms to 3650d")),
+        _ => Err(ApiError::invalid("ttl must be from 1ms to 3650d")),
     }
 }
 
@@ -73,7 +73,7 @@ async fn create_join(node: Arc<Node>, call: Call<CreateJoinToken>) -> Answer<New
     let request = &call.body;
     let uses = request.uses.unwrap_or(1);
     if !(1..=JOIN_USES_MAX).contains(&uses) {
-        return Err(Refusal::invalid("uses must be from 1 to 1,000"));
+        return Err(ApiError::invalid("uses must be from 1 to 1,000"));
     }
 
     let expires_at_ms =
@@ -84,7 +84,7 @@ async fn create_join(node: Arc<Node>, call: Call<CreateJoinToken>) -> Answer<New
     let founding = cluster_state
         .founding
         .as_ref()
-        .ok_or_else(Refusal::not_in_cluster)?;
+        .ok_or_else(ApiError::not_in_cluster)?;
     let token = tokens::Join::generate(identity::certificate_sha256(&founding.ca_certificate)?);
     let change = ClusterChange::PutJoinToken {
         id: token.id.clone(),
@@ -139,18 +139,18 @@ async fn create_admin(node: Arc<Node>, call: Call<CreateAdminToken>) -> Answer<N
         ..
     } = call;
     if request.label.is_empty() || request.label.len() > LABEL_BYTES_MAX {
-        return Err(Refusal::invalid(
+        return Err(ApiError::invalid(
             "label must name the owner of the token, in 1 to 128 bytes",
         ));
     }
     let needs_upstream = request.role == Role::Registrar;
     if request.upstream.is_some() != needs_upstream {
-        return Err(Refusal::invalid(
+        return Err(ApiError::invalid(
             "the role registrar needs an upstream (--upstream), and other roles take none",
         ));
     }
     if request.label.starts_with(model::controller::AUTHOR_PREFIX) {
-        return Err(Refusal::invalid(
+        return Err(ApiError::invalid(
             "labels that begin with `kubernetes:` are for controllers: choose another",
         ));
     }
@@ -182,9 +182,9 @@ async fn create_admin(node: Arc<Node>, call: Call<CreateAdminToken>) -> Answer<N
 
 /// Fails if the team can't get a token with this role. The state machine also refuses an unknown
 /// team, but only after the proposal has required a higher feature level.
-async fn check_team(node: &Node, call: &Context, team: &Name, role: Role) -> Result<(), Refusal> {
+async fn check_team(node: &Node, call: &Context, team: &Name, role: Role) -> Result<(), ApiError> {
     if !role.is_for_teams() {
-        return Err(Refusal::invalid(format!(
+        return Err(ApiError::invalid(format!(
             "role must be viewer or operator for a token of team {team}"
         )));
     }
@@ -196,7 +196,7 @@ async fn check_team(node: &Node, call: &Context, team: &Name, role: Role) -> Res
     if config.teams.contains_key(team) {
         return Ok(());
     }
-    Err(Refusal::unknown_object(
+    Err(ApiError::unknown_object(
         &config,
         &call.caller.scope,
         Kind::Team,

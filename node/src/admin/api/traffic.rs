@@ -29,7 +29,7 @@ use self::{
 };
 use super::{limits, search};
 use crate::{
-    admin::server::{Answer, Call, Refusal, reply},
+    admin::server::{Answer, ApiError, Call, reply},
     cluster::{handle::ClusterHandle, questions::Answers},
     node::Node,
     traffic::{MINUTE_S, Received, Span, add_up, ask_for, summaries},
@@ -50,25 +50,25 @@ fn period_length_s(requested: Option<Duration>, default_s: u64) -> u64 {
 }
 
 /// Returns the start and the end of a period, in seconds since the Unix epoch.
-fn time_range_s(period: &TrafficPeriod, now_s: u64) -> Result<Range<u64>, Refusal> {
+fn time_range_s(period: &TrafficPeriod, now_s: u64) -> Result<Range<u64>, ApiError> {
     // The end is exclusive, and the current second should count.
     let to_s = period.to_s.unwrap_or(now_s + 1);
     let from_s = period
         .from_s
         .unwrap_or_else(|| to_s.saturating_sub(period_length_s(period.since, DEFAULT_PERIOD_S)));
     if from_s >= to_s {
-        return Err(Refusal::invalid("the time ends before it begins"));
+        return Err(ApiError::invalid("the time ends before it begins"));
     }
     Ok(from_s..to_s)
 }
 
-fn read_query(parameters: &GetTraffic, scope: &Scope) -> Result<Query, Refusal> {
+fn read_query(parameters: &GetTraffic, scope: &Scope) -> Result<Query, ApiError> {
     let by = parameters
         .by
         .as_deref()
         .unwrap_or("route")
         .parse::<traffic::By>()
-        .map_err(|error| Refusal::invalid(format!("by: {error}")))?;
+        .map_err(|error| ApiError::invalid(format!("by: {error}")))?;
     let query = Query {
         route: parameters.route.clone(),
         consumer: parameters.consumer.clone(),
@@ -78,9 +78,9 @@ fn read_query(parameters: &GetTraffic, scope: &Scope) -> Result<Query, Refusal> 
     };
     query
         .check()
-        .map_err(|error| Refusal::invalid(error.to_string()))?;
+        .map_err(|error| ApiError::invalid(error.to_string()))?;
     if query.parts().sampled && !scope.is_all() {
-        return Err(Refusal::denied(format!(
+        return Err(ApiError::denied(format!(
             "by: requests by {} are not counted for each route, so they are closed to teams: use \
              `gwctl tap`, or ask the platform",
             query.by
@@ -116,7 +116,7 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
     };
     let table = query
         .answer(&sum, label_of_route)
-        .map_err(|error| Refusal::invalid(error.to_string()))?;
+        .map_err(|error| ApiError::invalid(error.to_string()))?;
 
     let (members, former_members): (Vec<NodeId>, Vec<NodeId>) = answers
         .keys()
@@ -163,13 +163,13 @@ fn select_node(
     selected: Option<NodeId>,
     answers: &mut BTreeMap<NodeId, Received>,
     silent: &mut Vec<NodeId>,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     let Some(selected) = selected else {
         return Ok(());
     };
     let cluster_state = cluster.consensus.cluster().borrow().clone();
     if !cluster_state.nodes.contains_key(&selected) && !answers.contains_key(&selected) {
-        return Err(Refusal::not_found(format!("there is no node {selected}")));
+        return Err(ApiError::not_found(format!("there is no node {selected}")));
     }
     answers.retain(|id, _| *id == selected);
     silent.retain(|id| *id == selected);
@@ -216,7 +216,7 @@ fn total(
     counts: &Counts,
     config: &Config,
     scope: &Scope,
-) -> Result<TrafficTotal, Refusal> {
+) -> Result<TrafficTotal, ApiError> {
     let QueryTotal { tally, durations } = query.total(counts);
     let Tally {
         requests,
@@ -302,12 +302,12 @@ pub(super) async fn traffic_by_object(
     scope: &Scope,
     kind: Kind,
     period: &TrafficPeriod,
-) -> Result<(search::Traffic, Vec<NodeId>), Refusal> {
+) -> Result<(search::Traffic, Vec<NodeId>), ApiError> {
     let by = match kind {
         Kind::Route => traffic::By::Route,
         Kind::Consumer => traffic::By::Consumer,
         _ => {
-            return Err(Refusal::invalid(
+            return Err(ApiError::invalid(
                 "traffic: only routes and consumers have traffic",
             ));
         }

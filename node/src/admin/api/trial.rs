@@ -19,7 +19,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::objects;
 use crate::{
-    admin::server::{Answer, Call, Context, Refusal, memory, reply},
+    admin::server::{Answer, ApiError, Call, Context, memory, reply},
     node::Node,
 };
 
@@ -28,10 +28,10 @@ endpoints!(run, explain);
 /// Limits concurrent trials, because each one spawns threads or compiles a whole config.
 static TRIALS: Semaphore = Semaphore::const_new(2);
 
-fn acquire_permit() -> Result<SemaphorePermit<'static>, Refusal> {
+fn acquire_permit() -> Result<SemaphorePermit<'static>, ApiError> {
     TRIALS.try_acquire().map_err(|_| {
         let detail = "this node runs two trials already: try again in a few seconds";
-        Refusal::from_code(Code::Exhausted, detail)
+        ApiError::from_code(Code::Exhausted, detail)
     })
 }
 
@@ -76,8 +76,8 @@ async fn run(node: Arc<Node>, call: Call<TryRequest>) -> Answer<Trial> {
     let outcome = trial::run(settings, node.catalog.clone(), config, &request)
         .await
         .map_err(|error| match error {
-            TrialError::Request(_) | TrialError::Config(_) => Refusal::invalid(error.to_string()),
-            TrialError::Failed(_) => Refusal::from_code(Code::Internal, error.to_string()),
+            TrialError::Request(_) | TrialError::Config(_) => ApiError::invalid(error.to_string()),
+            TrialError::Failed(_) => ApiError::from_code(Code::Internal, error.to_string()),
         })?;
     reply::tagged(&outcome, revision, revision)
 }
@@ -96,9 +96,9 @@ async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
     let scope = call.caller.scope.clone();
     let plan = node
         .with_gateway(Gateway::plan)
-        .map_err(|_| Refusal::draining())?;
+        .map_err(|_| ApiError::draining())?;
     if !plan.may_explain(&request, &scope) {
-        return Err(Refusal::denied(format!(
+        return Err(ApiError::denied(format!(
             "this request does not belong to {}: choose a host and a path in its `owns`",
             scope.owner()
         )));
@@ -109,7 +109,7 @@ async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
     let mut _permits = None;
     if let Some(document) = &request.document {
         if call.caller.role < Role::Operator {
-            return Err(Refusal::denied(
+            return Err(ApiError::denied(
                 "only operators can try a document. Leave it out to explain the present config",
             ));
         }
@@ -124,10 +124,10 @@ async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
     let explaining =
         node.with_gateway(|gateway| gateway.explain(request, config, call.caller.role, scope));
     let explanation = explaining
-        .map_err(|_| Refusal::draining())?
+        .map_err(|_| ApiError::draining())?
         .await
-        .map_err(|error| Refusal::from_code(Code::Internal, error.to_string()))?
-        .map_err(|error| Refusal::invalid(error.to_string()))?;
+        .map_err(|error| ApiError::from_code(Code::Internal, error.to_string()))?
+        .map_err(|error| ApiError::invalid(error.to_string()))?;
     reply::tagged(&explanation, explanation.revision, explanation.revision)
 }
 
@@ -138,7 +138,7 @@ async fn config_with(
     call: &Context,
     description: &str,
     document: &str,
-) -> Result<Config, Refusal> {
+) -> Result<Config, ApiError> {
     let current = objects::config(node, call).await?;
     let (config, uses) = apply_document(&node.catalog, &current, &call.caller.scope, document)?;
     record::record(
@@ -158,10 +158,10 @@ fn apply_document(
     config: &Config,
     scope: &Scope,
     document: &str,
-) -> Result<(Config, Vec<SecretUse>), Refusal> {
-    let document = Document::read(document).map_err(Refusal::violations)?;
+) -> Result<(Config, Vec<SecretUse>), ApiError> {
+    let document = Document::read(document).map_err(ApiError::violations)?;
     if !scope.is_all() {
-        Refusal::unless_empty(model::check::foreign_objects(
+        ApiError::unless_empty(model::check::foreign_objects(
             config,
             &document,
             scope.owner(),
@@ -170,7 +170,7 @@ fn apply_document(
     let change = document.change(config);
     let violations = crate::cluster::admission::violations(catalog, config, &change);
     if !violations.is_empty() {
-        return Err(Refusal::violations(violations));
+        return Err(ApiError::violations(violations));
     }
 
     let mut after = config.clone();

@@ -23,7 +23,7 @@ use super::{effects, guard, history, warnings};
 use crate::{
     admin::{
         allowance::{ALLOWANCES, Allowance},
-        server::{Caller, Context, Refusal},
+        server::{ApiError, Caller, Context},
     },
     cluster::{gossip::PeerFacts, handle::ClusterHandle},
     node::{
@@ -61,7 +61,7 @@ pub(crate) struct WriteOptions {
 }
 
 impl WriteOptions {
-    pub(crate) fn read(call: &Context) -> Result<Self, Refusal> {
+    pub(crate) fn read(call: &Context) -> Result<Self, ApiError> {
         let CommonParameters {
             wait,
             timeout,
@@ -72,11 +72,11 @@ impl WriteOptions {
 
         let mut action = call.action.clone();
         if let Some(message) = &call.common.message {
-            event::check_message(message).map_err(Refusal::invalid)?;
+            event::check_message(message).map_err(ApiError::invalid)?;
             action.message = message.clone();
         }
         if confirm_within.is_some_and(|within| !CONFIRM_WITHIN_RANGE.contains(&within)) {
-            return Err(Refusal::invalid("confirm_within must be from 1s to 1h"));
+            return Err(ApiError::invalid("confirm_within must be from 1s to 1h"));
         }
 
         let timeout = timeout.unwrap_or(DEFAULT_TIMEOUT).min(TIMEOUT_MAX);
@@ -99,10 +99,10 @@ impl WriteOptions {
     }
 
     /// Fails if the client wants to wait for a node that is not a member.
-    pub(crate) fn check(&self, cluster: &ClusterHandle) -> Result<(), Refusal> {
+    pub(crate) fn check(&self, cluster: &ClusterHandle) -> Result<(), ApiError> {
         match self.wait {
             WaitFor::Node(id) if !cluster.consensus.cluster().borrow().nodes.contains_key(&id) => {
-                Err(Refusal::invalid(format!(
+                Err(ApiError::invalid(format!(
                     "wait is {id}, and no member has that id; nothing was changed"
                 )))
             }
@@ -117,13 +117,13 @@ impl WriteOptions {
 
 /// Reads `Idempotency-Key`. The caller becomes part of the key, so that nobody gets the outcome of
 /// another caller's write.
-fn read_idempotency_key(call: &Context) -> Result<Option<String>, Refusal> {
+fn read_idempotency_key(call: &Context) -> Result<Option<String>, ApiError> {
     let Some(value) = call.headers.get("idempotency-key") else {
         return Ok(None);
     };
     let key = value.to_str().unwrap_or_default();
     if key.is_empty() || key.len() > IDEMPOTENCY_KEY_BYTES_MAX {
-        return Err(Refusal::invalid(
+        return Err(ApiError::invalid(
             "Idempotency-Key must be 1 to 128 visible characters",
         ));
     }
@@ -141,10 +141,10 @@ pub(crate) fn read_preconditions(
     headers: &HeaderMap,
     kind: Kind,
     name: &Name,
-) -> Result<Vec<Expect>, Refusal> {
+) -> Result<Vec<Expect>, ApiError> {
     let changed = if let Some(value) = headers.get(header::IF_NONE_MATCH) {
         if value != "*" {
-            return Err(Refusal::invalid("If-None-Match must be *"));
+            return Err(ApiError::invalid("If-None-Match must be *"));
         }
         // The object must not exist.
         None
@@ -161,12 +161,12 @@ pub(crate) fn read_preconditions(
 }
 
 /// Returns the error for a request whose `If-Match` or `If-None-Match` does not fit.
-pub(super) fn precondition_failed(detail: String) -> Refusal {
-    Refusal::new(StatusCode::PRECONDITION_FAILED, "conflict", detail)
+pub(super) fn precondition_failed(detail: String) -> ApiError {
+    ApiError::new(StatusCode::PRECONDITION_FAILED, "conflict", detail)
 }
 
 /// Parses the revision in `If-Match`.
-pub(crate) fn if_match(headers: &HeaderMap) -> Result<Option<Revision>, Refusal> {
+pub(crate) fn if_match(headers: &HeaderMap) -> Result<Option<Revision>, ApiError> {
     let Some(value) = headers.get(header::IF_MATCH) else {
         return Ok(None);
     };
@@ -174,16 +174,16 @@ pub(crate) fn if_match(headers: &HeaderMap) -> Result<Option<Revision>, Refusal>
         .to_str()
         .ok()
         .and_then(|text| text.trim_matches('"').parse().ok())
-        .ok_or_else(|| Refusal::invalid("If-Match must be one revision in quotes, as \"17\""))?;
+        .ok_or_else(|| ApiError::invalid("If-Match must be one revision in quotes, as \"17\""))?;
     Ok(Some(Revision(revision)))
 }
 
 /// Fails if the caller's token is no longer valid, or if this node was removed.
-pub(crate) fn check_still_allowed(cluster: &ClusterHandle, call: &Context) -> Result<(), Refusal> {
+pub(crate) fn check_still_allowed(cluster: &ClusterHandle, call: &Context) -> Result<(), ApiError> {
     // This also applies to the local socket. Members reject all calls from a removed node, so a
     // write would fail with a misleading quorum error.
     if cluster.consensus.was_removed_itself() {
-        return Err(Refusal::removed());
+        return Err(ApiError::removed());
     }
     call.caller.check_credential(cluster)
 }
@@ -194,7 +194,7 @@ pub(crate) async fn catch_up(
     cluster: &ClusterHandle,
     call: &Context,
     timeout: Duration,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     check_still_allowed(cluster, call)?;
     cluster.consensus.read_barrier(timeout).await?;
     check_still_allowed(cluster, call)
@@ -206,12 +206,12 @@ pub(crate) async fn write_served(
     node: &Arc<Node>,
     ops: Vec<Op>,
     base: Revision,
-) -> Result<WriteResult, Refusal> {
+) -> Result<WriteResult, ApiError> {
     write_as(node, "serve", SERVE_REQUEST, ops, base).await
 }
 
 /// Makes the first revision of the config, and waits until it is installed.
-pub(crate) async fn write_initial(node: &Arc<Node>, ops: Vec<Op>) -> Result<WriteResult, Refusal> {
+pub(crate) async fn write_initial(node: &Arc<Node>, ops: Vec<Op>) -> Result<WriteResult, ApiError> {
     write_as(node, "init", "initial_config", ops, Revision::default()).await
 }
 
@@ -222,7 +222,7 @@ async fn write_as(
     request: &str,
     ops: Vec<Op>,
     base: Revision,
-) -> Result<WriteResult, Refusal> {
+) -> Result<WriteResult, ApiError> {
     let call = Context {
         caller: Caller::new(author, Role::Admin),
         common: CommonParameters {
@@ -248,7 +248,7 @@ pub(crate) async fn change(
     ops: Vec<Op>,
     expect: Vec<Expect>,
     base: Option<Revision>,
-) -> Result<WriteResult, Refusal> {
+) -> Result<WriteResult, ApiError> {
     let edit = Edit {
         ops,
         expect,
@@ -263,7 +263,7 @@ pub(crate) async fn submit(
     node: &Arc<Node>,
     call: &Context,
     edit: Edit,
-) -> Result<WriteResult, Refusal> {
+) -> Result<WriteResult, ApiError> {
     let before = node.cluster()?.consensus.config().borrow().clone();
     let routing_ops = warnings::routing_ops(&edit.ops);
 
@@ -298,7 +298,7 @@ async fn commit_and_wait(
     call: &Context,
     edit: Edit,
     allowance: &Allowance,
-) -> Result<WriteResult, Refusal> {
+) -> Result<WriteResult, ApiError> {
     let mut options = WriteOptions::read(call)?;
     let cluster = &*node.cluster()?;
     check_edit(node, cluster, call, &options, &edit)?;
@@ -388,7 +388,7 @@ async fn commit(
     call: &Context,
     edit: Edit,
     timeout: Duration,
-) -> Result<Committed, Refusal> {
+) -> Result<Committed, ApiError> {
     let author = &call.caller.label;
     let token_id = &call.caller.token_id;
     let what = name_objects(&edit.ops);
@@ -403,7 +403,7 @@ async fn commit(
                 "the config has changed in the meantime and is at revision {current}: read it and \
                  try again"
             );
-            return Err(Refusal::new(StatusCode::CONFLICT, "conflict", detail));
+            return Err(ApiError::new(StatusCode::CONFLICT, "conflict", detail));
         }
         Err(error) => {
             tracing::info!(target: "audit", author, token_id, ?what, %error, "refused");
@@ -428,7 +428,7 @@ async fn refuse_conditional(
     call: &Context,
     error: Error,
     base: Option<Revision>,
-) -> Refusal {
+) -> ApiError {
     let Error::Conflict { current, .. } = error else {
         return error.into();
     };
@@ -473,7 +473,7 @@ fn check_edit(
     call: &Context,
     options: &WriteOptions,
     edit: &Edit,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     check_still_allowed(cluster, call)?;
     options.check(cluster)?;
     check_team(cluster, call, edit)?;
@@ -487,20 +487,20 @@ fn check_edit(
 
 /// Fails if a team opens a change, or writes an object of another owner. The leader checks this
 /// too, but until then this node would already look at these objects.
-fn check_team(cluster: &ClusterHandle, call: &Context, edit: &Edit) -> Result<(), Refusal> {
+fn check_team(cluster: &ClusterHandle, call: &Context, edit: &Edit) -> Result<(), ApiError> {
     let Some(team) = call.caller.scope.team() else {
         return Ok(());
     };
     let has_guard = matches!(call.common.guard, Some(GuardChoice::For(_)));
     if has_guard || call.common.confirm_within.is_some() {
-        return Err(Refusal::denied(format!(
+        return Err(ApiError::denied(format!(
             "team {team} can't use --guard or --confirm-within, because an open change blocks \
              all other teams. To release with care, give the route a canary"
         )));
     }
 
     let config = cluster.consensus.config().borrow().clone();
-    Refusal::unless_empty(model::check::ownership(
+    ApiError::unless_empty(model::check::ownership(
         &config,
         &edit.ops,
         call.caller.scope.owner(),
@@ -514,7 +514,7 @@ fn check_served_files(
     cluster: &ClusterHandle,
     call: &Context,
     edit: &Edit,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     let has_other_members = cluster.consensus.cluster().borrow().nodes.len() > 1;
     let is_from_files = call.action.request == SERVE_REQUEST;
     if has_other_members || is_from_files || edit.reverts_unconfirmed.is_some() {
@@ -524,14 +524,14 @@ fn check_served_files(
     let config = cluster.consensus.config().borrow().clone();
     let served = node.served.lock();
     match served.find_overwritten(&config, &edit.ops) {
-        Some(violation) => Err(Refusal::violations(vec![violation])),
+        Some(violation) => Err(ApiError::violations(vec![violation])),
         None => Ok(()),
     }
 }
 
 /// Fails if a reachable member lacks the type of a policy. That member could not install the
 /// config, and would serve routes without the policy.
-fn check_policy_types(node: &Node, cluster: &ClusterHandle, ops: &[Op]) -> Result<(), Refusal> {
+fn check_policy_types(node: &Node, cluster: &ClusterHandle, ops: &[Op]) -> Result<(), ApiError> {
     let peers = cluster.gossip.peers();
     for op in ops {
         let Op::Put {
@@ -556,7 +556,7 @@ fn check_policy_types(node: &Node, cluster: &ClusterHandle, ops: &[Op]) -> Resul
                 "node {peer_name} has no policy type {kind}; first install the same binary on all \
                  nodes"
             );
-            return Err(Refusal::violations(vec![Violation {
+            return Err(ApiError::violations(vec![Violation {
                 path: format!("policies.{name}.type"),
                 message,
             }]));

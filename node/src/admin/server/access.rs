@@ -11,7 +11,7 @@ use model::{
     event::Action,
 };
 
-use super::{Origin, credentials, reply::Refusal};
+use super::{Origin, credentials, reply::ApiError};
 use crate::{
     auth_failures::ADMIN_PORT,
     cluster::handle::ClusterHandle,
@@ -100,17 +100,17 @@ impl Caller {
 
     /// Fails if the caller's token or session has expired or was deleted since the request began,
     /// or if this node was removed. Long-running and streaming requests must repeat this check.
-    pub(crate) fn check_credential(&self, cluster: &ClusterHandle) -> Result<(), Refusal> {
+    pub(crate) fn check_credential(&self, cluster: &ClusterHandle) -> Result<(), ApiError> {
         let Some(credential) = &self.credential else {
             return Ok(());
         };
         if cluster.consensus.was_removed_itself() {
-            return Err(Refusal::removed());
+            return Err(ApiError::removed());
         }
 
         let caller = credential.verify(&cluster.consensus.cluster().borrow());
         if caller.is_none() {
-            return Err(Refusal::unauthenticated(
+            return Err(ApiError::unauthenticated(
                 "the admin token or the session has expired or was revoked",
             ));
         }
@@ -134,7 +134,7 @@ pub(crate) fn check_access(
     operation: &Declaration,
     origin: &Origin,
     action: &Action,
-) -> Result<Caller, Refusal> {
+) -> Result<Caller, ApiError> {
     let caller = authorize(node, request, operation, origin, action)?;
     check_membership(node, operation, origin)?;
     Ok(caller)
@@ -142,14 +142,14 @@ pub(crate) fn check_access(
 
 /// Fails if this node was removed, because its data and its list of tokens are out of date. It
 /// still reports its own state, and answers all requests on the local socket.
-fn check_membership(node: &Node, operation: &Declaration, origin: &Origin) -> Result<(), Refusal> {
+fn check_membership(node: &Node, operation: &Declaration, origin: &Origin) -> Result<(), ApiError> {
     let is_local = matches!(origin, Origin::Socket);
     let is_public = operation.role.is_none();
     if is_local || is_public || operation.works_when_removed {
         return Ok(());
     }
     match node.cluster.get() {
-        Some(cluster) if cluster.consensus.was_removed_itself() => Err(Refusal::removed()),
+        Some(cluster) if cluster.consensus.was_removed_itself() => Err(ApiError::removed()),
         _ => Ok(()),
     }
 }
@@ -161,7 +161,7 @@ fn authorize(
     operation: &Declaration,
     origin: &Origin,
     action: &Action,
-) -> Result<Caller, Refusal> {
+) -> Result<Caller, ApiError> {
     let mut caller = match origin {
         Origin::Socket => Caller::new("socket", Role::Admin),
         Origin::Network { address, .. } => {
@@ -181,11 +181,11 @@ fn authorize(
     };
     let checked = check_role(&caller, request, operation)
         .and_then(|()| check_team(&caller, requested_team.as_ref(), request, operation));
-    if let Err(refusal) = checked {
+    if let Err(error) = checked {
         let label = caller.label.as_str();
         node.refusals
             .add(RefusalReason::RoleTooLow, Some(label), action.clone());
-        return Err(refusal);
+        return Err(error);
     }
     if is_read_only(request) {
         caller.role = Role::Viewer;
@@ -194,7 +194,7 @@ fn authorize(
     if let Some(team) = requested_team {
         let config = node.cluster()?.consensus.config().borrow().clone();
         if !config.teams.contains_key(&team) {
-            return Err(Refusal::unknown_object(
+            return Err(ApiError::unknown_object(
                 &config,
                 &caller.scope,
                 Kind::Team,
@@ -207,7 +207,7 @@ fn authorize(
 }
 
 /// Returns the team that the query names.
-fn read_team(request: &Request<()>) -> Result<Option<Name>, Refusal> {
+fn read_team(request: &Request<()>) -> Result<Option<Name>, ApiError> {
     let query = request.uri().query().unwrap_or_default();
     let mut parameters = form_urlencoded::parse(query.as_bytes());
     let Some((_, team)) = parameters.find(|(name, _)| name == TEAM_PARAMETER) else {
@@ -215,11 +215,11 @@ fn read_team(request: &Request<()>) -> Result<Option<Name>, Refusal> {
     };
     // `gwctl console --team` appends the parameter, so a browser must not get to send another.
     if parameters.any(|(name, _)| name == TEAM_PARAMETER) {
-        return Err(Refusal::invalid("team: the parameter is repeated"));
+        return Err(ApiError::invalid("team: the parameter is repeated"));
     }
     Name::new(&team)
         .map(Some)
-        .map_err(|error| Refusal::invalid(format!("team: {error}")))
+        .map_err(|error| ApiError::invalid(format!("team: {error}")))
 }
 
 /// Fails if the caller acts as a team that is not its own, or if the operation is closed to teams.
@@ -228,12 +228,12 @@ fn check_team(
     requested: Option<&Name>,
     request: &Request<()>,
     operation: &Declaration,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     let Some(team) = caller.scope.team().or(requested) else {
         return Ok(());
     };
     if requested.is_some_and(|requested| requested != team) {
-        return Err(Refusal::denied(format!(
+        return Err(ApiError::denied(format!(
             "the token belongs to team {team}, and can't act as another team"
         )));
     }
@@ -246,7 +246,7 @@ fn check_team(
     } else {
         "ask the platform"
     };
-    Err(Refusal::denied(format!(
+    Err(ApiError::denied(format!(
         "this operation is closed to teams, and the caller acts as team {team}: {advice}"
     )))
 }
@@ -256,7 +256,7 @@ fn check_role(
     caller: &Caller,
     request: &Request<()>,
     operation: &Declaration,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     let path = request.uri().path();
     let is_read_only = is_read_only(request);
 
@@ -266,7 +266,7 @@ fn check_role(
             return Ok(());
         }
         let upstream = caller.upstream.as_ref().map_or("", Name::as_str);
-        return Err(Refusal::denied(format!(
+        return Err(ApiError::denied(format!(
             "the token has the role registrar, and may only register and deregister targets of \
              upstream {upstream}"
         )));
@@ -282,7 +282,7 @@ fn check_role(
     {
         let role = format!("{role:?}").to_lowercase();
         let needed = format!("{needed:?}").to_lowercase();
-        return Err(Refusal::denied(format!(
+        return Err(ApiError::denied(format!(
             "this needs the role {needed}, but {role_origin} the role {role}"
         )));
     }
@@ -297,9 +297,9 @@ fn identify(
     operation: &Declaration,
     address: IpAddr,
     action: &Action,
-) -> Result<Option<Caller>, Refusal> {
+) -> Result<Option<Caller>, ApiError> {
     if operation.is_socket_only {
-        return Err(Refusal::denied(
+        return Err(ApiError::denied(
             "this is only possible on the node's local socket: gwctl --socket DIR/admin.sock",
         ));
     }
@@ -314,7 +314,7 @@ fn identify(
             .refuse(ADMIN_PORT, address, owner, detail);
         node.refusals
             .add(RefusalReason::TokenInvalid, owner, action.clone());
-        Refusal::unauthenticated(detail)
+        ApiError::unauthenticated(detail)
     };
     let token = credentials::bearer(request.headers());
     let cookie = if node.settings.console {
@@ -327,7 +327,7 @@ fn identify(
             .refuse(ADMIN_PORT, address, None, "the request has no admin token");
         node.refusals
             .add(RefusalReason::TokenMissing, None, action.clone());
-        return Err(Refusal::unauthenticated(
+        return Err(ApiError::unauthenticated(
             "an admin token is needed: Authorization: Bearer gwa1.…",
         ));
     }

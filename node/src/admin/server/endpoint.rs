@@ -17,7 +17,7 @@ use serde_json::Value;
 use super::{
     access::Caller,
     memory,
-    reply::{Answer, Body, Refusal, Reply},
+    reply::{Answer, ApiError, Body, Reply},
 };
 use crate::node::Node;
 
@@ -96,12 +96,12 @@ impl Endpoint {
         path: PathValues,
         query: &str,
         body: Bytes,
-    ) -> Result<Response<Body>, Refusal> {
+    ) -> Result<Response<Body>, ApiError> {
         let declaration = &self.signature.declaration;
         let (common, parameters) = self
             .signature
             .decode(path, query)
-            .map_err(Refusal::invalid)?;
+            .map_err(ApiError::invalid)?;
         context.common = common;
         // A repeat would return a newly generated secret together with the outcome of the first
         // request, which has stored another one.
@@ -114,7 +114,8 @@ impl Endpoint {
         } else {
             None
         };
-        let handling = (self.start)(node, context, &parameters, &body).map_err(Refusal::invalid)?;
+        let handling =
+            (self.start)(node, context, &parameters, &body).map_err(ApiError::invalid)?;
 
         // Free the raw body early, because the handler has a parsed copy.
         drop(body);

@@ -8,7 +8,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::reply::Refusal;
+use super::reply::ApiError;
 
 /// Larger documents are processed one at a time.
 const SMALL_BYTES_MAX: usize = 1 << 20;
@@ -64,7 +64,7 @@ impl BodyMemory {
 
 impl BodyReservation<'_> {
     /// Waits until the body may have this size.
-    pub(crate) async fn grow_to(&mut self, bytes: usize) -> Result<(), Refusal> {
+    pub(crate) async fn grow_to(&mut self, bytes: usize) -> Result<(), ApiError> {
         let reserved = self.bytes.as_ref().map_or(0, SemaphorePermit::num_permits);
         let missing = bytes.saturating_sub(UNCOUNTED_BYTES + reserved);
         if missing == 0 || self.overdraft.is_some() {
@@ -90,7 +90,7 @@ impl BodyReservation<'_> {
 
 /// Reserves memory to read and apply a document of this size. Small ones don't wait for a large
 /// one.
-pub(crate) async fn for_document(bytes: usize) -> Result<Option<Share>, Refusal> {
+pub(crate) async fn for_document(bytes: usize) -> Result<Option<Share>, ApiError> {
     if bytes <= UNCOUNTED_BYTES {
         Ok(None)
     } else if bytes <= SMALL_BYTES_MAX {
@@ -101,7 +101,7 @@ pub(crate) async fn for_document(bytes: usize) -> Result<Option<Share>, Refusal>
 }
 
 /// Reserves memory for a response with many objects.
-pub(crate) async fn for_list() -> Result<Share, Refusal> {
+pub(crate) async fn for_list() -> Result<Share, ApiError> {
     acquire(&LISTS, 1).await
 }
 
@@ -125,10 +125,10 @@ fn kib(bytes: usize) -> u32 {
     u32::try_from(bytes / 1_024 + 1).unwrap_or(u32::MAX)
 }
 
-async fn acquire(budget: &Semaphore, permits: u32) -> Result<SemaphorePermit<'_>, Refusal> {
+async fn acquire(budget: &Semaphore, permits: u32) -> Result<SemaphorePermit<'_>, ApiError> {
     match timeout(PERMIT_TIMEOUT, budget.acquire_many(permits)).await {
         Ok(Ok(share)) => Ok(share),
-        _ => Err(Refusal::new(
+        _ => Err(ApiError::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "exhausted",
             "this node handles other large requests; nothing was changed. Try again later, or use \

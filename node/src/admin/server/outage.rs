@@ -14,7 +14,7 @@ use model::{
 use super::{
     Origin,
     listen::Api,
-    reply::{self, Body, Refusal},
+    reply::{self, ApiError, Body},
 };
 use crate::{os::descriptors::Descriptors, tokens};
 
@@ -52,9 +52,9 @@ impl Outage {
                      only serves clients, from revision {}. Use another node, and free some space",
                     self.revision
                 );
-                let refusal = Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "disk", detail);
+                let error = ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "disk", detail);
                 let request_id = hex::encode(&tokens::random::<8>());
-                return refusal.response(&request_id);
+                return error.response(&request_id);
             }
         };
         let reply = reply::json(&ProbeResult {

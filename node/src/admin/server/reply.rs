@@ -23,18 +23,18 @@ use crate::identity;
 /// The body of a response, complete or streamed.
 pub(crate) type Body = UnsyncBoxBody<Bytes, std::io::Error>;
 /// The result of a handler whose operation responds with a `T`.
-pub(crate) type Answer<T> = Result<Reply<T>, Refusal>;
+pub(crate) type Answer<T> = Result<Reply<T>, ApiError>;
 
 /// A request that the admin API refuses or that has failed, with the reason.
 #[derive(Debug)]
-pub(crate) struct Refusal {
+pub(crate) struct ApiError {
     status: StatusCode,
     code: String,
     detail: String,
     violations: Vec<Violation>,
 }
 
-impl Refusal {
+impl ApiError {
     pub(crate) fn new(status: StatusCode, code: &str, detail: impl Into<String>) -> Self {
         Self {
             status,
@@ -191,7 +191,7 @@ impl Refusal {
     }
 }
 
-impl From<raft::Error> for Refusal {
+impl From<raft::Error> for ApiError {
     fn from(error: raft::Error) -> Self {
         let detail = error.to_string();
         match error {
@@ -211,24 +211,24 @@ impl From<raft::Error> for Refusal {
     }
 }
 
-impl From<identity::Error> for Refusal {
+impl From<identity::Error> for ApiError {
     fn from(error: identity::Error) -> Self {
         Self::from_code(error.code(), error.to_string())
     }
 }
 
-impl From<Failure> for Refusal {
+impl From<Failure> for ApiError {
     fn from(failure: Failure) -> Self {
         Self::new(failure.status, &failure.code, failure.detail)
     }
 }
 
-impl From<Refusal> for Failure {
-    fn from(refusal: Refusal) -> Self {
+impl From<ApiError> for Failure {
+    fn from(error: ApiError) -> Self {
         Self {
-            status: refusal.status,
-            code: refusal.code,
-            detail: refusal.detail,
+            status: error.status,
+            code: error.code,
+            detail: error.detail,
         }
     }
 }
@@ -318,7 +318,7 @@ impl<T> Reply<T> {
 /// Returns a JSON response.
 pub(crate) fn json<T: Serialize>(value: &T) -> Answer<T> {
     let body = serde_json::to_vec(value).map_err(|error| {
-        Refusal::from_code(
+        ApiError::from_code(
             Code::Internal,
             format!("the answer can't be written: {error}"),
         )

@@ -14,7 +14,7 @@ use super::{
     super::objects::View, check_names, earliest_recorded_s, former_nodes, sum_by_node, time_range_s,
 };
 use crate::{
-    admin::server::{Answer, Call, Refusal, reply},
+    admin::server::{Answer, ApiError, Call, reply},
     cluster::questions::Answers,
     node::{Node, crashes},
     traffic::{Span, ask_for},
@@ -42,7 +42,7 @@ pub(super) async fn admitted_requests(
     let sum = sum_by_node(&answers);
     let rows = query
         .answer(&sum, |_| None)
-        .map_err(|error| Refusal::invalid(error.to_string()))?
+        .map_err(|error| ApiError::invalid(error.to_string()))?
         .rows;
 
     let mut items = BTreeMap::<String, ConsumerRequests>::new();

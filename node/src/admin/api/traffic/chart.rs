@@ -14,7 +14,7 @@ use super::{DEFAULT_PERIOD_S, FIRST_SPAN, committed_at_s, quantiles, select_node
 use crate::{
     admin::{
         api::history,
-        server::{Answer, Call, Refusal, reply},
+        server::{Answer, ApiError, Call, reply},
     },
     cluster::questions::Answers,
     node::Node,
@@ -111,7 +111,7 @@ pub(super) async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Ans
 }
 
 /// Returns the filter of a chart. A route alone needs none, because reading it directly is faster.
-fn read_step_filter(parameters: &GetTrafficSeries) -> Result<Option<StepFilter>, Refusal> {
+fn read_step_filter(parameters: &GetTrafficSeries) -> Result<Option<StepFilter>, ApiError> {
     if parameters.consumer.is_none() && parameters.upstream.is_none() {
         return Ok(None);
     }
@@ -124,7 +124,7 @@ fn read_step_filter(parameters: &GetTrafficSeries) -> Result<Option<StepFilter>,
     filter
         .query()
         .check()
-        .map_err(|error| Refusal::invalid(error.to_string()))?;
+        .map_err(|error| ApiError::invalid(error.to_string()))?;
     Ok(Some(filter))
 }
 

@@ -13,7 +13,7 @@ use super::{committed_at_s, earliest_recorded_s};
 use crate::{
     admin::{
         api::history,
-        server::{Answer, Call, Refusal, reply},
+        server::{Answer, ApiError, Call, reply},
     },
     blame::change_of,
     cluster::{handle::ClusterHandle, questions::Answers},
@@ -46,7 +46,7 @@ pub(super) async fn compare(
     history::check_visible(&config_history, scope, Revision(revision))?;
     let newest = config_history.config.revision;
     if Revision(revision) > newest {
-        return Err(Refusal::not_found(format!(
+        return Err(ApiError::not_found(format!(
             "there is no revision {revision}: the config is at {newest}"
         )));
     }
@@ -124,7 +124,7 @@ async fn ask_install_time(
     node: &Node,
     cluster: &ClusterHandle,
     revision: u64,
-) -> Result<InstallTime, Refusal> {
+) -> Result<InstallTime, ApiError> {
     let (installs, unresponsive) =
         installed_at(&node.traffic, cluster, Timestamp::now().as_secs()).await;
     if let Some(installed_s) = installs.get(&revision) {
@@ -138,7 +138,7 @@ async fn ask_install_time(
         Some(first) => format!(": the traffic is known for the revisions from {first} on"),
         None => String::new(),
     };
-    Err(Refusal::not_found(format!(
+    Err(ApiError::not_found(format!(
         "no node knows when revision {revision} was installed{hint}"
     )))
 }

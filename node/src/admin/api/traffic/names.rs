@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use model::{Config, Kind, Name, Scope};
 use traffic::Query;
 
-use crate::admin::server::Refusal;
+use crate::admin::server::ApiError;
 
 /// The maximum number of labels that an error lists.
 const LISTED_LABELS_MAX: usize = 50;
@@ -13,7 +13,7 @@ const LISTED_LABELS_MAX: usize = 50;
 /// Refuses a filter that names no object in the scope. Call this only if the filters match no
 /// request, because a deleted object can still have requests. So can a consumer or upstream of the
 /// platform on a team's routes.
-pub(super) fn check_names(query: &Query, config: &Config, scope: &Scope) -> Result<(), Refusal> {
+pub(super) fn check_names(query: &Query, config: &Config, scope: &Scope) -> Result<(), ApiError> {
     let filters = [
         (Kind::Route, &query.route),
         (Kind::Consumer, &query.consumer),
@@ -22,14 +22,14 @@ pub(super) fn check_names(query: &Query, config: &Config, scope: &Scope) -> Resu
     for (kind, name) in filters {
         // `(none)` is a placeholder, not a name.
         if let Some(name) = name.as_deref().and_then(|name| Name::new(name).ok()) {
-            Refusal::unless_visible(config, scope, kind, &name)?;
+            ApiError::unless_visible(config, scope, kind, &name)?;
         }
     }
     Ok(())
 }
 
 /// Refuses to group by a label that no route in the scope has.
-pub(super) fn check_label(query: &Query, config: &Config, scope: &Scope) -> Result<(), Refusal> {
+pub(super) fn check_label(query: &Query, config: &Config, scope: &Scope) -> Result<(), ApiError> {
     let Some(label) = query.by.label() else {
         return Ok(());
     };
@@ -45,7 +45,7 @@ pub(super) fn check_label(query: &Query, config: &Config, scope: &Scope) -> Resu
     }
 
     let listed: Vec<&str> = labels.into_iter().take(LISTED_LABELS_MAX).collect();
-    Err(Refusal::not_found(if listed.is_empty() {
+    Err(ApiError::not_found(if listed.is_empty() {
         format!("no route has the label {label}, or any other label")
     } else {
         format!(

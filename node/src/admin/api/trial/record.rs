@@ -6,7 +6,7 @@ use model::{Code, event::MESSAGE_BYTES_MAX, secrets::SecretUse};
 use crate::{
     admin::{
         api::audit,
-        server::{Context, Refusal},
+        server::{ApiError, Context},
     },
     node::Node,
 };
@@ -38,14 +38,14 @@ pub(super) async fn record(
     call: &Context,
     description: &str,
     uses: &[SecretUse],
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     let cluster = &*node.cluster()?;
     if cluster.consensus.cluster().borrow().freeze.is_some() {
         check_no_secrets(uses, "the config is frozen")?;
     }
 
     let messages = split_into_messages(description, uses).ok_or_else(|| {
-        Refusal::invalid(
+        ApiError::invalid(
             "the audit log can't list all secrets and addresses of the document. Try a part of it",
         )
     })?;
@@ -58,7 +58,7 @@ pub(super) async fn record(
 }
 
 /// Fails if the document affects a stored secret. `obstacle` says why that is not allowed now.
-fn check_no_secrets(uses: &[SecretUse], obstacle: &str) -> Result<(), Refusal> {
+fn check_no_secrets(uses: &[SecretUse], obstacle: &str) -> Result<(), ApiError> {
     let Some(usage) = uses.iter().find(|usage| !usage.secrets.is_empty()) else {
         return Ok(());
     };
@@ -69,7 +69,7 @@ fn check_no_secrets(uses: &[SecretUse], obstacle: &str) -> Result<(), Refusal> {
         "the document affects how {object} uses {secrets}, so it can't be tried while {obstacle}. \
          Nothing was sent. Try it later, or without the document"
     );
-    Err(Refusal::from_code(Code::Unavailable, detail))
+    Err(ApiError::from_code(Code::Unavailable, detail))
 }
 
 /// Splits the description and the uses into at most [`RECORDS_MAX`] audit messages, at spaces.
