@@ -23,7 +23,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use model::{
-    Name, Scope,
+    Name, Visibility,
     api::{CommonParameters, GetSession, NoBody, Operation, TEAM_PARAMETER},
 };
 use resolver::Resolver;
@@ -198,16 +198,16 @@ impl Client {
     /// True if `--team` or the token limits this client to a team. Check this before an optional
     /// request that is closed to teams, because the audit log would list it as refused.
     pub(crate) async fn acts_as_team(&self) -> Result<bool, Failure> {
-        Ok(!self.scope().await?.is_all())
+        Ok(!self.visibility().await?.is_all())
     }
 
     /// Returns the objects that this client can read, according to `--team` or the token.
-    pub(crate) async fn scope(&self) -> Result<Scope, Failure> {
+    pub(crate) async fn visibility(&self) -> Result<Visibility, Failure> {
         if self.team.is_some() {
-            return Ok(Scope::new(self.team.clone()));
+            return Ok(Visibility::new(self.team.clone()));
         }
         let session = Box::pin(self.call(&GetSession {})).await?;
-        Ok(Scope::new(session.team))
+        Ok(Visibility::new(session.team))
     }
 
     /// Turns off status polling, for a token that is not allowed to read the cluster's status.

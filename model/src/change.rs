@@ -152,10 +152,10 @@ impl Config {
         }
 
         let mut names = ops.iter().flat_map(|op| self.deciding_names(op));
-        let scope = self.owner(names.next()?.as_str()).scope();
-        let team = scope.team()?;
+        let visibility = self.owner(names.next()?.as_str()).visibility();
+        let team = visibility.team()?;
         names
-            .all(|name| scope.includes(name.as_str()))
+            .all(|name| visibility.includes(name.as_str()))
             .then(|| team.clone())
     }
 

@@ -158,7 +158,7 @@ impl Serialize for SortedKeys<'_> {
 /// Returns the names of the objects of this kind and owner.
 fn owned_names(config: &Config, kind: Kind, owner: Owner<'_>) -> Vec<Name> {
     config
-        .visible_names(&owner.scope(), kind)
+        .visible_names(&owner.visibility(), kind)
         .filter(|name| config.owner(name.as_str()) == owner)
         .collect()
 }

@@ -91,7 +91,7 @@ pub use lease::Leases;
 pub use named_secret::NamedSecret;
 pub use object_schema::{AccessList, ObjectSchema};
 pub use objects::Objects;
-pub use owner::{Owner, Scope};
+pub use owner::{Owner, Visibility};
 pub use policy::{Policy, PolicyCatalog};
 pub use purge::{Purge, Purges};
 pub use rare::Rare;

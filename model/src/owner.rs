@@ -3,8 +3,8 @@
 //! The name of an object decides its owner. [`Config::owner`](crate::Config::owner) applies that
 //! rule.
 //!
-//! A function that acts for a team or for the platform takes an [`Owner`]. A [`Scope`] stores one,
-//! and filters names by it.
+//! A function that acts for a team or for the platform takes an [`Owner`]. A [`Visibility`] stores
+//! one, and filters names by it.
 
 use std::fmt;
 
@@ -54,8 +54,8 @@ impl<'n> Owner<'n> {
     }
 
     /// Returns the objects that a message about an object of this owner may name.
-    pub fn scope(self) -> Scope {
-        Scope(self.team().and_then(|team| Name::new(team).ok()))
+    pub fn visibility(self) -> Visibility {
+        Visibility(self.team().and_then(|team| Name::new(team).ok()))
     }
 }
 
@@ -72,23 +72,23 @@ impl fmt::Display for Owner<'_> {
 /// The objects that a caller may see: all of them, which is the default, or only one team's.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Scope(Option<Name>);
+pub struct Visibility(Option<Name>);
 
-impl Scope {
+impl Visibility {
     /// The objects of all owners.
     pub const ALL: Self = Self(None);
 
-    /// Returns the scope of this team, or [`Self::ALL`] for `None`.
+    /// Returns the visibility of this team, or [`Self::ALL`] for `None`.
     pub fn new(team: Option<Name>) -> Self {
         Self(team)
     }
 
-    /// Returns the team to which the scope is limited.
+    /// Returns the team to which the visibility is limited.
     pub fn team(&self) -> Option<&Name> {
         self.0.as_ref()
     }
 
-    /// True if the scope has the objects of all owners.
+    /// True if the objects of all owners are visible.
     pub fn is_all(&self) -> bool {
         self.0.is_none()
     }
@@ -98,7 +98,7 @@ impl Scope {
         Owner::from_team(self.team())
     }
 
-    /// True if an object with this name is in the scope. It need not exist any more. For API keys
+    /// True if an object with this name is visible. It need not exist any more. For API keys
     /// and teams, use [`Config::is_visible`](crate::Config::is_visible).
     pub fn includes(&self, name: &str) -> bool {
         self.team()

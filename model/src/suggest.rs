@@ -1,6 +1,6 @@
 //! Suggestions for mistyped words and names.
 
-use crate::{Config, Kind, Name, Scope};
+use crate::{Config, Kind, Name, Visibility};
 
 /// The maximum number of names that a mistyped name is compared with.
 const NAMES_MAX: usize = 10_000;
@@ -58,14 +58,14 @@ pub fn unknown_name<'k>(
     }
 }
 
-/// Returns the error message for an object that `config` does not have, or that is outside the
-/// scope. It suggests the most similar name within the scope.
-pub fn unknown_object(config: &Config, scope: &Scope, kind: Kind, name: &Name) -> String {
-    let candidates = if scope.is_all() && config.count(kind) > NAMES_MAX {
+/// Returns the error message for an object that `config` does not have, or that is hidden. It
+/// suggests the most similar visible name.
+pub fn unknown_object(config: &Config, visibility: &Visibility, kind: Kind, name: &Name) -> String {
+    let candidates = if visibility.is_all() && config.count(kind) > NAMES_MAX {
         // Among very many names, the comparison starts at those with the same first two characters.
         config.names_after(kind, name.as_str().get(..2).unwrap_or_default())
     } else {
-        config.visible_names(scope, kind)
+        config.visible_names(visibility, kind)
     };
     let known: Vec<Name> = candidates.take(NAMES_MAX).collect();
     unknown_name(

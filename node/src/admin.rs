@@ -208,7 +208,7 @@ async fn route(
     let request = Request::from_parts(head, ());
     let caller = check_access(node, &request, operation, origin, &action)?;
     action.role = Some(caller.role);
-    action.team = caller.scope.team().cloned();
+    action.team = caller.visibility.team().cloned();
     action.token_id.clone_from(&caller.token_id);
     let config_at_arrival = node.config.borrow().clone();
 

@@ -329,7 +329,7 @@ fn has_recent_gossip(cluster: &ClusterHandle, id: NodeId) -> bool {
 
 /// Collects the input of a round: the cluster's problems, members and recent reverts.
 async fn observe(node: &Node, cluster: &ClusterHandle) -> Observation {
-    let mut report = doctor::report(node, cluster, &model::Scope::ALL).await;
+    let mut report = doctor::report(node, cluster, &model::Visibility::ALL).await;
     for problem in &mut report.problems {
         message::name_finders(problem, report.nodes.len(), |id| cluster.name_of(id));
     }

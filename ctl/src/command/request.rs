@@ -4,7 +4,7 @@ use base::clock;
 use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};
 use model::{
-    Kind, Scope,
+    Kind, Visibility,
     api::{
         FailedRequest, FailedRequests, GetFailedRequest, GetObject, ListFailedRequests,
         RequestAttempt,
@@ -47,14 +47,14 @@ impl Request {
             .with_node_names(client.call(&GetFailedRequest { id }))
             .await?;
         let mut legend = client.legend(global.output).await;
-        // The scope only decides a hint, so the command does not fail without it.
-        let scope = client.scope().await.unwrap_or(Scope::ALL);
+        // The visibility only decides a hint, so the command does not fail without it.
+        let visibility = client.visibility().await.unwrap_or(Visibility::ALL);
 
         output::print(global.output, &failed, |failed| {
             let requests = failed
                 .items
                 .iter()
-                .map(|request| describe(request, &names.name(request.node_id), &scope));
+                .map(|request| describe(request, &names.name(request.node_id), &visibility));
             join(requests, "\n") + &legend.explain(all_reasons(&failed.items))
         })
     }
@@ -197,7 +197,7 @@ fn request_line(request: &FailedRequest) -> String {
     }
 }
 
-fn describe(request: &FailedRequest, node: &str, scope: &Scope) -> String {
+fn describe(request: &FailedRequest, node: &str, visibility: &Visibility) -> String {
     let FailedRequest {
         request_id,
         client,
@@ -241,7 +241,7 @@ fn describe(request: &FailedRequest, node: &str, scope: &Scope) -> String {
     );
     if let Some(reason) = request.reason.as_deref()
         && FIREWALL_REASONS.contains(&reason)
-        && scope.includes(request.policy.as_deref().unwrap_or_default())
+        && visibility.includes(request.policy.as_deref().unwrap_or_default())
     {
         add_line("Findings", &format!("gwctl waf explain {request_id}"));
     }

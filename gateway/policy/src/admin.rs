@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures::{FutureExt, future::BoxFuture};
 use http::StatusCode;
 use model::{
-    Code, Purge, Scope,
+    Code, Purge, Visibility,
     api::{self, Operation, ParseRequestError, PurgeResult, RequestBody, Signature},
     cluster::Role,
 };
@@ -38,7 +38,7 @@ pub trait AdminCaller: Send + Sync {
 
     /// Returns the objects that the caller may see and change. An operation that declares
     /// `admits_teams` must keep to them.
-    fn scope(&self) -> &Scope;
+    fn visibility(&self) -> &Visibility;
 
     /// Appends to the purge log in the caller's name, and waits as the parameter `wait` says.
     ///

@@ -45,7 +45,7 @@ use gateway_core::{
     support::{packed, violations::Violations},
     tls,
 };
-use model::{Change, Config, Kind, Name, Op, Scope, Violation, upstream::Protocol};
+use model::{Change, Config, Kind, Name, Op, Violation, Visibility, upstream::Protocol};
 use policy::{
     Catalog,
     host::{Compiler, build_override},
@@ -94,10 +94,10 @@ pub fn check_applied(
         return violations;
     };
 
-    let scope = Scope::new(Some(team));
+    let visibility = Visibility::new(Some(team));
     let redacted: BTreeSet<Violation> = violations
         .into_iter()
-        .map(|violation| teams::redact(violation, &scope, [config, after]))
+        .map(|violation| teams::redact(violation, &visibility, [config, after]))
         .collect();
     redacted.into_iter().collect()
 }

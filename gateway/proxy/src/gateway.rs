@@ -29,7 +29,7 @@ use gateway_core::{
 };
 use journal::DataDir;
 use model::{
-    Config, Name, Revision, Scope,
+    Config, Name, Revision, Visibility,
     api::{
         ExplainRequest, Explanation, PolicyCounts, TargetHealthReport, TcpExplainRequest,
         TcpExplanation,
@@ -259,7 +259,7 @@ impl Gateway {
 
     /// Explains which route matches a request, why the other routes do not, and what its policies
     /// decide. If a config is given, it is used instead of the installed one. Values that `role`
-    /// may not see are hidden, and so are the objects outside `scope`.
+    /// may not see are hidden, and so are the objects outside `visibility`.
     ///
     /// The work runs on a blocking thread. The outer error means that this task has failed, and
     /// the inner error means that `config` is invalid.
@@ -268,7 +268,7 @@ impl Gateway {
         request: ExplainRequest,
         config: Option<Config>,
         role: Role,
-        scope: Scope,
+        visibility: Visibility,
     ) -> impl Future<Output = Result<Result<Explanation, CompileError>, JoinError>> + use<> {
         let mut plan = self.plan.load_full();
         let settings = self.settings.clone();
@@ -279,7 +279,13 @@ impl Gateway {
             // Unlike client requests, an explained request must not be counted.
             let mut plan = Plan::clone(&plan);
             plan.is_trial = true;
-            Ok(explain::explain(&plan, &settings, &request, role, &scope))
+            Ok(explain::explain(
+                &plan,
+                &settings,
+                &request,
+                role,
+                &visibility,
+            ))
         })
     }
 
@@ -334,14 +340,14 @@ impl Gateway {
 
     /// Returns the state of the targets of this upstream, or of all upstreams, on this node.
     pub fn targets(&self, upstream: Option<&Name>) -> TargetHealthReport {
-        self.find_targets(&Scope::ALL, upstream, None)
+        self.find_targets(&Visibility::ALL, upstream, None)
     }
 
-    /// Like [`Self::targets`], for the upstreams in the scope. `target` limits the result to an
+    /// Like [`Self::targets`], for the visible upstreams. `target` limits the result to an
     /// address or a DNS name.
     pub fn find_targets(
         &self,
-        scope: &Scope,
+        visibility: &Visibility,
         upstream: Option<&Name>,
         target: Option<&str>,
     ) -> TargetHealthReport {
@@ -350,7 +356,7 @@ impl Gateway {
             Some(name) => plan.upstream(name).into_iter().collect(),
             None => plan.upstreams.values().collect(),
         };
-        upstreams.retain(|upstream| scope.includes(upstream.name.as_str()));
+        upstreams.retain(|upstream| visibility.includes(upstream.name.as_str()));
         view::targets_health(upstreams.into_iter(), target)
     }
 

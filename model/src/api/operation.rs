@@ -121,7 +121,8 @@ pub struct Declaration {
     /// True if a registrar may also call the operation, for the upstream `{name}` of its token.
     pub admits_registrar: bool,
     /// True if a team may call the operation. Its handler must then show and change only the
-    /// objects and traffic in the caller's [`Scope`](crate::Scope), also in totals and errors.
+    /// objects and traffic in the caller's [`Visibility`](crate::Visibility), also in totals and
+    /// errors.
     pub admits_teams: bool,
     /// True if a node still answers after it was removed from its cluster.
     pub works_when_removed: bool,

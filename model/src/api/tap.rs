@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::{NodeId, Scope, duration::OptionalText, size};
+use crate::{NodeId, Visibility, duration::OptionalText, size};
 
 crate::operations! {
     /// Stream the requests of all nodes as they end, as one JSON object per line.
@@ -35,9 +35,9 @@ pub struct TapFilter {
     pub headers: bool,
     /// How many bytes of each body to show.
     pub body_bytes: usize,
-    /// Only the requests of the routes in this scope.
-    #[serde(default, skip_serializing_if = "Scope::is_all")]
-    pub scope: Scope,
+    /// Only the requests of the visible routes.
+    #[serde(rename = "scope", default, skip_serializing_if = "Visibility::is_all")]
+    pub visibility: Visibility,
 }
 
 impl TapFilter {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::Violations;
 use crate::{
     Certificate, Change, Config, Consumer, Group, Kind, Name, Objects, Op, Policy, PolicyCatalog,
-    Registry, Requirement, Route, Scope, Sink, Sso, TcpRoute, Upstream, key::StoredKey,
+    Registry, Requirement, Route, Sink, Sso, TcpRoute, Upstream, Visibility, key::StoredKey,
     policy::Reference, suggest, text_or_secret,
 };
 
@@ -348,7 +348,7 @@ fn missing_object_message(
     kind: Kind,
     name: &Name,
     config: Option<&Config>,
-    scope: &Scope,
+    visibility: &Visibility,
 ) -> String {
     let group_lengths = name.as_str().split('-').map(str::len);
     let is_uuid = group_lengths.eq(UUID_GROUP_LENGTHS);
@@ -366,13 +366,13 @@ fn missing_object_message(
         Kind::Schema => {
             format!("there is no schema {name}: store it with `gwctl schema set {name} -f FILE`")
         }
-        Kind::RuleSet if scope.is_all() => {
+        Kind::RuleSet if visibility.is_all() => {
             format!(
                 "there is no rule set {name}: store it with `gwctl rule-set set {name} -f FILE`"
             )
         }
         kind => match config {
-            Some(config) => suggest::unknown_object(config, scope, kind, name),
+            Some(config) => suggest::unknown_object(config, visibility, kind, name),
             None => format!("there is no {kind} {name}"),
         },
     }
@@ -421,12 +421,12 @@ fn check_written(
                 if after.get(reference.kind, &reference.name).is_none() {
                     missing_count += 1;
                     let suggest_from = (missing_count <= SUGGESTIONS_MAX).then_some(after);
-                    let scope = after.owner_of(kind, name).scope();
+                    let visibility = after.owner_of(kind, name).visibility();
                     let message = missing_object_message(
                         reference.kind,
                         &reference.name,
                         suggest_from,
-                        &scope,
+                        &visibility,
                     );
                     violations.set_object(kind, name);
                     violations.add(reference.field, message);

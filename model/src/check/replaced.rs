@@ -2,7 +2,7 @@
 //! them.
 
 use super::Violations;
-use crate::{Change, Config, Kind, Name, Route, Scope, Upstream, route::HeaderChanges};
+use crate::{Change, Config, Kind, Name, Route, Upstream, Visibility, route::HeaderChanges};
 
 pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations) {
     check_sinks(after, change, violations);
@@ -18,11 +18,11 @@ fn check_routes(after: &Config, change: &Change, violations: &mut Violations) {
     };
     // A changed upstream can make the headers of any existing route ineffective.
     let names: Vec<&Name> = if change.put_names(Kind::Upstream).any(replaces_any) {
-        let scope = Scope::new(after.team_of_change(&change.ops));
+        let visibility = Visibility::new(after.team_of_change(&change.ops));
         after
             .routes
             .keys()
-            .filter(|name| scope.includes(name.as_str()))
+            .filter(|name| visibility.includes(name.as_str()))
             .collect()
     } else {
         change.put_names(Kind::Route).collect()

@@ -8,7 +8,7 @@ use super::{
     AdminToken, ClusterMember, Founding, GossipKey, JoinToken, Login, MemberSecrets, Secret,
 };
 use crate::{
-    Code, Name, NodeId, Purge, Revision, Scope,
+    Code, Name, NodeId, Purge, Revision, Visibility,
     orders::OrderChange,
     rollout::{CanaryProgress, DefaultGuard},
     usage::QuotaUsage,
@@ -227,10 +227,10 @@ pub enum ClusterChange {
 }
 
 impl ClusterChange {
-    /// True if a team with this scope may make the change with the token `token_id`.
-    pub fn is_open_to(&self, scope: &Scope, token_id: &str) -> bool {
+    /// True if a team with this visibility may make the change with the token `token_id`.
+    pub fn is_open_to(&self, visibility: &Visibility, token_id: &str) -> bool {
         match self {
-            Self::SetCanary { route, .. } => scope.includes(route.as_str()),
+            Self::SetCanary { route, .. } => visibility.includes(route.as_str()),
             // A logout.
             Self::DeleteAdminToken { id } => id == token_id,
             // A purge has only hashes, so the node that computes them checks the route.

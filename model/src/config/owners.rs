@@ -1,7 +1,7 @@
 //! Finds the owners of the objects in a config.
 
 use crate::{
-    Config, Kind, Name, Owner, Scope,
+    Config, Kind, Name, Owner, Visibility,
     controller::KubernetesOrigin,
     owner::{controller_of, team_prefix},
     team::Shares,
@@ -66,18 +66,19 @@ impl Config {
         routes
     }
 
-    /// True if a caller with this scope may read the object. A team also sees its own definition.
-    pub fn is_visible(&self, scope: &Scope, kind: Kind, name: &Name) -> bool {
-        match scope.team() {
+    /// True if a caller with this visibility may read the object. A team also sees its own
+    /// definition.
+    pub fn is_visible(&self, visibility: &Visibility, kind: Kind, name: &Name) -> bool {
+        match visibility.team() {
             None => true,
             Some(team) if kind == Kind::Team => team == name,
-            Some(_) => self.owner_of(kind, name) == scope.owner(),
+            Some(_) => self.owner_of(kind, name) == visibility.owner(),
         }
     }
 
-    /// True if a path such as `routes.pay.cards.hosts` certainly leads into an object in the scope.
-    pub fn is_visible_path(&self, scope: &Scope, path: &str) -> bool {
-        let Some(team) = scope.team() else {
+    /// True if a path such as `routes.pay.cards.hosts` certainly leads into a visible object.
+    pub fn is_visible_path(&self, visibility: &Visibility, path: &str) -> bool {
+        let Some(team) = visibility.team() else {
             return true;
         };
         let (plural, rest) = path.split_once('.').unwrap_or_default();
@@ -85,7 +86,7 @@ impl Config {
             return false;
         };
         let Some(namesake) = self.get(kind, team) else {
-            return scope.includes(rest);
+            return visibility.includes(rest);
         };
 
         // `routes.pay.hosts` can also be a field of the platform's route `pay`.
@@ -96,22 +97,22 @@ impl Config {
         }
         std::iter::successors(Some(rest), |name| Some(name.rsplit_once('.')?.0))
             .filter_map(|name| Name::new(name).ok())
-            .any(|name| scope.includes(name.as_str()) && self.get(kind, &name).is_some())
+            .any(|name| visibility.includes(name.as_str()) && self.get(kind, &name).is_some())
     }
 
-    /// Returns the sorted names of the objects of this kind that are visible in the scope.
+    /// Returns the sorted names of the objects of this kind that are visible.
     pub fn visible_names<'c>(
         &'c self,
-        scope: &'c Scope,
+        visibility: &'c Visibility,
         kind: Kind,
     ) -> Box<dyn Iterator<Item = Name> + 'c> {
-        match scope.team() {
+        match visibility.team() {
             Some(team) if !matches!(kind, Kind::Key | Kind::Team) => {
                 Box::new(self.names_with_prefix(kind, team))
             }
             _ => {
                 let names = self.names_after(kind, "");
-                Box::new(names.filter(move |name| self.is_visible(scope, kind, name)))
+                Box::new(names.filter(move |name| self.is_visible(visibility, kind, name)))
             }
         }
     }

@@ -130,7 +130,7 @@ async fn openapi(node: Arc<Node>, _: Call<GetOpenApi>) -> Answer<Value> {
 }
 
 async fn policy_types(node: Arc<Node>, call: Call<ListPolicyTypes>) -> Answer<Items<String>> {
-    let names: Vec<&str> = if call.caller.scope.is_all() {
+    let names: Vec<&str> = if call.caller.visibility.is_all() {
         let types = node.catalog.iter();
         types.map(|policy_type| policy_type.name).collect()
     } else {

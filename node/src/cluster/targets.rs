@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
-    Name, NodeId, Scope,
+    Name, NodeId, Visibility,
     api::{LISTED_TARGETS_MAX, TargetCheckResult, TargetHealth, TargetHealthReport, TargetOnNode},
 };
 use serde::{Deserialize, Serialize};
@@ -31,8 +31,8 @@ pub(crate) struct FindTargets {
     pub(crate) upstream: Option<Name>,
     /// An address or a DNS name.
     pub(crate) target: Option<String>,
-    #[serde(default, skip_serializing_if = "Scope::is_all")]
-    pub(crate) scope: Scope,
+    #[serde(rename = "scope", default, skip_serializing_if = "Visibility::is_all")]
+    pub(crate) visibility: Visibility,
 }
 
 impl Question for FindTargets {
@@ -46,7 +46,7 @@ impl FindTargets {
         Self {
             upstream: Some(upstream.clone()),
             target: Some(target.to_owned()),
-            scope: Scope::ALL,
+            visibility: Visibility::ALL,
         }
     }
 

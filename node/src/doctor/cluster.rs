@@ -8,7 +8,7 @@ use std::{
 
 use base::clock::Timestamp;
 use model::{
-    Name, NodeId, Revision, Scope,
+    Name, NodeId, Revision, Visibility,
     api::{FoundProblem, ProblemKind, ProblemReport},
     feature::{PER_OWNER_LEVEL, supported_level},
 };
@@ -29,8 +29,12 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The maximum number of problems from one node. Merging them takes quadratic time.
 const PROBLEMS_MAX: usize = 500;
 
-/// Asks all nodes for their problems, and returns those that a caller with this scope may see.
-pub(crate) async fn report(node: &Node, cluster: &ClusterHandle, scope: &Scope) -> ProblemReport {
+/// Asks all nodes for their problems, and returns those that a caller with this visibility may see.
+pub(crate) async fn report(
+    node: &Node,
+    cluster: &ClusterHandle,
+    visibility: &Visibility,
+) -> ProblemReport {
     let Answers {
         mut answers,
         mut silent,
@@ -39,8 +43,8 @@ pub(crate) async fn report(node: &Node, cluster: &ClusterHandle, scope: &Scope) 
     silent.retain(|id| !scaled_in.contains(id));
 
     // This comes before the merge, which would mix the problems of several owners.
-    if !scope.is_all() {
-        restrict_to_team(&mut answers, cluster, scope);
+    if !visibility.is_all() {
+        restrict_to_team(&mut answers, cluster, visibility);
     }
     let config = node.config.borrow().clone();
     for report in answers.values_mut() {
@@ -60,7 +64,7 @@ pub(crate) async fn report(node: &Node, cluster: &ClusterHandle, scope: &Scope) 
     }
 
     let mut notes = Vec::from_iter(note_pending_check(&answers));
-    if scope.is_all() {
+    if visibility.is_all() {
         let now_ms = Timestamp::now().as_millis();
         problems.extend(compare(&answers, now_ms, |id| cluster.name_of(id)));
         notes.extend(advise_higher_level(cluster));
@@ -80,10 +84,10 @@ pub(crate) async fn report(node: &Node, cluster: &ClusterHandle, scope: &Scope) 
 fn restrict_to_team(
     answers: &mut BTreeMap<NodeId, CheckReport>,
     cluster: &ClusterHandle,
-    scope: &Scope,
+    visibility: &Visibility,
 ) {
     let past = cluster.consensus.past();
-    let authorship = |revision: Revision| Authorship::find(&past, scope, revision);
+    let authorship = |revision: Revision| Authorship::find(&past, visibility, revision);
     for (id, report) in answers {
         if cluster.consensus.feature_level(*id) < Some(PER_OWNER_LEVEL) {
             for problem in &mut report.problems {
@@ -92,7 +96,7 @@ fn restrict_to_team(
         }
         report.problems = std::mem::take(&mut report.problems)
             .into_iter()
-            .filter_map(|problem| teams::restrict(problem, scope, &past.config, &authorship))
+            .filter_map(|problem| teams::restrict(problem, visibility, &past.config, &authorship))
             .collect();
     }
 }

@@ -23,7 +23,7 @@ use std::{
 };
 
 use base::clock::Timestamp;
-use model::{Config, NodeId, Revision, Scope, api::FoundProblem};
+use model::{Config, NodeId, Revision, Visibility, api::FoundProblem};
 use raft::Past;
 use serde::{Deserialize, Serialize};
 use traffic::{Harm, NONE, OTHERS, Regression, Responses, SLICE, Symptom};
@@ -83,12 +83,13 @@ impl Question for Accept {
     type Answer = bool;
 }
 
-/// Like [`Accept`], but only for incidents whose routes are all in the scope. This is a question of
+/// Like [`Accept`], but only for incidents whose routes are all visible. This is a question of
 /// its own, because nodes of 0.3.0 would ignore a new field.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct AcceptWithin {
     pub(crate) route: String,
-    pub(crate) scope: Scope,
+    #[serde(rename = "scope")]
+    pub(crate) visibility: Visibility,
 }
 
 impl Question for AcceptWithin {
@@ -101,17 +102,17 @@ pub(super) async fn accept(
     state: (Arc<Doctor>, Arc<Node>),
     Accept(route): Accept,
 ) -> Result<bool, String> {
-    let scope = Scope::ALL;
-    accept_within(state, AcceptWithin { route, scope }).await
+    let visibility = Visibility::ALL;
+    accept_within(state, AcceptWithin { route, visibility }).await
 }
 
 /// Answers [`AcceptWithin`].
 pub(super) async fn accept_within(
     (doctor, node): (Arc<Doctor>, Arc<Node>),
-    AcceptWithin { route, scope }: AcceptWithin,
+    AcceptWithin { route, visibility }: AcceptWithin,
 ) -> Result<bool, String> {
     let mut incidents = doctor.incidents.lock();
-    let had_incident = incidents.accept(&route, &scope);
+    let had_incident = incidents.accept(&route, &visibility);
     if had_incident {
         node.traffic.history().accept(&route);
     }
@@ -272,15 +273,15 @@ impl Incidents {
         self.0.iter().filter(|incident| incident.is_open())
     }
 
-    /// Ends the open incidents of a route, unless one of them has a route outside the scope.
+    /// Ends the open incidents of a route, unless one of them has a hidden route.
     /// Returns `true` if any has ended.
-    fn accept(&mut self, route: &str, scope: &Scope) -> bool {
+    fn accept(&mut self, route: &str, visibility: &Visibility) -> bool {
         let has_route = |incident: &Incident| incident.group.routes.iter().any(|own| own == route);
         let is_shared = self
             .open()
             .filter(|incident| has_route(incident))
             .flat_map(|incident| &incident.group.routes)
-            .any(|name| !scope.includes(name));
+            .any(|name| !visibility.includes(name));
         if is_shared {
             return false;
         }

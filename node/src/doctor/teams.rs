@@ -9,7 +9,7 @@ mod tests;
 
 use gateway_proxy::Reason;
 use model::{
-    Config, Kind, Name, Revision, Scope,
+    Config, Kind, Name, Revision, Visibility,
     api::{FoundProblem, ProblemKind},
     event::Event,
 };
@@ -32,8 +32,8 @@ pub(super) enum Authorship {
 
 impl Authorship {
     /// Looks up a revision. It counts as foreign if the history no longer has it.
-    pub(super) fn find(past: &Past, scope: &Scope, revision: Revision) -> Self {
-        if !past.is_change_of(scope.owner(), revision) {
+    pub(super) fn find(past: &Past, visibility: &Visibility, revision: Revision) -> Self {
+        if !past.is_change_of(visibility.owner(), revision) {
             return Self::Foreign;
         }
         let may_move = if past.changes_of(revision).is_ok() {
@@ -53,10 +53,11 @@ fn may_have_changed_route(event: &Event) -> bool {
     event.objects_total > event.objects.len() || kinds.any(|kind| kind == Kind::Route.singular())
 }
 
-/// Returns a problem as the team of this scope may see it, or `None` if it does not harm the team.
+/// Returns a problem as the team of this visibility may see it, or `None` if it does not harm the
+/// team.
 pub(super) fn restrict(
     mut problem: FoundProblem,
-    scope: &Scope,
+    visibility: &Visibility,
     config: &Config,
     authorship: &dyn Fn(Revision) -> Authorship,
 ) -> Option<FoundProblem> {
@@ -67,16 +68,16 @@ pub(super) fn restrict(
         && problem
             .routes
             .iter()
-            .all(|route| scope.includes(route.as_str()))
-        && has_own_subject(&problem, scope, config, authorship);
+            .all(|route| visibility.includes(route.as_str()))
+        && has_own_subject(&problem, visibility, config, authorship);
     if is_own {
-        problem.next = adapt_advice(problem.next, scope);
+        problem.next = adapt_advice(problem.next, visibility);
         return Some(problem);
     }
 
     problem
         .routes
-        .retain(|route| scope.includes(route.as_str()));
+        .retain(|route| visibility.includes(route.as_str()));
     let mut summary = if problem.routes.is_empty() {
         summarize_cluster_fault(&problem)?
     } else {
@@ -101,7 +102,7 @@ pub(super) fn disown(problem: &mut FoundProblem) {
 /// subject until it is listed here.
 fn has_own_subject(
     problem: &FoundProblem,
-    scope: &Scope,
+    visibility: &Visibility,
     config: &Config,
     authorship: &dyn Fn(Revision) -> Authorship,
 ) -> bool {
@@ -112,25 +113,25 @@ fn has_own_subject(
         | ProblemKind::LimitRefuses
         | ProblemKind::RouteBypassed
         | ProblemKind::CanaryFailed
-        | ProblemKind::CanaryWaits => scope.includes(subject),
+        | ProblemKind::CanaryWaits => visibility.includes(subject),
         ProblemKind::ErrorsUp => match subject.split_once(' ') {
             Some(("revision", number)) => number
                 .parse::<u64>()
                 .is_ok_and(|number| authorship(Revision(number)) == Authorship::Own),
-            Some(("route" | "upstream" | "policy" | "consumer", name)) => scope.includes(name),
+            Some(("route" | "upstream" | "policy" | "consumer", name)) => visibility.includes(name),
             _ => false,
         },
-        ProblemKind::ConfigStuck => config.is_visible_path(scope, subject),
+        ProblemKind::ConfigStuck => config.is_visible_path(visibility, subject),
         _ => false,
     }
 }
 
 /// Replaces the next step of a reason by the one for teams.
-fn adapt_advice(mut next: String, scope: &Scope) -> String {
+fn adapt_advice(mut next: String, visibility: &Visibility) -> String {
     for reason in Reason::all() {
         let advice = reason.help().next;
         if !advice.is_empty() && next.contains(&advice) {
-            next = next.replace(&advice, &reason.help_for(scope).next);
+            next = next.replace(&advice, &reason.help_for(visibility).next);
         }
     }
     next

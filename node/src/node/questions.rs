@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use gateway_proxy::{MatchedNames, RecentRequest, TapBatch, TapError};
 use model::{
-    Name, Scope,
+    Name, Visibility,
     api::{
         FailedRequest, ListFailedRequests, PolicyCounts, RefusedAttempt, TapFilter,
         TargetHealthReport,
@@ -46,7 +46,7 @@ async fn find_targets(
 ) -> Result<TargetHealthReport, String> {
     node.with_gateway(|gateway| {
         gateway.find_targets(
-            &question.scope,
+            &question.visibility,
             question.upstream.as_ref(),
             question.target.as_deref(),
         )
@@ -140,8 +140,8 @@ async fn get_recent_requests(
 pub(crate) struct GetFailures {
     #[serde(flatten)]
     pub(crate) filter: ListFailedRequests,
-    #[serde(default, skip_serializing_if = "Scope::is_all")]
-    pub(crate) scope: Scope,
+    #[serde(rename = "scope", default, skip_serializing_if = "Visibility::is_all")]
+    pub(crate) visibility: Visibility,
 }
 
 impl Question for GetFailures {
@@ -153,7 +153,7 @@ async fn get_failures(
     node: Arc<Node>,
     question: GetFailures,
 ) -> Result<Vec<FailedRequest>, String> {
-    node.with_gateway(|gateway| gateway.failed_requests(&question.filter, &question.scope))
+    node.with_gateway(|gateway| gateway.failed_requests(&question.filter, &question.visibility))
 }
 
 /// Opens a tap, which captures live requests that match a filter, or keeps the tap alive.
@@ -235,7 +235,7 @@ mod tests {
         };
         let released = serde_json::to_string(&filter).unwrap();
         let question: GetFailures = serde_json::from_str(&released).unwrap();
-        assert!(question.scope.is_all());
+        assert!(question.visibility.is_all());
         assert_eq!(serde_json::to_string(&question).unwrap(), released);
     }
 }

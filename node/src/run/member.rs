@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::Context;
 use model::{
-    Scope,
+    Visibility,
     cluster::{Cluster, ClusterChange},
 };
 use raft::{Consensus, OnRefusal, Storage};
@@ -417,7 +417,7 @@ async fn expire_drains(node: Arc<Node>, cluster: Arc<ClusterHandle>) {
     let is_missing = |upstream: &model::Name, address: &str| {
         let count = node.with_gateway(|gateway| {
             gateway
-                .find_targets(&Scope::ALL, Some(upstream), Some(address))
+                .find_targets(&Visibility::ALL, Some(upstream), Some(address))
                 .targets
         });
         count == Ok(0)

@@ -14,7 +14,7 @@ use std::{
 
 use base::clock::Timestamp;
 use base64::{Engine, engine::general_purpose::STANDARD};
-use model::{NodeId, Scope};
+use model::{NodeId, Visibility};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use traffic::{By, Counts, Parts, Query, Summary};
@@ -105,9 +105,9 @@ pub(crate) struct Steps {
     pub(crate) routes: Vec<String>,
     /// Replaces `routes`: the steps have only totals, of the requests that pass this filter.
     pub(crate) filter: Option<StepFilter>,
-    /// Counts only the requests of the routes in this scope.
-    #[serde(default, skip_serializing_if = "Scope::is_all")]
-    pub(crate) scope: Scope,
+    /// Counts only the requests of the visible routes.
+    #[serde(rename = "scope", default, skip_serializing_if = "Visibility::is_all")]
+    pub(crate) visibility: Visibility,
 }
 
 /// Selects the requests of a time series.
@@ -140,8 +140,8 @@ impl StepFilter {
 pub(crate) struct Span {
     times_s: Range<u64>,
     parts: Parts,
-    #[serde(default, skip_serializing_if = "Scope::is_all")]
-    scope: Scope,
+    #[serde(rename = "scope", default, skip_serializing_if = "Visibility::is_all")]
+    visibility: Visibility,
     /// For members that don't answer, also count days that only partly overlap the range.
     #[serde(skip)]
     has_overlapping_days: bool,
@@ -152,15 +152,15 @@ impl Span {
         Self {
             times_s,
             parts,
-            scope: Scope::ALL,
+            visibility: Visibility::ALL,
             has_overlapping_days: false,
         }
     }
 
-    /// Counts only the requests of the routes in this scope.
-    pub(crate) fn within(self, scope: &Scope) -> Self {
+    /// Counts only the requests of the visible routes.
+    pub(crate) fn within(self, visibility: &Visibility) -> Self {
         Self {
-            scope: scope.clone(),
+            visibility: visibility.clone(),
             ..self
         }
     }
@@ -176,8 +176,8 @@ impl Span {
 }
 
 /// Returns the parts that [`restrict`] needs in order to return `parts`.
-fn parts_to_read(parts: Parts, scope: &Scope) -> Parts {
-    if scope.is_all() {
+fn parts_to_read(parts: Parts, visibility: &Visibility) -> Parts {
+    if visibility.is_all() {
         return parts;
     }
     Parts {
@@ -187,13 +187,13 @@ fn parts_to_read(parts: Parts, scope: &Scope) -> Parts {
     }
 }
 
-/// Returns a stored summary with only the requests of the routes in the scope. This comes before
+/// Returns a stored summary with only the requests of the visible routes. This comes before
 /// any sum, so that other routes affect neither the totals nor the limits of rows.
-fn restrict<'s>(summary: &'s Summary, parts: Parts, scope: &Scope) -> Cow<'s, Summary> {
-    if scope.is_all() {
+fn restrict<'s>(summary: &'s Summary, parts: Parts, visibility: &Visibility) -> Cow<'s, Summary> {
+    if visibility.is_all() {
         return Cow::Borrowed(summary);
     }
-    Cow::Owned(summary.select_routes(parts, |route| scope.includes(route)))
+    Cow::Owned(summary.select_routes(parts, |route| visibility.includes(route)))
 }
 
 impl Steps {
@@ -220,11 +220,11 @@ impl Steps {
         let needed_parts = query.as_ref().map_or(parts, Query::parts);
 
         let mut steps = BTreeMap::<u64, Counts>::new();
-        let stored_parts = parts_to_read(needed_parts, &self.scope);
+        let stored_parts = parts_to_read(needed_parts, &self.visibility);
         read(stored_parts, &mut |stored: &Summary| {
-            let summary = &*restrict(stored, needed_parts, &self.scope);
+            let summary = &*restrict(stored, needed_parts, &self.visibility);
             // An empty step could tell a team when other owners had requests.
-            if !self.scope.is_all() && summary.requests() == 0 {
+            if !self.visibility.is_all() && summary.requests() == 0 {
                 return;
             }
 
@@ -276,10 +276,10 @@ impl Traffic {
     fn summarize(&self, span: &Span) -> Option<Summary> {
         let mut counts = Counts::default();
         let mut first_s = None::<u64>;
-        let stored_parts = parts_to_read(span.parts, &span.scope);
+        let stored_parts = parts_to_read(span.parts, &span.visibility);
         self.read(DAY_S, &span.times_s, stored_parts, &mut |stored| {
             first_s = Some(first_s.unwrap_or(u64::MAX).min(stored.from_s));
-            counts.add(&restrict(stored, span.parts, &span.scope));
+            counts.add(&restrict(stored, span.parts, &span.visibility));
         });
 
         let from_s = first_s?;
@@ -342,14 +342,14 @@ impl Traffic {
             let mut counts = Counts::default();
             let mut first_s = None;
             let mut is_partial = false;
-            let stored_parts = parts_to_read(span.parts, &span.scope);
+            let stored_parts = parts_to_read(span.parts, &span.visibility);
             self.copies
                 .read(node, &span.times_s, stored_parts, &mut |day| {
                     let is_counted = span.has_overlapping_days || is_within(day, &span.times_s);
                     // A day without requests only marks a gap.
                     if is_counted && day.requests() > 0 {
                         first_s.get_or_insert(day.from_s);
-                        counts.add(&restrict(day, span.parts, &span.scope));
+                        counts.add(&restrict(day, span.parts, &span.visibility));
                     }
                     // Daily summaries have no samples, so a query for those is always incomplete.
                     is_partial |= !is_counted || span.parts.sampled || day.has_gap;
@@ -593,7 +593,7 @@ mod tests {
                 length_s,
                 routes: Vec::new(),
                 filter: None,
-                scope: Scope::ALL,
+                visibility: Visibility::ALL,
             });
             TrafficQuestion {
                 sums: vec![Span::new(0..end_s, Parts::ALL); sums],
@@ -635,12 +635,12 @@ mod tests {
 
     #[test]
     fn the_summary_of_a_team_does_not_depend_on_other_routes() {
-        let scope = Scope::new(Name::new("pay").ok());
+        let visibility = Visibility::new(Name::new("pay").ok());
         let routes = ["web.a", "pay.a", "pay", "payroll.a", "pay.b", NONE];
         for parts in [Parts::ALL, Parts::default()] {
-            let stored = summary_of(&routes, 0..60, parts_to_read(parts, &scope));
+            let stored = summary_of(&routes, 0..60, parts_to_read(parts, &visibility));
             let alone = summary_of(&["pay.a", "pay.b"], 0..60, parts);
-            assert_eq!(*restrict(&stored, parts, &scope), alone);
+            assert_eq!(*restrict(&stored, parts, &visibility), alone);
         }
     }
 
@@ -655,7 +655,7 @@ mod tests {
                 consumer: Some("staff".to_owned()),
                 upstream: None,
             }),
-            scope: Scope::new(Name::new("pay").ok()),
+            visibility: Visibility::new(Name::new("pay").ok()),
         };
         let summaries = steps.add_up(|parts, each| {
             each(&summary_of(&["pay.a", "web.a"], 0..60, parts));

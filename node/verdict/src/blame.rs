@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
-    AccessList, Config, Dependencies, Kind, Name, PolicyCatalog, Revision, Scope,
+    AccessList, Config, Dependencies, Kind, Name, PolicyCatalog, Revision, Visibility,
     config::{Difference, StoredObject},
     event::Event,
 };
@@ -58,7 +58,7 @@ pub struct Change {
     /// False if `gwctl revert` can't undo it, as for a secret or a key.
     pub can_revert: bool,
     /// The routes whose policies can find its consumers, groups and keys.
-    scope: Scope,
+    visibility: Visibility,
     /// The objects whose behaviour has changed, before and after. Kinds without a history have no
     /// versions.
     objects: BTreeMap<(Kind, Name), Versions>,
@@ -110,7 +110,7 @@ impl Change {
             author: event.author.clone(),
             message: event.action.message.clone(),
             can_revert,
-            scope: event.owner().scope(),
+            visibility: event.owner().visibility(),
             objects,
             revocation_reasons,
         })
@@ -167,7 +167,7 @@ impl Change {
                 .is_some_and(|reason| self.revocation_reasons.contains(reason));
             let refuses_callers = (changes_caller || revokes)
                 && harm.symptom == Symptom::ClientErrors
-                && self.scope.includes(route);
+                && self.visibility.includes(route);
             return changes_decision || changes_requests || refuses_callers;
         }
 
@@ -529,7 +529,7 @@ mod tests {
                 author: String::new(),
                 message: String::new(),
                 can_revert: true,
-                scope: Scope::ALL,
+                visibility: Visibility::ALL,
                 objects: [(
                     (Kind::Route, Name::new("shop").unwrap()),
                     Versions { old, new },
@@ -580,7 +580,7 @@ routes:
                 author: String::new(),
                 message: String::new(),
                 can_revert: true,
-                scope: Scope::ALL,
+                visibility: Visibility::ALL,
                 objects: [((kind, Name::new(name).unwrap()), versions)].into(),
                 revocation_reasons: BTreeSet::from_iter(
                     (kind == Kind::Key).then_some("key_unknown"),
@@ -608,7 +608,7 @@ routes:
             author: String::new(),
             message: String::new(),
             can_revert: true,
-            scope: Scope::new(Name::new("pay").ok()),
+            visibility: Visibility::new(Name::new("pay").ok()),
             objects: [((Kind::Consumer, Name::new("pay.acme").unwrap()), versions)].into(),
             revocation_reasons: BTreeSet::from(["key_unknown"]),
         };
@@ -679,7 +679,7 @@ routes:
                 author: String::new(),
                 message: String::new(),
                 can_revert: true,
-                scope: Scope::ALL,
+                visibility: Visibility::ALL,
                 objects: [(
                     (kind, Name::new(name).unwrap()),
                     Versions {

@@ -8,7 +8,7 @@ use std::{convert::Infallible, sync::Arc};
 
 use http::StatusCode;
 use model::{
-    Code, Kind, Name, Purge, Scope,
+    Code, Kind, Name, Purge, Visibility,
     api::{
         CacheReport, CacheUsage, GetCacheReport, GetStoredPages, PurgeCache, PurgeRequest,
         PurgeResult, StoredPage, StoredPages,
@@ -89,17 +89,17 @@ pub(crate) fn add_responders(
 }
 
 async fn purge(call: Call<PurgeCache>) -> Result<PurgeResult, Failure> {
-    let scope = call.caller.scope();
-    check_scope(scope, &call.body)?;
+    let visibility = call.caller.visibility();
+    check_visibility(visibility, &call.body)?;
     let purges = parse_purges(&call.body)
         .map_err(|reason| bad_request(format!("{reason}; nothing was purged")))?;
-    reach::check(&call.cluster.config(), scope, &call.body)
+    reach::check(&call.cluster.config(), visibility, &call.body)
         .map_err(|reason| Failure::new(Code::NotFound, format!("nothing was purged: {reason}")))?;
     call.caller.purge(purges).await
 }
 
 /// Fails if a team selects responses by anything but their route.
-fn check_scope(scope: &Scope, request: &PurgeRequest) -> Result<(), Failure> {
+fn check_visibility(visibility: &Visibility, request: &PurgeRequest) -> Result<(), Failure> {
     let PurgeRequest {
         tags,
         urls,
@@ -108,7 +108,7 @@ fn check_scope(scope: &Scope, request: &PurgeRequest) -> Result<(), Failure> {
         soft: _,
     } = request;
     let has_only_routes = tags.is_empty() && urls.is_empty() && prefixes.is_empty();
-    if scope.is_all() || has_only_routes {
+    if visibility.is_all() || has_only_routes {
         return Ok(());
     }
     let detail = "nothing was purged: a tag, URL or prefix can select the responses of other \
@@ -174,16 +174,17 @@ fn parse_purges(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
 async fn report_usage(call: Call<GetCacheReport>) -> Result<CacheReport, Failure> {
     let policy = call.parameters.policy;
     let config = call.cluster.config();
-    let scope = call.caller.scope().clone();
+    let visibility = call.caller.visibility().clone();
     if let Some(name) = &policy
-        && !(config.policies.contains_key(name) && config.is_visible(&scope, Kind::Policy, name))
+        && !(config.policies.contains_key(name)
+            && config.is_visible(&visibility, Kind::Policy, name))
     {
         return Err(Failure::new(
             Code::NotFound,
             format!("there is no policy {name}"),
         ));
     }
-    if policy.is_none() && !scope.is_all() {
+    if policy.is_none() && !visibility.is_all() {
         let detail = "all owners share the cache, so a team must name its policy with --policy";
         return Err(Failure::new(Code::Denied, detail));
     }
@@ -192,7 +193,7 @@ async fn report_usage(call: Call<GetCacheReport>) -> Result<CacheReport, Failure
         mut answers,
         silent,
     } = call.cluster.ask_all(&GetCacheUsage { policy }).await;
-    if !scope.is_all() {
+    if !visibility.is_all() {
         for usage in answers.values_mut() {
             *usage = CacheUsage {
                 requests: std::mem::take(&mut usage.requests),
@@ -309,12 +310,12 @@ mod tests {
 
     #[test]
     fn a_team_can_only_purge_by_route() {
-        let team = Scope::new(Name::new("pay").ok());
+        let team = Visibility::new(Name::new("pay").ok());
         for field in ["tags", "urls", "prefixes", "routes"] {
             let json = format!(r#"{{"{field}":["pay.a"]}}"#);
             let request: PurgeRequest = serde_json::from_str(&json).unwrap();
-            assert!(check_scope(&Scope::ALL, &request).is_ok());
-            assert_eq!(check_scope(&team, &request).is_ok(), field == "routes");
+            assert!(check_visibility(&Visibility::ALL, &request).is_ok());
+            assert_eq!(check_visibility(&team, &request).is_ok(), field == "routes");
         }
     }
 

@@ -174,7 +174,7 @@ mod tests {
     #[test]
     fn no_next_step_for_teams_needs_a_closed_command_or_a_node() {
         standard();
-        let team = model::Scope::new(model::Name::new("pay").ok());
+        let team = model::Visibility::new(model::Name::new("pay").ok());
         for reason in policy::Reason::all() {
             let next = reason.help_for(&team).next;
             for closed in [

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc};
 
 use model::{
-    Code, Config, Name, Revision, Scope,
+    Code, Config, Name, Revision, Visibility,
     api::{
         AttackReport, AttackReports, ExplainAttack, ListWafExceptions, ReportedFinding,
         SuggestedException, SuggestedExceptions,
@@ -40,9 +40,9 @@ impl Question for GetAttacks {
 #[derive(Serialize, Deserialize)]
 struct SuggestExceptions {
     policy: Option<Name>,
-    /// Nodes of 0.3.0 ignore the scope, so the sender must also apply it.
-    #[serde(default, skip_serializing_if = "Scope::is_all")]
-    scope: Scope,
+    /// Nodes of 0.3.0 ignore the visibility, so the sender must also apply it.
+    #[serde(rename = "scope", default, skip_serializing_if = "Visibility::is_all")]
+    visibility: Visibility,
     /// See [`first_revision`].
     #[serde(default)]
     since: Revision,
@@ -59,7 +59,7 @@ pub(crate) fn add_responders(responders: &mut Responders, log: &Arc<AttackLog>) 
     });
     responders.add(log, |log, question: SuggestExceptions| async move {
         let policy = question.policy.as_ref();
-        Ok::<_, Infallible>(log.suggest(policy, &question.scope, question.since))
+        Ok::<_, Infallible>(log.suggest(policy, &question.visibility, question.since))
     });
 }
 
@@ -67,7 +67,7 @@ async fn explain(call: Call<ExplainAttack>) -> Result<AttackReports, Failure> {
     let request_id = call.parameters.id.clone();
     let question = GetAttacks {
         request_id: request_id.clone(),
-        since: first_revision(&call.cluster.config(), call.caller.scope()),
+        since: first_revision(&call.cluster.config(), call.caller.visibility()),
     };
     let Answers {
         mut answers,
@@ -75,9 +75,9 @@ async fn explain(call: Call<ExplainAttack>) -> Result<AttackReports, Failure> {
     } = call.cluster.ask_all(&question).await;
 
     // The findings of a shared policy describe its rules, which a team can't read.
-    let scope = call.caller.scope();
+    let visibility = call.caller.visibility();
     for reports in answers.values_mut() {
-        reports.retain(|report| scope.includes(report.policy.as_str()));
+        reports.retain(|report| visibility.includes(report.policy.as_str()));
     }
     answers.retain(|_, reports| !reports.is_empty());
     if answers.is_empty() {
@@ -85,7 +85,7 @@ async fn explain(call: Call<ExplainAttack>) -> Result<AttackReports, Failure> {
             "no firewall has found anything in the request {request_id}, or it is too old: each \
              node keeps the last 10,000 findings"
         );
-        if !scope.is_all() {
+        if !visibility.is_all() {
             detail.push_str("; for the findings of a policy of the platform, ask the platform");
         }
         for id in silent {
@@ -110,15 +110,15 @@ async fn explain(call: Call<ExplainAttack>) -> Result<AttackReports, Failure> {
 
 async fn exceptions(call: Call<ListWafExceptions>) -> Result<SuggestedExceptions, Failure> {
     let policy = call.parameters.policy.clone();
-    let scope = call.caller.scope();
+    let visibility = call.caller.visibility();
     if let Some(name) = &policy {
-        check_firewall_exists(&call.cluster.config(), scope, name)?;
+        check_firewall_exists(&call.cluster.config(), visibility, name)?;
     }
 
     let question = SuggestExceptions {
         policy,
-        scope: scope.clone(),
-        since: first_revision(&call.cluster.config(), scope),
+        visibility: visibility.clone(),
+        since: first_revision(&call.cluster.config(), visibility),
     };
     let Answers {
         mut answers,
@@ -126,7 +126,7 @@ async fn exceptions(call: Call<ListWafExceptions>) -> Result<SuggestedExceptions
     } = call.cluster.ask_all(&question).await;
 
     for suggestions in answers.values_mut() {
-        suggestions.retain(|suggestion| scope.includes(suggestion.policy.as_str()));
+        suggestions.retain(|suggestion| visibility.includes(suggestion.policy.as_str()));
     }
     if !call.caller.role().may_see_values() {
         for suggestion in answers.values_mut().flatten() {
@@ -141,20 +141,24 @@ async fn exceptions(call: Call<ListWafExceptions>) -> Result<SuggestedExceptions
 
 /// Returns the first revision whose findings a caller may see. Before a team was created, policies
 /// with its prefix had another owner.
-fn first_revision(config: &Config, scope: &Scope) -> Revision {
-    let Some(name) = scope.team() else {
+fn first_revision(config: &Config, visibility: &Visibility) -> Revision {
+    let Some(name) = visibility.team() else {
         return Revision(0);
     };
     let team = config.teams.get(name);
     team.map_or(Revision(u64::MAX), |team| team.created)
 }
 
-/// Fails unless the scope has a `waf` policy with this name.
-fn check_firewall_exists(config: &Config, scope: &Scope, name: &Name) -> Result<(), Failure> {
+/// Fails unless a `waf` policy with this name is visible.
+fn check_firewall_exists(
+    config: &Config,
+    visibility: &Visibility,
+    name: &Name,
+) -> Result<(), Failure> {
     let firewalls: Vec<&str> = config
         .policies
         .iter()
-        .filter(|(name, policy)| policy.spec.kind == "waf" && scope.includes(name.as_str()))
+        .filter(|(name, policy)| policy.spec.kind == "waf" && visibility.includes(name.as_str()))
         .map(|(name, _)| name.as_str())
         .collect();
     if firewalls.contains(&name.as_str()) {

@@ -3,7 +3,7 @@
 
 use std::sync::OnceLock;
 
-use model::{Scope, api::ReasonHelp};
+use model::{Visibility, api::ReasonHelp};
 pub use traffic::Fault;
 
 /// The maximum number of reasons that policy types can add.
@@ -338,17 +338,17 @@ impl Reason {
 
     /// Returns the meaning and the next step, for `gwctl`, the console and the docs.
     pub fn help(self) -> ReasonHelp {
-        self.help_for(&Scope::ALL)
+        self.help_for(&Visibility::ALL)
     }
 
-    /// Like [`Self::help`], with a next step that a caller with this scope can take.
-    pub fn help_for(self, scope: &Scope) -> ReasonHelp {
+    /// Like [`Self::help`], with a next step that a caller with this visibility can take.
+    pub fn help_for(self, visibility: &Visibility) -> ReasonHelp {
         let Definition {
             name, code, help, ..
         } = self.definition();
         let (meaning, next) = help.split_once(" Next: ").unwrap_or((help, ""));
         let (for_platform, for_teams) = next.split_once(" Teams: ").unwrap_or((next, next));
-        let next = if scope.is_all() {
+        let next = if visibility.is_all() {
             for_platform
         } else {
             for_teams

@@ -14,7 +14,7 @@ use std::{
 };
 
 use model::{
-    Scope,
+    Visibility,
     api::{FailedRequest, ListFailedRequests},
 };
 use parking_lot::Mutex;
@@ -36,9 +36,9 @@ const PENDING_MAX: usize = 16 * BATCH_LEN;
 pub struct Failures(Mutex<FailureStore>);
 
 impl Failures {
-    /// Returns the newest requests in the scope that match the filter, without the id of the node.
-    pub fn list(&self, filter: &ListFailedRequests, scope: &Scope) -> Vec<FailedRequest> {
-        let mut failures = self.0.lock().find(filter, scope);
+    /// Returns the newest visible requests that match the filter, without the id of the node.
+    pub fn list(&self, filter: &ListFailedRequests, visibility: &Visibility) -> Vec<FailedRequest> {
+        let mut failures = self.0.lock().find(filter, visibility);
         failures.sort_by_key(|failure| Reverse(failure.at_ms));
         failures
             .iter()
@@ -173,7 +173,7 @@ mod tests {
         recorder.flush();
         let found = recorder
             .shared
-            .list(&serde_json::from_str(filter).unwrap(), &Scope::ALL);
+            .list(&serde_json::from_str(filter).unwrap(), &Visibility::ALL);
         let mut ids: Vec<String> = found
             .into_iter()
             .map(|request| request.request_id)
@@ -298,10 +298,12 @@ mod tests {
         }
 
         let filter = ListFailedRequests::default();
-        let found = recorder.shared.list(&filter, &Owner::Team("pay").scope());
+        let found = recorder
+            .shared
+            .list(&filter, &Owner::Team("pay").visibility());
         let urls: Vec<_> = found.iter().map(|one| one.url.as_deref()).collect();
         assert_eq!(urls, [Some("http://pay/")]);
-        assert_eq!(recorder.shared.list(&filter, &Scope::ALL).len(), 3);
+        assert_eq!(recorder.shared.list(&filter, &Visibility::ALL).len(), 3);
     }
 
     #[test]
@@ -311,7 +313,7 @@ mod tests {
             send(&recorder, ["same", route, "staff"], (500, None, 0));
         }
 
-        let scope = Scope::new(Name::new("pay").ok());
+        let visibility = Visibility::new(Name::new("pay").ok());
         for (filter, expected) in [
             (r#"{"limit": 1}"#, "pay.a"),
             (r#"{"id": "same"}"#, "pay.a"),
@@ -321,7 +323,7 @@ mod tests {
         ] {
             let found = recorder
                 .shared
-                .list(&serde_json::from_str(filter).unwrap(), &scope);
+                .list(&serde_json::from_str(filter).unwrap(), &visibility);
             let routes: String = found.into_iter().map(|one| one.route.unwrap()).collect();
             assert_eq!(routes, expected, "{filter}");
         }

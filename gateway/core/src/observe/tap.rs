@@ -198,7 +198,7 @@ impl Taps {
         self.update(|open_taps| {
             let same_pool = open_taps
                 .iter()
-                .filter(|open| open.filter.scope.is_all() == filter.scope.is_all());
+                .filter(|open| open.filter.visibility.is_all() == filter.visibility.is_all());
             if same_pool.count() >= TAPS_MAX {
                 return Err(TapError::TooMany);
             }
@@ -300,7 +300,7 @@ impl Tap {
     /// Queues a request if it meets the condition, and if the tap's limits allow it.
     fn record(&self, line: &Line<'_>) {
         // This comes first, so that a condition never runs on the requests of other owners.
-        if !line.trail.is_in_scope(&self.filter.scope) {
+        if !line.trail.is_visible(&self.filter.visibility) {
             return;
         }
         if self.when.as_ref().is_some_and(|when| !when.matches(line)) {
@@ -384,7 +384,7 @@ impl Tap {
 mod tests {
     use futures::FutureExt;
     use http::StatusCode;
-    use model::{Name, Scope};
+    use model::{Name, Visibility};
 
     use super::*;
     use crate::observe::{Outcome, record::ExchangeRecord};
@@ -477,7 +477,7 @@ mod tests {
 
     fn filter_of_team() -> TapFilter {
         TapFilter {
-            scope: Scope::new(Name::new("pay").ok()),
+            visibility: Visibility::new(Name::new("pay").ok()),
             ..TapFilter::default()
         }
     }

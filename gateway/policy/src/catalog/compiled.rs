@@ -8,7 +8,7 @@ use gateway_core::{
     message::{oauth::ProviderOutage, preflight, reason::Reason, refusal::Refusal},
     support::DIAGNOSTIC,
 };
-use model::{Name, Owner, Scope, owner::team_prefix};
+use model::{Name, Owner, Visibility, owner::team_prefix};
 
 use crate::{
     BuildContext, CONSUMER_HEADER, Declaration, Dependence, Exchange, Policy, Shadow, Stage,
@@ -35,8 +35,8 @@ pub struct CompiledPolicy {
     /// True if the declaration does not tell caches how the policy changes a request. The chain
     /// then compares the request with a [`Snapshot`] from before the policy.
     needs_snapshot: bool,
-    /// The scope of the policy's owner.
-    scope: Scope,
+    /// The visibility of the policy's owner.
+    visibility: Visibility,
     /// True for a type that decides what a caller may do.
     authorizes: bool,
 }
@@ -71,7 +71,7 @@ impl CompiledPolicy {
             counts_reasons: policy_type.is_some_and(|policy_type| {
                 matches!(policy_type.stage, Stage::Authenticate | Stage::Authorize)
             }),
-            scope: context.owner().scope(),
+            visibility: context.owner().visibility(),
             authorizes: policy_type
                 .is_some_and(|policy_type| policy_type.stage == Stage::Authorize),
         }
@@ -123,7 +123,7 @@ impl CompiledPolicy {
         // The exchange can outlive the policy, so the team's name is borrowed from the route. On
         // another owner's route, the name is empty, and the policy finds nobody.
         let route: &'e Name = exchange.route;
-        exchange.directory.owner = match self.scope.team() {
+        exchange.directory.owner = match self.visibility.team() {
             None => Owner::Platform,
             Some(team) => {
                 let prefix = team_prefix(route.as_str()).filter(|prefix| *prefix == team.as_str());
@@ -131,7 +131,7 @@ impl CompiledPolicy {
             }
         };
 
-        if self.authorizes && self.scope.is_all() {
+        if self.authorizes && self.visibility.is_all() {
             return exchange.directory.hide_foreign(&mut exchange.caller);
         }
         None

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
-    Config, Kind, Name, Route, Scope, Upstream, size,
+    Config, Kind, Name, Route, Upstream, Visibility, size,
     upstream::{Balance, HashKey, Sticky},
 };
 
@@ -18,7 +18,7 @@ type Changed<'c> = BTreeSet<(Kind, &'c Name)>;
 pub(super) fn warnings(
     affected: &Affected<'_>,
     changed: &Changed<'_>,
-    scope: &Scope,
+    visibility: &Visibility,
     body_bytes_max: Option<u64>,
 ) -> Vec<String> {
     let config = affected.kinds.config;
@@ -28,7 +28,7 @@ pub(super) fn warnings(
         .values()
         .any(|entry| entry.spec.sticky.is_some());
     if has_sticky_upstream {
-        warnings.extend(broken_sessions(config, changed, scope));
+        warnings.extend(broken_sessions(config, changed, visibility));
     }
     if let Some(node_limit) = body_bytes_max {
         warnings.extend(unreachable_body_limits(affected, changed, node_limit));
@@ -127,7 +127,7 @@ fn http_only_fields(spec: &Upstream) -> Vec<(&'static str, &'static str)> {
 
 /// Finds splits in which only some upstreams are sticky, and routes that overwrite each other's
 /// cookie.
-fn broken_sessions(config: &Config, changed: &Changed<'_>, scope: &Scope) -> Vec<String> {
+fn broken_sessions(config: &Config, changed: &Changed<'_>, visibility: &Visibility) -> Vec<String> {
     let is_changed = |name: &Name, route: &Route| {
         changed.contains(&(Kind::Route, name))
             || route
@@ -160,7 +160,7 @@ fn broken_sessions(config: &Config, changed: &Changed<'_>, scope: &Scope) -> Vec
         if (is_changed(name, route) || is_changed(first_name, first_route))
             && are_separate_services(route, first_route)
         {
-            let [first_name, name] = [first_name, name].map(|name| visible_name(name, scope));
+            let [first_name, name] = [first_name, name].map(|name| visible_name(name, visibility));
             warnings.push(format!(
                 "routes {first_name} and {name} overwrite each other's sticky cookie {}: give \
                  their upstreams different cookies",
@@ -268,7 +268,7 @@ mod tests {
             let found = warnings(
                 &affected,
                 &ops.iter().map(Op::target).collect(),
-                &Scope::ALL,
+                &Visibility::ALL,
                 Some(1024),
             )
             .concat();

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gateway_core::{message::matcher::Head, observe::samples::RecentRequest};
 use model::{
-    Config, Kind, Name, Op, Scope,
+    Config, Kind, Name, Op, Visibility,
     api::{LossCause, LossKind, Reroute, Unprotected},
 };
 
@@ -34,12 +34,12 @@ pub struct Effects {
 
 impl Plan {
     /// Returns the effects of the valid `ops`, which turn `before` into `after`. It counts only the
-    /// recent `requests` in the scope, and hides the names of objects outside it.
+    /// visible recent `requests`, and hides the names of other objects.
     ///
     /// Only the routes and policies that differ from this Plan are compiled. Nothing is started.
     pub fn effects(
         &self,
-        scope: &Scope,
+        visibility: &Visibility,
         before: &Config,
         after: &Config,
         ops: &[Op],
@@ -74,14 +74,14 @@ impl Plan {
             |name: &Name| selection.contains(&(Kind::Route, name)) && !others.contains(name);
         gaps.retain(|gap| is_new(gap) || is_changed(&gap.from) || is_changed(&gap.to));
 
-        let mut report = Report::new(scope, &old, &new, requests);
+        let mut report = Report::new(visibility, &old, &new, requests);
         let new_gaps = gaps.iter().filter(|gap| is_new(gap)).cloned();
         for loss in moves.find_losses().into_iter().chain(new_gaps) {
             report.add_loss(loss, None);
         }
-        let restarts = restarted_quotas::warnings(&old.affected, &new.affected, ops, scope);
+        let restarts = restarted_quotas::warnings(&old.affected, &new.affected, ops, visibility);
         Effects {
-            warnings: self.all_warnings(&new, ops, gaps, restarts, scope),
+            warnings: self.all_warnings(&new, ops, gaps, restarts, visibility),
             ..report.into_effects()
         }
     }
@@ -95,7 +95,7 @@ impl Plan {
     ) -> Vec<Reroute> {
         let plans = [before, after].map(|config| self.with_routes_of(config));
         let [old, new] = plans.each_ref().map(|plan| View::new(plan, &[]));
-        Report::new(&Scope::ALL, &old, &new, requests)
+        Report::new(&Visibility::ALL, &old, &new, requests)
             .into_effects()
             .reroutes
     }
@@ -111,8 +111,8 @@ fn identities(gap: &Unprotected) -> impl Iterator<Item = (LossKind, [Option<Name
 
 /// The differences between two configs, by old and new route.
 struct Report<'s> {
-    scope: &'s Scope,
-    /// The weight of all requests in the scope.
+    visibility: &'s Visibility,
+    /// The weight of all visible requests.
     sampled_weight: f64,
     /// `None` stands for no route.
     rerouted: BTreeMap<(Option<Name>, Option<Name>), Tally>,
@@ -121,16 +121,21 @@ struct Report<'s> {
 
 impl<'s> Report<'s> {
     /// Routes the recent requests by both configs.
-    fn new(scope: &'s Scope, old: &View<'_>, new: &View<'_>, requests: &[RecentRequest]) -> Self {
+    fn new(
+        visibility: &'s Visibility,
+        old: &View<'_>,
+        new: &View<'_>,
+        requests: &[RecentRequest],
+    ) -> Self {
         let mut report = Self {
-            scope,
+            visibility,
             sampled_weight: 0.0,
             rerouted: BTreeMap::new(),
             unprotected: BTreeMap::new(),
         };
         for request in requests {
-            if scope.is_all()
-                || request.with_head(|head| old.plan.is_in_scope(head, scope)) == Some(true)
+            if visibility.is_all()
+                || request.with_head(|head| old.plan.is_visible(head, visibility)) == Some(true)
             {
                 report.sampled_weight += request.weight();
                 request.with_head(|head| report.compare(old, new, head, request));
@@ -152,10 +157,10 @@ impl<'s> Report<'s> {
         let is_shown = names
             .iter()
             .flatten()
-            .all(|name| self.scope.includes(name.as_str()));
+            .all(|name| self.visibility.includes(name.as_str()));
         let sample = Sample { request, is_shown };
 
-        let [from, to] = names.map(|name| Some(visible_name(name?, self.scope)));
+        let [from, to] = names.map(|name| Some(visible_name(name?, self.visibility)));
         if from != to {
             self.rerouted.entry((from, to)).or_default().add(sample);
         }
@@ -170,7 +175,7 @@ impl<'s> Report<'s> {
     }
 
     fn add_loss(&mut self, loss: Unprotected, sample: Option<Sample<'_>>) {
-        let Some(loss) = losses::visible(loss, self.scope) else {
+        let Some(loss) = losses::visible(loss, self.visibility) else {
             return;
         };
         let key = (loss.from.clone(), loss.to.clone(), loss.kind);

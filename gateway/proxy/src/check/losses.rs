@@ -8,7 +8,7 @@ use std::{
 
 use gateway_core::message::{matcher::Head, reading::Reading};
 use model::{
-    HostPattern, Kind, Name, Op, Scope,
+    HostPattern, Kind, Name, Op, Visibility,
     api::{LossCause, LossKind, Unprotected},
     route::Scheme,
 };
@@ -232,14 +232,15 @@ pub(super) fn unfinished(route: &Name) -> Unprotected {
     )
 }
 
-/// Returns a loss as a caller with this scope may see it, or `None` if it concerns only others.
-pub(super) fn visible(mut loss: Unprotected, scope: &Scope) -> Option<Unprotected> {
-    let [has_from, has_to] = [&loss.from, &loss.to].map(|name| scope.includes(name.as_str()));
+/// Returns a loss as a caller with this visibility may see it, or `None` if it concerns only
+/// others.
+pub(super) fn visible(mut loss: Unprotected, visibility: &Visibility) -> Option<Unprotected> {
+    let [has_from, has_to] = [&loss.from, &loss.to].map(|name| visibility.includes(name.as_str()));
     if has_from && has_to {
         return Some(loss);
     }
-    let from = visible_name(&loss.from, scope);
-    let to = visible_name(&loss.to, scope);
+    let from = visible_name(&loss.from, visibility);
+    let to = visible_name(&loss.to, visibility);
     if loss.kind == LossKind::Unknown {
         return Some(unfinished(&to));
     }
@@ -249,7 +250,11 @@ pub(super) fn visible(mut loss: Unprotected, scope: &Scope) -> Option<Unprotecte
 
     // A team knows all policies of its own routes, also the shared and required ones.
     if !has_from {
-        loss.policies = Vec::from_iter(loss.policies.first().map(|name| visible_name(name, scope)));
+        loss.policies = Vec::from_iter(
+            loss.policies
+                .first()
+                .map(|name| visible_name(name, visibility)),
+        );
     }
     // Such a request can have the host or the path of another owner.
     if loss.cause == LossCause::Bypass {

@@ -8,7 +8,7 @@ mod world;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::{Change, Config, Op, Scope};
+use model::{Change, Config, Op, Visibility};
 use serde_json::Value;
 
 use self::{
@@ -127,10 +127,10 @@ impl Trial {
     }
 
     /// Returns `unprotected` and the warnings, as `gwctl plan` gets them.
-    fn plan(&self, scope: &Scope) -> (Vec<Value>, Vec<String>) {
+    fn plan(&self, visibility: &Visibility) -> (Vec<Value>, Vec<String>) {
         let plan = &self.before.plan;
         let after: &Config = &self.after.plan.config;
-        let effects = plan.effects(scope, &plan.config, after, &self.ops, &[]);
+        let effects = plan.effects(visibility, &plan.config, after, &self.ops, &[]);
         let losses = effects.unprotected.iter();
         let losses = losses.map(|loss| serde_json::json!(loss)).collect();
         (losses, effects.warnings)
@@ -201,7 +201,7 @@ impl Trial {
             }
         }
 
-        let (reported, _) = self.plan(&Scope::ALL);
+        let (reported, _) = self.plan(&Visibility::ALL);
         for ((from, to), request) in losses {
             let is_said = reported.iter().any(|loss| match to {
                 Some(to) => loss["from"] == from && loss["to"] == to,
@@ -463,7 +463,7 @@ impl Trial {
         let Some(team) = plan.config.team_of_change(&self.ops) else {
             return;
         };
-        let (losses, warnings) = self.plan(&Scope::new(Some(team.clone())));
+        let (losses, warnings) = self.plan(&Visibility::new(Some(team.clone())));
         let shown = format!("{errors:?} {losses:?} {warnings:?}");
         for rule in &self.after.world.rules {
             let number = rule.name.rsplit('.').next().unwrap();

@@ -6,28 +6,33 @@ use std::{
     slice,
 };
 
-use model::{Kind, Name, Op, Route, Scope};
+use model::{Kind, Name, Op, Route, Visibility};
 use policy::StoredCounts;
 
 use super::affected::Affected;
 use crate::plan::teams::visible_name;
 
-/// Returns a warning for each quota that loses its counts, without names from outside the scope.
+/// Returns a warning for each quota that loses its counts, without the names of hidden objects.
 /// `old` and `new` are the config without and with `ops`.
 pub(super) fn warnings(
     old: &Affected<'_>,
     new: &Affected<'_>,
     ops: &[Op],
-    scope: &Scope,
+    visibility: &Visibility,
 ) -> Vec<String> {
-    let mut warnings = edited_quotas(old, new, ops, scope);
-    warnings.extend(moved_consumers(old, new, ops, scope));
-    warnings.extend(replaced_quotas(old, new, scope));
+    let mut warnings = edited_quotas(old, new, ops, visibility);
+    warnings.extend(moved_consumers(old, new, ops, visibility));
+    warnings.extend(replaced_quotas(old, new, visibility));
     warnings
 }
 
 /// Returns the warnings about quotas that keep their name.
-fn edited_quotas(old: &Affected<'_>, new: &Affected<'_>, ops: &[Op], scope: &Scope) -> Vec<String> {
+fn edited_quotas(
+    old: &Affected<'_>,
+    new: &Affected<'_>,
+    ops: &[Op],
+    visibility: &Visibility,
+) -> Vec<String> {
     let configs = [old.kinds.config, new.kinds.config];
     let changed = |kind: Kind| ops.iter().filter(move |op| op.kind() == kind).map(Op::name);
     let mut names: BTreeSet<&Name> = changed(Kind::Policy).collect();
@@ -41,7 +46,7 @@ fn edited_quotas(old: &Affected<'_>, new: &Affected<'_>, ops: &[Op], scope: &Sco
         if new.policy(name).is_none() || stored_counts(old, name, None).is_none() {
             continue;
         }
-        let shown = visible_name(name, scope);
+        let shown = visible_name(name, visibility);
         if let Some(reason) = restart_reason(old, new, name, None) {
             warnings.push(format!("quota {shown} starts again at 0, because {reason}"));
             continue;
@@ -55,7 +60,7 @@ fn edited_quotas(old: &Affected<'_>, new: &Affected<'_>, ops: &[Op], scope: &Sco
             .collect();
         for group in groups {
             if let Some(reason) = restart_reason(old, new, name, Some(group)) {
-                let group = visible_name(group, scope);
+                let group = visible_name(group, visibility);
                 warnings.push(format!(
                     "quota {shown} starts again at 0 for group {group}, because {reason}"
                 ));
@@ -99,7 +104,7 @@ fn moved_consumers(
     old: &Affected<'_>,
     new: &Affected<'_>,
     ops: &[Op],
-    scope: &Scope,
+    visibility: &Visibility,
 ) -> Vec<String> {
     let mut warnings = Vec::new();
     for name in ops
@@ -119,7 +124,7 @@ fn moved_consumers(
         for policy in BTreeSet::from_iter(before.keys().chain(after.keys())) {
             let groups = [&before, &after].map(|groups| groups.get(policy).copied());
             if let Some(reason) = move_reason(old, new, policy, groups) {
-                let [policy, name] = [policy, name].map(|name| visible_name(name, scope));
+                let [policy, name] = [policy, name].map(|name| visible_name(name, visibility));
                 warnings.push(format!(
                     "quota {policy} starts again at 0 for consumer {name}, because {reason}"
                 ));
@@ -161,7 +166,7 @@ fn move_reason(
 }
 
 /// Returns the warnings about routes that get another quota, or that are counted by another name.
-fn replaced_quotas(old: &Affected<'_>, new: &Affected<'_>, scope: &Scope) -> Vec<String> {
+fn replaced_quotas(old: &Affected<'_>, new: &Affected<'_>, visibility: &Visibility) -> Vec<String> {
     let added_routes: Vec<(&Name, &Route)> = new
         .routes
         .iter()
@@ -196,14 +201,14 @@ fn replaced_quotas(old: &Affected<'_>, new: &Affected<'_>, scope: &Scope) -> Vec
             let is_kept = after.contains_key(quota);
             let reason = match replacement {
                 Some(other) if !is_kept => {
-                    format!("policy {} replaces it", visible_name(other, scope))
+                    format!("policy {} replaces it", visible_name(other, visibility))
                 }
                 _ if is_kept && counts.is_per_route && new_name != name => {
                     "it counts by the name of the route".to_owned()
                 }
                 _ => continue,
             };
-            let [shown, shown_route] = [quota, new_name].map(|name| visible_name(name, scope));
+            let [shown, shown_route] = [quota, new_name].map(|name| visible_name(name, visibility));
             warnings.entry(quota.clone()).or_insert_with(|| {
                 format!("quota {shown} starts again at 0 on route {shown_route}, because {reason}")
             });

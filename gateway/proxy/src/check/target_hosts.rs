@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::{Config, Kind, Name, Scope, check::target_without_host};
+use model::{Config, Kind, Name, Visibility, check::target_without_host};
 
-/// Returns a warning for each such upstream in the scope, if it or one of its routes has changed.
+/// Returns a warning for each such visible upstream, if it or one of its routes has changed.
 pub(super) fn warnings(
     config: &Config,
     changed: &BTreeSet<(Kind, &Name)>,
-    scope: &Scope,
+    visibility: &Visibility,
 ) -> Vec<String> {
     let find_target = |name: &Name| target_without_host(&config.upstreams.get(name)?.spec);
     let has_changed_target = changed
@@ -30,7 +30,7 @@ pub(super) fn warnings(
             let is_changed = changed.contains(&(Kind::Route, name))
                 || changed.contains(&(Kind::Upstream, upstream));
             if is_changed
-                && scope.includes(upstream.as_str())
+                && visibility.includes(upstream.as_str())
                 && let Some(target) = find_target(upstream)
                 && target.gets_other_host_from(&entry.spec)
             {
@@ -67,7 +67,7 @@ mod tests {
             put(Kind::Route, "all", route),
         ];
         let config = Config::default().with_ops(&ops);
-        let found = |op: &Op| warnings(&config, &BTreeSet::from([op.target()]), &Scope::ALL);
+        let found = |op: &Op| warnings(&config, &BTreeSet::from([op.target()]), &Visibility::ALL);
         assert_eq!(found(&ops[0]), found(&ops[1]));
         found(&ops[0]).concat()
     }

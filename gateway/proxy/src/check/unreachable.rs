@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gateway_core::message::matcher::Head;
-use model::{Kind, Name, Scope};
+use model::{Kind, Name, Visibility};
 
 use super::{
     claim::Claim,
@@ -29,7 +29,7 @@ impl Plan {
     ) -> BTreeMap<Name, String> {
         let view = View::new(self, &[]);
         let selection = routes.map(|name| (Kind::Route, name)).collect();
-        let mut warnings = BTreeMap::from_iter(find(&view, &selection, &Scope::ALL));
+        let mut warnings = BTreeMap::from_iter(find(&view, &selection, &Visibility::ALL));
         for loss in view.find_gaps(&selection) {
             warnings.insert(loss.from.clone(), loss.warning());
             warnings.insert(loss.to.clone(), loss.warning());
@@ -42,7 +42,7 @@ impl Plan {
 pub(super) fn find(
     view: &View<'_>,
     selection: &Selection<'_>,
-    scope: &Scope,
+    visibility: &Visibility,
 ) -> Vec<(Name, String)> {
     let plan = view.plan;
     let search = Search::new(&[&plan.config], selection.len());
@@ -50,7 +50,7 @@ pub(super) fn find(
     let mut warnings = Vec::new();
     for claim in &claims {
         let found =
-            find_plain_regex(claim).or_else(|| find_open_subpath(view, claim, scope, &search));
+            find_plain_regex(claim).or_else(|| find_open_subpath(view, claim, visibility, &search));
         let warning = found.map(|problem| format!("{problem}: {REGEX_END_ADVICE}"));
         warnings.extend(warning.map(|text| (claim.route.name.clone(), text)));
     }
@@ -59,7 +59,7 @@ pub(super) fn find(
 
     let is_selected = |name: &Name| selection.contains(&(Kind::Route, name));
     let others = ClaimIndex::near(plan, &claims, |route| {
-        !is_selected(&route.name) && scope.includes(route.name.as_str())
+        !is_selected(&route.name) && visibility.includes(route.name.as_str())
     });
     let outranked = others.claims().filter(|other| {
         claims.len() > UNCHANGED_ROUTES_MAX || claims.iter().any(|claim| claim.may_take_from(other))
@@ -83,7 +83,8 @@ pub(super) fn find(
                             && claim.fits(head)
                             && (is_selected(name) || is_selected(other))
                         {
-                            example = Some((invented::describe(head), visible_name(other, scope)));
+                            example =
+                                Some((invented::describe(head), visible_name(other, visibility)));
                         }
                         Attempt::TakenBy(winner)
                     }
@@ -108,7 +109,7 @@ pub(super) fn find(
 fn find_open_subpath(
     view: &View<'_>,
     claim: &Claim<'_>,
-    scope: &Scope,
+    visibility: &Visibility,
     search: &Search<'_>,
 ) -> Option<String> {
     let (_, last_segment) = claim.regex()?.rsplit_once('/')?;
@@ -129,7 +130,7 @@ fn find_open_subpath(
         let guarded = view.routed(head.host, claim.matched().stated());
         let loss = guarded.loss(view.routed(head.host, winner))?;
         let policy = loss.policies.first()?;
-        let name = visible_name(&loss.to, scope);
+        let name = visible_name(&loss.to, visibility);
         Some(format!(
             "{claim} does not get {path}, and route {name} lacks policy {policy}"
         ))

@@ -8,7 +8,7 @@ use gateway_core::{
     support::violations::Violations,
 };
 use http::{HeaderMap, Method};
-use model::{Config, Kind, Name, Op, Route, Scope, api::Unprotected, check::foreign_syntax};
+use model::{Config, Kind, Name, Op, Route, Visibility, api::Unprotected, check::foreign_syntax};
 
 use crate::{
     check::{
@@ -35,10 +35,10 @@ impl Plan {
         let plan = self.with_routes_of(after);
         let view = View::new(&plan, ops);
         let gaps = view.find_gaps(&select(&view, ops));
-        self.all_warnings(&view, ops, gaps, Vec::new(), &Scope::ALL)
+        self.all_warnings(&view, ops, gaps, Vec::new(), &Visibility::ALL)
     }
 
-    /// Returns the warnings about `gaps`, and all others, without names from outside the scope.
+    /// Returns the warnings about `gaps`, and all others, without the names of hidden objects.
     /// `restarts` are the warnings about quotas that start again, which need the old config.
     pub(super) fn all_warnings(
         &self,
@@ -46,18 +46,18 @@ impl Plan {
         ops: &[Op],
         gaps: Vec<Unprotected>,
         restarts: Vec<String>,
-        scope: &Scope,
+        visibility: &Visibility,
     ) -> Vec<String> {
         let after = &view.plan.config;
         let changed: Changed<'_> = ops.iter().map(Op::target).collect();
 
         // Not capped: before an upgrade, `gwnode check` must name every lost protection.
-        let mut lost = unreachable::find(view, &select(view, ops), scope);
+        let mut lost = unreachable::find(view, &select(view, ops), visibility);
         let reported: BTreeSet<&Name> = gaps.iter().map(|gap| &gap.from).collect();
         lost.retain(|(route, _)| !reported.contains(route));
         let visible = gaps
             .into_iter()
-            .filter_map(|gap| losses::visible(gap, scope));
+            .filter_map(|gap| losses::visible(gap, visibility));
         let mut warnings: Vec<String> = visible.map(|gap| gap.warning()).collect();
         warnings.extend(lost.into_iter().map(|(_, warning)| warning));
         warnings.extend(capped(restarts));
@@ -68,10 +68,14 @@ impl Plan {
         }
         warnings.extend(foreign_syntax_warnings(after, &changed));
 
-        let cancelled =
-            cancelled_fields::warnings(&view.affected, &changed, scope, self.limits.body_bytes_max);
+        let cancelled = cancelled_fields::warnings(
+            &view.affected,
+            &changed,
+            visibility,
+            self.limits.body_bytes_max,
+        );
         warnings.extend(capped(cancelled));
-        warnings.extend(capped(target_hosts::warnings(after, &changed, scope)));
+        warnings.extend(capped(target_hosts::warnings(after, &changed, visibility)));
         warnings.extend(unused_share_warnings(after, &changed));
         warnings
     }

@@ -15,7 +15,7 @@ use gateway_core::{
 };
 use http::{HeaderMap, HeaderValue, Request};
 use model::{
-    Name, Scope,
+    Name, Visibility,
     api::{ExplainRequest, ExplainedCaller, ExplainedPolicy, Explanation, PolicyResult},
     cluster::Role,
     credential,
@@ -49,20 +49,20 @@ pub(super) fn explain(
     settings: &Settings,
     request: &ExplainRequest,
     role: Role,
-    scope: &Scope,
+    visibility: &Visibility,
 ) -> Explanation {
-    let mut explanation = plan.explain_for(request, role, scope);
+    let mut explanation = plan.explain_for(request, role, visibility);
     let is_route_visible = explanation
         .route
         .as_ref()
-        .is_some_and(|name| scope.includes(name.as_str()));
+        .is_some_and(|name| visibility.includes(name.as_str()));
     if is_route_visible && explanation.tcp_route.is_none() && explanation.refused.is_none() {
         explain_policies(plan, settings, request, &mut explanation);
     }
 
     // About a policy of the platform, a team learns only the decision.
     for policy in &mut explanation.policies {
-        if !scope.includes(policy.name.as_str()) {
+        if !visibility.includes(policy.name.as_str()) {
             policy.why = None;
             policy.caller = None;
         }

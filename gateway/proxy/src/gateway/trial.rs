@@ -25,7 +25,7 @@ use gateway_core::{
 use http::{HeaderName, HeaderValue, Request};
 use http_body_util::Full;
 use model::{
-    Config, Entry, Name, Objects, Revision, Route, Scope,
+    Config, Entry, Name, Objects, Revision, Route, Visibility,
     api::{ExplainRequest, ListFailedRequests, Trial, TrialRequest},
     route::{Listener, UpstreamCall, UpstreamCallMut},
 };
@@ -152,7 +152,7 @@ async fn run_untimed(
     gateway.drain(Duration::ZERO).await;
     // The request has ended now, so its record is complete.
     let failure_record = failures
-        .list(&ListFailedRequests::default(), &Scope::ALL)
+        .list(&ListFailedRequests::default(), &Visibility::ALL)
         .pop();
     let (policy, cause, reason) = failure_record
         .map(|record| (record.policy, record.cause, record.reason))

@@ -11,7 +11,7 @@ use gateway_core::{
     },
 };
 use model::{
-    Name, Scope,
+    Name, Visibility,
     api::{FailedRequest, ListFailedRequests, TapFilter},
 };
 use tokio::{sync::oneshot, task::JoinHandle};
@@ -74,13 +74,13 @@ impl Gateway {
     }
 
     /// Returns the newest failed and refused requests that match the filter, without the node's id.
-    /// A request is in the scope if its route is.
+    /// A request is visible if its route is.
     pub fn failed_requests(
         &self,
         filter: &ListFailedRequests,
-        scope: &Scope,
+        visibility: &Visibility,
     ) -> Vec<FailedRequest> {
-        self.server.shared.failures.list(filter, scope)
+        self.server.shared.failures.list(filter, visibility)
     }
 
     /// Returns the longest time since any worker last ran its event loop. Idle workers

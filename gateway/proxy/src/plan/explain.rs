@@ -20,7 +20,7 @@ use gateway_core::{
 };
 use http::{HeaderMap, HeaderValue, Method, header};
 use model::{
-    HostPattern, Name, Owner, Scope,
+    HostPattern, Name, Owner, Visibility,
     api::{Candidate, ExplainRequest, ExplainedPolicy, Explanation, PolicyResult},
     cluster::Role,
     route::{Listener, Scheme},
@@ -69,17 +69,17 @@ impl Plan {
     /// Explains how the gateway would handle a request, without the decisions of policies. This
     /// examines every route, so it is too slow for real traffic.
     pub fn explain(&self, request: &ExplainRequest) -> Explanation {
-        self.explain_for(request, Role::Operator, &Scope::ALL)
+        self.explain_for(request, Role::Operator, &Visibility::ALL)
     }
 
     /// Names the routes that claim a spelling of a path, if there are any.
-    fn describe_dispute(&self, head: &Head<'_>, scope: &Scope) -> Option<String> {
+    fn describe_dispute(&self, head: &Head<'_>, visibility: &Visibility) -> Option<String> {
         let matched = self.route(head)?;
         let others = self.competing_spellings(head, matched, &Reading::default());
         let guard = others
             .into_iter()
             .find(|other| self.has_more_protections(*other, matched))?;
-        let [own, guard] = [matched, guard].map(|one| visible_name(&one.route.name, scope));
+        let [own, guard] = [matched, guard].map(|one| visible_name(&one.route.name, visibility));
         Some(format!(
             ". Route {own} matches this spelling, and route {guard} protects another one. Give \
              route {guard} the policies of route {own}, or a match for this spelling"
@@ -87,12 +87,12 @@ impl Plan {
     }
 
     /// Like [`explain`](Self::explain), but hides config values that this role may not see, and
-    /// the routes outside the scope.
+    /// the hidden routes.
     pub(crate) fn explain_for(
         &self,
         request: &ExplainRequest,
         role: Role,
-        scope: &Scope,
+        visibility: &Visibility,
     ) -> Explanation {
         let mut explanation = Explanation {
             revision: self.revision(),
@@ -120,7 +120,7 @@ impl Plan {
             Err(refused) => {
                 let mut text = refused.to_string();
                 if refused == Unrouted::Guarded {
-                    text.extend(self.describe_dispute(&parsed.head(), scope));
+                    text.extend(self.describe_dispute(&parsed.head(), visibility));
                 }
                 explanation.refused = Some(text);
                 explanation.reason = Some(Reason::Invalid.as_str().to_owned());
@@ -154,8 +154,8 @@ impl Plan {
         };
 
         match matched {
-            Some(matched) if !scope.includes(matched.route.name.as_str()) => {
-                explanation.route = Some(visible_name(&matched.route.name, scope));
+            Some(matched) if !visibility.includes(matched.route.name.as_str()) => {
+                explanation.route = Some(visible_name(&matched.route.name, visibility));
                 explanation.action = Some("a route outside the team takes the request".to_owned());
             }
             Some(matched) => self.explain_route(matched, &parsed, &path, role, &mut explanation),
@@ -164,14 +164,15 @@ impl Plan {
         let hidden_winner = explanation
             .route
             .clone()
-            .filter(|name| !scope.includes(name.as_str()));
+            .filter(|name| !visibility.includes(name.as_str()));
         (explanation.candidates, explanation.candidates_left_out) =
-            self.candidates(&head, role, scope, hidden_winner);
+            self.candidates(&head, role, visibility, hidden_winner);
         if parsed.arrival.listener == Listener::ProxyTls {
             let passthrough_route = self
                 .tcp
                 .for_tls(Some(host), &self.certificates, &self.router);
-            explanation.tcp_route = passthrough_route.map(|route| visible_name(&route.name, scope));
+            explanation.tcp_route =
+                passthrough_route.map(|route| visible_name(&route.name, visibility));
         }
         explanation.host.clone_from(host);
         explanation.path = path.into_owned();
@@ -270,16 +271,16 @@ impl Plan {
     }
 
     /// Returns the closest candidates in order of precedence, and the number of omitted ones.
-    /// `hidden_winner` stands for a route outside the scope that takes the request.
+    /// `hidden_winner` stands for a hidden route that takes the request.
     fn candidates(
         &self,
         head: &Head<'_>,
         role: Role,
-        scope: &Scope,
+        visibility: &Visibility,
         hidden_winner: Option<Name>,
     ) -> (Vec<Candidate>, usize) {
         let mut examined = self.examine(head);
-        examined.retain(|candidate| scope.includes(candidate.route.name.as_str()));
+        examined.retain(|candidate| visibility.includes(candidate.route.name.as_str()));
         // The distance decides which matches are kept, and the precedence how they are listed.
         examined.sort_by(|a, b| {
             a.distance

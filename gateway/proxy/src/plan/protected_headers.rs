@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use gateway_core::message::headers::{self, HopInfo, Trust};
 use http::{HeaderMap, HeaderName};
 use imbl::OrdMap;
-use model::{Config, Name, Owner, Scope};
+use model::{Config, Name, Owner, Visibility};
 use policy::Declaration;
 
 use crate::plan::{Action, CompiledRoute, Matched, Plan};
@@ -34,7 +34,7 @@ pub(crate) struct ProtectedHeaders {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct SetHeader {
     /// The routes on which the header is dropped: those of the team that sets it, or else all.
-    scope: Scope,
+    visibility: Visibility,
     /// In lower case, and with `-` for all punctuation.
     name: String,
 }
@@ -48,13 +48,13 @@ impl SetHeader {
         if !headers::is_protected(&name) || headers::describes_address(&name) {
             return None;
         }
-        let scope = owner.scope();
-        Some(Self { scope, name })
+        let visibility = owner.visibility();
+        Some(Self { visibility, name })
     }
 
     fn any(owner: Owner<'_>) -> Self {
         Self {
-            scope: owner.scope(),
+            visibility: owner.visibility(),
             name: ANY_NAME.to_owned(),
         }
     }

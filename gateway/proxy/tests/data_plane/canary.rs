@@ -176,7 +176,7 @@ async fn explain_names_the_version_that_a_request_gets() {
         let request: ExplainRequest = serde_json::from_value(request).unwrap();
         let explained = gateway
             .inner
-            .explain(request, None, Role::Operator, model::Scope::ALL)
+            .explain(request, None, Role::Operator, model::Visibility::ALL)
             .await;
         let action = explained.unwrap().unwrap().action.unwrap();
         let version = ask(&mut client, "a", user).await.body;

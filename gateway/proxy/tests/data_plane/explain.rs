@@ -55,7 +55,7 @@ async fn explain_with(
             request,
             config,
             model::cluster::Role::Operator,
-            model::Scope::ALL,
+            model::Visibility::ALL,
         )
         .await
         .unwrap()
@@ -442,7 +442,7 @@ async fn first_with_body(
         request,
         None,
         model::cluster::Role::Viewer,
-        model::Scope::ALL,
+        model::Visibility::ALL,
     );
     explaining.await.unwrap().unwrap().policies.swap_remove(0)
 }
@@ -698,7 +698,7 @@ async fn a_refused_preflight_has_the_same_reason_in_the_explanation_and_in_the_m
         let role = model::cluster::Role::Operator;
         let explaining = gateway
             .inner
-            .explain(request, None, role, model::Scope::ALL);
+            .explain(request, None, role, model::Visibility::ALL);
         let explanation = explaining.await.unwrap().unwrap();
         assert_eq!(explanation.candidates[0].failed, None);
         let policy = &explanation.policies[0];

@@ -107,11 +107,10 @@ async fn no_output_shows_the_credentials_of_a_request() {
             .collect()
     };
     let failed = || {
-        json!(
-            gateway
-                .inner
-                .failed_requests(&serde_json::from_str("{}").unwrap(), &model::Scope::ALL)
-        )
+        json!(gateway.inner.failed_requests(
+            &serde_json::from_str("{}").unwrap(),
+            &model::Visibility::ALL
+        ))
         .to_string()
     };
     let outputs: [(&str, &dyn Fn() -> String); 6] = [

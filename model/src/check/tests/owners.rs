@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    Owner, Scope,
+    Owner, Visibility,
     document::Document,
     suggest,
     team::{Shares, TEAMS_MAX},
@@ -432,9 +432,9 @@ fn export_and_prune_concern_one_owner() {
 fn a_team_is_only_suggested_its_own_names() {
     let config = with_owners();
     let typo = Name::new("web.v").unwrap();
-    let suggest = |scope| suggest::unknown_object(&config, &scope, Kind::Upstream, &typo);
-    assert!(suggest(Scope::ALL).contains("web.u"));
-    assert!(!suggest(PAY.scope()).contains("web.u"));
+    let suggest = |visibility| suggest::unknown_object(&config, &visibility, Kind::Upstream, &typo);
+    assert!(suggest(Visibility::ALL).contains("web.u"));
+    assert!(!suggest(PAY.visibility()).contains("web.u"));
 }
 
 #[test]

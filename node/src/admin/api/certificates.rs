@@ -60,7 +60,7 @@ fn find_target(config: &Config, name: &Name) -> Result<Target, ApiError> {
     if !config.certificates.contains_key(name) {
         return Err(ApiError::unknown_object(
             config,
-            &model::Scope::ALL,
+            &model::Visibility::ALL,
             Kind::Certificate,
             name,
         ));

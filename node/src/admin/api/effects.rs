@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use gateway_proxy::{Effects, Gateway, MatchedNames, Plan, RecentRequest};
 use model::{
-    Config, Kind, Op, Revision, Scope,
+    Config, Kind, Op, Revision, Visibility,
     api::{LossKind, Unprotected},
 };
 
@@ -21,7 +21,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// serves a change first, because only that node may compile the change.
 pub(crate) async fn find(
     node: &Node,
-    scope: &Scope,
+    visibility: &Visibility,
     config: &Config,
     ops: &[Op],
 ) -> Result<Effects, ApiError> {
@@ -45,7 +45,7 @@ pub(crate) async fn find(
         if !needs_requests {
             return Ok(Effects::default());
         }
-        if !scope.is_all() {
+        if !visibility.is_all() {
             let detail = "the platform tries a change on one node: try again when it has ended";
             return Err(raft::Error::Unconfirmed(detail.to_owned()).into());
         }
@@ -57,14 +57,14 @@ pub(crate) async fn find(
     }
 
     let configs = [config.clone(), after].map(Arc::new);
-    Ok(compute(plan, scope, configs, ops, requests).await)
+    Ok(compute(plan, visibility, configs, ops, requests).await)
 }
 
 /// Returns the effects of the [`routing_ops`] that were applied to `before`, and have created
 /// `revision`. It does not look for reroutes.
 pub(super) async fn find_applied(
     node: &Node,
-    scope: &Scope,
+    visibility: &Visibility,
     before: Arc<Config>,
     ops: Vec<Op>,
     revision: Revision,
@@ -85,26 +85,37 @@ pub(super) async fn find_applied(
     };
 
     // Most writes remove no protection, and must not wait for the requests of other nodes.
-    let effects = compute(plan, scope, [before.clone(), new], ops.clone(), Vec::new()).await;
+    let effects = compute(
+        plan,
+        visibility,
+        [before.clone(), new],
+        ops.clone(),
+        Vec::new(),
+    )
+    .await;
     if effects.unprotected.is_empty() {
         return Some(effects);
     }
-    Some(find(node, scope, &before, &ops).await.unwrap_or(effects))
+    Some(
+        find(node, visibility, &before, &ops)
+            .await
+            .unwrap_or(effects),
+    )
 }
 
 /// Runs [`Plan::effects`] on a thread of its own.
 async fn compute(
     plan: Arc<Plan>,
-    scope: &Scope,
+    visibility: &Visibility,
     [before, after]: [Arc<Config>; 2],
     ops: Vec<Op>,
     requests: Vec<RecentRequest>,
 ) -> Effects {
-    let scope = scope.clone();
+    let visibility = visibility.clone();
     let first_name = ops.first().map(Op::name);
     let unknown = first_name.map(|name| Unprotected::new(name, name, LossKind::Unknown));
     let finding =
-        panics::spawn_blocking(move || plan.effects(&scope, &before, &after, &ops, &requests));
+        panics::spawn_blocking(move || plan.effects(&visibility, &before, &after, &ops, &requests));
 
     // After a panic, a pipeline must not take an empty list for safety.
     let mut effects = finding.await.unwrap_or_else(|_| Effects {

@@ -160,7 +160,7 @@ fn choose_settings(
         // A frozen config only takes changes that revoke access.
         None if cluster.freeze.is_some() => None,
         // An open change would block all other teams.
-        None if call.caller.scope.team().is_some() => None,
+        None if call.caller.visibility.team().is_some() => None,
         None => match cluster.default_guard {
             Some(default) if gets_default_guard(catalog, config, ops) => Some(default),
             _ => None,
@@ -376,7 +376,7 @@ async fn preview(node: &Node, ops: Vec<Op>) -> Result<(Preview, Vec<String>), Ve
     }
 
     // Only the platform can guard a change.
-    let effects = effects::find(node, &model::Scope::ALL, &config, &ops)
+    let effects = effects::find(node, &model::Visibility::ALL, &config, &ops)
         .await
         .unwrap_or_default();
     let preview = Preview {

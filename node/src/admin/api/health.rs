@@ -28,16 +28,16 @@ endpoints!(targets, drain, undrain);
 async fn targets(node: Arc<Node>, call: Call<GetTargetHealth>) -> Answer<TargetHealthReport> {
     let cluster = &*node.cluster()?;
     let GetTargetHealth { upstream, target } = call.parameters.clone();
-    let scope = call.caller.scope.clone();
+    let visibility = call.caller.visibility.clone();
     let config = cluster.consensus.config().borrow().clone();
     if let Some(name) = &upstream {
-        ApiError::unless_visible(&config, &scope, Kind::Upstream, name)?;
+        ApiError::unless_visible(&config, &visibility, Kind::Upstream, name)?;
     }
 
     let question = FindTargets {
         upstream,
         target,
-        scope,
+        visibility,
     };
     reply::json(&question.ask_all(cluster).await)
 }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use base::clock::{self, Timestamp};
 use model::{
-    Change, Code, Config, Dependencies, Kind, Name, Op, Owner, Revision, Scope,
+    Change, Code, Config, Dependencies, Kind, Name, Op, Owner, Revision, Visibility,
     api::{
         ChangeReport, ConfirmChange, Confirmed, DiffReport, EventFilter, GetChange, GetDiff,
         GuardChoice, HistoryReport, ListChanges, Revert, Rollback, UnconfirmedChange, UndoRequest,
@@ -143,29 +143,29 @@ pub(super) fn is_listed(past: &Past, revision: Revision, objects: Option<&[(Kind
     })
 }
 
-/// True if a caller with this scope may see the change that has made this revision.
-pub(super) fn is_visible(past: &Past, scope: &Scope, revision: Revision) -> bool {
-    scope.is_all() || past.is_change_of(scope.owner(), revision)
+/// True if a caller with this visibility may see the change that has made this revision.
+pub(super) fn is_visible(past: &Past, visibility: &Visibility, revision: Revision) -> bool {
+    visibility.is_all() || past.is_change_of(visibility.owner(), revision)
 }
 
 /// Fails if a team asks for a revision that has not changed its objects.
 pub(super) fn check_visible(
     past: &Past,
-    scope: &Scope,
+    visibility: &Visibility,
     revision: Revision,
 ) -> Result<(), ApiError> {
-    if is_visible(past, scope, revision) {
+    if is_visible(past, visibility, revision) {
         return Ok(());
     }
     Err(ApiError::not_found(format!(
         "the history of {} has no revision {revision}: see `gwctl history`",
-        scope.owner()
+        visibility.owner()
     )))
 }
 
-/// True if the object is in the scope, and exists or was touched by any change in the history.
-fn has_existed(past: &Past, scope: &Scope, kind: Kind, name: &Name) -> bool {
-    if !scope.includes(name.as_str()) {
+/// True if the object is visible, and exists or was touched by any change in the history.
+fn has_existed(past: &Past, visibility: &Visibility, kind: Kind, name: &Name) -> bool {
+    if !visibility.includes(name.as_str()) {
         return false;
     }
     let mut revisions = past.history.events().filter_map(|event| event.revision);
@@ -175,9 +175,9 @@ fn has_existed(past: &Past, scope: &Scope, kind: Kind, name: &Name) -> bool {
 
 /// Returns an event for a response. If the platform has guarded a change of a team's objects, the
 /// team does not get the verdict, which can name any route.
-fn show_event(event: &Event, scope: &Scope) -> Event {
+fn show_event(event: &Event, visibility: &Visibility) -> Event {
     let mut event = event.clone();
-    if !scope.is_all() {
+    if !visibility.is_all() {
         event.action.guard = None;
         if event.action.tool == Tool::Cluster {
             event.action.message.clear();
@@ -190,25 +190,31 @@ async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport>
     let filter = Filter::new(&call.parameters.filter, CHANGES_MAX)?;
     let object = filtered_object(&call.parameters);
     let past = read_past(&node, &call).await?;
-    let scope = &call.caller.scope;
+    let visibility = &call.caller.visibility;
     // A guarded change is also unconfirmed, but it does not wait for the user. No change waits for
     // a team.
     let unconfirmed = node
         .cluster
         .get()
         .and_then(|cluster| cluster.consensus.unconfirmed())
-        .filter(|open| open.change.guard.is_none() && scope.is_all());
+        .filter(|open| open.change.guard.is_none() && visibility.is_all());
     let history = &past.history;
     if let Some((kind, name)) = object
-        && !has_existed(&past, scope, kind, name)
+        && !has_existed(&past, visibility, kind, name)
     {
-        return Err(ApiError::unknown_object(&past.config, scope, kind, name));
+        return Err(ApiError::unknown_object(
+            &past.config,
+            visibility,
+            kind,
+            name,
+        ));
     }
 
     let objects = object.map(|(kind, name)| find_related(&node, &past.config, kind, name));
     let is_wanted = |event: &Event| {
         event.revision.is_some_and(|revision| {
-            is_visible(&past, scope, revision) && is_listed(&past, revision, objects.as_deref())
+            is_visible(&past, visibility, revision)
+                && is_listed(&past, revision, objects.as_deref())
         }) && filter.matches(event.at_ms, &event.author)
     };
     let items = history
@@ -217,14 +223,14 @@ async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport>
         .take(filter.limit);
     let report = HistoryReport {
         revision: past.config.revision,
-        since: past.since(scope.owner()),
-        consumers_since: past.consumers_since(scope.owner()),
+        since: past.since(visibility.owner()),
+        consumers_since: past.consumers_since(visibility.owner()),
         unconfirmed: unconfirmed.map(|open| UnconfirmedChange {
             revision: open.change.revision,
             author: open.change.author,
             left_ms: clock::millis(open.time_left),
         }),
-        items: items.map(|event| show_event(event, scope)).collect(),
+        items: items.map(|event| show_event(event, visibility)).collect(),
     };
     reply::json(&report)
 }
@@ -233,7 +239,7 @@ async fn get(node: Arc<Node>, call: Call<GetChange>) -> Answer<ChangeReport> {
     let revision = call.parameters.revision;
     let _memory_permit = memory::for_list().await?;
     let past = read_past(&node, &call).await?;
-    check_visible(&past, &call.caller.scope, revision)?;
+    check_visible(&past, &call.caller.visibility, revision)?;
     let event = past.history.event_of(revision);
     let changes = match past.changes_of(revision) {
         // Without old versions, as for keys, the event still names the objects.
@@ -244,7 +250,7 @@ async fn get(node: Arc<Node>, call: Call<GetChange>) -> Answer<ChangeReport> {
         event.ok_or_else(|| ApiError::not_found(format!("revision {revision} has no event")))?;
 
     let (counts, steps) = steps::compare(View::new(&node, &call.caller, &past.config), &changes);
-    let event = show_event(event, &call.caller.scope);
+    let event = show_event(event, &call.caller.visibility);
     let guard = event.action.guard.as_deref().cloned();
     if guard.is_some() && call.common.wait == Some(WaitFor::All) {
         wait::until_served(&*node.cluster()?).await;
@@ -263,7 +269,7 @@ async fn diff(node: Arc<Node>, call: Call<GetDiff>) -> Answer<DiffReport> {
     let from = call.parameters.from;
     let to = call.parameters.to.unwrap_or(past.config.revision);
     let view = View::new(&node, &call.caller, &past.config);
-    let owner = call.caller.scope.owner();
+    let owner = call.caller.visibility.owner();
     let (counts, steps) = steps::compare(view, &past.between(owner, from, to)?);
     reply::json(&DiffReport {
         from,
@@ -406,10 +412,10 @@ async fn undo(
         let past = read_past(node, &call).await?;
         let current = past.config.revision;
         if undo == Undo::Revert {
-            check_visible(&past, &call.caller.scope, revision)?;
+            check_visible(&past, &call.caller.visibility, revision)?;
         }
         let (mut ops, differences) =
-            undo.plan(&past, call.caller.scope.owner(), revision, &keep)?;
+            undo.plan(&past, call.caller.visibility.owner(), revision, &keep)?;
         keys::delete_expired(&past.config, &mut ops);
         undo.check_keys(&past.config, &ops, revision)?;
 
@@ -425,7 +431,7 @@ async fn undo(
             let mut warnings = warnings::losses_of_owners(&past.config, &ops);
             // The preview fails while only one other node serves a guarded change. Ignore that,
             // because every node must be able to revert such a change.
-            let effects = super::effects::find(node, &call.caller.scope, &past.config, &ops)
+            let effects = super::effects::find(node, &call.caller.visibility, &past.config, &ops)
                 .await
                 .unwrap_or_default();
             warnings.extend(effects.warnings);
@@ -496,7 +502,7 @@ pub(super) async fn describe_since(
     let _ = tokio::time::timeout(CONFLICT_CATCH_UP_TIMEOUT, catching_up).await;
 
     let changes = cluster.consensus.past().events_after(
-        call.caller.scope.owner(),
+        call.caller.visibility.owner(),
         base,
         LISTED_REVISIONS_MAX,
     );
@@ -508,7 +514,7 @@ pub(super) async fn describe_since(
     format!(
         ". Changed since then: {}. See `{}`",
         descriptions.join("; "),
-        call.caller.scope.owner().diff_command(base)
+        call.caller.visibility.owner().diff_command(base)
     )
 }
 
@@ -537,7 +543,7 @@ pub(super) async fn config_at(
         return objects::config(node, call).await;
     };
     let past = read_past(node, call).await?;
-    Ok(Arc::new(past.at(call.caller.scope.owner(), revision)?))
+    Ok(Arc::new(past.at(call.caller.visibility.owner(), revision)?))
 }
 
 /// Checks that a change can be reverted as a whole, as `option` requires.

@@ -47,7 +47,7 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
     } = call;
 
     // A conflict would tell a team that it has guessed the key of another owner.
-    if request.import.is_some() && !call.caller.scope.is_all() {
+    if request.import.is_some() && !call.caller.visibility.is_all() {
         return Err(ApiError::denied(
             "import: a team can't import keys: create a new key, or ask the platform",
         ));
@@ -117,14 +117,14 @@ async fn check_consumer(
     config: &Config,
     name: &Name,
 ) -> Result<(), ApiError> {
-    let scope = &call.caller.scope;
-    if scope.includes(name.as_str()) && config.get(Kind::Consumer, name).is_some() {
+    let visibility = &call.caller.visibility;
+    if visibility.includes(name.as_str()) && config.get(Kind::Consumer, name).is_some() {
         return Ok(());
     }
 
     // This node may not have received the consumer yet.
     let newest = objects::fetch_newest_config(node, call).await?;
-    ApiError::unless_visible(&newest, scope, Kind::Consumer, name)?;
+    ApiError::unless_visible(&newest, visibility, Kind::Consumer, name)?;
     Ok(())
 }
 
@@ -162,7 +162,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
         .ok_or_else(ApiError::not_in_cluster)?;
     let entry = config
         .get(Kind::Key, &old_id)
-        .filter(|_| config.is_visible(&call.caller.scope, Kind::Key, &old_id))
+        .filter(|_| config.is_visible(&call.caller.visibility, Kind::Key, &old_id))
         .ok_or_else(|| ApiError::not_found(format!("there is no key {old_id}")))?;
     let mut old_key: model::Key = serde_json::from_slice(&entry.doc).map_err(|error| {
         ApiError::invalid(format!("this version can't read the key {old_id}: {error}"))

@@ -40,17 +40,17 @@ async fn report(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
     };
     let cluster = &*node.cluster()?;
     let view = &cluster.limits;
-    let scope = &call.caller.scope;
-    let names = find_names(cluster, scope, &selection).await;
+    let visibility = &call.caller.visibility;
+    let names = find_names(cluster, visibility, &selection).await;
     let rate_limits = view.most_used(
         rows_max,
         |rule| rule.window().is_some(),
-        scope,
+        visibility,
         &selection,
         &names,
     );
     let concurrency_limits =
-        view.most_used(rows_max, Rule::is_in_flight, scope, &selection, &names);
+        view.most_used(rows_max, Rule::is_in_flight, visibility, &selection, &names);
 
     let config = cluster.consensus.config().borrow().clone();
     let mut items: Vec<_> = rate_limits
@@ -64,7 +64,7 @@ async fn report(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
         .map(|used| to_concurrency_item(used, view.me()))
         .collect();
     if items.is_empty() && in_flight.is_empty() {
-        check_names(cluster, scope, &selection)?;
+        check_names(cluster, visibility, &selection)?;
     }
     if !call.caller.role.may_see_values() {
         for item in &mut items {
@@ -89,7 +89,7 @@ async fn report(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
 /// because deleted objects can still have counts.
 pub(super) fn check_names(
     cluster: &ClusterHandle,
-    scope: &model::Scope,
+    visibility: &model::Visibility,
     selection: &KeySelection,
 ) -> Result<(), ApiError> {
     let config = cluster.consensus.config().borrow().clone();
@@ -99,7 +99,7 @@ pub(super) fn check_names(
     ];
     for (kind, name) in objects {
         if let Some(name) = name {
-            ApiError::unless_visible(&config, scope, kind, name)?;
+            ApiError::unless_visible(&config, visibility, kind, name)?;
         }
     }
     Ok(())
@@ -109,16 +109,16 @@ pub(super) fn check_names(
 /// keys that it has counted itself. The keys of all owners would be too many.
 async fn find_names(
     cluster: &ClusterHandle,
-    scope: &model::Scope,
+    visibility: &model::Visibility,
     selection: &KeySelection,
 ) -> HashMap<Key, KeyName> {
-    if scope.is_all() && *selection == KeySelection::default() {
+    if visibility.is_all() && *selection == KeySelection::default() {
         return HashMap::new();
     }
 
     let question = FindKeys {
         selection: selection.clone(),
-        scope: scope.clone(),
+        visibility: visibility.clone(),
         of_quotas: false,
     };
     let answers = cluster.ask(&question).await.answers;

@@ -189,7 +189,7 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
             from_s: None,
             to_s,
         };
-        traffic::traffic_by_object(&node, &call.caller.scope, kind, &period).await?
+        traffic::traffic_by_object(&node, &call.caller.visibility, kind, &period).await?
     } else {
         Default::default()
     };
@@ -198,7 +198,7 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
     // One name more than the limit shows whether there is a next page.
     let (names, total) = search.page(
         &config,
-        &call.caller.scope,
+        &call.caller.visibility,
         &node.catalog,
         &traffic_by_name,
         after,
@@ -255,7 +255,7 @@ async fn get(node: Arc<Node>, call: Call<GetObject>) -> Answer<Object> {
     } = call;
     let config = config(&node, &call).await?;
     let view = View::new(&node, &call.caller, &config);
-    let stored = ApiError::unless_visible(&config, &call.caller.scope, kind, &name)?;
+    let stored = ApiError::unless_visible(&config, &call.caller.visibility, kind, &name)?;
     let object = view.show(kind, &name, &stored);
     reply::tagged(&object, stored.changed, config.revision)
 }
@@ -301,7 +301,7 @@ async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
                 objects: [((kind, name), invalid.rest)].into(),
             };
             // The platform may write a single object of any team.
-            if !call.caller.scope.is_all() {
+            if !call.caller.visibility.is_all() {
                 check_owner(&config, &document, &call)?;
             }
             let all_violations =
@@ -375,11 +375,12 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
     }
 
     let expect = write::read_preconditions(&call.headers, kind, &name)?;
-    let find = |config: &Config| ApiError::unless_visible(config, &call.caller.scope, kind, &name);
+    let find =
+        |config: &Config| ApiError::unless_visible(config, &call.caller.visibility, kind, &name);
     let mut before = find(&*config(&node, &call).await?).ok();
     // A mistyped name is an error, but this node may not have received the object yet. The answer
     // to a precondition would tell a team whether another owner has the object.
-    if before.is_none() && (expect.is_empty() || !call.caller.scope.is_all()) {
+    if before.is_none() && (expect.is_empty() || !call.caller.visibility.is_all()) {
         let newest = fetch_newest_config(&node, &call).await?;
         before = Some(find(&newest)?);
     }
@@ -417,9 +418,10 @@ async fn preview(
     config: &Config,
     change: Change,
 ) -> Answer<WriteResult> {
-    let mut violations = model::check::ownership(config, &change.ops, call.caller.scope.owner());
+    let mut violations =
+        model::check::ownership(config, &change.ops, call.caller.visibility.owner());
     // The other checks of a foreign object would tell a team about its owner's config.
-    if violations.is_empty() || call.caller.scope.is_all() {
+    if violations.is_empty() || call.caller.visibility.is_all() {
         violations.extend(admission::violations(&node.catalog, config, &change));
     }
     if let Some(cluster) = node.cluster.get() {
@@ -439,7 +441,7 @@ async fn preview(
     warnings.extend(overwritten.map(|violation| violation.to_string()));
     warnings.extend(warnings::certificates(node, config, &change.ops));
 
-    let effects = effects::find(node, &call.caller.scope, config, &change.ops).await?;
+    let effects = effects::find(node, &call.caller.visibility, config, &change.ops).await?;
     warnings.extend(effects.warnings);
 
     reply::json(&WriteResult {
@@ -476,7 +478,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
     }
 
     let requested_base = write::if_match(&call.headers)?;
-    let owner = call.caller.scope.owner();
+    let owner = call.caller.visibility.owner();
     let mut retries = 0;
     loop {
         let config = config_to_plan(&node, &call, requested_base, request.dry_run).await?;
@@ -526,7 +528,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
 
 /// Fails if the document has an object of another owner than the caller acts for.
 fn check_owner(config: &Config, document: &Document, call: &Context) -> Result<(), ApiError> {
-    let owner = call.caller.scope.owner();
+    let owner = call.caller.visibility.owner();
     ApiError::unless_empty(model::check::foreign_objects(config, document, owner))
 }
 
@@ -550,7 +552,7 @@ async fn check_base(
 async fn export(node: Arc<Node>, call: Call<ExportConfig>) -> Answer<Value> {
     let _memory_permit = memory::for_list().await?;
     let config = history::config_at(&node, &call, call.parameters.revision).await?;
-    let mut document = Document::export(&config, call.caller.scope.owner());
+    let mut document = Document::export(&config, call.caller.visibility.owner());
     let view = View::new(&node, &call.caller, &config);
     for kind in Kind::ALL {
         if let Some(Value::Object(objects)) = document.get_mut(kind.plural()) {

@@ -23,9 +23,9 @@ async fn report(node: Arc<Node>, call: Call<GetPolicyStats>) -> Answer<PolicySta
         ..
     } = call;
     let config = objects::config(&node, &call).await?;
-    let scope = &call.caller.scope;
+    let visibility = &call.caller.visibility;
     if let Some(name) = &policy {
-        ApiError::unless_visible(&config, scope, Kind::Policy, name)?;
+        ApiError::unless_visible(&config, visibility, Kind::Policy, name)?;
     }
 
     let cluster = &*node.cluster()?;
@@ -46,6 +46,6 @@ async fn report(node: Arc<Node>, call: Call<GetPolicyStats>) -> Answer<PolicySta
     // A shared policy also counts the requests of other owners.
     report
         .policies
-        .retain(|name, _| scope.includes(name.as_str()));
+        .retain(|name, _| visibility.includes(name.as_str()));
     reply::json(&report)
 }

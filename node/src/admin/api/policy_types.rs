@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use model::{
-    Code, Purge, Scope,
+    Code, Purge, Visibility,
     api::{Declaration, PurgeResult},
     cluster::{ClusterChange, ClusterOutcome, Role},
 };
@@ -64,8 +64,8 @@ impl AdminCaller for Caller {
         self.context.caller.role
     }
 
-    fn scope(&self) -> &Scope {
-        &self.context.caller.scope
+    fn visibility(&self) -> &Visibility {
+        &self.context.caller.visibility
     }
 
     fn purge(&self, purges: Vec<Purge>) -> BoxFuture<'_, Result<PurgeResult, Failure>> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use model::{
-    Kind, Scope,
+    Kind, Visibility,
     api::{AcceptTraffic, ListProblems, ProblemReport, SinkTestResult, TestSink},
 };
 
@@ -18,23 +18,23 @@ endpoints!(list, accept, test_sink);
 
 async fn list(node: Arc<Node>, call: Call<ListProblems>) -> Answer<ProblemReport> {
     let cluster = &*node.cluster()?;
-    reply::json(&doctor::report(&node, cluster, &call.caller.scope).await)
+    reply::json(&doctor::report(&node, cluster, &call.caller.visibility).await)
 }
 
 /// Accepts the present traffic of a route as its new baseline, which closes its open problem.
 async fn accept(node: Arc<Node>, call: Call<AcceptTraffic>) -> Answer<()> {
     let route = &call.parameters.route;
-    let scope = &call.caller.scope;
+    let visibility = &call.caller.visibility;
     let cluster = &*node.cluster()?;
-    let (answers, condition) = if scope.is_all() {
+    let (answers, condition) = if visibility.is_all() {
         let question = doctor::Accept(route.to_string());
         (cluster.ask(&question).await.answers, "")
     } else {
         let config = cluster.consensus.config().borrow().clone();
-        ApiError::unless_visible(&config, scope, Kind::Route, route)?;
+        ApiError::unless_visible(&config, visibility, Kind::Route, route)?;
         let question = doctor::AcceptWithin {
             route: route.to_string(),
-            scope: scope.clone(),
+            visibility: visibility.clone(),
         };
         let answers = cluster.ask(&question).await.answers;
         (answers, " that the team can accept without the platform")
@@ -61,7 +61,7 @@ async fn test_sink(node: Arc<Node>, call: Call<TestSink>) -> Answer<SinkTestResu
             Some(_) => {
                 ApiError::invalid(format!("this node does not serve sink {name} as a webhook"))
             }
-            None => ApiError::unknown_object(&config, &Scope::ALL, Kind::Sink, name),
+            None => ApiError::unknown_object(&config, &Visibility::ALL, Kind::Sink, name),
         });
     };
     reply::json(&SinkTestResult {

@@ -4,7 +4,7 @@ use std::{cmp::Reverse, sync::Arc};
 
 use gateway_proxy::Reason;
 use model::{
-    Config, Scope, StatusPattern,
+    Config, StatusPattern, Visibility,
     api::{
         FailedRequest, FailedRequests, GetFailedRequest, Items, ListFailedRequests, ListReasons,
         ReasonHelp,
@@ -26,7 +26,7 @@ const FILTER_BYTES_MAX: usize = 256;
 const FOREIGN_CAUSE: &str = "the policy belongs to the platform: for its rules, ask the platform";
 
 async fn list(node: Arc<Node>, call: Call<ListFailedRequests>) -> Answer<FailedRequests> {
-    reply::json(&find(&node, &call.caller.scope, call.parameters.clone()).await?)
+    reply::json(&find(&node, &call.caller.visibility, call.parameters.clone()).await?)
 }
 
 async fn get(node: Arc<Node>, call: Call<GetFailedRequest>) -> Answer<FailedRequests> {
@@ -35,7 +35,7 @@ async fn get(node: Arc<Node>, call: Call<GetFailedRequest>) -> Answer<FailedRequ
         id: Some(id.clone()),
         ..Default::default()
     };
-    let report = find(&node, &call.caller.scope, filter).await?;
+    let report = find(&node, &call.caller.visibility, filter).await?;
     if !report.items.is_empty() {
         return reply::json(&report);
     }
@@ -61,23 +61,25 @@ async fn get(node: Arc<Node>, call: Call<GetFailedRequest>) -> Answer<FailedRequ
 }
 
 async fn reasons(_: Arc<Node>, call: Call<ListReasons>) -> Answer<Items<ReasonHelp>> {
-    let scope = &call.caller.scope;
+    let visibility = &call.caller.visibility;
     reply::json(&Items {
-        items: Reason::all().map(|reason| reason.help_for(scope)).collect(),
+        items: Reason::all()
+            .map(|reason| reason.help_for(visibility))
+            .collect(),
     })
 }
 
 /// Asks all nodes, and merges their answers.
 async fn find(
     node: &Node,
-    scope: &Scope,
+    visibility: &Visibility,
     filter: ListFailedRequests,
 ) -> Result<FailedRequests, ApiError> {
     check(&filter)?;
     let items_max = filter.items_max();
     let question = GetFailures {
         filter,
-        scope: scope.clone(),
+        visibility: visibility.clone(),
     };
     let cluster = &*node.cluster()?;
     let Answers { answers, silent } = cluster.ask(&question).await;
@@ -86,12 +88,12 @@ async fn find(
     let mut items = Vec::new();
     for (node_id, requests) in answers {
         for mut request in requests {
-            if predates_team(&request, &config, scope) {
+            if predates_team(&request, &config, visibility) {
                 continue;
             }
             // The cause describes the rules of the policy, which a team may be unable to read.
             let policy = request.policy.as_deref();
-            if policy.is_some_and(|policy| !scope.includes(policy)) {
+            if policy.is_some_and(|policy| !visibility.includes(policy)) {
                 request.cause = Some(FOREIGN_CAUSE.to_owned());
             }
             items.push(FailedRequest { node_id, ..request });
@@ -104,8 +106,8 @@ async fn find(
 
 /// True if the request was served before the caller's team was created. Its route then had another
 /// owner, despite its prefix.
-fn predates_team(request: &FailedRequest, config: &Config, scope: &Scope) -> bool {
-    let Some(name) = scope.team() else {
+fn predates_team(request: &FailedRequest, config: &Config, visibility: &Visibility) -> bool {
+    let Some(name) = visibility.team() else {
         return false;
     };
     config

@@ -79,7 +79,7 @@ async fn reset(
 
     let keys = find_keys(cluster, selection, limit_type).await;
     let Some(last) = keys.last() else {
-        limits::check_names(cluster, &call.caller.scope, selection)?;
+        limits::check_names(cluster, &call.caller.visibility, selection)?;
         return Err(ApiError::not_found(limit_type.no_match_message()));
     };
     commit_resets(cluster, call, &options, &keys).await?;
@@ -163,7 +163,7 @@ async fn find_keys(
 ) -> Vec<QuotaUsage> {
     let question = FindKeys {
         selection: selection.clone(),
-        scope: model::Scope::ALL,
+        visibility: model::Visibility::ALL,
         of_quotas: limit_type == LimitType::Quota,
     };
     let answers = cluster.ask(&question).await.answers;

@@ -27,16 +27,16 @@ const RETRIES: usize = 4;
 
 async fn status(node: Arc<Node>, call: Call<GetRollouts>) -> Answer<RolloutStatus> {
     let cluster = &*node.cluster()?;
-    let scope = &call.caller.scope;
+    let visibility = &call.caller.visibility;
     let (change, mut canaries) = rollout::status(cluster).await;
-    canaries.retain(|canary| scope.includes(canary.route.as_str()));
+    canaries.retain(|canary| visibility.includes(canary.route.as_str()));
 
     // Only the changes of the platform have guards.
     let default_guard = cluster.consensus.cluster().borrow().default_guard;
     reply::json(&RolloutStatus {
-        change: change.filter(|_| scope.is_all()),
+        change: change.filter(|_| visibility.is_all()),
         canaries,
-        default_guard: default_guard.filter(|_| scope.is_all()),
+        default_guard: default_guard.filter(|_| visibility.is_all()),
     })
 }
 
@@ -94,7 +94,7 @@ async fn move_canary(
 ) -> Answer<CanaryStatus> {
     loop {
         let config = objects::fetch_newest_config(node, &call).await?;
-        ApiError::unless_visible(&config, &call.caller.scope, Kind::Route, route)?;
+        ApiError::unless_visible(&config, &call.caller.visibility, Kind::Route, route)?;
         let cluster = &*node.cluster()?;
         let Some(progress) = rollout::next_step(cluster, &config, route).await else {
             return Err(ApiError::not_found(format!("route {route} has no canary")));

@@ -7,7 +7,7 @@ use std::{cmp::Ordering, collections::HashMap};
 
 use gateway_proxy::PathPattern;
 use model::{
-    Config, Dependencies, Kind, Name, PolicyCatalog, Scope,
+    Config, Dependencies, Kind, Name, PolicyCatalog, Visibility,
     api::{ListObjects, TrafficRow},
     route::PathMatch,
 };
@@ -103,16 +103,16 @@ fn searchable_texts<'c>(
 /// those names by searching for ever longer prefixes.
 fn visible_dependencies(
     config: &Config,
-    scope: &Scope,
+    visibility: &Visibility,
     route_name: &Name,
     mut used: Vec<(Kind, Name)>,
 ) -> Vec<(Kind, Name)> {
-    if !scope.is_all()
+    if !visibility.is_all()
         && let Some(route) = config.routes.get(route_name)
     {
         let policies = config.policies_of(route_name, &route.spec).names();
         used.retain(|(kind, name)| match kind {
-            _ if scope.includes(name.as_str()) => true,
+            _ if visibility.includes(name.as_str()) => true,
             Kind::Policy => policies.contains(&name),
             Kind::Upstream => route.spec.calls().any(|call| call.upstream == name),
             _ => false,
@@ -280,18 +280,18 @@ impl<'q> Search<'q> {
     pub(super) fn page(
         &self,
         config: &Config,
-        scope: &Scope,
+        visibility: &Visibility,
         catalog: &dyn PolicyCatalog,
         traffic: &Traffic,
         after: &str,
         limit: usize,
     ) -> (Vec<Name>, usize) {
-        if self.conditions.is_empty() && self.order.is_none() && scope.is_all() {
+        if self.conditions.is_empty() && self.order.is_none() && visibility.is_all() {
             let page = config.names_after(self.kind, after).take(limit).collect();
             return (page, config.count(self.kind));
         }
 
-        let names = self.find_matches(config, scope, catalog, traffic);
+        let names = self.find_matches(config, visibility, catalog, traffic);
         let total = names.len();
         let page = names
             .into_iter()
@@ -305,11 +305,11 @@ impl<'q> Search<'q> {
     fn find_matches(
         &self,
         config: &Config,
-        scope: &Scope,
+        visibility: &Visibility,
         catalog: &dyn PolicyCatalog,
         traffic: &Traffic,
     ) -> Vec<Name> {
-        let names: Vec<Name> = config.visible_names(scope, self.kind).collect();
+        let names: Vec<Name> = config.visible_names(visibility, self.kind).collect();
         // No field has an empty name, so without an order the sort values stay empty.
         let sort_field = self.order.map_or("", |order| order.field);
         let mut hits = Vec::new();
@@ -317,7 +317,7 @@ impl<'q> Search<'q> {
         for name in &names {
             let used = if self.kind == Kind::Route {
                 let used = dependencies.objects_of(name.as_str());
-                visible_dependencies(config, scope, name, used)
+                visible_dependencies(config, visibility, name, used)
             } else {
                 Vec::new()
             };
@@ -472,7 +472,7 @@ mod tests {
             .unwrap()
             .find_matches(
                 &config,
-                &Scope::ALL,
+                &Visibility::ALL,
                 &policies_standard::standard(),
                 &traffic,
             );

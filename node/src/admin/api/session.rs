@@ -65,7 +65,7 @@ async fn end(_: Arc<Node>, _: Call<EndSession>) -> Answer<()> {
 }
 
 fn describe(node: &Node, call: Context, has_cookie: bool) -> Answer<Session> {
-    let closed_operations = if call.caller.scope.is_all() {
+    let closed_operations = if call.caller.visibility.is_all() {
         Vec::new()
     } else {
         let endpoints = all_endpoints(&node.catalog);
@@ -74,7 +74,7 @@ fn describe(node: &Node, call: Context, has_cookie: bool) -> Answer<Session> {
     let session = Session {
         name: call.caller.label,
         role: call.caller.role,
-        team: call.caller.scope.team().cloned(),
+        team: call.caller.visibility.team().cloned(),
         closed_operations,
         has_cookie,
         context: None,

@@ -45,7 +45,7 @@ async fn status(node: Arc<Node>, call: Call<GetCluster>) -> Answer<ClusterStatus
             entry.transfer = ping.transfer;
         }
     }
-    if !call.caller.scope.is_all() {
+    if !call.caller.visibility.is_all() {
         // An open change is always the platform's.
         status.unconfirmed = None;
     }

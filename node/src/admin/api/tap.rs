@@ -9,7 +9,7 @@ use gateway_proxy::{TapBatch, TapError};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use model::{
-    Code, NodeId, Scope,
+    Code, NodeId, Visibility,
     api::{StartTap, TapFilter, TapLine, TapNotice, TappedRequest},
     event::MESSAGE_BYTES_MAX,
 };
@@ -45,7 +45,7 @@ type NodeAnswers = Answers<Result<TapBatch, TapError>>;
 
 /// Opens the tap on all nodes before it sends the response head.
 async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
-    let (filter, duration) = check(&call.parameters, &call.caller.scope)?;
+    let (filter, duration) = check(&call.parameters, &call.caller.visibility)?;
     if filter.shows_content() && !call.caller.role.may_see_values() {
         node.refusals.add(
             RefusalReason::RoleTooLow,
@@ -95,7 +95,10 @@ async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
 }
 
 /// Checks the limits of the parameters, and returns the filter and the duration of the tap.
-fn check(parameters: &StartTap, scope: &Scope) -> Result<(TapFilter, Duration), ApiError> {
+fn check(
+    parameters: &StartTap,
+    visibility: &Visibility,
+) -> Result<(TapFilter, Duration), ApiError> {
     let invalid = |name: &str, reason: &str| ApiError::invalid(format!("{name}: {reason}"));
     let StartTap {
         when,
@@ -122,7 +125,7 @@ fn check(parameters: &StartTap, scope: &Scope) -> Result<(TapFilter, Duration), 
         when,
         headers,
         body_bytes,
-        scope: scope.clone(),
+        visibility: visibility.clone(),
     };
     Ok((filter, duration))
 }

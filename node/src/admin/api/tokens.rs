@@ -198,7 +198,7 @@ async fn check_team(node: &Node, call: &Context, team: &Name, role: Role) -> Res
     }
     Err(ApiError::unknown_object(
         &config,
-        &call.caller.scope,
+        &call.caller.visibility,
         Kind::Team,
         team,
     ))

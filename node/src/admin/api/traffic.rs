@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use base::clock::Timestamp;
 use model::{
-    Config, Kind, NodeId, Revision, Scope,
+    Config, Kind, NodeId, Revision, Visibility,
     api::{
         BusiestConsumer, FormerNode, GetTraffic, ListUnusedRoutes, Quantiles, TrafficPeriod,
         TrafficReport, TrafficRow, TrafficTotal, UnusedRoutes,
@@ -62,7 +62,7 @@ fn time_range_s(period: &TrafficPeriod, now_s: u64) -> Result<Range<u64>, ApiErr
     Ok(from_s..to_s)
 }
 
-fn read_query(parameters: &GetTraffic, scope: &Scope) -> Result<Query, ApiError> {
+fn read_query(parameters: &GetTraffic, visibility: &Visibility) -> Result<Query, ApiError> {
     let by = parameters
         .by
         .as_deref()
@@ -79,7 +79,7 @@ fn read_query(parameters: &GetTraffic, scope: &Scope) -> Result<Query, ApiError>
     query
         .check()
         .map_err(|error| ApiError::invalid(error.to_string()))?;
-    if query.parts().sampled && !scope.is_all() {
+    if query.parts().sampled && !visibility.is_all() {
         return Err(ApiError::denied(format!(
             "by: requests by {} are not counted for each route, so they are closed to teams: use \
              `gwctl tap`, or ask the platform",
@@ -92,10 +92,10 @@ fn read_query(parameters: &GetTraffic, scope: &Scope) -> Result<Query, ApiError>
 async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport> {
     let now_s = Timestamp::now().as_secs();
     let range_s = time_range_s(&call.parameters.period, now_s)?;
-    let scope = &call.caller.scope;
-    let query = read_query(&call.parameters, scope)?;
+    let visibility = &call.caller.visibility;
+    let query = read_query(&call.parameters, visibility)?;
     let cluster = &*node.cluster()?;
-    let span = Span::new(range_s.clone(), query.parts()).within(scope);
+    let span = Span::new(range_s.clone(), query.parts()).within(visibility);
     let Answers {
         mut answers,
         mut silent,
@@ -105,7 +105,7 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
 
     let sum = sum_by_node(&answers);
     let config = cluster.consensus.config().borrow().clone();
-    check_label(&query, &config, scope)?;
+    check_label(&query, &config, visibility)?;
     let label_of_route = |route: &str| {
         let route = config.routes.get(route)?;
         route
@@ -125,7 +125,7 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
     let report = TrafficReport {
         from_s: earliest_recorded_s(&answers).unwrap_or(range_s.start),
         to_s: range_s.end.min(now_s),
-        total: total(&query, sum.counts(), &config, scope)?,
+        total: total(&query, sum.counts(), &config, visibility)?,
         by: query.by.to_string(),
         rows: table.rows.into_iter().map(to_traffic_row).collect(),
         more: table.more,
@@ -215,7 +215,7 @@ fn total(
     query: &Query,
     counts: &Counts,
     config: &Config,
-    scope: &Scope,
+    visibility: &Visibility,
 ) -> Result<TrafficTotal, ApiError> {
     let QueryTotal { tally, durations } = query.total(counts);
     let Tally {
@@ -228,7 +228,7 @@ fn total(
     } = tally;
     // Without any requests, a name in the filter may be mistyped.
     if requests == 0 {
-        check_names(query, config, scope)?;
+        check_names(query, config, visibility)?;
     }
     Ok(TrafficTotal {
         requests,
@@ -299,7 +299,7 @@ fn to_traffic_row(source: Row) -> TrafficRow {
 /// Returns the traffic of each route or consumer in a period, and the nodes that did not answer.
 pub(super) async fn traffic_by_object(
     node: &Node,
-    scope: &Scope,
+    visibility: &Visibility,
     kind: Kind,
     period: &TrafficPeriod,
 ) -> Result<(search::Traffic, Vec<NodeId>), ApiError> {
@@ -318,7 +318,7 @@ pub(super) async fn traffic_by_object(
     };
     let now_s = Timestamp::now().as_secs();
     let cluster = &*node.cluster()?;
-    let span = Span::new(time_range_s(period, now_s)?, query.parts()).within(scope);
+    let span = Span::new(time_range_s(period, now_s)?, query.parts()).within(visibility);
     let Answers { answers, silent } = ask_for(&node.traffic, cluster, span).await;
 
     let sum = sum_by_node(&answers);
@@ -352,9 +352,9 @@ async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedR
     let now_s = Timestamp::now().as_secs();
     let from_s = now_s.saturating_sub(period_length_s(call.parameters.since, UNUSED_PERIOD_S));
     let cluster = &*node.cluster()?;
-    let scope = &call.caller.scope;
+    let visibility = &call.caller.visibility;
     let span = Span::new(from_s..now_s + 1, Parts::ROUTES)
-        .within(scope)
+        .within(visibility)
         .with_overlapping_days();
     let Answers { answers, silent } = ask_for(&node.traffic, cluster, span).await;
 
@@ -362,7 +362,7 @@ async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedR
     let recorded_since_s = earliest_recorded_s(&answers).unwrap_or(now_s).min(now_s);
     let config = cluster.consensus.config().borrow().clone();
     let routes = config
-        .visible_names(scope, Kind::Route)
+        .visible_names(visibility, Kind::Route)
         .filter(|name| counts.route(name.as_str()).is_none())
         .collect();
     reply::json(&UnusedRoutes {

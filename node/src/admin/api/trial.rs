@@ -9,7 +9,7 @@ use gateway_proxy::{
     trial::{self, TrialError},
 };
 use model::{
-    Code, Config, Scope,
+    Code, Config, Visibility,
     api::{Explain, Explanation, Trial, TryRequest},
     cluster::Role,
     document::Document,
@@ -93,14 +93,14 @@ async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
     } = call;
     let _explanation_permit = EXPLANATIONS.acquire().await;
 
-    let scope = call.caller.scope.clone();
+    let visibility = call.caller.visibility.clone();
     let plan = node
         .with_gateway(Gateway::plan)
         .map_err(|_| ApiError::draining())?;
-    if !plan.may_explain(&request, &scope) {
+    if !plan.may_explain(&request, &visibility) {
         return Err(ApiError::denied(format!(
             "this request does not belong to {}: choose a host and a path in its `owns`",
-            scope.owner()
+            visibility.owner()
         )));
     }
 
@@ -122,7 +122,7 @@ async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
     }
 
     let explaining =
-        node.with_gateway(|gateway| gateway.explain(request, config, call.caller.role, scope));
+        node.with_gateway(|gateway| gateway.explain(request, config, call.caller.role, visibility));
     let explanation = explaining
         .map_err(|_| ApiError::draining())?
         .await
@@ -140,7 +140,8 @@ async fn config_with(
     document: &str,
 ) -> Result<Config, ApiError> {
     let current = objects::config(node, call).await?;
-    let (config, uses) = apply_document(&node.catalog, &current, &call.caller.scope, document)?;
+    let (config, uses) =
+        apply_document(&node.catalog, &current, &call.caller.visibility, document)?;
     record::record(
         node,
         call,
@@ -156,15 +157,15 @@ async fn config_with(
 fn apply_document(
     catalog: &Catalog,
     config: &Config,
-    scope: &Scope,
+    visibility: &Visibility,
     document: &str,
 ) -> Result<(Config, Vec<SecretUse>), ApiError> {
     let document = Document::read(document).map_err(ApiError::violations)?;
-    if !scope.is_all() {
+    if !visibility.is_all() {
         ApiError::unless_empty(model::check::foreign_objects(
             config,
             &document,
-            scope.owner(),
+            visibility.owner(),
         ))?;
     }
     let change = document.change(config);
@@ -177,7 +178,7 @@ fn apply_document(
     after.apply(&change);
     // A team can only explain, and has no object that would send a secret in an explanation. The
     // list would name the secrets of shared policies and upstreams in errors.
-    let uses = if scope.is_all() {
+    let uses = if visibility.is_all() {
         secrets::uses(config, &after, &change, catalog)
     } else {
         Vec::new()

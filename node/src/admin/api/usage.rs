@@ -9,7 +9,7 @@ use std::{
 
 use ::limits::{PolicyId, Timestamp};
 use model::{
-    Config, NodeId, Scope, Usage,
+    Config, NodeId, Usage, Visibility,
     api::{GetQuotas, KeySelection, NodeCount, QuotaGaps, QuotaReport, QuotaReportItem},
     usage::{QuotaUsage, period_key},
 };
@@ -45,7 +45,7 @@ async fn report(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
     };
     let cluster = &*node.cluster()?;
     let config = cluster.consensus.config().borrow().clone();
-    let question = live_question(&config, &call.caller.scope, &selection);
+    let question = live_question(&config, &call.caller.visibility, &selection);
     let now_s = Timestamp::now().as_secs();
     let (known, mut crashes) = tokio::join!(
         Box::pin(KnownUsage::collect(cluster, &question)),
@@ -57,7 +57,7 @@ async fn report(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
 
     let mut items = Vec::new();
     let mut begins_s = None;
-    for period in latest_periods(&known.usage, &call.caller.scope, &selection, now_s) {
+    for period in latest_periods(&known.usage, &call.caller.visibility, &selection, now_s) {
         let period_begins_s = period.usage.begins_at().as_secs();
         begins_s = Some(period_begins_s.min(begins_s.unwrap_or(u64::MAX)));
         items.push(to_quota_item(&period, &known, now_s, &config));
@@ -66,7 +66,7 @@ async fn report(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
 
     let keys = items.len();
     if keys == 0 {
-        limits::check_names(cluster, &call.caller.scope, &selection)?;
+        limits::check_names(cluster, &call.caller.visibility, &selection)?;
     }
     items.truncate(rows_max);
     if !call.caller.role.may_see_values() {
@@ -83,9 +83,14 @@ async fn report(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
     reply::json(&QuotaReport { keys, items, gaps })
 }
 
-fn live_question(config: &Config, scope: &Scope, selection: &KeySelection) -> GetLiveUsage {
+fn live_question(
+    config: &Config,
+    visibility: &Visibility,
+    selection: &KeySelection,
+) -> GetLiveUsage {
     let names = config.policies.keys().filter(|name| {
-        scope.includes(name.as_str()) && selection.policy.as_ref().is_none_or(|only| only == *name)
+        visibility.includes(name.as_str())
+            && selection.policy.as_ref().is_none_or(|only| only == *name)
     });
     let ids = names.map(|name| PolicyId::from_name(name.as_str()));
     GetLiveUsage {
@@ -181,7 +186,7 @@ struct LatestPeriod<'u> {
 /// of its own policies, because a shared policy also counts the requests of other owners.
 fn latest_periods<'u>(
     usage: &'u Usage,
-    scope: &Scope,
+    visibility: &Visibility,
     selection: &KeySelection,
     now_s: u64,
 ) -> Vec<LatestPeriod<'u>> {
@@ -189,7 +194,7 @@ fn latest_periods<'u>(
     for used in usage.iter() {
         if used.is_quota()
             && used.begins_at().as_secs() <= now_s
-            && scope.includes(&used.policy)
+            && visibility.includes(&used.policy)
             && selection.matches(&used.policy, &used.by)
         {
             by_counter

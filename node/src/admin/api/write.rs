@@ -130,7 +130,7 @@ fn read_idempotency_key(call: &Context) -> Result<Option<String>, ApiError> {
 
     // The tokens of several teams can have the same label. No label or key has a line break.
     let label = &call.caller.label;
-    Ok(Some(match call.caller.scope.team() {
+    Ok(Some(match call.caller.visibility.team() {
         Some(team) => format!("{team}\n{label}/{key}"),
         None => format!("{label}/{key}"),
     }))
@@ -280,7 +280,7 @@ pub(crate) async fn submit(
     if !result.guarded && may_compile {
         let finding = effects::find_applied(
             node,
-            &call.caller.scope,
+            &call.caller.visibility,
             before,
             routing_ops,
             result.revision,
@@ -488,7 +488,7 @@ fn check_edit(
 /// Fails if a team opens a change, or writes an object of another owner. The leader checks this
 /// too, but until then this node would already look at these objects.
 fn check_team(cluster: &ClusterHandle, call: &Context, edit: &Edit) -> Result<(), ApiError> {
-    let Some(team) = call.caller.scope.team() else {
+    let Some(team) = call.caller.visibility.team() else {
         return Ok(());
     };
     let has_guard = matches!(call.common.guard, Some(GuardChoice::For(_)));
@@ -503,7 +503,7 @@ fn check_team(cluster: &ClusterHandle, call: &Context, edit: &Edit) -> Result<()
     ApiError::unless_empty(model::check::ownership(
         &config,
         &edit.ops,
-        call.caller.scope.owner(),
+        call.caller.visibility.owner(),
     ))
 }
 

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use base::clock::Timestamp;
 use http::Request;
 use model::{
-    Kind, Name, Scope,
+    Kind, Name, Visibility,
     api::{Declaration, GetSession, Operation, ROLE_HEADER, TEAM_PARAMETER},
     cluster::{Cluster, Role, Secret},
     event::Action,
@@ -42,7 +42,7 @@ impl Credential {
         Some(Caller {
             label: token.label.clone(),
             role: token.role,
-            scope: Scope::new(token.team.clone()),
+            visibility: Visibility::new(token.team.clone()),
             token_id: id.to_owned(),
             upstream: token.upstream.clone(),
             credential: Some(self.clone()),
@@ -58,7 +58,7 @@ pub(crate) struct Caller {
     /// The role of the caller, which decides what the caller may do.
     pub(crate) role: Role,
     /// The objects that the caller may see and change, by its token or the parameter `team`.
-    pub(crate) scope: Scope,
+    pub(crate) visibility: Visibility,
     /// Empty if the caller has no credential.
     pub(crate) token_id: String,
     /// For the role registrar: the only upstream whose targets the caller may register.
@@ -73,7 +73,7 @@ impl Caller {
         Self {
             label: label.to_owned(),
             role,
-            scope: Scope::ALL,
+            visibility: Visibility::ALL,
             token_id: String::new(),
             upstream: None,
             credential: None,
@@ -196,12 +196,12 @@ fn authorize(
         if !config.teams.contains_key(&team) {
             return Err(ApiError::unknown_object(
                 &config,
-                &caller.scope,
+                &caller.visibility,
                 Kind::Team,
                 &team,
             ));
         }
-        caller.scope = Scope::new(Some(team));
+        caller.visibility = Visibility::new(Some(team));
     }
     Ok(caller)
 }
@@ -229,7 +229,7 @@ fn check_team(
     request: &Request<()>,
     operation: &Declaration,
 ) -> Result<(), ApiError> {
-    let Some(team) = caller.scope.team().or(requested) else {
+    let Some(team) = caller.visibility.team().or(requested) else {
         return Ok(());
     };
     if requested.is_some_and(|requested| requested != team) {
@@ -241,7 +241,7 @@ fn check_team(
         return Ok(());
     }
 
-    let advice = if caller.scope.is_all() {
+    let advice = if caller.visibility.is_all() {
         "leave out --team"
     } else {
         "ask the platform"

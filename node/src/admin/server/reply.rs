@@ -9,7 +9,7 @@ use http::{
 };
 use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 use model::{
-    Code, Config, Kind, Name, Revision, Scope, Violation,
+    Code, Config, Kind, Name, Revision, Violation, Visibility,
     api::{Declaration, Problem},
     cluster::REJOIN_ADVICE,
     config::StoredObject,
@@ -104,21 +104,26 @@ impl ApiError {
     }
 
     /// Refuses a name that `config` does not have, and suggests a similar one.
-    pub(crate) fn unknown_object(config: &Config, scope: &Scope, kind: Kind, name: &Name) -> Self {
-        Self::not_found(suggest::unknown_object(config, scope, kind, name))
+    pub(crate) fn unknown_object(
+        config: &Config,
+        visibility: &Visibility,
+        kind: Kind,
+        name: &Name,
+    ) -> Self {
+        Self::not_found(suggest::unknown_object(config, visibility, kind, name))
     }
 
-    /// Returns a stored object. An object outside the scope is reported as if it did not exist.
+    /// Returns a stored object. A hidden object is reported as if it did not exist.
     pub(crate) fn unless_visible(
         config: &Config,
-        scope: &Scope,
+        visibility: &Visibility,
         kind: Kind,
         name: &Name,
     ) -> Result<StoredObject, Self> {
         config
             .get(kind, name)
-            .filter(|_| config.is_visible(scope, kind, name))
-            .ok_or_else(|| Self::unknown_object(config, scope, kind, name))
+            .filter(|_| config.is_visible(visibility, kind, name))
+            .ok_or_else(|| Self::unknown_object(config, visibility, kind, name))
     }
 
     /// Fails if there are violations.

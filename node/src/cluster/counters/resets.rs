@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use limits::{Rule, Timestamp, Usage};
-use model::{Scope, api::KeySelection, usage::QuotaUsage};
+use model::{Visibility, api::KeySelection, usage::QuotaUsage};
 use serde::{Deserialize, Serialize};
 
 use super::{View, quotas::describe};
@@ -20,9 +20,9 @@ const COUNTED_S_MAX: u64 = 2 * Rule::WINDOW_MAX.as_secs();
 #[derive(Serialize, Deserialize)]
 pub(crate) struct FindKeys {
     pub(crate) selection: KeySelection,
-    /// Nodes of 0.3.0 ignore the scope, so the sender must also apply it.
-    #[serde(default, skip_serializing_if = "Scope::is_all")]
-    pub(crate) scope: Scope,
+    /// Nodes of 0.3.0 ignore the visibility, so the sender must also apply it.
+    #[serde(rename = "scope", default, skip_serializing_if = "Visibility::is_all")]
+    pub(crate) visibility: Visibility,
     /// True selects quotas, and false selects rate limits with long windows or debts.
     pub(crate) of_quotas: bool,
 }
@@ -33,7 +33,7 @@ impl FindKeys {
         let rule = usage.rule;
         if self.of_quotas {
             rule.period().is_some_and(|period| period.ends_at() > now)
-        } else if self.scope.is_all() {
+        } else if self.visibility.is_all() {
             rule.has_long_window() || usage.debt.is_some()
         } else {
             // A team sees no key without its name, so it needs the names of short windows too.
@@ -64,7 +64,7 @@ impl View {
                 return;
             }
             if let Some(name) = name
-                && question.scope.includes(&name.limit.policy)
+                && question.visibility.includes(&name.limit.policy)
                 && question.selection.matches(&name.limit.policy, &name.by)
             {
                 keys.push(describe(usage.key, usage.rule, name));

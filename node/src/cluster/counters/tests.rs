@@ -84,7 +84,7 @@ fn usage_by_node(counters: &Counters) -> Vec<(u64, u64)> {
     let most_used = counters.view.most_used(
         1,
         |_| true,
-        &model::Scope::ALL,
+        &model::Visibility::ALL,
         &KeySelection::default(),
         &Default::default(),
     );

@@ -12,7 +12,7 @@ use std::{
 };
 
 use limits::{Key, KeyName, Lag, Limiter, Node, Process, Rule, Timestamp, Usage};
-use model::{NodeId, Scope, Usage as CommittedUsage, api::KeySelection, usage::NodeProcess};
+use model::{NodeId, Usage as CommittedUsage, Visibility, api::KeySelection, usage::NodeProcess};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 
@@ -172,13 +172,14 @@ impl View {
         &self,
         count: usize,
         is_wanted: impl Fn(Rule) -> bool,
-        scope: &Scope,
+        visibility: &Visibility,
         selection: &KeySelection,
         remote_names: &HashMap<Key, KeyName>,
     ) -> MostUsed {
-        let selects_all = scope.is_all() && *selection == KeySelection::default();
+        let selects_all = visibility.is_all() && *selection == KeySelection::default();
         let matches = |name: &KeyName| {
-            scope.includes(&name.limit.policy) && selection.matches(&name.limit.policy, &name.by)
+            visibility.includes(&name.limit.policy)
+                && selection.matches(&name.limit.policy, &name.by)
         };
         let mut selected = Vec::new();
         self.limiter.for_each_key(Timestamp::now(), |usage, name| {

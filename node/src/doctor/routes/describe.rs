@@ -360,7 +360,10 @@ pub(super) fn details(config: &Config, catalog: &Catalog, harm: &Harm, now_s: u6
 
     // The team of a consumer gets these details, and can't read a policy of the platform.
     if let Some(consumer) = harm.consumer.as_deref()
-        && !config.owner(consumer).scope().includes(policy.as_str())
+        && !config
+            .owner(consumer)
+            .visibility()
+            .includes(policy.as_str())
     {
         return String::new();
     }

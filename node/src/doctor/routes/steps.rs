@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use gateway_proxy::Reason;
-use model::{Config, Scope};
+use model::{Config, Visibility};
 use traffic::Symptom;
 
 use super::{Incident, Incidents};
@@ -36,20 +36,20 @@ impl Incidents {
                 && incident.is_open()
                 && incident.may_come_from_step()
             {
-                let scope = config.owner(route).scope();
-                let upstream = self.choose_upstream(incident, &called(route), &scope);
+                let visibility = config.owner(route).visibility();
+                let upstream = self.choose_upstream(incident, &called(route), &visibility);
                 self.0[index].regression.harm.failure.upstream = upstream.map(Into::into);
             }
         }
     }
 
     /// Returns the only called upstream, or else one with the same symptom on another route at that
-    /// time. Only the routes in `scope` count, so that a team learns nothing of other owners.
+    /// time. Only the routes in `visibility` count, so that a team learns nothing of other owners.
     fn choose_upstream(
         &self,
         incident: &Incident,
         called: &BTreeSet<String>,
-        scope: &Scope,
+        visibility: &Visibility,
     ) -> Option<String> {
         if called.len() == 1 {
             return called.first().cloned();
@@ -57,7 +57,10 @@ impl Incidents {
         let similar = self.0.iter().filter(|other| {
             let ended_at = other.regression.ended_at;
             let overlaps = ended_at.is_none_or(|ended_at| ended_at > incident.regression.since);
-            let is_visible = other.group.all_routes().all(|route| scope.includes(route));
+            let is_visible = other
+                .group
+                .all_routes()
+                .all(|route| visibility.includes(route));
             overlaps && is_visible && other.harm().symptom == incident.harm().symptom
         });
         similar

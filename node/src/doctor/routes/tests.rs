@@ -319,11 +319,11 @@ fn a_team_accepts_no_incident_that_has_a_route_of_another_owner() {
         let open = |routes: &&[&str]| open_incident(group(routes, &[]), &traffic);
         Incidents(groups.iter().map(open).collect())
     };
-    let pay = Scope::new(model::Name::new("pay").ok());
+    let pay = Visibility::new(model::Name::new("pay").ok());
 
     let mut shared = incidents(&[&["pay.a", "web.a"]]);
     assert!(!shared.accept("pay.a", &pay));
-    assert!(shared.accept("pay.a", &Scope::ALL));
+    assert!(shared.accept("pay.a", &Visibility::ALL));
 
     let mut separate = incidents(&[&["pay.a"], &["web.a"]]);
     assert!(separate.accept("pay.a", &pay));
@@ -358,7 +358,7 @@ fn accepting_one_route_hides_no_lockout_of_the_other_routes_of_a_change() {
     assert!(incident.stands_for_change());
 
     let mut incidents = Incidents(vec![incident]);
-    assert!(incidents.accept("pay.a", &Scope::new(model::Name::new("pay").ok())));
+    assert!(incidents.accept("pay.a", &Visibility::new(model::Name::new("pay").ok())));
     assert!(!incidents.0[0].stands_for_change());
     let others = incidents.build_group(&recent, &evidence);
     assert_eq!(others.routes, ["web.a", "web.b"]);

@@ -24,8 +24,8 @@ fn show_in(config: &Config, problem: &FoundProblem) -> Option<FoundProblem> {
         OWN_MOVE => Authorship::OwnMove,
         _ => Authorship::Foreign,
     };
-    let scope = Scope::new(Name::new("pay").ok());
-    restrict(problem.clone(), &scope, config, &authorship)
+    let visibility = Visibility::new(Name::new("pay").ok());
+    restrict(problem.clone(), &visibility, config, &authorship)
 }
 
 fn show(problem: &FoundProblem) -> Option<FoundProblem> {

@@ -1,7 +1,7 @@
 //! Refuses purges that can't match a cached response, because they are probably mistyped.
 
 use model::{
-    Config, HostPattern, Kind, Name, Route, Scope,
+    Config, HostPattern, Kind, Name, Route, Visibility,
     api::PurgeRequest,
     requirement::RoutePolicies,
     route::PathMatch,
@@ -19,17 +19,21 @@ enum Extent {
 }
 
 /// Checks that each route in the purge has a cache, and that each URL can match such a route.
-/// Routes outside the scope count as missing.
+/// Hidden routes count as missing.
 ///
 /// # Errors
 /// The message for the first name that matches nothing.
-pub(super) fn check(config: &Config, scope: &Scope, request: &PurgeRequest) -> Result<(), String> {
+pub(super) fn check(
+    config: &Config,
+    visibility: &Visibility,
+    request: &PurgeRequest,
+) -> Result<(), String> {
     for name in &request.routes {
         let route = config
             .routes
             .get(name)
-            .filter(|_| scope.includes(name.as_str()))
-            .ok_or_else(|| unknown_object(config, scope, Kind::Route, name))?;
+            .filter(|_| visibility.includes(name.as_str()))
+            .ok_or_else(|| unknown_object(config, visibility, Kind::Route, name))?;
         if !has_cache(config, &route.spec) && !has_cached_step(config, &route.spec) {
             return Err(format!("the route {name} has no `cache` policy"));
         }

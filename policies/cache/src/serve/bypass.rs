@@ -8,7 +8,7 @@ use cache_engine::{
     tags,
 };
 use http::{Method, Response, header};
-use model::Scope;
+use model::Visibility;
 use policy::{
     Exchange, ResponseBody, ResponseFacts, ResponseHook, Verdict,
     message::{grpc::Call, header_map::AppendLine},
@@ -31,7 +31,7 @@ impl Cache {
         if !is_safe && !is_grpc {
             exchange.hooks.on_response(Invalidate {
                 cache: self.node.clone(),
-                scope: exchange.directory.owner_of(exchange.route).scope(),
+                visibility: exchange.directory.owner_of(exchange.route).visibility(),
                 host: exchange.host.into(),
                 path: exchange.path.into(),
             });
@@ -81,9 +81,9 @@ impl Cache {
 #[derive(Debug)]
 struct Invalidate {
     cache: Arc<NodeCache>,
-    /// The scope of the route's owner. A team's targets and steps can name any URL, so only its own
-    /// responses are removed.
-    scope: Scope,
+    /// The visibility of the route's owner. A team's targets and steps can name any URL, so only
+    /// its own responses are removed.
+    visibility: Visibility,
     host: Box<str>,
     path: Box<str>,
 }
@@ -109,7 +109,7 @@ impl ResponseHook for Invalidate {
         }
 
         for mark in marks {
-            let mark = mark.within(self.scope.owner());
+            let mark = mark.within(self.visibility.owner());
             self.cache.purges.add(mark, PurgeKind::Hard);
             // If the queue is full, the other nodes keep the page until it expires.
             if let Some(announcements) = self.cache.changed_pages.get() {

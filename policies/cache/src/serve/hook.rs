@@ -24,7 +24,7 @@ use cache_engine::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use http_body::Body;
-use model::{Name, Scope};
+use model::{Name, Visibility};
 use panics::Operation;
 use policy::{
     Dependence, ResponseBody, ResponseFacts, ResponseHook,
@@ -59,8 +59,8 @@ pub(super) struct StoreResponse {
     pub(super) policy: Arc<Cache>,
     pub(super) request: Request,
     pub(super) route: Name,
-    /// The scope of the route's owner.
-    pub(super) scope: Scope,
+    /// The visibility of the route's owner.
+    pub(super) visibility: Visibility,
     pub(super) host: Box<str>,
     pub(super) path: Box<str>,
     pub(super) method: Method,
@@ -421,7 +421,7 @@ impl StoreResponse {
         // The target may treat `x_a` like `x-a`, so vary on such spellings too.
         let spellings: Vec<HeaderName> = other_spellings(&self.headers, &vary).cloned().collect();
         vary.extend(spellings);
-        let owner = self.scope.owner();
+        let owner = self.visibility.owner();
         let marks = Mark::of_response(owner, self.route.as_str(), &self.host, &self.path, &tags);
         Ok(Accepted {
             storable,

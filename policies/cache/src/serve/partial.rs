@@ -97,7 +97,7 @@ impl StoreResponse {
             policy: self.policy.clone(),
             request: self.request.clone(),
             route: self.route.clone(),
-            scope: self.scope.clone(),
+            visibility: self.visibility.clone(),
             host: self.host.clone(),
             path: self.path.clone(),
             method: self.method.clone(),

@@ -238,7 +238,7 @@ fn credentials_in_other_values_are_hidden() {
             "{target}"
         );
         assert!(
-            attacks.suggest(None, &model::Scope::ALL, Revision(0))[0]
+            attacks.suggest(None, &model::Visibility::ALL, Revision(0))[0]
                 .descriptions
                 .is_empty(),
             "the message quotes the request"

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use http::HeaderValue;
-use model::{Name, Revision, Scope, api::SuggestedException, credential::HIDDEN};
+use model::{Name, Revision, Visibility, api::SuggestedException, credential::HIDDEN};
 
 use super::{AttackLog, Entry};
 
@@ -34,18 +34,18 @@ impl Matches {
 }
 
 impl AttackLog {
-    /// Returns the exceptions that would let the recent requests pass the policies in the scope, or
+    /// Returns the exceptions that would let the recent requests pass the visible policies, or
     /// only this policy. Requests before the revision `since` don't count.
     pub(crate) fn suggest(
         &self,
         policy: Option<&Name>,
-        scope: &Scope,
+        visibility: &Visibility,
         since: Revision,
     ) -> Vec<SuggestedException> {
         let mut by_target = BTreeMap::<(Name, String), Matches>::new();
         for entry in self.entries(since) {
             let name = &entry.inspection.policy;
-            if !scope.includes(name.as_str()) || policy.is_some_and(|policy| policy != name) {
+            if !visibility.includes(name.as_str()) || policy.is_some_and(|policy| policy != name) {
                 continue;
             }
             let target = generalize_array_indexes(&entry.finding.target);

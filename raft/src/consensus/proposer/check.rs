@@ -5,7 +5,7 @@
 mod edit;
 
 use model::{
-    Code, Config, Kind, Name, NodeId, Revision, Scope,
+    Code, Config, Kind, Name, NodeId, Revision, Visibility,
     cluster::{Cluster, ClusterChange, Role},
     feature::{FeatureLevel, PER_OWNER_LEVEL},
 };
@@ -347,7 +347,7 @@ impl ProjectedState<'_> {
         if let Command::Cluster(change) = &request.command
             && let Some(action) = &request.action
             && let Some(team) = &action.team
-            && !change.is_open_to(&Scope::new(Some(team.clone())), &action.token_id)
+            && !change.is_open_to(&Visibility::new(Some(team.clone())), &action.token_id)
         {
             return Err(Error::Refused {
                 code: Code::Denied,

@@ -8,7 +8,7 @@ use std::{
 };
 
 use model::{
-    Code, Config, Kind, Name, Op, Owner, Revision, Scope,
+    Code, Config, Kind, Name, Op, Owner, Revision, Visibility,
     config::{Difference, StoredObject},
     event::{Event, Subject, Verb},
     objects::Diff,
@@ -197,9 +197,9 @@ impl Past {
         if !self.config.teams.contains_key(team) {
             return;
         }
-        let scope = Scope::new(Some(team.clone()));
+        let visibility = Visibility::new(Some(team.clone()));
         for kind in Kind::ALL.into_iter().filter(|kind| kind.is_in_documents()) {
-            for name in self.config.visible_names(&scope, kind) {
+            for name in self.config.visible_names(&visibility, kind) {
                 config.remove(kind, &name);
             }
         }

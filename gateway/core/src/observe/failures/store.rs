@@ -12,7 +12,7 @@ use std::{
 use ahash::{HashMap, RandomState};
 use base::clock::Timestamp;
 use model::{
-    NodeId, Scope, StatusPattern,
+    NodeId, StatusPattern, Visibility,
     api::{FailedRequest, ListFailedRequests, RequestAttempt},
 };
 use traffic::{NONE, Record, TARGET_ERROR};
@@ -302,13 +302,17 @@ impl FailureStore {
         }
     }
 
-    /// Returns the newest requests of each group that match the filter, and are in the scope.
-    pub(super) fn find(&self, filter: &ListFailedRequests, scope: &Scope) -> Vec<Arc<Failure>> {
+    /// Returns the newest requests of each group that match the filter, and are visible.
+    pub(super) fn find(
+        &self,
+        filter: &ListFailedRequests,
+        visibility: &Visibility,
+    ) -> Vec<Arc<Failure>> {
         let mut selected = Vec::new();
         for Group { failures, .. } in self.groups.values() {
             // Apart from the id, the filter reads only fields that the whole group shares.
             if let Some(oldest) = failures.front()
-                && oldest.trail.is_in_scope(scope)
+                && oldest.trail.is_visible(visibility)
                 && oldest.is_selected(filter)
             {
                 let matching = failures

@@ -13,7 +13,7 @@ use std::{
 };
 
 use http::{HeaderMap, HeaderValue, StatusCode, header, request::Parts};
-use model::{Name, Owner, Revision, Scope};
+use model::{Name, Owner, Revision, Visibility};
 use traffic::{Variant, Verdict};
 
 use crate::{
@@ -259,11 +259,12 @@ impl Trail {
         self.get(&self.route)
     }
 
-    /// True if a caller with this scope may see the request: by its route, or else by its share.
-    pub(crate) fn is_in_scope(&self, scope: &Scope) -> bool {
+    /// True if a caller with this visibility may see the request: by its route, or else by its
+    /// share.
+    pub(crate) fn is_visible(&self, visibility: &Visibility) -> bool {
         match self.route() {
-            Some(route) => scope.includes(route),
-            None => scope.is_all() || scope.owner().team() == self.get(&self.team),
+            Some(route) => visibility.includes(route),
+            None => visibility.is_all() || visibility.owner().team() == self.get(&self.team),
         }
     }
 

@@ -58,7 +58,7 @@ fn expect(config: &Config, op: Op, outcome: Outcome) -> Config {
         .map(ToString::to_string)
         .collect();
     let after = config.with_ops(&change.ops);
-    let effects = Plan::empty().effects(&model::Scope::ALL, config, &after, &change.ops, &[]);
+    let effects = Plan::empty().effects(&model::Visibility::ALL, config, &after, &change.ops, &[]);
     let mut warnings = certificate_warnings(&catalog, config, &change.ops).concat();
     warnings.extend(effects.unprotected.into_iter().map(|loss| loss.message));
     let is_met = match outcome {

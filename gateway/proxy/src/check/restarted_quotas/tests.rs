@@ -7,7 +7,7 @@ use super::*;
 use crate::plan::Plan;
 
 /// Returns the warnings about quotas if the document `after` replaces `before`.
-fn restarts(before: &Value, after: &Value, scope: &Scope) -> String {
+fn restarts(before: &Value, after: &Value, visibility: &Visibility) -> String {
     let apply = |config: &Config, document: &Value| {
         let document = Document::read(&document.to_string()).unwrap();
         let mut change = document.change(config);
@@ -24,7 +24,9 @@ fn restarts(before: &Value, after: &Value, scope: &Scope) -> String {
     // After a write, the node may already serve the new config.
     let [planned, applied] = [&before, &after].map(|served| {
         let plan = Plan::empty().install(served).unwrap();
-        let mut warnings = plan.effects(scope, &before, &after, &ops, &[]).warnings;
+        let mut warnings = plan
+            .effects(visibility, &before, &after, &ops, &[])
+            .warnings;
         warnings.retain(|warning| warning.contains("starts again at 0"));
         warnings.join("\n")
     });
@@ -51,7 +53,7 @@ fn document(route: &str, policy: &str, fields: &Value) -> Value {
 /// `expected` is the end of the only warning, or empty for no warning.
 #[track_caller]
 fn assert_warning(before: &Value, after: &Value, expected: &str) {
-    let found = restarts(before, after, &Scope::ALL);
+    let found = restarts(before, after, &Visibility::ALL);
     let count = usize::from(!expected.is_empty());
     assert!(
         found.ends_with(expected) && found.lines().count() == count,
@@ -235,7 +237,7 @@ fn a_new_or_deleted_quota_causes_no_warning() {
 fn a_team_sees_no_foreign_name() {
     let fields = json!({"by": "route"});
     let [before, after] = ["pay.a", "pay.b"].map(|route| document(route, "hush", &fields));
-    let found = restarts(&before, &after, &Scope::new(Name::new("pay").ok()));
+    let found = restarts(&before, &after, &Visibility::new(Name::new("pay").ok()));
     assert!(
         found.contains("route pay.b") && !found.contains("hush"),
         "{found}"

@@ -31,8 +31,8 @@ fn plan_with(ops: &[Op]) -> Plan {
     Plan::empty().install(&teams.with_ops(ops)).unwrap()
 }
 
-fn pay() -> Scope {
-    Scope::new(Name::new("pay").ok())
+fn pay() -> Visibility {
+    Visibility::new(Name::new("pay").ok())
 }
 
 fn get(url: &str) -> ExplainRequest {
@@ -324,7 +324,7 @@ fn a_smaller_share_can_remove_a_protection() {
     let team = put(Kind::Team, "pay", &json!({"owns": ["api.example/pay/v2"]}));
     let ops = [team];
     let effects = plan.effects(
-        &Scope::ALL,
+        &Visibility::ALL,
         &plan.config,
         &plan.config.with_ops(&ops),
         &ops,

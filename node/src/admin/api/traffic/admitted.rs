@@ -32,8 +32,8 @@ pub(super) async fn admitted_requests(
         ..Query::new(By::Consumer)
     };
     let cluster = &*node.cluster()?;
-    let scope = &call.caller.scope;
-    let span = Span::new(times_s.clone(), query.parts()).within(scope);
+    let visibility = &call.caller.visibility;
+    let span = Span::new(times_s.clone(), query.parts()).within(visibility);
     // Both may wait for a node that does not respond.
     let (Answers { answers, silent }, crashes) = tokio::join!(
         ask_for(&node.traffic, cluster, span),
@@ -64,7 +64,7 @@ pub(super) async fn admitted_requests(
 
     let config = cluster.consensus.config().borrow().clone();
     if items.is_empty() {
-        check_names(&query, &config, scope)?;
+        check_names(&query, &config, visibility)?;
     }
     // Neither row is a consumer: `NONE` has the anonymous requests, and `OTHERS` the consumers that
     // the statistics could not keep by name.
@@ -74,7 +74,7 @@ pub(super) async fn admitted_requests(
     let view = View::new(&node, &call.caller, &config);
     let selected = query.consumer.as_deref();
     for (name, entry) in &config.consumers {
-        if scope.includes(name.as_str())
+        if visibility.includes(name.as_str())
             && selected.is_none_or(|selected| selected == name.as_str())
         {
             items.entry(name.to_string()).or_default().labels = labels(&entry.spec, view);

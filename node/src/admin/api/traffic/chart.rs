@@ -55,15 +55,15 @@ pub(super) async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Ans
     };
 
     let cluster = &*node.cluster()?;
-    let scope = &call.caller.scope;
-    // Only the installed revisions are read from this sum, so it needs no scope.
+    let visibility = &call.caller.visibility;
+    // Only the installed revisions are read from this sum, so it needs no visibility.
     let sums = vec![Span::new(times_s.clone(), Parts::default())];
     let steps = Some(Steps {
         times_s: times_s.clone(),
         length_s,
         routes: only_route.into_iter().map(str::to_owned).collect(),
         filter,
-        scope: scope.clone(),
+        visibility: visibility.clone(),
     });
     let Answers {
         mut answers,
@@ -88,7 +88,7 @@ pub(super) async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Ans
     let mut installs = add_up(&answers, FIRST_SPAN).totals().installs.clone();
     installs.retain(|revision, at_s| {
         is_timely_install(&past, *revision, *at_s)
-            && history::is_visible(&past, scope, Revision(*revision))
+            && history::is_visible(&past, visibility, Revision(*revision))
             && history::is_listed(&past, Revision(*revision), objects.as_deref())
     });
 

@@ -42,8 +42,8 @@ pub(super) async fn compare(
     let Revision(revision) = call.parameters.revision;
     let cluster = &*node.cluster()?;
     let config_history = cluster.consensus.past();
-    let scope = &call.caller.scope;
-    history::check_visible(&config_history, scope, Revision(revision))?;
+    let visibility = &call.caller.visibility;
+    history::check_visible(&config_history, visibility, Revision(revision))?;
     let newest = config_history.config.revision;
     if Revision(revision) > newest {
         return Err(ApiError::not_found(format!(
@@ -72,8 +72,8 @@ pub(super) async fn compare(
         ..Parts::ROUTES
     };
     let sums = vec![
-        Span::new(before_range_s, parts).within(scope),
-        Span::new(after_range_s.clone(), parts).within(scope),
+        Span::new(before_range_s, parts).within(visibility),
+        Span::new(after_range_s.clone(), parts).within(visibility),
     ];
     // Query each node for its totals in both windows. `silent` lists the nodes that don't answer.
     let question = TrafficQuestion { sums, steps: None };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use model::{Config, Kind, Name, Scope};
+use model::{Config, Kind, Name, Visibility};
 use traffic::Query;
 
 use crate::admin::server::ApiError;
@@ -10,10 +10,14 @@ use crate::admin::server::ApiError;
 /// The maximum number of labels that an error lists.
 const LISTED_LABELS_MAX: usize = 50;
 
-/// Refuses a filter that names no object in the scope. Call this only if the filters match no
+/// Refuses a filter that names no visible object. Call this only if the filters match no
 /// request, because a deleted object can still have requests. So can a consumer or upstream of the
 /// platform on a team's routes.
-pub(super) fn check_names(query: &Query, config: &Config, scope: &Scope) -> Result<(), ApiError> {
+pub(super) fn check_names(
+    query: &Query,
+    config: &Config,
+    visibility: &Visibility,
+) -> Result<(), ApiError> {
     let filters = [
         (Kind::Route, &query.route),
         (Kind::Consumer, &query.consumer),
@@ -22,21 +26,25 @@ pub(super) fn check_names(query: &Query, config: &Config, scope: &Scope) -> Resu
     for (kind, name) in filters {
         // `(none)` is a placeholder, not a name.
         if let Some(name) = name.as_deref().and_then(|name| Name::new(name).ok()) {
-            ApiError::unless_visible(config, scope, kind, &name)?;
+            ApiError::unless_visible(config, visibility, kind, &name)?;
         }
     }
     Ok(())
 }
 
-/// Refuses to group by a label that no route in the scope has.
-pub(super) fn check_label(query: &Query, config: &Config, scope: &Scope) -> Result<(), ApiError> {
+/// Refuses to group by a label that no visible route has.
+pub(super) fn check_label(
+    query: &Query,
+    config: &Config,
+    visibility: &Visibility,
+) -> Result<(), ApiError> {
     let Some(label) = query.by.label() else {
         return Ok(());
     };
     let labels: BTreeSet<&str> = config
         .routes
         .iter()
-        .filter(|(name, _)| scope.includes(name.as_str()))
+        .filter(|(name, _)| visibility.includes(name.as_str()))
         .flat_map(|(_, route)| route.spec.labels.keys())
         .map(Name::as_str)
         .collect();
