@@ -12,13 +12,13 @@
 
 mod account;
 mod attempt;
+mod certificate;
 mod dns;
 mod order;
 mod relay;
 mod renewal_info;
 mod schedule;
 mod session;
-mod target;
 
 use std::{sync::Arc, time::Duration};
 
@@ -31,14 +31,14 @@ use tokio_util::sync::CancellationToken;
 
 use self::{
     account::Accounts,
+    certificate::PROVISIONAL_NAME,
     renewal_info::Advice,
     schedule::{Job, JobId, Schedule},
-    target::PROVISIONAL_NAME,
 };
 pub(crate) use self::{
     account::deactivate_accounts,
+    certificate::{Target, is_provisional},
     session::Handles,
-    target::{Target, is_provisional},
 };
 use crate::cluster::questions::Responders;
 

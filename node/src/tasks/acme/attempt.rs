@@ -13,10 +13,10 @@ use raft::{Edit, Expect};
 
 use super::{
     account::Accounts,
+    certificate::Target,
     order::{self, Issued},
     schedule::backoff_s,
     session::{self, AUTHOR, COMMIT_TIMEOUT, Handles, Session},
-    target::Target,
 };
 
 /// The backoff after the cluster could not store a certificate.

@@ -21,10 +21,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     account::{self, Accounts, Credentials, is_account_gone},
+    certificate::Target,
     dns::Records,
     renewal_info,
     session::{Handles, Scope, Session, is_unavailable},
-    target::Target,
 };
 use crate::cluster::questions::{Question, Responders};
 

@@ -8,8 +8,8 @@ use rustls_pki_types::{CertificateDer, pem::PemObject};
 
 use super::{
     account,
+    certificate::Target,
     session::{self, Handles, LOOKUP_INTERVAL_S, Scope, Session},
-    target::Target,
 };
 
 /// The limits for the time between two lookups, in seconds (RFC 9773, section 4.3.2).

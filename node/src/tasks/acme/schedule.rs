@@ -14,7 +14,7 @@ use model::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{renewal_info::Advice, target::Target};
+use super::{certificate::Target, renewal_info::Advice};
 
 /// The backoff after each failure, in seconds. Let's Encrypt allows five failed checks of a host in
 /// an hour.
