@@ -97,9 +97,9 @@ fn check_order(
     name: &Name,
 ) -> Option<FoundProblem> {
     let now_s = context.now_ms / 1_000;
-    let target = acme::Target::find(config, name)?;
-    let error = target.order(&cluster.orders)?.error?;
-    let wait_s = target.wait_s(&cluster.orders, now_s);
+    let certificate = acme::ManagedCertificate::find(config, name)?;
+    let error = certificate.order(&cluster.orders)?.error?;
+    let wait_s = certificate.wait_s(&cluster.orders, now_s);
 
     let leaf = CertificateInfo::from_chain(&config.certificates.get(name)?.spec.chain).ok()?;
     // Until the first order succeeds, the certificate is only a provisional one.

@@ -37,7 +37,7 @@ use self::{
 };
 pub(crate) use self::{
     account::deactivate_accounts,
-    certificate::{Target, is_provisional},
+    certificate::{ManagedCertificate, is_provisional},
     session::Handles,
 };
 use crate::cluster::questions::Responders;
@@ -122,8 +122,12 @@ async fn run_job(
     let id = job.id();
     let working = Box::pin(async move {
         let recorded = match job {
-            Job::LookUp(target) => return Some(renewal_info::look_up(&handles, &target).await),
-            Job::Order(target, order) => attempt::run(&handles, &accounts, &target, order).await,
+            Job::LookUp(certificate) => {
+                return Some(renewal_info::look_up(&handles, &certificate).await);
+            }
+            Job::Order(certificate, order) => {
+                attempt::run(&handles, &accounts, &certificate, order).await
+            }
             Job::Delete(name, order) => handles.record(OrderChange::Delete { name, order }).await,
         };
         if let Err(error) = recorded {

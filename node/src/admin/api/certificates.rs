@@ -20,7 +20,7 @@ use crate::{
     admin::server::{Answer, ApiError, Call, reply},
     cluster::handle::ClusterHandle,
     node::Node,
-    tasks::acme::{self, Target},
+    tasks::acme::{self, ManagedCertificate},
 };
 
 endpoints!(renew, renewal);
@@ -32,30 +32,30 @@ async fn renew(node: Arc<Node>, call: Call<RenewCertificate>) -> Answer<RenewalS
         ..
     } = call;
     let config = objects::fetch_newest_config(&node, &call).await?;
-    let target = find_target(&config, &name)?;
+    let certificate = find_managed(&config, &name)?;
     let cluster = &*node.cluster()?;
     let change = OrderChange::Request {
         name,
-        leaf: target.fingerprint.clone(),
+        leaf: certificate.fingerprint.clone(),
     };
     cluster::propose(cluster, &call, ClusterChange::Order { change }).await?;
     reply::json(&RenewalStatus {
         pending: true,
-        ..renewal_status(cluster, &target)
+        ..renewal_status(cluster, &certificate)
     })
 }
 
 async fn renewal(node: Arc<Node>, call: Call<GetRenewal>) -> Answer<RenewalStatus> {
     let config = objects::config(&node, &call).await?;
-    let target = find_target(&config, &call.parameters.name)?;
+    let certificate = find_managed(&config, &call.parameters.name)?;
     let cluster = &*node.cluster()?;
-    reply::json(&renewal_status(cluster, &target))
+    reply::json(&renewal_status(cluster, &certificate))
 }
 
-/// Returns the certificate as a target of ACME renewal. Fails if no ACME authority manages it.
-fn find_target(config: &Config, name: &Name) -> Result<Target, ApiError> {
-    if let Some(target) = Target::find(config, name) {
-        return Ok(target);
+/// Returns the certificate with this name. Fails if no ACME authority manages it.
+fn find_managed(config: &Config, name: &Name) -> Result<ManagedCertificate, ApiError> {
+    if let Some(certificate) = ManagedCertificate::find(config, name) {
+        return Ok(certificate);
     }
     if !config.certificates.contains_key(name) {
         return Err(ApiError::unknown_object(
@@ -71,14 +71,14 @@ fn find_target(config: &Config, name: &Name) -> Result<Target, ApiError> {
     )))
 }
 
-fn renewal_status(cluster: &ClusterHandle, target: &Target) -> RenewalStatus {
+fn renewal_status(cluster: &ClusterHandle, certificate: &ManagedCertificate) -> RenewalStatus {
     let cluster_state = cluster.consensus.cluster().borrow().clone();
-    let order = target.order(&cluster_state.orders);
+    let order = certificate.order(&cluster_state.orders);
     RenewalStatus {
-        fingerprint: target.fingerprint.clone(),
+        fingerprint: certificate.fingerprint.clone(),
         pending: order.is_some(),
         error: order.and_then(|order| order.error),
-        wait_s: target.wait_s(&cluster_state.orders, Timestamp::now().as_secs()),
+        wait_s: certificate.wait_s(&cluster_state.orders, Timestamp::now().as_secs()),
     }
 }
 

@@ -13,7 +13,7 @@ use raft::{Edit, Expect};
 
 use super::{
     account::Accounts,
-    certificate::Target,
+    certificate::ManagedCertificate,
     order::{self, Issued},
     schedule::backoff_s,
     session::{self, AUTHOR, COMMIT_TIMEOUT, Handles, Session},
@@ -35,14 +35,14 @@ const EARLY_ORDER_INTERVAL_MAX_S: u64 = 6 * 3_600;
 pub(super) async fn run(
     handles: &Handles,
     accounts: &Accounts,
-    target: &Target,
+    certificate: &ManagedCertificate,
     mut order: Order,
 ) -> Result<(), raft::Error> {
-    let name = &target.name;
-    let session = Session::new(handles, &target.acme, order.attempts);
+    let name = &certificate.name;
+    let session = Session::new(handles, &certificate.acme, order.attempts);
     // The attempt counts before it begins, so that leaders that crash don't flood the authority.
     order.attempts = order.attempts.saturating_add(1);
-    let backoff_s = backoff_s(order.attempts, target.lifetime_s);
+    let backoff_s = backoff_s(order.attempts, certificate.lifetime_s);
     order.retry_at_s = Timestamp::now().as_secs() + backoff_s;
     let begun = OrderChange::Put {
         name: name.clone(),
@@ -50,7 +50,7 @@ pub(super) async fn run(
     };
     handles.record(begun).await?;
 
-    let Err(error) = replace(&session, accounts, target, &mut order).await else {
+    let Err(error) = replace(&session, accounts, certificate, &mut order).await else {
         return handles.consensus.read_barrier(COMMIT_TIMEOUT).await;
     };
 
@@ -64,15 +64,15 @@ pub(super) async fn run(
 
     let mut error = format!("{error:#}");
     let now_s = Timestamp::now().as_secs();
-    let wait_s = target.wait_s(&handles.consensus.cluster().borrow().orders, now_s);
+    let wait_s = certificate.wait_s(&handles.consensus.cluster().borrow().orders, now_s);
     tracing::warn!(
-        certificate = %name, authority = target.acme.directory, error,
+        certificate = %name, authority = certificate.acme.directory, error,
         "got no certificate; trying again in {}",
         model::duration::format(Duration::from_secs(backoff_s.max(wait_s)))
     );
 
     // Another leader may have replaced the certificate in the meantime.
-    let current = Target::find(&handles.cluster.config(), name);
+    let current = ManagedCertificate::find(&handles.cluster.config(), name);
     if current.is_none_or(|current| current.fingerprint != order.leaf) {
         return Ok(());
     }
@@ -92,38 +92,38 @@ pub(super) async fn run(
 async fn replace(
     session: &Session,
     accounts: &Accounts,
-    target: &Target,
+    certificate: &ManagedCertificate,
     order: &mut Order,
 ) -> anyhow::Result<()> {
     let handles = &session.handles;
-    let is_early = !order.is_requested && Timestamp::now().as_secs() < target.due_at_s;
+    let is_early = !order.is_requested && Timestamp::now().as_secs() < certificate.due_at_s;
     let challenge_type = if order.uses_tls {
         ChallengeType::TlsAlpn01
     } else {
         ChallengeType::Http01
     };
-    let issued = Box::pin(order::order(session, accounts, target, challenge_type)).await?;
+    let issued = Box::pin(order::order(session, accounts, certificate, challenge_type)).await?;
     if is_early {
-        let interval_s = (target.lifetime_s / 10).min(EARLY_ORDER_INTERVAL_MAX_S);
+        let interval_s = (certificate.lifetime_s / 10).min(EARLY_ORDER_INTERVAL_MAX_S);
         handles
-            .record_wait(target.early_order_wait_key.clone(), interval_s)
+            .record_wait(certificate.early_order_wait_key.clone(), interval_s)
             .await;
     }
 
     // Keep the certificate until it is stored, because the authority limits duplicates.
-    while let Err(error) = store(handles, target, &issued).await {
+    while let Err(error) = store(handles, certificate, &issued).await {
         if let Some(raft::Error::Invalid(_)) = error.downcast_ref::<raft::Error>() {
             return Err(error);
         }
         tracing::warn!(
-            certificate = %target.name,
+            certificate = %certificate.name,
             error = format!("{error:#}"),
             "a new certificate is not stored yet"
         );
         tokio::time::sleep(STORE_BACKOFF).await;
     }
 
-    if let Some(new) = Target::find(&handles.cluster.config(), &target.name)
+    if let Some(new) = ManagedCertificate::find(&handles.cluster.config(), &certificate.name)
         && new.spec.chain == issued.chain
     {
         if new.due_at_s <= Timestamp::now().as_secs() {
@@ -134,8 +134,8 @@ async fn replace(
             );
         }
         tracing::info!(
-            certificate = %target.name,
-            authority = target.acme.directory,
+            certificate = %certificate.name,
+            authority = certificate.acme.directory,
             "the authority has issued a certificate"
         );
     }
@@ -143,14 +143,18 @@ async fn replace(
 }
 
 /// Stores a certificate, unless the old one or its settings have changed in the meantime.
-async fn store(handles: &Handles, target: &Target, issued: &Issued) -> anyhow::Result<()> {
+async fn store(
+    handles: &Handles,
+    certificate: &ManagedCertificate,
+    issued: &Issued,
+) -> anyhow::Result<()> {
     let config = handles.cluster.config();
-    let name = &target.name;
-    let Some(current) = Target::find(&config, name) else {
+    let name = &certificate.name;
+    let Some(current) = ManagedCertificate::find(&config, name) else {
         return Ok(());
     };
-    if current.fingerprint != target.fingerprint
-        || current.settings_digest != target.settings_digest
+    if current.fingerprint != certificate.fingerprint
+        || current.settings_digest != certificate.settings_digest
     {
         return Ok(());
     }

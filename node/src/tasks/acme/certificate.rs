@@ -33,7 +33,7 @@ fn covers_hosts(leaf: &CertificateInfo, hosts: &[String]) -> bool {
 
 /// A certificate that an authority renews.
 #[derive(Debug)]
-pub(crate) struct Target {
+pub(crate) struct ManagedCertificate {
     pub(super) name: Name,
     pub(super) spec: Arc<Certificate>,
     pub(super) acme: Acme,
@@ -56,7 +56,7 @@ pub(crate) struct Target {
     pub(super) early_order_wait_key: String,
 }
 
-impl Target {
+impl ManagedCertificate {
     /// Returns `None` if there is no such certificate, or no authority renews it.
     pub(crate) fn find(config: &Config, name: &Name) -> Option<Self> {
         let entry = config.certificates.get(name)?;

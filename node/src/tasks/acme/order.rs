@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     account::{self, Accounts, Credentials, is_account_gone},
-    certificate::Target,
+    certificate::ManagedCertificate,
     dns::Records,
     renewal_info,
     session::{Handles, Scope, Session, is_unavailable},
@@ -68,17 +68,17 @@ pub(super) fn add_responder(responders: &mut Responders, challenges: &Arc<Challe
 pub(super) async fn order(
     session: &Session,
     accounts: &Accounts,
-    target: &Target,
+    certificate: &ManagedCertificate,
     kind: ChallengeType,
 ) -> anyhow::Result<Issued> {
-    let mut records = match &target.acme.dns {
+    let mut records = match &certificate.acme.dns {
         Some(dns) => Some(Records::new(&session.handles, dns, session.attempts)?),
         None => None,
     };
     let timeout = ORDER_TIMEOUT + records.as_ref().map_or(Duration::ZERO, Records::wait_max);
 
     let ordering = Box::pin(async {
-        let (mut order, account) = create_order(session, accounts, target).await?;
+        let (mut order, account) = create_order(session, accounts, certificate).await?;
         match &mut records {
             Some(records) => answer_by_dns(records, &mut order).await?,
             None => answer_challenges(&session.handles, &mut order, kind).await?,
@@ -98,7 +98,7 @@ pub(super) async fn order(
         && let Some(Error::Timeout(Some(until))) = error.downcast_ref::<Error>()
     {
         let wait_s = until.saturating_duration_since(Instant::now()).as_secs();
-        let key = Scope::Order(&target.hosts).key(&target.acme);
+        let key = Scope::Order(&certificate.hosts).key(&certificate.acme);
         session.handles.record_wait(key, wait_s).await;
     }
     ordered
@@ -138,7 +138,7 @@ async fn finalize(order: &mut Order, account: Credentials) -> anyhow::Result<Iss
 async fn create_order(
     session: &Session,
     accounts: &Accounts,
-    target: &Target,
+    certificate: &ManagedCertificate,
 ) -> anyhow::Result<(Order, Credentials)> {
     let mut rejected_account = None;
     loop {
@@ -146,13 +146,13 @@ async fn create_order(
             .find_or_create(session, rejected_account.as_ref())
             .await
             .context("open an account")?;
-        let opening = account::open(session, Scope::Order(&target.hosts), &credentials);
+        let opening = account::open(session, Scope::Order(&certificate.hosts), &credentials);
         let account = opening.await.context("open an account")?;
-        account::update_contact(&account, &target.acme)
+        account::update_contact(&account, &certificate.acme)
             .await
             .context("open an account")?;
 
-        match place_order(&account, target).await {
+        match place_order(&account, certificate).await {
             Err(error) if is_account_gone(&error) && rejected_account.is_none() => {
                 rejected_account = Some(credentials)
             }
@@ -163,9 +163,14 @@ async fn create_order(
 
 /// Places the order, and names the certificate that it replaces (RFC 9773, section 5). Let's
 /// Encrypt exempts such orders from its rate limits.
-async fn place_order(account: &Account, target: &Target) -> Result<Order, Error> {
-    let hosts: Vec<Identifier> = target.hosts.iter().cloned().map(Identifier::Dns).collect();
-    if let Some(id) = renewal_info::identifier(target) {
+async fn place_order(account: &Account, certificate: &ManagedCertificate) -> Result<Order, Error> {
+    let hosts: Vec<Identifier> = certificate
+        .hosts
+        .iter()
+        .cloned()
+        .map(Identifier::Dns)
+        .collect();
+    if let Some(id) = renewal_info::identifier(certificate) {
         match account.new_order(&NewOrder::new(&hosts).replaces(id)).await {
             // Authorities refuse the field with various errors: without ARI, for another account,
             // or after an earlier order with it.

@@ -8,7 +8,7 @@ use rustls_pki_types::{CertificateDer, pem::PemObject};
 
 use super::{
     account,
-    certificate::Target,
+    certificate::ManagedCertificate,
     session::{self, Handles, LOOKUP_INTERVAL_S, Scope, Session},
 };
 
@@ -38,23 +38,25 @@ impl Advice {
 }
 
 /// Returns the id of the current certificate, if it is from the current authority.
-pub(super) fn identifier(target: &Target) -> Option<CertificateIdentifier<'static>> {
-    let credentials = target.spec.acme_account.as_ref()?;
-    if !account::is_at_authority(credentials, &target.acme) {
+pub(super) fn identifier(
+    certificate: &ManagedCertificate,
+) -> Option<CertificateIdentifier<'static>> {
+    let credentials = certificate.spec.acme_account.as_ref()?;
+    if !account::is_at_authority(credentials, &certificate.acme) {
         return None;
     }
 
-    let leaf = CertificateDer::from_pem_slice(target.spec.chain.as_bytes()).ok()?;
+    let leaf = CertificateDer::from_pem_slice(certificate.spec.chain.as_bytes()).ok()?;
     CertificateIdentifier::try_from(&leaf)
         .ok()
         .map(CertificateIdentifier::into_owned)
 }
 
 /// Gets the advice for a certificate.
-pub(super) async fn look_up(handles: &Handles, target: &Target) -> Advice {
-    request(handles, target).await.unwrap_or_else(|error| {
+pub(super) async fn look_up(handles: &Handles, certificate: &ManagedCertificate) -> Advice {
+    request(handles, certificate).await.unwrap_or_else(|error| {
         tracing::debug!(
-            certificate = %target.name,
+            certificate = %certificate.name,
             error = format!("{error:#}"),
             "got no renewal information"
         );
@@ -68,14 +70,14 @@ pub(super) async fn look_up(handles: &Handles, target: &Target) -> Advice {
     })
 }
 
-async fn request(handles: &Handles, target: &Target) -> anyhow::Result<Advice> {
-    let id = identifier(target).context("the certificate has no authority key identifier")?;
-    let credentials = target
+async fn request(handles: &Handles, certificate: &ManagedCertificate) -> anyhow::Result<Advice> {
+    let id = identifier(certificate).context("the certificate has no authority key identifier")?;
+    let credentials = certificate
         .spec
         .acme_account
         .as_ref()
         .context("the certificate has no account")?;
-    let session = Session::new(handles, &target.acme, 0);
+    let session = Session::new(handles, &certificate.acme, 0);
     let account = account::open(&session, Scope::RenewalInfo, credentials).await?;
     let (info, interval) = account.renewal_info(&id).await?;
 
@@ -84,12 +86,12 @@ async fn request(handles: &Handles, target: &Target) -> anyhow::Result<Advice> {
     let seconds = |timestamp: i64| u64::try_from(timestamp).unwrap_or_default();
     let start_s = seconds(window.start.unix_timestamp());
     let end_s = seconds(window.end.unix_timestamp());
-    let renew_at_s = pick_time(start_s, end_s, &target.fingerprint)
+    let renew_at_s = pick_time(start_s, end_s, &certificate.fingerprint)
         .context("the window ends before it starts")?;
     if renew_at_s <= now_s {
         let explanation = info.explanation_url;
         tracing::info!(
-            certificate = %target.name,
+            certificate = %certificate.name,
             ?explanation,
             "the authority asks for a renewal now"
         );

@@ -3,7 +3,7 @@
 //! A job orders a certificate, looks up the authority's *advice* on when to renew it (ARI, RFC
 //! 9773), or deletes an obsolete order from the replicated state.
 //!
-//! A [`Target`] is a certificate of the config that an ACME authority issues.
+//! A [`ManagedCertificate`] is a certificate of the config that an ACME authority issues.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -14,7 +14,7 @@ use model::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{certificate::Target, renewal_info::Advice};
+use super::{certificate::ManagedCertificate, renewal_info::Advice};
 
 /// The backoff after each failure, in seconds. Let's Encrypt allows five failed checks of a host in
 /// an hour.
@@ -50,9 +50,9 @@ fn is_backing_off(order: &Order, now_s: u64) -> bool {
 #[derive(Debug)]
 pub(super) enum Job {
     /// Make the next attempt of this order.
-    Order(Arc<Target>, Order),
+    Order(Arc<ManagedCertificate>, Order),
     /// Get the renewal information.
-    LookUp(Arc<Target>),
+    LookUp(Arc<ManagedCertificate>),
     /// Delete an order that is no longer needed.
     Delete(Name, Order),
 }
@@ -70,8 +70,8 @@ pub(super) type JobId = (JobKind, Name);
 impl Job {
     pub(super) fn id(&self) -> JobId {
         match self {
-            Self::Order(target, _) => (JobKind::Order, target.name.clone()),
-            Self::LookUp(target) => (JobKind::LookUp, target.name.clone()),
+            Self::Order(certificate, _) => (JobKind::Order, certificate.name.clone()),
+            Self::LookUp(certificate) => (JobKind::LookUp, certificate.name.clone()),
             Self::Delete(name, _) => (JobKind::Delete, name.clone()),
         }
     }
@@ -81,32 +81,32 @@ impl Job {
 struct TrackedCertificate {
     /// The revision in which the certificate last changed.
     changed: Revision,
-    target: Arc<Target>,
+    certificate: Arc<ManagedCertificate>,
     advice: Advice,
 }
 
 impl TrackedCertificate {
     /// True if the certificate's age or the authority's advice calls for a renewal.
     fn is_renewal_due(&self, orders: &Orders, now_s: u64) -> bool {
-        if self.target.due_at_s <= now_s {
+        if self.certificate.due_at_s <= now_s {
             return true;
         }
         let is_advised = self.advice.renew_at_s.is_some_and(|at_s| at_s <= now_s);
         let now = Timestamp::from_secs(now_s);
         is_advised
             && orders
-                .remaining_wait(&self.target.early_order_wait_key, now)
+                .remaining_wait(&self.certificate.early_order_wait_key, now)
                 .is_zero()
     }
 
     /// Returns the unfinished or new order, if an attempt may start now.
     fn due_order(&self, orders: &Orders, now_s: u64) -> Option<Order> {
-        let order = match self.target.order(orders) {
+        let order = match self.certificate.order(orders) {
             Some(unfinished) => unfinished,
-            None if self.is_renewal_due(orders, now_s) => self.target.new_order(),
+            None if self.is_renewal_due(orders, now_s) => self.certificate.new_order(),
             None => return None,
         };
-        if is_backing_off(&order, now_s) || self.target.wait_s(orders, now_s) > 0 {
+        if is_backing_off(&order, now_s) || self.certificate.wait_s(orders, now_s) > 0 {
             return None;
         }
         Some(order)
@@ -115,14 +115,14 @@ impl TrackedCertificate {
     /// True if it is time to ask for advice. Once the renewal is due anyway, advice is useless.
     fn is_lookup_due(&self, now_s: u64) -> bool {
         self.advice.look_up_at_s <= now_s
-            && now_s < self.target.due_at_s
-            && self.target.spec.acme_account.is_some()
+            && now_s < self.certificate.due_at_s
+            && self.certificate.spec.acme_account.is_some()
     }
 }
 
 struct RunningJob {
     /// `None` for a deletion.
-    target: Option<Arc<Target>>,
+    certificate: Option<Arc<ManagedCertificate>>,
     cancel: CancellationToken,
     started_at_s: u64,
 }
@@ -142,21 +142,28 @@ impl Schedule {
             .retain(|name, tracked| last_change(name) == Some(tracked.changed));
         for (name, entry) in &config.certificates {
             if !self.tracked.contains_key(name)
-                && let Some(target) = Target::find(config, name)
+                && let Some(certificate) = ManagedCertificate::find(config, name)
             {
                 let tracked = TrackedCertificate {
                     changed: entry.changed,
-                    target: Arc::new(target),
+                    certificate: Arc::new(certificate),
                     advice: Advice::default(),
                 };
                 self.tracked.insert(name.clone(), tracked);
             }
         }
 
-        for RunningJob { target, cancel, .. } in self.running.values() {
-            let Some(old) = target else { continue };
+        for RunningJob {
+            certificate,
+            cancel,
+            ..
+        } in self.running.values()
+        {
+            let Some(old) = certificate else { continue };
             let current = self.tracked.get(&old.name);
-            if current.is_none_or(|current| current.target.settings_digest != old.settings_digest) {
+            if current
+                .is_none_or(|current| current.certificate.settings_digest != old.settings_digest)
+            {
                 cancel.cancel();
             }
         }
@@ -174,13 +181,13 @@ impl Schedule {
             .or_else(|| self.next_deletion(orders))
             .or_else(|| self.next_lookup(now_s))?;
 
-        let target = match &job {
-            Job::Order(target, _) | Job::LookUp(target) => Some(target.clone()),
+        let certificate = match &job {
+            Job::Order(certificate, _) | Job::LookUp(certificate) => Some(certificate.clone()),
             Job::Delete(..) => None,
         };
         let cancel = CancellationToken::new();
         let running = RunningJob {
-            target,
+            certificate,
             cancel: cancel.clone(),
             started_at_s: now_s,
         };
@@ -191,12 +198,15 @@ impl Schedule {
     /// Ends a job. `advice` is the result of a lookup.
     pub(super) fn finish(&mut self, id: &JobId, advice: Option<Advice>) {
         let (_, name) = id;
-        let target = self.running.remove(id).and_then(|running| running.target);
+        let certificate = self
+            .running
+            .remove(id)
+            .and_then(|running| running.certificate);
         // The advice for a replaced certificate would renew its successor at once.
-        if let Some(target) = target
+        if let Some(certificate) = certificate
             && let Some(advice) = advice
             && let Some(tracked) = self.tracked.get_mut(name)
-            && tracked.target.fingerprint == target.fingerprint
+            && tracked.certificate.fingerprint == certificate.fingerprint
         {
             // A failed lookup keeps the time of the previous advice.
             let renew_at_s = advice.renew_at_s.or(tracked.advice.renew_at_s);
@@ -215,27 +225,28 @@ impl Schedule {
     fn with_free_slot(&self, kind: JobKind, now_s: u64) -> Vec<&TrackedCertificate> {
         let mut jobs_by_authority = BTreeMap::<&str, usize>::new();
         for ((running_kind, _), running) in &self.running {
-            let Some(target) = &running.target else {
+            let Some(certificate) = &running.certificate else {
                 continue;
             };
             if *running_kind != kind {
                 continue;
             }
 
-            let holds_slot = target.acme.dns.is_none() || now_s < running.started_at_s + DNS_SLOT_S;
+            let holds_slot =
+                certificate.acme.dns.is_none() || now_s < running.started_at_s + DNS_SLOT_S;
             if holds_slot {
-                let authority = target.acme.directory.as_str();
+                let authority = certificate.acme.directory.as_str();
                 *jobs_by_authority.entry(authority).or_default() += 1;
             }
         }
 
-        let is_free = |target: &Target| {
-            let count = jobs_by_authority.get(target.acme.directory.as_str());
-            count.is_none_or(|count| *count < JOBS_MAX) && !self.is_running(kind, &target.name)
+        let is_free = |certificate: &ManagedCertificate| {
+            let count = jobs_by_authority.get(certificate.acme.directory.as_str());
+            count.is_none_or(|count| *count < JOBS_MAX) && !self.is_running(kind, &certificate.name)
         };
         self.tracked
             .values()
-            .filter(|tracked| is_free(&tracked.target))
+            .filter(|tracked| is_free(&tracked.certificate))
             .collect()
     }
 
@@ -243,18 +254,18 @@ impl Schedule {
         let due = self
             .with_free_slot(JobKind::Order, now_s)
             .into_iter()
-            .filter_map(|tracked| Some((&tracked.target, tracked.due_order(orders, now_s)?)));
+            .filter_map(|tracked| Some((&tracked.certificate, tracked.due_order(orders, now_s)?)));
         // Orders that keep failing must not take the slots of the others.
-        let (target, order) =
-            due.min_by_key(|(target, order)| (order.attempts, target.due_at_s))?;
-        Some(Job::Order(target.clone(), order))
+        let (certificate, order) =
+            due.min_by_key(|(certificate, order)| (order.attempts, certificate.due_at_s))?;
+        Some(Job::Order(certificate.clone(), order))
     }
 
     /// True if the stored order of this certificate is running, or can still be continued.
     fn needs_order(&self, name: &Name, orders: &Orders) -> bool {
         let tracked = self.tracked.get(name);
         self.is_running(JobKind::Order, name)
-            || tracked.is_some_and(|tracked| tracked.target.order(orders).is_some())
+            || tracked.is_some_and(|tracked| tracked.certificate.order(orders).is_some())
     }
 
     /// Returns the deletion of an obsolete order. Only one deletion runs at a time.
@@ -279,7 +290,7 @@ impl Schedule {
             .with_free_slot(JobKind::LookUp, now_s)
             .into_iter()
             .find(|tracked| tracked.is_lookup_due(now_s))?;
-        Some(Job::LookUp(tracked.target.clone()))
+        Some(Job::LookUp(tracked.certificate.clone()))
     }
 }
 

@@ -23,11 +23,16 @@ fn name(text: &str) -> Name {
 impl World {
     /// Stores a new certificate that [`AUTHORITY`] has issued for `a.example`. It is due at once
     /// with any other host or directory.
-    fn put(&mut self, certificate: &str, host: &str, directory: &str) -> Target {
-        self.put_with(certificate, host, &json!({"directory": directory}))
+    fn put(&mut self, certificate_name: &str, host: &str, directory: &str) -> ManagedCertificate {
+        self.put_with(certificate_name, host, &json!({"directory": directory}))
     }
 
-    fn put_with(&mut self, certificate: &str, host: &str, acme: &serde_json::Value) -> Target {
+    fn put_with(
+        &mut self,
+        certificate_name: &str,
+        host: &str,
+        acme: &serde_json::Value,
+    ) -> ManagedCertificate {
         let chain = rcgen::generate_simple_self_signed(["a.example".to_owned()])
             .unwrap()
             .cert
@@ -42,28 +47,28 @@ impl World {
         });
         let op = Op::Put {
             kind: Kind::Certificate,
-            name: name(certificate),
+            name: name(certificate_name),
             doc: document::canonical(&spec),
         };
         self.config.apply(&Change {
             base: self.config.revision,
             ops: vec![op],
         });
-        Target::find(&self.config, &name(certificate)).unwrap()
+        ManagedCertificate::find(&self.config, &name(certificate_name)).unwrap()
     }
 
     fn change(&mut self, change: OrderChange) {
         self.orders.apply(&change, Timestamp::from_secs(NOW_S));
     }
 
-    fn fail(&mut self, target: &Target, retry_at_s: u64) {
+    fn fail(&mut self, certificate: &ManagedCertificate, retry_at_s: u64) {
         let order = Order {
             attempts: 1,
             retry_at_s,
-            ..target.new_order()
+            ..certificate.new_order()
         };
         self.change(OrderChange::Put {
-            name: target.name.clone(),
+            name: certificate.name.clone(),
             order,
         });
     }
@@ -84,13 +89,13 @@ impl World {
         self.start(JobKind::Order, now_s)
     }
 
-    fn advise(&mut self, certificate: &str, renew_at_s: Option<u64>) {
+    fn advise(&mut self, certificate_name: &str, renew_at_s: Option<u64>) {
         let advice = Advice {
             renew_at_s,
             look_up_at_s: NOW_S + 60,
         };
         self.schedule
-            .finish(&(JobKind::LookUp, name(certificate)), Some(advice));
+            .finish(&(JobKind::LookUp, name(certificate_name)), Some(advice));
     }
 }
 
@@ -139,33 +144,33 @@ fn orders_that_wait_for_name_servers_free_their_slots() {
 #[test]
 fn a_backoff_holds_for_a_new_leader_until_an_admin_acts() {
     let mut world = World::default();
-    let target = world.put("a", "b.example", AUTHORITY);
-    world.fail(&target, NOW_S + 600);
+    let certificate = world.put("a", "b.example", AUTHORITY);
+    world.fail(&certificate, NOW_S + 600);
     assert!(world.orders_of_new_leader(NOW_S).is_empty());
     assert_eq!(world.orders_of_new_leader(NOW_S + 600), ["a"]);
     world.change(OrderChange::Request {
         name: name("a"),
-        leaf: target.fingerprint.clone(),
+        leaf: certificate.fingerprint.clone(),
     });
     assert_eq!(world.orders_of_new_leader(NOW_S), ["a"]);
 
     // The clock of the previous leader was a year ahead.
-    world.fail(&target, NOW_S + 365 * 86_400);
+    world.fail(&certificate, NOW_S + 365 * 86_400);
     assert_eq!(world.orders_of_new_leader(NOW_S), ["a"]);
 }
 
 #[test]
 fn a_wait_holds_for_the_same_hosts_whatever_an_admin_does() {
     let mut world = World::default();
-    let target = world.put("a", "b.example", AUTHORITY);
-    let key = Scope::Order(&target.hosts).key(&target.acme);
+    let certificate = world.put("a", "b.example", AUTHORITY);
+    let key = Scope::Order(&certificate.hosts).key(&certificate.acme);
     world.change(OrderChange::Wait {
         key,
         until_s: NOW_S + 3_600,
     });
     world.change(OrderChange::Request {
         name: name("a"),
-        leaf: target.fingerprint.clone(),
+        leaf: certificate.fingerprint.clone(),
     });
     world.put("copy", "b.example", AUTHORITY);
     world.put("unrelated", "c.example", AUTHORITY);
@@ -176,7 +181,7 @@ fn a_wait_holds_for_the_same_hosts_whatever_an_admin_does() {
     );
 
     world.change(OrderChange::Wait {
-        key: Scope::Authority.key(&target.acme),
+        key: Scope::Authority.key(&certificate.acme),
         until_s: NOW_S + 60,
     });
     world.put("elsewhere", "b.example", "https://other.example");
@@ -215,10 +220,10 @@ fn the_authority_can_advance_a_renewal_but_not_cause_a_loop() {
 #[test]
 fn new_hosts_cancel_the_running_order_and_finished_orders_are_deleted() {
     let mut world = World::default();
-    let target = world.put("a", "b.example", AUTHORITY);
+    let certificate = world.put("a", "b.example", AUTHORITY);
     world.schedule.update(&world.config);
     let (job, cancel) = world.schedule.start_next(&world.orders, NOW_S).unwrap();
-    world.fail(&target, NOW_S);
+    world.fail(&certificate, NOW_S);
     world.put("a", "a.example", AUTHORITY);
     assert!(world.start(JobKind::Delete, NOW_S).is_empty() && cancel.is_cancelled());
     world.schedule.finish(&job.id(), None);
