@@ -39,7 +39,7 @@ use crate::cluster::{clocks::Clocks, handle::Membership, questions::Responders};
 
 pub(crate) use former::copy_own_days;
 pub(crate) use report::{
-    Received, Span, StepFilter, Steps, TrafficQuestion, add_up, ask, ask_for, installed_at,
+    Received, StepFilter, Steps, SummaryRange, TrafficQuestion, add_up, ask, ask_for, installed_at,
     summaries,
 };
 pub(crate) use sharing::{hand_over_before_removal, hand_over_before_stop, keep_copies};

@@ -46,7 +46,7 @@ static OPEN_QUESTIONS: Semaphore = Semaphore::const_new(64);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TrafficQuestion {
     /// The time ranges to return totals for.
-    pub(crate) sums: Vec<Span>,
+    pub(crate) sums: Vec<SummaryRange>,
     /// The time series to return, if any.
     pub(crate) steps: Option<Steps>,
 }
@@ -80,7 +80,7 @@ impl TrafficQuestion {
     fn times(&self) -> impl Iterator<Item = &Range<u64>> {
         self.sums
             .iter()
-            .map(|span| &span.times_s)
+            .map(|range| &range.times_s)
             .chain(self.steps.iter().map(|steps| &steps.times_s))
     }
 
@@ -137,7 +137,7 @@ impl StepFilter {
 
 /// A time range in Unix seconds, and the summary parts to return.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Span {
+pub(crate) struct SummaryRange {
     times_s: Range<u64>,
     parts: Parts,
     #[serde(rename = "scope", default, skip_serializing_if = "Visibility::is_all")]
@@ -147,7 +147,7 @@ pub(crate) struct Span {
     has_overlapping_days: bool,
 }
 
-impl Span {
+impl SummaryRange {
     pub(crate) fn new(times_s: Range<u64>, parts: Parts) -> Self {
         Self {
             times_s,
@@ -261,8 +261,8 @@ impl Traffic {
     fn answer(&self, question: &TrafficQuestion) -> TrafficAnswer {
         let encode = |summary: Summary| STANDARD.encode(summary.encode());
         let mut answer = TrafficAnswer::default();
-        for span in &question.sums {
-            answer.sums.push(self.summarize(span).map(encode));
+        for range in &question.sums {
+            answer.sums.push(self.summarize(range).map(encode));
         }
         if let Some(steps) = &question.steps {
             let summaries =
@@ -272,19 +272,19 @@ impl Traffic {
         answer
     }
 
-    /// Returns this node's totals, or `None` if it has no statistics for the span.
-    fn summarize(&self, span: &Span) -> Option<Summary> {
+    /// Returns this node's totals, or `None` if it has no statistics for the range.
+    fn summarize(&self, range: &SummaryRange) -> Option<Summary> {
         let mut counts = Counts::default();
         let mut first_s = None::<u64>;
-        let stored_parts = parts_to_read(span.parts, &span.visibility);
-        self.read(DAY_S, &span.times_s, stored_parts, &mut |stored| {
+        let stored_parts = parts_to_read(range.parts, &range.visibility);
+        self.read(DAY_S, &range.times_s, stored_parts, &mut |stored| {
             first_s = Some(first_s.unwrap_or(u64::MAX).min(stored.from_s));
-            counts.add(&restrict(stored, span.parts, &span.visibility));
+            counts.add(&restrict(stored, range.parts, &range.visibility));
         });
 
         let from_s = first_s?;
-        let period = Timestamp::range_from_secs(from_s..span.times_s.end.max(from_s));
-        Some(counts.summary(period, span.parts))
+        let period = Timestamp::range_from_secs(from_s..range.times_s.end.max(from_s));
+        Some(counts.summary(period, range.parts))
     }
 
     /// Decodes the members' answers, and uses the copies for all other nodes. Blocks on file I/O.
@@ -338,32 +338,32 @@ impl Traffic {
     /// Answers a query for another node from the copies of its daily summaries. Blocks on file I/O.
     fn answer_from_copies(&self, node: NodeId, question: &TrafficQuestion) -> Received {
         let mut received = Received::default();
-        for span in &question.sums {
+        for range in &question.sums {
             let mut counts = Counts::default();
             let mut first_s = None;
             let mut is_partial = false;
-            let stored_parts = parts_to_read(span.parts, &span.visibility);
+            let stored_parts = parts_to_read(range.parts, &range.visibility);
             self.copies
-                .read(node, &span.times_s, stored_parts, &mut |day| {
-                    let is_counted = span.has_overlapping_days || is_within(day, &span.times_s);
+                .read(node, &range.times_s, stored_parts, &mut |day| {
+                    let is_counted = range.has_overlapping_days || is_within(day, &range.times_s);
                     // A day without requests only marks a gap.
                     if is_counted && day.requests() > 0 {
                         first_s.get_or_insert(day.from_s);
-                        counts.add(&restrict(day, span.parts, &span.visibility));
+                        counts.add(&restrict(day, range.parts, &range.visibility));
                     }
                     // Daily summaries have no samples, so a query for those is always incomplete.
-                    is_partial |= !is_counted || span.parts.sampled || day.has_gap;
+                    is_partial |= !is_counted || range.parts.sampled || day.has_gap;
                     if !day.node_name.is_empty() {
                         received.name.clone_from(&day.node_name);
                     }
                 });
 
             // `Received::is_partial` describes only the first sum.
-            let is_first_span = received.sums.is_empty();
-            received.is_partial |= is_partial && is_first_span;
+            let is_first_range = received.sums.is_empty();
+            received.is_partial |= is_partial && is_first_range;
             let sum = first_s.map(|from_s| {
-                let period = Timestamp::range_from_secs(from_s..span.times_s.end);
-                counts.summary(period, span.parts)
+                let period = Timestamp::range_from_secs(from_s..range.times_s.end);
+                counts.summary(period, range.parts)
             });
             received.sums.push(sum);
         }
@@ -433,20 +433,20 @@ pub(crate) async fn ask(
     })
 }
 
-/// Asks all members for the totals of one span.
+/// Asks all members for the totals of one range.
 pub(crate) async fn ask_for(
     traffic: &Arc<Traffic>,
     cluster: &ClusterHandle,
-    span: Span,
+    range: SummaryRange,
 ) -> Answers<Received> {
     let question = TrafficQuestion {
-        sums: vec![span],
+        sums: vec![range],
         steps: None,
     };
     ask(traffic, cluster, question, &[]).await
 }
 
-/// Returns each node's totals for the span at `index` of the question.
+/// Returns each node's totals for the range at `index` of the question.
 pub(crate) fn summaries(
     answers: &BTreeMap<NodeId, Received>,
     index: usize,
@@ -500,11 +500,11 @@ pub(crate) async fn installed_at(
     cluster: &ClusterHandle,
     now_s: u64,
 ) -> (BTreeMap<u64, u64>, Vec<NodeId>) {
-    let span = Span::new(
+    let range = SummaryRange::new(
         now_s.saturating_sub(INSTALL_LOOKBACK_S)..now_s + 1,
         Parts::default(),
     );
-    let Answers { answers, silent } = ask_for(traffic, cluster, span).await;
+    let Answers { answers, silent } = ask_for(traffic, cluster, range).await;
     (add_up(&answers, 0).totals().installs.clone(), silent)
 }
 
@@ -542,16 +542,16 @@ mod tests {
         }
 
         let since = |start_s: u64| {
-            Span::new(
+            SummaryRange::new(
                 first * DAY_S + start_s..Timestamp::now().as_secs(),
                 Parts::ROUTES,
             )
         };
-        let answer = |span: Span| {
+        let answer = |range: SummaryRange| {
             let received = traffic.answer_from_copies(
                 node,
                 &TrafficQuestion {
-                    sums: vec![span],
+                    sums: vec![range],
                     steps: None,
                 },
             );
@@ -596,7 +596,7 @@ mod tests {
                 visibility: Visibility::ALL,
             });
             TrafficQuestion {
-                sums: vec![Span::new(0..end_s, Parts::ALL); sums],
+                sums: vec![SummaryRange::new(0..end_s, Parts::ALL); sums],
                 steps,
             }
             .check()

@@ -1,6 +1,6 @@
 //! Cluster traffic reports: requests, errors and latency.
 //!
-//! Each node stores its own statistics. A report asks all nodes for one or more time spans, and
+//! Each node stores its own statistics. A report asks all nodes for one or more time ranges, and
 //! adds up their answers. Nodes that don't answer are listed as `silent`.
 
 mod admitted;
@@ -32,7 +32,7 @@ use crate::{
     admin::server::{Answer, ApiError, Call, reply},
     cluster::{handle::ClusterHandle, questions::Answers},
     node::Node,
-    traffic::{MINUTE_S, Received, Span, add_up, ask_for, summaries},
+    traffic::{MINUTE_S, Received, SummaryRange, add_up, ask_for, summaries},
 };
 
 endpoints!(report, compare, series, unused, admitted_requests);
@@ -41,8 +41,8 @@ endpoints!(report, compare, series, unused, admitted_requests);
 const DEFAULT_PERIOD_S: u64 = 5 * MINUTE_S;
 /// The default period in which a route must have had no requests to count as unused.
 const UNUSED_PERIOD_S: u64 = 90 * 86_400;
-/// The index of the first span in the answer of a node. Most reports ask for only one.
-const FIRST_SPAN: usize = 0;
+/// The index of the first range in the answer of a node. Most reports ask for only one.
+const FIRST_RANGE: usize = 0;
 
 /// Returns the length of a period in seconds, at least 1.
 fn period_length_s(requested: Option<Duration>, default_s: u64) -> u64 {
@@ -95,11 +95,11 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
     let visibility = &call.caller.visibility;
     let query = read_query(&call.parameters, visibility)?;
     let cluster = &*node.cluster()?;
-    let span = Span::new(range_s.clone(), query.parts()).within(visibility);
+    let range = SummaryRange::new(range_s.clone(), query.parts()).within(visibility);
     let Answers {
         mut answers,
         mut silent,
-    } = ask_for(&node.traffic, cluster, span).await;
+    } = ask_for(&node.traffic, cluster, range).await;
     let cluster_state = cluster.consensus.cluster().borrow().clone();
     select_node(cluster, call.parameters.node, &mut answers, &mut silent)?;
 
@@ -176,18 +176,18 @@ fn select_node(
     Ok(())
 }
 
-/// Adds up the first span of all nodes, for a [`Query`].
+/// Adds up the first range of all nodes, for a [`Query`].
 fn sum_by_node(answers: &BTreeMap<NodeId, Received>) -> Sum {
     let mut sum = Sum::default();
-    for (id, summary) in summaries(answers, FIRST_SPAN) {
+    for (id, summary) in summaries(answers, FIRST_RANGE) {
         sum.add(&id.to_string(), summary);
     }
     sum
 }
 
-/// Returns the earliest time for which any node has statistics in the first span.
+/// Returns the earliest time for which any node has statistics in the first range.
 fn earliest_recorded_s(answers: &BTreeMap<NodeId, Received>) -> Option<u64> {
-    summaries(answers, FIRST_SPAN)
+    summaries(answers, FIRST_RANGE)
         .map(|(_, summary)| summary.from_s)
         .min()
 }
@@ -318,8 +318,8 @@ pub(super) async fn traffic_by_object(
     };
     let now_s = Timestamp::now().as_secs();
     let cluster = &*node.cluster()?;
-    let span = Span::new(time_range_s(period, now_s)?, query.parts()).within(visibility);
-    let Answers { answers, silent } = ask_for(&node.traffic, cluster, span).await;
+    let range = SummaryRange::new(time_range_s(period, now_s)?, query.parts()).within(visibility);
+    let Answers { answers, silent } = ask_for(&node.traffic, cluster, range).await;
 
     let sum = sum_by_node(&answers);
     // These queries don't group by label, so they need no lookup of labels.
@@ -353,12 +353,12 @@ async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedR
     let from_s = now_s.saturating_sub(period_length_s(call.parameters.since, UNUSED_PERIOD_S));
     let cluster = &*node.cluster()?;
     let visibility = &call.caller.visibility;
-    let span = Span::new(from_s..now_s + 1, Parts::ROUTES)
+    let range = SummaryRange::new(from_s..now_s + 1, Parts::ROUTES)
         .within(visibility)
         .with_overlapping_days();
-    let Answers { answers, silent } = ask_for(&node.traffic, cluster, span).await;
+    let Answers { answers, silent } = ask_for(&node.traffic, cluster, range).await;
 
-    let counts = add_up(&answers, FIRST_SPAN);
+    let counts = add_up(&answers, FIRST_RANGE);
     let recorded_since_s = earliest_recorded_s(&answers).unwrap_or(now_s).min(now_s);
     let config = cluster.consensus.config().borrow().clone();
     let routes = config

@@ -11,7 +11,7 @@ use crate::{
     cluster::handle::ClusterHandle,
     doctor::Doctor,
     node::Node,
-    traffic::{Span, ask_for, summaries},
+    traffic::{SummaryRange, ask_for, summaries},
 };
 
 /// The longest period in which the attempts at the targets are compared, in seconds.
@@ -93,10 +93,10 @@ pub(in crate::doctor) async fn find_outliers(
 
     let now_s = Timestamp::now().as_secs();
     let times_s = since_s.max(now_s.saturating_sub(WINDOW_MAX_S))..now_s + 1;
-    let span = Span::new(times_s, Query::new(By::Target).parts());
-    let answers = ask_for(&node.traffic, cluster, span).await.answers;
+    let range = SummaryRange::new(times_s, Query::new(By::Target).parts());
+    let answers = ask_for(&node.traffic, cluster, range).await.answers;
     let mut sum = Sum::default();
-    // The span has only one time range, and the query does not group by node, so it needs no names.
+    // There is only one range, and the query does not group by node, so it needs no names.
     for (_, summary) in summaries(&answers, 0) {
         sum.add("", summary);
     }

@@ -17,7 +17,7 @@ use crate::{
     admin::server::{Answer, ApiError, Call, reply},
     cluster::questions::Answers,
     node::{Node, crashes},
-    traffic::{Span, ask_for},
+    traffic::{SummaryRange, ask_for},
 };
 
 pub(super) async fn admitted_requests(
@@ -33,10 +33,10 @@ pub(super) async fn admitted_requests(
     };
     let cluster = &*node.cluster()?;
     let visibility = &call.caller.visibility;
-    let span = Span::new(times_s.clone(), query.parts()).within(visibility);
+    let range = SummaryRange::new(times_s.clone(), query.parts()).within(visibility);
     // Both may wait for a node that does not respond.
     let (Answers { answers, silent }, crashes) = tokio::join!(
-        ask_for(&node.traffic, cluster, span),
+        ask_for(&node.traffic, cluster, range),
         crashes::find(cluster, times_s.clone())
     );
     let sum = sum_by_node(&answers);

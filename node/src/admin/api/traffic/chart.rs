@@ -10,7 +10,7 @@ use model::{
 use raft::Past;
 use traffic::{Counts, Parts};
 
-use super::{DEFAULT_PERIOD_S, FIRST_SPAN, committed_at_s, quantiles, select_node, time_range_s};
+use super::{DEFAULT_PERIOD_S, FIRST_RANGE, committed_at_s, quantiles, select_node, time_range_s};
 use crate::{
     admin::{
         api::history,
@@ -18,7 +18,9 @@ use crate::{
     },
     cluster::questions::Answers,
     node::Node,
-    traffic::{HOUR_S, MINUTE_S, STEP_S, Span, StepFilter, Steps, TrafficQuestion, add_up, ask},
+    traffic::{
+        HOUR_S, MINUTE_S, STEP_S, StepFilter, Steps, SummaryRange, TrafficQuestion, add_up, ask,
+    },
 };
 
 /// A node that installs a revision this long after its commit was offline or is new.
@@ -57,7 +59,7 @@ pub(super) async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Ans
     let cluster = &*node.cluster()?;
     let visibility = &call.caller.visibility;
     // Only the installed revisions are read from this sum, so it needs no visibility.
-    let sums = vec![Span::new(times_s.clone(), Parts::default())];
+    let sums = vec![SummaryRange::new(times_s.clone(), Parts::default())];
     let steps = Some(Steps {
         times_s: times_s.clone(),
         length_s,
@@ -85,7 +87,7 @@ pub(super) async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Ans
     let past = cluster.consensus.past();
     let objects = selected_object(&call.parameters)
         .map(|(kind, name)| history::find_related(&node, &past.config, kind, &name));
-    let mut installs = add_up(&answers, FIRST_SPAN).totals().installs.clone();
+    let mut installs = add_up(&answers, FIRST_RANGE).totals().installs.clone();
     installs.retain(|revision, at_s| {
         is_timely_install(&past, *revision, *at_s)
             && history::is_visible(&past, visibility, Revision(*revision))

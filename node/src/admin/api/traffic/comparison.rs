@@ -18,14 +18,14 @@ use crate::{
     blame::change_of,
     cluster::{handle::ClusterHandle, questions::Answers},
     node::Node,
-    traffic::{MINUTE_S, Span, TrafficQuestion, add_up, ask, installed_at},
+    traffic::{MINUTE_S, SummaryRange, TrafficQuestion, add_up, ask, installed_at},
 };
 
 /// A comparison needs this much time before and after the revision.
 const COMPARISON_WINDOW_S: u64 = 10 * MINUTE_S;
-/// The indexes of the two windows among the spans that the nodes are asked to sum up.
-const BEFORE_SPAN: usize = 0;
-const AFTER_SPAN: usize = 1;
+/// The indexes of the two windows among the ranges that the nodes are asked to sum up.
+const BEFORE_RANGE: usize = 0;
+const AFTER_RANGE: usize = 1;
 
 /// The result of looking up when a revision was installed.
 struct InstallTime {
@@ -72,14 +72,14 @@ pub(super) async fn compare(
         ..Parts::ROUTES
     };
     let sums = vec![
-        Span::new(before_range_s, parts).within(visibility),
-        Span::new(after_range_s.clone(), parts).within(visibility),
+        SummaryRange::new(before_range_s, parts).within(visibility),
+        SummaryRange::new(after_range_s.clone(), parts).within(visibility),
     ];
     // Query each node for its totals in both windows. `silent` lists the nodes that don't answer.
     let question = TrafficQuestion { sums, steps: None };
     let Answers { answers, silent } = ask(&node.traffic, cluster, question, &unresponsive).await;
-    let before = add_up(&answers, BEFORE_SPAN);
-    let after = add_up(&answers, AFTER_SPAN);
+    let before = add_up(&answers, BEFORE_RANGE);
+    let after = add_up(&answers, AFTER_RANGE);
 
     // Either window can be shorter than planned: the cluster may be too young, or the change too
     // recent.
