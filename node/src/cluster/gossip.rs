@@ -13,10 +13,10 @@ mod contact;
 #[doc(hidden)]
 pub mod content;
 mod directory;
-mod facts;
 #[doc(hidden)]
 pub mod forge;
 mod heartbeats;
+mod metadata;
 #[doc(hidden)]
 pub mod open;
 mod reader;
@@ -40,13 +40,13 @@ use tokio::{net::UdpSocket, sync::watch};
 pub(crate) use self::{
     confirm::SessionQuery,
     contact::Health,
-    facts::Facts,
+    metadata::Facts,
     removed::RemovedSenderLog,
     seal::{Boot, LocalBoot, Session},
 };
 use self::{
     directory::Directory,
-    facts::{Exchange, KnownFacts},
+    metadata::{Exchange, KnownFacts},
     reader::Reader,
     transport::{GossipSocket, Metrics},
 };
