@@ -41,7 +41,7 @@ use crate::{
     cluster::{
         clocks::Clocks,
         floating_ips::FloatingIps,
-        gossip::Facts,
+        gossip::NodeMetadata,
         handle::{ClusterHandle, Membership},
         leases::Renewals,
     },
@@ -291,9 +291,9 @@ impl Node {
     }
 
     /// The state of this node that gossip announces.
-    pub(crate) fn facts(&self, cluster: Option<&ClusterHandle>) -> Facts {
+    pub(crate) fn metadata(&self, cluster: Option<&ClusterHandle>) -> NodeMetadata {
         let policy_types: Vec<_> = self.catalog.iter().map(|kind| kind.name).collect();
-        Facts {
+        NodeMetadata {
             phase: self.phase().as_str().to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             applied: cluster
@@ -316,14 +316,14 @@ impl Node {
         if self.phase() == Phase::Starting && cluster.consensus.status().leader.is_some() {
             self.set_phase(Phase::Ready);
         }
-        cluster.gossip.announce(self.facts(Some(cluster)));
+        cluster.gossip.announce(self.metadata(Some(cluster)));
         for peer in cluster.gossip.peers().iter() {
-            if let Some(facts) = &peer.facts
+            if let Some(metadata) = &peer.metadata
                 && let Some(heard) = peer.last_contact
             {
                 cluster
                     .consensus
-                    .record_gossip(peer.node_id, facts.installed, heard);
+                    .record_gossip(peer.node_id, metadata.installed, heard);
             }
         }
     }

@@ -52,7 +52,7 @@ impl Checks {
             .unwrap_or_default();
         let announced = peers
             .into_iter()
-            .filter_map(|peer| peer.facts?.admin_certificate);
+            .filter_map(|peer| peer.metadata?.admin_certificate);
         announced.chain(self.admin_certificate.clone()).collect()
     }
 }

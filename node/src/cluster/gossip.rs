@@ -1,6 +1,6 @@
-//! Gossip: tracks which members are alive, and some slowly changing facts about each.
+//! Gossip: tracks which members are alive, and some slowly changing metadata about each.
 //!
-//! Heartbeats show which members are alive, and the gossip library `chitchat` carries the facts.
+//! Heartbeats show which members are alive, and the gossip library `chitchat` carries the metadata.
 //! All datagrams are encrypted. Members don't trust each other here: see ADR 0141.
 //!
 //! A *boot* is one run of a node's process. A *hub* is a member that sends heartbeats to all
@@ -40,13 +40,13 @@ use tokio::{net::UdpSocket, sync::watch};
 pub(crate) use self::{
     confirm::SessionQuery,
     contact::Health,
-    metadata::Facts,
+    metadata::NodeMetadata,
     removed::RemovedSenderLog,
     seal::{Boot, LocalBoot, Session},
 };
 use self::{
     directory::Directory,
-    metadata::{Exchange, KnownFacts},
+    metadata::{Exchange, KnownMetadata},
     reader::Reader,
     transport::{GossipSocket, Metrics},
 };
@@ -57,13 +57,13 @@ use crate::{
 
 /// The state of another member.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct PeerFacts {
+pub(crate) struct PeerInfo {
     pub(crate) node_id: NodeId,
     pub(crate) health: Health,
     /// When its last message arrived, or a hub last vouched for it. `None` if there was no message.
     pub(crate) last_contact: Option<Instant>,
-    /// The facts that it announced last. `None` if it has not announced any.
-    pub(crate) facts: Option<Facts>,
+    /// The metadata that it announced last. `None` if it has not announced any.
+    pub(crate) metadata: Option<NodeMetadata>,
 }
 
 /// The other protocols that use the gossip socket.
@@ -84,15 +84,15 @@ pub(crate) struct GossipParts<'a> {
     pub(crate) socket: UdpSocket,
     /// The source of the members and the gossip keys.
     pub(crate) cluster: watch::Receiver<Arc<Cluster>>,
-    /// The facts that this node announces first.
-    pub(crate) facts: Facts,
+    /// The metadata that this node announces first.
+    pub(crate) metadata: NodeMetadata,
     pub(crate) protocols: Protocols,
 }
 
 /// The gossip of this node.
 pub(crate) struct Gossip {
-    announced: watch::Sender<Facts>,
-    known: KnownFacts,
+    announced: watch::Sender<NodeMetadata>,
+    known: KnownMetadata,
     port: Arc<GossipSocket>,
     failure: watch::Receiver<Option<String>>,
     address: SocketAddr,
@@ -112,7 +112,7 @@ impl Gossip {
             removed_senders,
             socket,
             cluster,
-            facts,
+            metadata,
             protocols,
         } = parts;
 
@@ -136,7 +136,7 @@ impl Gossip {
             metrics,
             contacts: Mutex::default(),
         });
-        let (announced, announcements) = watch::channel(facts);
+        let (announced, announcements) = watch::channel(metadata);
         let (mut reader, messages) =
             Reader::new(&port, cluster_id, ask, removed_senders, protocols);
         let starting = Exchange::start(port.clone(), address, cluster_id, messages, announcements);
@@ -171,17 +171,17 @@ impl Gossip {
         })
     }
 
-    /// Announces new facts about this node. Others receive them within a few hundred milliseconds.
-    pub(crate) fn announce(&self, facts: Facts) {
+    /// Announces new metadata about this node. Others receive it within a few hundred milliseconds.
+    pub(crate) fn announce(&self, metadata: NodeMetadata) {
         self.announced.send_if_modified(|announced| {
-            let has_changed = *announced != facts;
-            *announced = facts;
+            let has_changed = *announced != metadata;
+            *announced = metadata;
             has_changed
         });
     }
 
-    /// All other members, ordered by id. Their facts are up to 200 ms old.
-    pub(crate) fn peers(&self) -> Vec<PeerFacts> {
+    /// All other members, ordered by id. Their metadata is up to 200 ms old.
+    pub(crate) fn peers(&self) -> Vec<PeerInfo> {
         let members = self.port.members.load_full();
         let contacts = self.port.contacts.lock();
         let now = Instant::now();
@@ -193,11 +193,11 @@ impl Gossip {
                 continue;
             }
             let contact = contacts.get(node);
-            peers.push(PeerFacts {
+            peers.push(PeerInfo {
                 node_id: *node,
                 health: contact.map_or(Health::Down, |contact| contact.health(now)),
                 last_contact: contact.map(|contact| contact.heard_at),
-                facts: known.get(node).cloned(),
+                metadata: known.get(node).cloned(),
             });
         }
         peers

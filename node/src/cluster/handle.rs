@@ -119,8 +119,8 @@ impl ClusterHandle {
         let peers = self.gossip.peers();
         let leader = peers.iter().find(|peer| Some(peer.node_id) == leader_id);
         let announced = leader
-            .and_then(|leader| leader.facts.as_ref())
-            .map(|facts| facts.applied);
+            .and_then(|leader| leader.metadata.as_ref())
+            .map(|metadata| metadata.applied);
         self.consensus
             .config()
             .borrow()

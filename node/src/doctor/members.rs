@@ -253,7 +253,7 @@ fn newest_survivor(cluster: &ClusterHandle, status: &Status) -> NodeId {
         peer.last_contact
             .is_some_and(|last_contact| last_contact.elapsed() <= SILENCE_MAX)
     });
-    let revisions = heard.filter_map(|peer| Some((peer.facts.as_ref()?.applied, peer.node_id)));
+    let revisions = heard.filter_map(|peer| Some((peer.metadata.as_ref()?.applied, peer.node_id)));
     let this_node = (
         cluster.consensus.config().borrow().revision,
         cluster.identity.node_id,

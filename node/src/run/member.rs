@@ -24,7 +24,7 @@ use crate::{
         address,
         admission::Checks,
         counters::{Counters, Roles},
-        gossip::{self, Facts, Gossip, RemovedSenderLog},
+        gossip::{self, Gossip, NodeMetadata, RemovedSenderLog},
         handle::{self, ClusterHandle, PeerPort},
         health_gossip::HealthGossip,
         join, peer_service,
@@ -275,9 +275,9 @@ async fn start_member(
         health,
         responders,
     } = parts;
-    let facts = Facts {
+    let metadata = NodeMetadata {
         certificate_expires_at_ms: identity.certificate_expires_at_ms(),
-        ..node.facts(None)
+        ..node.metadata(None)
     };
     let cluster = storage.cluster();
 
@@ -315,7 +315,7 @@ async fn start_member(
         removed_senders: RemovedSenderLog::new(move |id| consensus_for_log.is_gone(id)),
         socket: udp,
         cluster,
-        facts,
+        metadata,
         protocols: gossip::Protocols {
             counters,
             health,

@@ -251,8 +251,8 @@ fn pending_renewals(cluster: &ClusterHandle, ca_certificate: &str) -> Vec<Pendin
     }
     for &node in cluster_state.nodes.keys().filter(|node| **node != me) {
         let peer = peers.iter().find(|peer| peer.node_id == node);
-        let facts = peer.and_then(|peer| peer.facts.as_ref());
-        if facts.is_none_or(|facts| facts.ca != fingerprint) {
+        let metadata = peer.and_then(|peer| peer.metadata.as_ref());
+        if metadata.is_none_or(|metadata| metadata.ca != fingerprint) {
             // A node that has just joined is not among the peers yet.
             let is_reachable = peer.is_none_or(|peer| peer.health.is_reachable());
             pending.push(PendingRenewal { node, is_reachable });

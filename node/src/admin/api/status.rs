@@ -1,7 +1,7 @@
 //! The data for `gwctl cluster status`: whether writes work, and which members take part.
 //!
 //! A member's health combines two views: whether this node hears its gossip, and whether the leader
-//! can replicate to it. A member gossips *facts* about itself, such as its version.
+//! can replicate to it. A member gossips *metadata* about itself, such as its version.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -95,9 +95,9 @@ fn describe_members(
     let mut reached = BTreeSet::new();
     for (id, record) in &cluster_state.nodes {
         let peer = peers.iter().find(|peer| peer.node_id == *id);
-        let local_facts = (*id == me).then(|| node.facts(Some(cluster)));
-        let facts = local_facts.as_ref().or_else(|| peer?.facts.as_ref());
-        let since_contact = match local_facts {
+        let local_metadata = (*id == me).then(|| node.metadata(Some(cluster)));
+        let metadata = local_metadata.as_ref().or_else(|| peer?.metadata.as_ref());
+        let since_contact = match local_metadata {
             Some(_) => Some(Duration::ZERO),
             None => peer
                 .and_then(|peer| peer.last_contact)
@@ -130,20 +130,20 @@ fn describe_members(
             role: String::new(),
             health: health.to_owned(),
             problem,
-            phase: facts
-                .map_or("", |facts| present_phase(&facts.phase, health))
+            phase: metadata
+                .map_or("", |metadata| present_phase(&metadata.phase, health))
                 .to_owned(),
             last_contact_ms: since_contact.map(millis),
-            applied: facts.map(|facts| facts.applied),
-            installed: facts.map(|facts| facts.installed),
-            lag: facts.map(|facts| newest_revision.0.saturating_sub(facts.installed.0)),
+            applied: metadata.map(|metadata| metadata.applied),
+            installed: metadata.map(|metadata| metadata.installed),
+            lag: metadata.map(|metadata| newest_revision.0.saturating_sub(metadata.installed.0)),
             round_trip_ms: None,
             transfer: None,
-            version: facts
-                .map_or(&record.version, |facts| &facts.version)
+            version: metadata
+                .map_or(&record.version, |metadata| &metadata.version)
                 .clone(),
             feature_level: cluster.consensus.feature_level(*id),
-            certificate_expires_at_ms: facts.map(|facts| facts.certificate_expires_at_ms),
+            certificate_expires_at_ms: metadata.map(|metadata| metadata.certificate_expires_at_ms),
             floating_ips: node.floating.held_by(*id),
         });
     }

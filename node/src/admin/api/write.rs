@@ -25,7 +25,7 @@ use crate::{
         allowance::{ALLOWANCES, Allowance},
         server::{ApiError, Caller, Context},
     },
-    cluster::{gossip::PeerFacts, handle::ClusterHandle},
+    cluster::{gossip::PeerInfo, handle::ClusterHandle},
     node::{
         Node,
         refusals::RefusalReason,
@@ -566,11 +566,11 @@ fn check_policy_types(node: &Node, cluster: &ClusterHandle, ops: &[Op]) -> Resul
 }
 
 /// True if the member is reachable, and has announced its policy types without this one.
-fn lacks_policy_type(peer: &PeerFacts, kind: &str) -> bool {
-    let Some(facts) = &peer.facts else {
+fn lacks_policy_type(peer: &PeerInfo, kind: &str) -> bool {
+    let Some(metadata) = &peer.metadata else {
         return false;
     };
-    let types = &facts.policy_types;
+    let types = &metadata.policy_types;
     peer.health.is_reachable() && !types.is_empty() && !types.split(' ').any(|name| name == kind)
 }
 

@@ -1,6 +1,6 @@
 //! Sanitizes the messages of other members before chitchat, the gossip library, reads them.
 //!
-//! A *fact* is a key-value pair that a node publishes. chitchat treats each boot of a node, a
+//! A *fact* is one key-value pair of a node's metadata. chitchat treats each boot of a node, a
 //! [`Start`], as a separate peer.
 //!
 //! A gossip round has three messages: SYN with a *digest* (the versions that the sender has of each

@@ -1,4 +1,4 @@
-//! The facts that each node announces about itself, and their exchange by chitchat.
+//! The metadata that each node announces about itself, and its exchange by chitchat.
 //!
 //! chitchat has one global lock, so only [`Exchange`] uses it. The rest of the node reads a copy.
 
@@ -23,12 +23,12 @@ use super::{
 
 /// The time between chitchat's own rounds, each with three members. They only repair losses.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
-/// How often new facts are sent to all members, and the state of chitchat is copied.
+/// How often new metadata is sent to all members, and the state of chitchat is copied.
 const COPY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The facts that a node announces about itself.
+/// The metadata that a node announces about itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Facts {
+pub(crate) struct NodeMetadata {
     /// `starting`, `ready` or `draining`.
     pub(crate) phase: String,
     /// The version of Phalanx.
@@ -47,15 +47,15 @@ pub(crate) struct Facts {
     pub(crate) policy_types: String,
 }
 
-/// The newest facts of each node.
-pub(super) type KnownFacts = Arc<ArcSwap<BTreeMap<NodeId, Facts>>>;
+/// The newest metadata of each node.
+pub(super) type KnownMetadata = Arc<ArcSwap<BTreeMap<NodeId, NodeMetadata>>>;
 
-/// Sends the facts of this node to the other members, and collects theirs.
+/// Sends the metadata of this node to the other members, and collects theirs.
 pub(super) struct Exchange {
     port: Arc<GossipSocket>,
     handle: ChitchatHandle,
-    announcements: watch::Receiver<Facts>,
-    pub(super) known: KnownFacts,
+    announcements: watch::Receiver<NodeMetadata>,
+    pub(super) known: KnownMetadata,
 }
 
 impl Exchange {
@@ -65,14 +65,14 @@ impl Exchange {
         address: SocketAddr,
         cluster_id: &str,
         messages: Messages,
-        mut announcements: watch::Receiver<Facts>,
+        mut announcements: watch::Receiver<NodeMetadata>,
     ) -> anyhow::Result<Self> {
         let config = ChitchatConfig {
             chitchat_id: content::id(port.local_start()),
             cluster_id: cluster_id.to_owned(),
             gossip_interval: ROUND_INTERVAL,
             listen_addr: address,
-            seed_nodes: Vec::new(), // `sync_facts` contacts members as they join
+            seed_nodes: Vec::new(), // `sync_metadata` contacts members as they join
             // This detector only decides when chitchat forgets a boot. In a large cluster, two
             // members may not meet in many rounds.
             failure_detector_config: FailureDetectorConfig {
@@ -91,13 +91,13 @@ impl Exchange {
             port: port.clone(),
             messages: Mutex::new(Some(messages)),
         };
-        let facts = encode_facts(&announcements.borrow_and_update());
-        let handle = spawn_chitchat(config, facts, &transport).await?;
+        let metadata = encode_metadata(&announcements.borrow_and_update());
+        let handle = spawn_chitchat(config, metadata, &transport).await?;
         Ok(Self {
             port,
             handle,
             announcements,
-            known: KnownFacts::default(),
+            known: KnownMetadata::default(),
         })
     }
 
@@ -105,7 +105,7 @@ impl Exchange {
     pub(super) async fn run(&mut self) -> String {
         let ended = self.handle.termination_watcher();
         tokio::select! {
-            never = self.sync_facts() => never,
+            never = self.sync_metadata() => never,
             result = ended => match result {
                 Ok(()) => "it ended by itself".to_owned(),
                 Err(error) => error.to_string(),
@@ -120,9 +120,9 @@ impl Exchange {
         }
     }
 
-    /// At intervals, passes this node's facts to chitchat, copies the facts of the other members,
-    /// and starts a round with each member that is out of date. Never returns.
-    async fn sync_facts<R>(&mut self) -> R {
+    /// At intervals, passes this node's metadata to chitchat, copies the metadata of the other
+    /// members, and starts a round with each member that is out of date. Never returns.
+    async fn sync_metadata<R>(&mut self) -> R {
         let mut ticks = tokio::time::interval(COPY_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let shared = self.handle.chitchat();
@@ -131,7 +131,7 @@ impl Exchange {
             let mut chitchat = shared.lock().await;
             let has_news = self.announcements.has_changed().unwrap_or(false);
             if has_news {
-                for (key, value) in encode_facts(&self.announcements.borrow_and_update()) {
+                for (key, value) in encode_metadata(&self.announcements.borrow_and_update()) {
                     chitchat.self_node_state().set(key, value);
                 }
             }
@@ -140,7 +140,7 @@ impl Exchange {
             // the newest.
             let states = chitchat.node_states();
             let known = states.iter().filter_map(|(id, state)| {
-                Some((NodeId(id.node_id.parse().ok()?), decode_facts(state)?))
+                Some((NodeId(id.node_id.parse().ok()?), decode_metadata(state)?))
             });
             self.known.store(Arc::new(known.collect()));
 
@@ -161,23 +161,23 @@ impl Exchange {
     }
 }
 
-/// Encodes the facts as key-value pairs, with the keys in [`FACTS`].
-fn encode_facts(facts: &Facts) -> Vec<(String, String)> {
+/// Encodes the metadata as key-value pairs, with the keys in [`FACTS`].
+fn encode_metadata(metadata: &NodeMetadata) -> Vec<(String, String)> {
     let values = [
-        facts.phase.clone(),
-        facts.version.clone(),
-        facts.applied.to_string(),
-        facts.installed.to_string(),
-        facts.certificate_expires_at_ms.to_string(),
-        facts.ca.clone(),
-        facts
+        metadata.phase.clone(),
+        metadata.version.clone(),
+        metadata.applied.to_string(),
+        metadata.installed.to_string(),
+        metadata.certificate_expires_at_ms.to_string(),
+        metadata.ca.clone(),
+        metadata
             .admin_certificate
             .as_ref()
             .map(ToString::to_string)
             .unwrap_or_default(),
         // Receivers would ignore a longer value. Empty means that the types are unknown.
-        if facts.policy_types.len() <= FACT_BYTES_MAX {
-            facts.policy_types.clone()
+        if metadata.policy_types.len() <= FACT_BYTES_MAX {
+            metadata.policy_types.clone()
         } else {
             String::new()
         },
@@ -185,12 +185,12 @@ fn encode_facts(facts: &Facts) -> Vec<(String, String)> {
     FACTS.iter().map(ToString::to_string).zip(values).collect()
 }
 
-/// Decodes the facts of a node. Returns `None` if it has not announced any.
-fn decode_facts(state: &NodeState) -> Option<Facts> {
+/// Decodes the metadata of a node. Returns `None` if it has not announced any.
+fn decode_metadata(state: &NodeState) -> Option<NodeMetadata> {
     let phase = state.get("phase")?;
     let text = |name: &str| state.get(name).unwrap_or_default().to_owned();
     let number = |name: &str| text(name).parse::<u64>().unwrap_or(0);
-    Some(Facts {
+    Some(NodeMetadata {
         phase: phase.to_owned(),
         version: text("version"),
         applied: Revision(number("applied")),

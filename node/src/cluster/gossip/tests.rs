@@ -28,11 +28,11 @@ fn node(address: SocketAddr) -> ClusterMember {
     }
 }
 
-fn facts(phase: &str) -> Facts {
-    Facts {
+fn metadata(phase: &str) -> NodeMetadata {
+    NodeMetadata {
         phase: phase.to_owned(),
         installed: Revision(7),
-        ..Facts::default()
+        ..NodeMetadata::default()
     }
 }
 
@@ -132,20 +132,20 @@ impl Ring {
             removed_senders: removed,
             socket,
             cluster: watch,
-            facts: facts("starting"),
+            metadata: metadata("starting"),
             protocols,
         };
         Gossip::start(parts, &registry).await.unwrap()
     }
 
-    /// Checks that nodes 1 and 2 still run and receive each other's new facts.
+    /// Checks that nodes 1 and 2 still run and receive each other's new metadata.
     async fn still_works(&self) {
         let one = &self.gossips[0];
         let two = &self.gossips[1];
-        one.announce(facts("ready"));
-        two.announce(facts("draining"));
-        until("the facts of node 2", || hears(one, 2, "draining")).await;
-        until("the facts of node 1", || hears(two, 1, "ready")).await;
+        one.announce(metadata("ready"));
+        two.announce(metadata("draining"));
+        until("the metadata of node 2", || hears(one, 2, "draining")).await;
+        until("the metadata of node 1", || hears(two, 1, "ready")).await;
         assert_eq!(
             (&*one.failed().borrow(), &*two.failed().borrow()),
             (&None, &None)
@@ -193,12 +193,12 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 }
 
 fn hears(gossip: &Gossip, node: u64, phase: &str) -> bool {
-    let heard = |peer: &PeerFacts| {
+    let heard = |peer: &PeerInfo| {
         peer.health == Health::Healthy
             && peer
-                .facts
+                .metadata
                 .as_ref()
-                .is_some_and(|facts| facts.phase == phase)
+                .is_some_and(|metadata| metadata.phase == phase)
     };
     gossip
         .peers()
@@ -224,25 +224,25 @@ fn dropped(gossip: &Gossip, reason: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_exchange_facts_and_notice_a_missing_node() {
+async fn nodes_exchange_metadata_and_notice_a_missing_node() {
     let mut ring = Ring::new().await;
     for (at, gossip) in ring.gossips.iter().enumerate() {
         for other in (0..3).filter(|other| *other != at) {
-            until("everyone's first facts", || {
+            until("everyone's first metadata", || {
                 hears(gossip, other as u64 + 1, "starting")
             })
             .await;
         }
         assert_eq!(gossip.peers().len(), 2);
         assert_eq!(
-            gossip.peers()[0].facts.as_ref().unwrap().installed,
+            gossip.peers()[0].metadata.as_ref().unwrap().installed,
             Revision(7)
         );
     }
 
-    ring.gossips[0].announce(facts("ready"));
+    ring.gossips[0].announce(metadata("ready"));
     for gossip in &ring.gossips[1..] {
-        until("changed facts", || hears(gossip, 1, "ready")).await;
+        until("changed metadata", || hears(gossip, 1, "ready")).await;
     }
 
     let third = ring.gossips.pop().unwrap();
@@ -288,8 +288,8 @@ async fn members_use_a_new_key_and_ignore_a_removed_node() {
         );
     });
 
-    ring.gossips[1].announce(facts("ready"));
-    until("facts under the new key", || {
+    ring.gossips[1].announce(metadata("ready"));
+    until("metadata under the new key", || {
         hears(&ring.gossips[0], 2, "ready")
     })
     .await;
@@ -383,7 +383,7 @@ async fn a_forged_start_does_not_silence_the_real_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_can_not_change_facts_of_others() {
+async fn a_member_can_not_change_metadata_of_others() {
     let (ring, mut attacker) = Ring::attacked().await;
     let one = &ring.gossips[0];
     until("node 2", || hears(one, 2, "starting")).await;
@@ -420,7 +420,9 @@ async fn a_member_can_not_change_facts_of_others() {
     let phase = |node| {
         let peers = one.peers();
         let peer = peers.iter().find(|peer| peer.node_id == node)?;
-        peer.facts.as_ref().map(|facts| facts.phase.clone())
+        peer.metadata
+            .as_ref()
+            .map(|metadata| metadata.phase.clone())
     };
     until("what node 3 says of itself", || {
         phase(NodeId(3)).as_deref() == Some("ready")

@@ -15,7 +15,7 @@ use super::*;
 use crate::{
     auth_failures::AuthFailures,
     cluster::{
-        gossip::{self, Facts, Gossip, Health, LocalBoot, RemovedSenderLog},
+        gossip::{self, Gossip, Health, LocalBoot, NodeMetadata, RemovedSenderLog},
         handle, peer_service, questions,
     },
     identity::renew,
@@ -108,9 +108,9 @@ async fn start(
             .await
     });
 
-    let facts = Facts {
+    let metadata = NodeMetadata {
         phase: "ready".to_owned(),
-        ..Facts::default()
+        ..NodeMetadata::default()
     };
     let cluster = consensus.cluster();
     let node_id = identity.node_id;
@@ -131,7 +131,7 @@ async fn start(
         removed_senders: removed,
         socket,
         cluster,
-        facts,
+        metadata,
         protocols,
     };
     let gossip = Gossip::start(parts, &registry).await.unwrap();
