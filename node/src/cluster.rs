@@ -15,4 +15,4 @@ pub(crate) mod peer_service;
 pub(crate) mod reachability;
 pub(crate) mod targets;
 
-pub(crate) use policy::cluster::questions;
+pub(crate) use policy::cluster::queries;

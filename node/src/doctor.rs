@@ -63,7 +63,7 @@ use self::{
 use crate::{
     cluster::{
         handle::ClusterHandle,
-        questions::{Question, Responders},
+        queries::{Question, Responders},
         reachability::Quorum,
     },
     node::Node,

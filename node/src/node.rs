@@ -3,7 +3,7 @@
 pub(crate) mod crashes;
 pub(crate) mod logins;
 mod policy_cluster;
-pub(crate) mod questions;
+pub(crate) mod queries;
 pub(crate) mod refusals;
 pub(crate) mod served;
 pub(crate) mod sources;

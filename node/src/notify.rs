@@ -30,7 +30,7 @@ use self::{
 use crate::{
     cluster::{
         handle::{self, ClusterHandle},
-        questions::{Question, Responders},
+        queries::{Question, Responders},
         reachability::SILENCE_MAX,
     },
     doctor::{self, Doctor},

@@ -36,7 +36,7 @@ use self::{
 };
 pub(crate) use self::{canary::next_step, fallback::warn_of_abort, serving::serve};
 use crate::{
-    cluster::{handle::ClusterHandle, questions::Responders},
+    cluster::{handle::ClusterHandle, queries::Responders},
     doctor::{Doctor, JUDGE_DELAY_MS},
     node::Node,
 };

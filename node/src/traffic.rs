@@ -35,7 +35,7 @@ use self::{
     steps::RecentSteps,
     store::{DAY_S, Store},
 };
-use crate::cluster::{clocks::Clocks, handle::Membership, questions::Responders};
+use crate::cluster::{clocks::Clocks, handle::Membership, queries::Responders};
 
 pub(crate) use former::copy_own_days;
 pub(crate) use report::{

@@ -22,7 +22,7 @@ mod network;
 mod outgoing;
 mod probe;
 pub(crate) mod proposer;
-mod questions;
+mod queries;
 mod removal;
 mod report;
 pub(crate) mod service;
@@ -102,7 +102,7 @@ struct Inner {
     peers: Peers,
     /// The large messages that other members upload in parts.
     inbox: Inbox,
-    /// Per-member memory budgets for large queries and their replies. See [`questions`].
+    /// Per-member memory budgets for large queries and their replies. See [`queries`].
     questions: Budgets,
     /// The round trip to the farthest member that has answered the last member probe.
     round_trip_ms: AtomicU64,

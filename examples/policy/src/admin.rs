@@ -6,7 +6,7 @@ use model::{Code, Name, NodeId};
 use policy::{
     PolicyType,
     admin::{Call, Failure},
-    cluster::questions::{Answers, Question},
+    cluster::queries::{Answers, Question},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

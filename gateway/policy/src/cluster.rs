@@ -3,7 +3,7 @@
 //! These calls run on the threads of the control plane. A request must reach them through a bounded
 //! channel, and must wait with a timeout.
 
-pub mod questions;
+pub mod queries;
 pub mod sso;
 
 use std::{sync::Arc, time::Duration};
@@ -15,7 +15,7 @@ use model::{
 };
 
 use self::{
-    questions::{Answers, BoxError, Question, Responders},
+    queries::{Answers, BoxError, Question, Responders},
     sso::SingleSignOn,
 };
 
@@ -93,7 +93,7 @@ impl dyn Cluster {
         question: &Q,
         timeout: Duration,
     ) -> Result<Q::Answer, BoxError> {
-        let encoded = questions::encode(question)?;
+        let encoded = queries::encode(question)?;
         let answer = self.send(node, encoded, timeout).await?;
         Ok(serde_json::from_slice(&answer)?)
     }

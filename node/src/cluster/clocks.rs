@@ -14,7 +14,7 @@ use base::clock;
 use model::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::questions::{Question, Responders};
+use super::queries::{Question, Responders};
 
 /// Two clocks agree if they differ by at most this many milliseconds. A measurement can be wrong by
 /// half of its round trip, which is at most a second.

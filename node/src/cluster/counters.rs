@@ -30,7 +30,7 @@ pub(crate) use self::{
     roles::Roles,
     view::{NamedKeyUsage, PendingLag, View},
 };
-use super::questions::Responders;
+use super::queries::Responders;
 
 /// On a good link, a member that sent nothing for this long is isolated or down.
 pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -27,7 +27,7 @@ use super::{
     counters::View,
     gossip::{Gossip, LocalBoot, SessionQuery},
     peer_service,
-    questions::{self, Answers, BoxError, Question, Responders},
+    queries::{self, Answers, BoxError, Question, Responders},
 };
 use crate::{
     background::{self, Tasks},
@@ -161,7 +161,7 @@ impl ClusterHandle {
             return self.responders.ask(question).await;
         }
         let answer =
-            peer_service::send(&self.consensus, id, questions::encode(question)?, timeout).await?;
+            peer_service::send(&self.consensus, id, queries::encode(question)?, timeout).await?;
         Ok(serde_json::from_slice(&answer)?)
     }
 

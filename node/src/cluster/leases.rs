@@ -13,7 +13,7 @@ use tokio::{
 };
 
 use self::timers::{Expiry, Timers};
-use super::{handle::ClusterHandle, questions::Question};
+use super::{handle::ClusterHandle, queries::Question};
 
 /// How often a node checks the leases, while there are any.
 const INTERVAL: Duration = Duration::from_millis(250);

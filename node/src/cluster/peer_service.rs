@@ -20,7 +20,7 @@ use crate::{
     cluster::{
         gossip::{Boot, LocalBoot, Session},
         join::{JoinService, status},
-        questions::Responders,
+        queries::Responders,
     },
     identity::{Error, NodeIdentity},
     tokens::{self, JoinSecret},

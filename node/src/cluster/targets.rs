@@ -8,7 +8,7 @@ use model::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{handle::ClusterHandle, questions::Question};
+use super::{handle::ClusterHandle, queries::Question};
 
 /// The state of a target that gets requests.
 const IN_USE: &str = "in_use";

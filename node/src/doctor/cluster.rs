@@ -20,7 +20,7 @@ use super::{
     teams::{self, Authorship},
 };
 use crate::{
-    cluster::{handle::ClusterHandle, questions::Answers},
+    cluster::{handle::ClusterHandle, queries::Answers},
     node::Node,
 };
 

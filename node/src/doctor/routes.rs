@@ -33,7 +33,7 @@ use self::changes::{RecentChange, find_change, is_just_before, recent_changes};
 pub(super) use self::outliers::find_outliers;
 use super::Doctor;
 use crate::{
-    cluster::{handle::ClusterHandle, questions::Question},
+    cluster::{handle::ClusterHandle, queries::Question},
     node::Node,
     traffic::Traffic,
 };

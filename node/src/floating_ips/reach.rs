@@ -28,7 +28,7 @@ use super::connections::answering_peers;
 use crate::{
     cluster::{
         handle::ClusterHandle,
-        questions::{Question, Responders},
+        queries::{Question, Responders},
     },
     node::Node,
 };

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Node;
 use crate::{
-    cluster::{handle::ClusterHandle, questions::Question},
+    cluster::{handle::ClusterHandle, queries::Question},
     os::{data_dir::SOCKET_FILE, stored_file::StoredFile},
     traffic::MINUTE_S,
 };

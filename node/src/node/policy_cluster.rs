@@ -8,7 +8,7 @@ use model::{
     Code, Config, NodeId, Op, Outcome, Revision,
     api::{ExplainRequest, Explanation},
 };
-use policy::cluster::{ChangeError, Cluster, Members, NodeStopping, questions::BoxError};
+use policy::cluster::{ChangeError, Cluster, Members, NodeStopping, queries::BoxError};
 use raft::Edit;
 
 use super::{

@@ -20,7 +20,7 @@ use tokio::time::sleep;
 
 use super::Node;
 use crate::{
-    cluster::{handle::ClusterHandle, questions::Question},
+    cluster::{handle::ClusterHandle, queries::Question},
     os::stored_file::StoredFile,
 };
 

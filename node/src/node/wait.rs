@@ -15,7 +15,7 @@ use tokio::{
 use super::Node;
 use crate::cluster::{
     handle::{ClusterHandle, others},
-    questions::{BoxError, Question},
+    queries::{BoxError, Question},
 };
 
 /// The maximum time for which a node waits for a goal. The asking node usually gives up earlier.

@@ -19,7 +19,7 @@ use super::controller::is_transient;
 use crate::{
     cluster::{
         handle::ClusterHandle,
-        questions::{Answers, Question, Responders},
+        queries::{Answers, Question, Responders},
     },
     node::Node,
 };

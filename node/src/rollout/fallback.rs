@@ -19,7 +19,7 @@ use verdict::{Evidence, RowHarm, Rows, WayBack};
 use crate::{
     cluster::handle::ClusterHandle,
     doctor::{ROUTES_MAX, RecentTraffic},
-    node::{Node, questions::GetRecentRequests},
+    node::{Node, queries::GetRecentRequests},
 };
 
 /// How long the leader waits for the answers of other nodes.

@@ -24,7 +24,7 @@ use super::{Findings, Rollouts, canary, rows, serving::includes};
 use crate::{
     cluster::{
         handle::ClusterHandle,
-        questions::{Answers, Question},
+        queries::{Answers, Question},
     },
     node::Node,
 };

@@ -28,7 +28,7 @@ use crate::{
         handle::{self, ClusterHandle, PeerPort},
         health_gossip::HealthGossip,
         join, peer_service,
-        questions::Responders,
+        queries::Responders,
     },
     doctor, floating_ips,
     identity::{NodeIdentity, renew},

@@ -28,7 +28,7 @@ use crate::{
         counters::{self, Counters},
         handle::{Membership, PeerPort},
         leases::Renewals,
-        questions::Responders,
+        queries::Responders,
     },
     doctor::{self, Doctor},
     floating_ips,
@@ -262,7 +262,7 @@ impl Runner {
         challenges: &Arc<Challenges>,
     ) {
         let node = &self.node;
-        node::questions::add_responders(responders, node);
+        node::queries::add_responders(responders, node);
         doctor::add_responders(responders, &self.doctor, node);
         floating_ips::reach::add_responders(responders, node);
         registries::setting::add_responders(responders, node);

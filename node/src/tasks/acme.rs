@@ -40,7 +40,7 @@ pub(crate) use self::{
     certificate::{ManagedCertificate, is_provisional},
     session::Handles,
 };
-use crate::cluster::questions::Responders;
+use crate::cluster::queries::Responders;
 
 /// How often the certificates are checked, besides after changes.
 const INTERVAL: Duration = Duration::from_secs(5);

@@ -22,7 +22,7 @@ use crate::cluster::{
         to_process,
     },
     handle::ClusterHandle,
-    questions::{self, BoxError},
+    queries::{self, BoxError},
 };
 
 /// Time limit for a member to begin its answer.
@@ -220,7 +220,7 @@ async fn fetch(
     loop {
         let view = cluster.limits.clone();
         let page = match cluster.ask_one(node, &question, TIMEOUT).await {
-            Err(error) if error.to_string().contains(questions::UNKNOWN) => {
+            Err(error) if error.to_string().contains(queries::UNKNOWN) => {
                 let question = GetWindows(cluster.identity.node_id);
                 let parts = cluster.ask_one(node, &question, TIMEOUT).await?;
                 view.scan(move |view| view.merge_windows(parts)).await?;

@@ -27,7 +27,7 @@ use crate::cluster::{
     clocks::Clocks,
     counters::View,
     handle::{ClusterHandle, Membership},
-    questions::{self, BoxError, Question},
+    queries::{self, BoxError, Question},
 };
 
 /// The time between two reports. It leaves time to commit a count within 5 s.
@@ -120,7 +120,7 @@ pub(crate) async fn hand_over_before_removal(cluster: &ClusterHandle, node: Node
     }
     match cluster.ask_one(node, &HandOverCounts, LAST_TIMEOUT).await {
         Ok(()) => true,
-        Err(error) => error.to_string().contains(questions::UNKNOWN),
+        Err(error) => error.to_string().contains(queries::UNKNOWN),
     }
 }
 

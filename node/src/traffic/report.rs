@@ -22,7 +22,7 @@ use traffic::{By, Counts, Parts, Query, Summary};
 use super::{DAY_S, MINUTE_S, STEP_S, Traffic};
 use crate::cluster::{
     handle::ClusterHandle,
-    questions::{Answers, Question},
+    queries::{Answers, Question},
 };
 
 /// How far back to search for revision installations.

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::cluster::{
     handle::{ClusterHandle, Membership, others},
-    questions::Question,
+    queries::Question,
 };
 
 /// How often a node fetches missing daily summaries from the others.

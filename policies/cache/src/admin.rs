@@ -19,7 +19,7 @@ use policy::{
     admin::{Call, Endpoint, Failure},
     cluster::{
         Cluster,
-        questions::{Answers, Question, Responders},
+        queries::{Answers, Question, Responders},
     },
 };
 use serde::{Deserialize, Serialize};

@@ -12,7 +12,7 @@ use model::{
 };
 use policy::{
     admin::{Call, Endpoint, Failure},
-    cluster::questions::{Answers, Question, Responders},
+    cluster::queries::{Answers, Question, Responders},
 };
 use serde::{Deserialize, Serialize};
 

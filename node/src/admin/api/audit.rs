@@ -12,8 +12,8 @@ use model::{
 use super::history::{self, Filter};
 use crate::{
     admin::server::{Answer, ApiError, Call, Context, reply},
-    cluster::{handle::ClusterHandle, questions::Answers},
-    node::{Node, questions::GetRefusals},
+    cluster::{handle::ClusterHandle, queries::Answers},
+    node::{Node, queries::GetRefusals},
 };
 
 endpoints!(list, list_refusals);

@@ -11,7 +11,7 @@ use model::{
 use super::warnings::{WARNINGS_MAX, routing_ops};
 use crate::{
     admin::server::ApiError,
-    node::{Node, questions::GetRecentRequests},
+    node::{Node, queries::GetRecentRequests},
 };
 
 /// How long a plan waits for the requests of other nodes. Late nodes are left out.

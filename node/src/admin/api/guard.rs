@@ -25,7 +25,7 @@ use crate::{
     cluster::{
         admission,
         handle::ClusterHandle,
-        questions::{BoxError, Question, Responders},
+        queries::{BoxError, Question, Responders},
     },
     node::Node,
 };

@@ -20,8 +20,8 @@ use raft::Expect;
 use super::{objects, write};
 use crate::{
     admin::server::{Answer, ApiError, Call, Context, reply},
-    cluster::questions::Answers,
-    node::{Node, questions::GetKeyUses},
+    cluster::queries::Answers,
+    node::{Node, queries::GetKeyUses},
     tokens,
 };
 

@@ -10,8 +10,8 @@ use model::{
 use super::objects;
 use crate::{
     admin::server::{Answer, ApiError, Call, reply},
-    cluster::questions::Answers,
-    node::{Node, questions::GetPolicyCounts},
+    cluster::queries::Answers,
+    node::{Node, queries::GetPolicyCounts},
 };
 
 endpoints!(report);

@@ -14,8 +14,8 @@ use model::{
 
 use crate::{
     admin::server::{Answer, ApiError, Call, reply},
-    cluster::questions::Answers,
-    node::{Node, questions::GetFailures},
+    cluster::queries::Answers,
+    node::{Node, queries::GetFailures},
 };
 
 endpoints!(list, get, reasons);

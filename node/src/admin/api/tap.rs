@@ -19,10 +19,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::audit;
 use crate::{
     admin::server::{Answer, ApiError, Call, Caller, Reply},
-    cluster::{handle::ClusterHandle, questions::Answers},
+    cluster::{handle::ClusterHandle, queries::Answers},
     node::{
         Node,
-        questions::{CloseTap, PollTap},
+        queries::{CloseTap, PollTap},
         refusals::RefusalReason,
     },
     tokens,

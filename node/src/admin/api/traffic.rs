@@ -30,7 +30,7 @@ use self::{
 use super::{limits, search};
 use crate::{
     admin::server::{Answer, ApiError, Call, reply},
-    cluster::{handle::ClusterHandle, questions::Answers},
+    cluster::{handle::ClusterHandle, queries::Answers},
     node::Node,
     traffic::{MINUTE_S, Received, SummaryRange, add_up, ask_for, summaries},
 };

@@ -14,7 +14,7 @@ use model::{
 use serde::{Deserialize, Serialize};
 
 use super::{View, to_process};
-use crate::cluster::questions::Question;
+use crate::cluster::queries::Question;
 
 /// Key names in the Raft log are truncated to this many characters.
 const TEXT_CHARS_MAX: usize = 100;

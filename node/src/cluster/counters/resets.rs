@@ -7,7 +7,7 @@ use model::{Visibility, api::KeySelection, usage::QuotaUsage};
 use serde::{Deserialize, Serialize};
 
 use super::{View, quotas::describe};
-use crate::cluster::questions::Question;
+use crate::cluster::queries::Question;
 
 /// The maximum number of keys in an answer.
 const KEYS_MAX: usize = 10_000;

@@ -11,7 +11,7 @@ use model::{NodeId, usage::NodeProcess};
 use serde::{Deserialize, Serialize};
 
 use super::{View, to_process};
-use crate::{cluster::questions::Question, os::stored_file::StoredFile};
+use crate::{cluster::queries::Question, os::stored_file::StoredFile};
 
 const FILE: StoredFile = StoredFile("counts");
 /// The file of version 0.3.0. It is one part, with the node's own counts of long windows.

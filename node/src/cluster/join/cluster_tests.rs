@@ -16,7 +16,7 @@ use crate::{
     auth_failures::AuthFailures,
     cluster::{
         gossip::{self, Gossip, Health, LocalBoot, NodeMetadata, RemovedSenderLog},
-        handle, peer_service, questions,
+        handle, peer_service, queries,
     },
     identity::renew,
 };
@@ -86,7 +86,7 @@ async fn start(
 
     let boot = gossip::record_start(&DataDir::plain(data.path())).unwrap();
     let auth_failures = Arc::new(AuthFailures::new(&gateway_proxy::Registry::new()).unwrap());
-    let responders = questions::Responders::default();
+    let responders = queries::Responders::default();
     let routes = peer_service::routes(
         &consensus,
         &identity,

@@ -26,7 +26,7 @@ use super::{
     renewal_info,
     session::{Handles, Scope, Session, is_unavailable},
 };
-use crate::cluster::questions::{Question, Responders};
+use crate::cluster::queries::{Question, Responders};
 
 /// How long an order may take, besides the wait for its TXT records.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(300);

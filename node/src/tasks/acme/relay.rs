@@ -14,7 +14,7 @@ use model::orders::WAIT_MAX;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
-use crate::cluster::questions::{Question, Responders};
+use crate::cluster::queries::{Question, Responders};
 
 /// How long the authority may take to answer a request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

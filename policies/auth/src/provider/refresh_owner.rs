@@ -5,7 +5,7 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use model::NodeId;
-use policy::cluster::{Cluster, ControlPlane, Members, questions::Question};
+use policy::cluster::{Cluster, ControlPlane, Members, queries::Question};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 

@@ -5,7 +5,7 @@
 use std::{collections::HashSet, convert::Infallible, sync::Arc, time::Duration};
 
 use model::{NodeId, Purge};
-use policy::cluster::{ANSWER_TIMEOUT, Cluster, ControlPlane, questions::Question};
+use policy::cluster::{ANSWER_TIMEOUT, Cluster, ControlPlane, queries::Question};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc};
 

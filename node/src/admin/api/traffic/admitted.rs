@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     admin::server::{Answer, ApiError, Call, reply},
-    cluster::questions::Answers,
+    cluster::queries::Answers,
     node::{Node, crashes},
     traffic::{SummaryRange, ask_for},
 };

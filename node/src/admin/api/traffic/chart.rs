@@ -16,7 +16,7 @@ use crate::{
         api::history,
         server::{Answer, ApiError, Call, reply},
     },
-    cluster::questions::Answers,
+    cluster::queries::Answers,
     node::Node,
     traffic::{
         HOUR_S, MINUTE_S, STEP_S, StepFilter, Steps, SummaryRange, TrafficQuestion, add_up, ask,

@@ -16,7 +16,7 @@ use crate::{
         server::{Answer, ApiError, Call, reply},
     },
     blame::change_of,
-    cluster::{handle::ClusterHandle, questions::Answers},
+    cluster::{handle::ClusterHandle, queries::Answers},
     node::Node,
     traffic::{MINUTE_S, SummaryRange, TrafficQuestion, add_up, ask, installed_at},
 };

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::Node;
 use crate::cluster::{
     leases::RenewLease,
-    questions::{Question, Responders},
+    queries::{Question, Responders},
     targets::FindTargets,
 };
 
