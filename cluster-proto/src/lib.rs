@@ -41,7 +41,7 @@ pub const PROTOCOL_MIN: u32 = 1;
 pub const PROTOCOL_MAX: u32 = PROTOCOL + 1;
 /// The maximum size of a message in bytes. It is enough for a log entry with about 100,000 routes.
 pub const MESSAGE_BYTES_MAX: usize = 72 << 20;
-/// The maximum size of a generic query between members (a *question*) or its answer, in bytes.
-pub const QUESTION_BYTES_MAX: usize = 8 << 20;
+/// The maximum size of a generic query between members or its answer, in bytes.
+pub const QUERY_BYTES_MAX: usize = 8 << 20;
 /// The maximum size of a reply between members, in bytes. Larger data is uploaded instead.
 pub const REPLY_BYTES_MAX: usize = 128 << 10;

@@ -63,7 +63,7 @@ use self::{
 use crate::{
     cluster::{
         handle::ClusterHandle,
-        queries::{Question, Responders},
+        queries::{PeerQuery, Responders},
         reachability::Quorum,
     },
     node::Node,
@@ -147,7 +147,7 @@ pub(crate) struct CheckReport {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Examine;
 
-impl Question for Examine {
+impl PeerQuery for Examine {
     const NAME: &'static str = "problems";
     type Answer = CheckReport;
 }

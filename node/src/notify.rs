@@ -30,7 +30,7 @@ use self::{
 use crate::{
     cluster::{
         handle::{self, ClusterHandle},
-        queries::{Question, Responders},
+        queries::{PeerQuery, Responders},
         reachability::SILENCE_MAX,
     },
     doctor::{self, Doctor},
@@ -73,8 +73,8 @@ impl Notifier {
 
     /// Exchanges the ledger with all nodes.
     async fn share(&self, cluster: &ClusterHandle) {
-        let question = ShareLedger(self.ledger.lock().clone());
-        let received = cluster.ask_within(&question, ANSWER_TIMEOUT).await;
+        let query = ShareLedger(self.ledger.lock().clone());
+        let received = cluster.ask_within(&query, ANSWER_TIMEOUT).await;
         for ledger in received.answers.into_values() {
             self.ledger.lock().merge(ledger);
         }
@@ -85,7 +85,7 @@ impl Notifier {
 #[derive(Serialize, Deserialize)]
 struct CanSend;
 
-impl Question for CanSend {
+impl PeerQuery for CanSend {
     const NAME: &'static str = "can_notify";
     type Answer = bool;
 }
@@ -94,7 +94,7 @@ impl Question for CanSend {
 #[derive(Serialize, Deserialize)]
 struct ShareLedger(Ledger);
 
-impl Question for ShareLedger {
+impl PeerQuery for ShareLedger {
     const NAME: &'static str = "notified";
     type Answer = Ledger;
 }
@@ -106,12 +106,12 @@ struct Relay {
     body: String,
 }
 
-impl Question for Relay {
+impl PeerQuery for Relay {
     const NAME: &'static str = "notify";
     type Answer = Result<(), WebhookFailure>;
 }
 
-/// Adds the responders for the questions in this file.
+/// Adds the responders for the queries in this file.
 pub(crate) fn add_responders(
     responders: &mut Responders,
     notifier: &Arc<Notifier>,
@@ -135,7 +135,7 @@ async fn can_send(node: Arc<Node>, _: CanSend) -> Result<bool, String> {
 
 async fn merge_ledger(
     (notifier, node): (Arc<Notifier>, Arc<Node>),
-    question: ShareLedger,
+    query: ShareLedger,
 ) -> Result<Ledger, String> {
     let subscribers: Vec<Subscriber> = node
         .with_gateway(Gateway::webhooks)?
@@ -144,7 +144,7 @@ async fn merge_ledger(
         .collect();
 
     let mut ledger = notifier.ledger.lock();
-    ledger.merge(question.0);
+    ledger.merge(query.0);
     ledger.prune(
         |sink| subscribers.iter().any(|subscriber| subscriber.id == sink),
         Timestamp::now().as_millis(),
@@ -152,8 +152,8 @@ async fn merge_ledger(
     Ok(ledger.clone())
 }
 
-async fn relay(node: Arc<Node>, question: Relay) -> Result<Result<(), WebhookFailure>, String> {
-    Ok(post(&node, &question).await)
+async fn relay(node: Arc<Node>, query: Relay) -> Result<Result<(), WebhookFailure>, String> {
+    Ok(post(&node, &query).await)
 }
 
 /// Describes a webhook for the tracker.

@@ -99,7 +99,7 @@ impl Rollouts {
     }
 }
 
-/// Adds the responder for the question about rollouts.
+/// Adds the responder for the query about rollouts.
 pub(crate) fn add_responders(
     responders: &mut Responders,
     rollouts: &Arc<Rollouts>,

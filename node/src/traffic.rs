@@ -39,7 +39,7 @@ use crate::cluster::{clocks::Clocks, handle::Membership, queries::Responders};
 
 pub(crate) use former::copy_own_days;
 pub(crate) use report::{
-    Received, StepFilter, Steps, SummaryRange, TrafficQuestion, add_up, ask, ask_for, installed_at,
+    Received, StepFilter, Steps, SummaryRange, TrafficQuery, add_up, ask, ask_for, installed_at,
     summaries,
 };
 pub(crate) use sharing::{hand_over_before_removal, hand_over_before_stop, keep_copies};
@@ -354,7 +354,7 @@ impl Traffic {
     }
 }
 
-/// Adds the responders for the questions about traffic.
+/// Adds the responders for the queries about traffic.
 pub(crate) fn add_responders(
     responders: &mut Responders,
     traffic: &Arc<Traffic>,

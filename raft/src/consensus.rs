@@ -103,7 +103,7 @@ struct Inner {
     /// The large messages that other members upload in parts.
     inbox: Inbox,
     /// Per-member memory budgets for large queries and their replies. See [`queries`].
-    questions: Budgets,
+    queries: Budgets,
     /// The round trip to the farthest member that has answered the last member probe.
     round_trip_ms: AtomicU64,
     state_machine: StateMachine,
@@ -235,7 +235,7 @@ impl Consensus {
             raft,
             peers,
             inbox: Inbox::default(),
-            questions: Budgets::default(),
+            queries: Budgets::default(),
             round_trip_ms: AtomicU64::new(0),
             state_machine,
             snapshots: storage.snapshots,

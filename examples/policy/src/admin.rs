@@ -6,7 +6,7 @@ use model::{Code, Name, NodeId};
 use policy::{
     PolicyType,
     admin::{Call, Failure},
-    cluster::queries::{Answers, Question},
+    cluster::queries::{Answers, PeerQuery},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -38,7 +38,7 @@ pub(crate) struct CountDeliveries {
     policy: Name,
 }
 
-impl Question for CountDeliveries {
+impl PeerQuery for CountDeliveries {
     const NAME: &'static str = "webhook_deliveries";
     type Answer = Counts;
 }
@@ -50,12 +50,12 @@ pub(crate) struct Counts {
     refused: u64,
 }
 
-/// Answers the question on each node.
+/// Answers the query on each node.
 pub(crate) async fn count_on_node(
     state: Arc<Deliveries>,
-    question: CountDeliveries,
+    query: CountDeliveries,
 ) -> Result<Counts, Infallible> {
-    let counters = state.counters(&question.policy);
+    let counters = state.counters(&query.policy);
     Ok(Counts {
         accepted: counters.accepted.get(),
         refused: counters.refused.get(),

@@ -15,11 +15,11 @@ use model::{
 };
 
 use self::{
-    queries::{Answers, BoxError, Question, Responders},
+    queries::{Answers, BoxError, PeerQuery, Responders},
     sso::SingleSignOn,
 };
 
-/// The default timeout for a node to answer a question.
+/// The default timeout for a node to answer a query.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The node drains, and has no gateway any more.
@@ -54,7 +54,7 @@ pub trait Cluster: Send + Sync {
     /// Returns the name of a node for messages, or its id if it is not a member.
     fn name_of(&self, node: NodeId) -> String;
 
-    /// Sends an encoded question to a member, which may be this node. Use `ask` or `ask_all`
+    /// Sends an encoded query to a member, which may be this node. Use `ask` or `ask_all`
     /// instead.
     ///
     /// # Errors
@@ -62,7 +62,7 @@ pub trait Cluster: Send + Sync {
     fn send(
         &self,
         node: NodeId,
-        question: Vec<u8>,
+        query: Vec<u8>,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Vec<u8>, BoxError>>;
 
@@ -87,24 +87,24 @@ impl dyn Cluster {
     ///
     /// # Errors
     /// Fails if the member does not answer in time, or if its responder fails.
-    pub async fn ask<Q: Question>(
+    pub async fn ask<Q: PeerQuery>(
         &self,
         node: NodeId,
-        question: &Q,
+        query: &Q,
         timeout: Duration,
     ) -> Result<Q::Answer, BoxError> {
-        let encoded = queries::encode(question)?;
+        let encoded = queries::encode(query)?;
         let answer = self.send(node, encoded, timeout).await?;
         Ok(serde_json::from_slice(&answer)?)
     }
 
     /// Asks all members, including this node, and waits up to [`ANSWER_TIMEOUT`].
-    pub async fn ask_all<Q: Question>(&self, question: &Q) -> Answers<Q::Answer> {
+    pub async fn ask_all<Q: PeerQuery>(&self, query: &Q) -> Answers<Q::Answer> {
         let nodes = self
             .members()
             .into_iter()
             .flat_map(|members| members.others.into_iter().chain([members.me]));
-        let ask = |node| async move { (node, self.ask(node, question, ANSWER_TIMEOUT).await) };
+        let ask = |node| async move { (node, self.ask(node, query, ANSWER_TIMEOUT).await) };
         join_all(nodes.map(ask)).await.into_iter().collect()
     }
 }
@@ -127,7 +127,7 @@ pub type PurgeListener = Box<dyn Fn(Option<&[Purge]>) + Send + Sync>;
 /// The parts that [`PolicyType::connect`](crate::PolicyType::connect) adds to the control plane.
 #[derive(Default)]
 pub struct ControlPlane {
-    /// The functions that answer questions of members.
+    /// The functions that answer queries of members.
     pub responders: Responders,
     /// Tasks that run until the node stops. A panic in one aborts the node, unless the task catches
     /// it.

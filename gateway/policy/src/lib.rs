@@ -61,7 +61,7 @@
 //! | [`host`] | what only the proxy and tests need to compile and run policies |
 //! | `catalog` | [`PolicyType`], the [`Catalog`] of types, and compiling a policy from its config |
 //! | [`admin`] | operations that a type adds to the admin API |
-//! | [`cluster`] | questions to other nodes, tasks, and changes of the config |
+//! | [`cluster`] | queries to other nodes, tasks, and changes of the config |
 //! | `policy` | [`Policy`], a compiled policy |
 //! | `credentials` | [`credential_source`] and [`authenticator`] |
 //! | [`facts`] | the values for expressions |

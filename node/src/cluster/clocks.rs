@@ -14,7 +14,7 @@ use base::clock;
 use model::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::queries::{Question, Responders};
+use super::queries::{PeerQuery, Responders};
 
 /// Two clocks agree if they differ by at most this many milliseconds. A measurement can be wrong by
 /// half of its round trip, which is at most a second.
@@ -35,7 +35,7 @@ pub(crate) type ClockOffsets = BTreeMap<NodeId, i64>;
 #[derive(Serialize, Deserialize)]
 pub(crate) struct GetClock;
 
-impl Question for GetClock {
+impl PeerQuery for GetClock {
     const NAME: &'static str = "clock";
     type Answer = u64;
 }

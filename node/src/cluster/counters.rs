@@ -276,7 +276,7 @@ pub(crate) fn to_process(process: NodeProcess) -> Process {
     }
 }
 
-/// Adds the responders for the questions about counters.
+/// Adds the responders for the queries about counters.
 pub(crate) fn add_responders(responders: &mut Responders, view: &Arc<View>) {
     responders.add(view, snapshots::respond);
     responders.add(view, snapshots::respond_to_old_version);

@@ -1,6 +1,6 @@
 //! This node's handle to its cluster: Raft, the peer port and gossip.
 //!
-//! Members query each other with typed [`Question`]s, which their [`Responders`] answer.
+//! Members query each other with typed [`PeerQuery`] messages, which their [`Responders`] answer.
 
 use std::{
     sync::Arc,
@@ -27,7 +27,7 @@ use super::{
     counters::View,
     gossip::{Gossip, LocalBoot, SessionQuery},
     peer_service,
-    queries::{self, Answers, BoxError, Question, Responders},
+    queries::{self, Answers, BoxError, PeerQuery, Responders},
 };
 use crate::{
     background::{self, Tasks},
@@ -151,39 +151,39 @@ impl ClusterHandle {
     }
 
     /// Asks one member, which may be this node. `timeout` applies only to other nodes.
-    pub(crate) async fn ask_one<Q: Question>(
+    pub(crate) async fn ask_one<Q: PeerQuery>(
         &self,
         id: NodeId,
-        question: &Q,
+        query: &Q,
         timeout: Duration,
     ) -> Result<Q::Answer, BoxError> {
         if id == self.identity.node_id {
-            return self.responders.ask(question).await;
+            return self.responders.ask(query).await;
         }
         let answer =
-            peer_service::send(&self.consensus, id, queries::encode(question)?, timeout).await?;
+            peer_service::send(&self.consensus, id, queries::encode(query)?, timeout).await?;
         Ok(serde_json::from_slice(&answer)?)
     }
 
     /// Asks all members at the same time, this node included.
-    pub(crate) async fn ask<Q: Question>(&self, question: &Q) -> Answers<Q::Answer> {
-        self.ask_within(question, ANSWER_TIMEOUT).await
+    pub(crate) async fn ask<Q: PeerQuery>(&self, query: &Q) -> Answers<Q::Answer> {
+        self.ask_within(query, ANSWER_TIMEOUT).await
     }
 
     /// Like [`Self::ask`], with a custom timeout.
-    pub(crate) async fn ask_within<Q: Question>(
+    pub(crate) async fn ask_within<Q: PeerQuery>(
         &self,
-        question: &Q,
+        query: &Q,
         timeout: Duration,
     ) -> Answers<Q::Answer> {
-        self.ask_except(question, timeout, &[]).await
+        self.ask_except(query, timeout, &[]).await
     }
 
     /// Like [`Self::ask_within`], but skips the members in `timed_out`. They are reported as
     /// silent, like the members that have stopped.
-    pub(crate) async fn ask_except<Q: Question>(
+    pub(crate) async fn ask_except<Q: PeerQuery>(
         &self,
-        question: &Q,
+        query: &Q,
         timeout: Duration,
         timed_out: &[NodeId],
     ) -> Answers<Q::Answer> {
@@ -196,7 +196,7 @@ impl ClusterHandle {
         let asking = asked
             .into_iter()
             .chain([me])
-            .map(|id| async move { (id, self.ask_one(id, question, timeout).await) });
+            .map(|id| async move { (id, self.ask_one(id, query, timeout).await) });
         let results = join_all(asking).await;
         let mut answers: Answers<_> = results.into_iter().collect();
         answers.silent.extend(skipped);

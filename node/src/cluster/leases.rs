@@ -13,7 +13,7 @@ use tokio::{
 };
 
 use self::timers::{Expiry, Timers};
-use super::{handle::ClusterHandle, queries::Question};
+use super::{handle::ClusterHandle, queries::PeerQuery};
 
 /// How often a node checks the leases, while there are any.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -34,7 +34,7 @@ pub(crate) struct RenewLease {
     pub(crate) ttl: Duration,
 }
 
-impl Question for RenewLease {
+impl PeerQuery for RenewLease {
     const NAME: &'static str = "renew_lease";
     type Answer = bool;
 }

@@ -1,4 +1,4 @@
-//! Calls between members besides Raft: confirming gossip sessions, and questions.
+//! Calls between members besides Raft: confirming gossip sessions, and queries.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,7 +26,7 @@ use crate::{
     tokens::{self, JoinSecret},
 };
 
-/// The maximum size of a request, in bytes. A larger question is uploaded.
+/// The maximum size of a request, in bytes. A larger query is uploaded.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 
 /// The services of the peer port besides Raft: joining, and calls between members.
@@ -62,10 +62,10 @@ struct PeerService {
 }
 
 impl PeerService {
-    async fn respond(&self, question: Bytes) -> Result<Bytes, Status> {
+    async fn respond(&self, query: Bytes) -> Result<Bytes, Status> {
         let unknown =
             |error| Status::unimplemented(format!("this node does not know the query: {error}"));
-        let pending = self.responders.respond(&question).map_err(unknown)?;
+        let pending = self.responders.respond(&query).map_err(unknown)?;
         pending
             .await
             .map(Bytes::from)
@@ -78,7 +78,7 @@ impl Peer for PeerService {
     async fn ask(&self, request: Request<AskRequest>) -> Result<Response<AskReply>, Status> {
         let (_, extensions, request) = request.into_parts();
         let caller = self.consensus.caller(&extensions, request.header)?;
-        let respond = |question| self.respond(question);
+        let respond = |query| self.respond(query);
         let answer = self
             .consensus
             .answer(caller, &request.key, request.question, respond)
@@ -115,15 +115,15 @@ impl Peer for PeerService {
     }
 }
 
-/// Sends an encoded question to another member. `timeout` is the time that the member may take to
+/// Sends an encoded query to another member. `timeout` is the time that the member may take to
 /// find the answer. The round trip and the transfer time of large data are added.
 pub(crate) async fn send(
     consensus: &Consensus,
     node: NodeId,
-    question: Vec<u8>,
+    query: Vec<u8>,
     timeout: Duration,
 ) -> Result<Vec<u8>, Error> {
-    // Identifies this call if its question or answer is large, and is transferred separately.
+    // Identifies this call if its query or answer is large, and is transferred separately.
     let key = Bytes::copy_from_slice(&tokens::random::<8>());
     let mut client =
         PeerClient::new(consensus.channel(node)?).max_decoding_message_size(REPLY_BYTES_MAX);
@@ -132,18 +132,16 @@ pub(crate) async fn send(
         question: Bytes::new(),
         key: key.clone(),
     };
-    let call = move |question: Bytes| async move {
+    let call = move |query: Bytes| async move {
         let request = AskRequest {
-            question,
+            question: query,
             ..request
         };
         let reply = client.ask(request).await;
         reply.map(|reply| reply.into_inner().answer)
     };
 
-    let answer = consensus
-        .ask(node, &key, question.into(), timeout, call)
-        .await;
+    let answer = consensus.ask(node, &key, query.into(), timeout, call).await;
     let Some(answer) = answer else {
         let name = consensus.cluster().borrow().name_of(node);
         return Err(timed_out(&name, timeout));

@@ -8,7 +8,7 @@ use model::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{handle::ClusterHandle, queries::Question};
+use super::{handle::ClusterHandle, queries::PeerQuery};
 
 /// The state of a target that gets requests.
 const IN_USE: &str = "in_use";
@@ -35,7 +35,7 @@ pub(crate) struct FindTargets {
     pub(crate) visibility: Visibility,
 }
 
-impl Question for FindTargets {
+impl PeerQuery for FindTargets {
     const NAME: &'static str = "find_targets";
     type Answer = TargetHealthReport;
 }

@@ -33,7 +33,7 @@ use self::changes::{RecentChange, find_change, is_just_before, recent_changes};
 pub(super) use self::outliers::find_outliers;
 use super::Doctor;
 use crate::{
-    cluster::{handle::ClusterHandle, queries::Question},
+    cluster::{handle::ClusterHandle, queries::PeerQuery},
     node::Node,
     traffic::Traffic,
 };
@@ -56,7 +56,7 @@ const MILD_SHARE: f64 = 0.5;
 #[derive(Serialize, Deserialize)]
 pub(crate) struct RecentTraffic(pub(crate) BTreeSet<String>);
 
-impl Question for RecentTraffic {
+impl PeerQuery for RecentTraffic {
     const NAME: &'static str = "recent_traffic";
     type Answer = BTreeMap<String, Responses>;
 }
@@ -64,10 +64,10 @@ impl Question for RecentTraffic {
 /// Answers [`RecentTraffic`].
 pub(super) async fn respond(
     traffic: Arc<Traffic>,
-    question: RecentTraffic,
+    query: RecentTraffic,
 ) -> Result<BTreeMap<String, Responses>, String> {
     let history = traffic.history();
-    let routes = question.0.into_iter().take(ROUTES_MAX);
+    let routes = query.0.into_iter().take(ROUTES_MAX);
     Ok(routes
         .filter_map(|route| history.series(&route).map(|series| (route, series)))
         .collect())
@@ -78,12 +78,12 @@ pub(super) async fn respond(
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Accept(pub(crate) String);
 
-impl Question for Accept {
+impl PeerQuery for Accept {
     const NAME: &'static str = "accept_traffic";
     type Answer = bool;
 }
 
-/// Like [`Accept`], but only for incidents whose routes are all visible. This is a question of
+/// Like [`Accept`], but only for incidents whose routes are all visible. This is a query of
 /// its own, because nodes of 0.3.0 would ignore a new field.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct AcceptWithin {
@@ -92,7 +92,7 @@ pub(crate) struct AcceptWithin {
     pub(crate) visibility: Visibility,
 }
 
-impl Question for AcceptWithin {
+impl PeerQuery for AcceptWithin {
     const NAME: &'static str = "accept_traffic_within";
     type Answer = bool;
 }
@@ -256,13 +256,13 @@ pub(super) async fn collect(
         }
     }
 
-    let question = RecentTraffic(asked);
-    let nodes = cluster.ask_within(&question, ANSWER_TIMEOUT).await.answers;
+    let query = RecentTraffic(asked);
+    let nodes = cluster.ask_within(&query, ANSWER_TIMEOUT).await.answers;
     Some(Evidence {
         suspects,
         changes,
         traffic: ClusterTraffic {
-            asked: question.0,
+            asked: query.0,
             nodes,
         },
     })

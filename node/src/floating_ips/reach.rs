@@ -28,7 +28,7 @@ use super::connections::answering_peers;
 use crate::{
     cluster::{
         handle::ClusterHandle,
-        queries::{Question, Responders},
+        queries::{PeerQuery, Responders},
     },
     node::Node,
 };
@@ -62,7 +62,7 @@ const UNREACHED: Reach = Some(false);
 #[derive(Serialize, Deserialize)]
 struct Probe(Vec<Name>);
 
-impl Question for Probe {
+impl PeerQuery for Probe {
     const NAME: &'static str = "reach_upstreams";
     type Answer = Vec<Reach>;
 }
@@ -72,11 +72,11 @@ pub(crate) fn add_responders(responders: &mut Responders, node: &Arc<Node>) {
     responders.add(node, probe);
 }
 
-/// Tries to connect to each upstream of the question, concurrently.
-async fn probe(node: Arc<Node>, question: Probe) -> Result<Vec<Reach>, String> {
+/// Tries to connect to each upstream of the query, concurrently.
+async fn probe(node: Arc<Node>, query: Probe) -> Result<Vec<Reach>, String> {
     let plan = node.with_gateway(Gateway::plan)?;
     let mut attempts = Vec::new();
-    for name in question.0.iter().take(UPSTREAMS_MAX) {
+    for name in query.0.iter().take(UPSTREAMS_MAX) {
         let endpoints = plan
             .upstream(name)
             .into_iter()
@@ -267,10 +267,10 @@ async fn probe_with_peers(
         return RoundResults::default();
     }
 
-    let question = Probe(names.to_vec());
+    let query = Probe(names.to_vec());
     let mut requests = Vec::new();
     for id in peers {
-        requests.push(cluster.ask_one(NodeId(*id), &question, ANSWER_TIMEOUT));
+        requests.push(cluster.ask_one(NodeId(*id), &query, ANSWER_TIMEOUT));
     }
 
     let (ours, answers) = tokio::join!(

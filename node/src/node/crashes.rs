@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Node;
 use crate::{
-    cluster::{handle::ClusterHandle, queries::Question},
+    cluster::{handle::ClusterHandle, queries::PeerQuery},
     os::{data_dir::SOCKET_FILE, stored_file::StoredFile},
     traffic::MINUTE_S,
 };
@@ -164,7 +164,7 @@ pub(crate) async fn follow_members(node: Arc<Node>, cluster: Arc<ClusterHandle>)
 #[derive(Serialize, Deserialize)]
 pub(super) struct GetCrashes;
 
-impl Question for GetCrashes {
+impl PeerQuery for GetCrashes {
     const NAME: &'static str = "crashes";
     type Answer = KnownCrashes;
 }

@@ -51,17 +51,17 @@ impl Cluster for Node {
     fn send(
         &self,
         node: NodeId,
-        question: Vec<u8>,
+        query: Vec<u8>,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Vec<u8>, BoxError>> {
         Box::pin(async move {
             let cluster = self.cluster.require()?;
             if node != cluster.identity.node_id {
-                return Ok(peer_service::send(&cluster.consensus, node, question, timeout).await?);
+                return Ok(peer_service::send(&cluster.consensus, node, query, timeout).await?);
             }
 
-            // A question to this node needs no network.
-            let answer = cluster.responders.respond(&question)?;
+            // A query to this node needs no network.
+            let answer = cluster.responders.respond(&query)?;
             tokio::time::timeout(timeout, answer).await?
         })
     }

@@ -15,11 +15,11 @@ use serde::{Deserialize, Serialize};
 use super::Node;
 use crate::cluster::{
     leases::RenewLease,
-    queries::{Question, Responders},
+    queries::{PeerQuery, Responders},
     targets::FindTargets,
 };
 
-/// Adds the responders for the questions in this file.
+/// Adds the responders for the queries in this file.
 pub(crate) fn add_responders(responders: &mut Responders, node: &Arc<Node>) {
     responders.add(node, super::crashes::respond);
     responders.add(node, super::sources::get_answers);
@@ -40,15 +40,12 @@ async fn renew_lease(node: Arc<Node>, renewal: RenewLease) -> Result<bool, Strin
     Ok(node.renewals.renew(&cluster, &renewal).await)
 }
 
-async fn find_targets(
-    node: Arc<Node>,
-    question: FindTargets,
-) -> Result<TargetHealthReport, String> {
+async fn find_targets(node: Arc<Node>, query: FindTargets) -> Result<TargetHealthReport, String> {
     node.with_gateway(|gateway| {
         gateway.find_targets(
-            &question.visibility,
-            question.upstream.as_ref(),
-            question.target.as_deref(),
+            &query.visibility,
+            query.upstream.as_ref(),
+            query.target.as_deref(),
         )
     })
 }
@@ -69,7 +66,7 @@ pub(crate) struct KeyUses {
     pub(crate) last_used_s: BTreeMap<Name, u64>,
 }
 
-impl Question for GetKeyUses {
+impl PeerQuery for GetKeyUses {
     const NAME: &'static str = "key_uses";
     type Answer = KeyUses;
 }
@@ -94,23 +91,23 @@ pub(crate) struct GetPolicyCounts {
     pub(crate) policy: Option<Name>,
 }
 
-impl Question for GetPolicyCounts {
+impl PeerQuery for GetPolicyCounts {
     const NAME: &'static str = "policy_counts";
     type Answer = BTreeMap<String, PolicyCounts>;
 }
 
 async fn get_policy_counts(
     node: Arc<Node>,
-    question: GetPolicyCounts,
+    query: GetPolicyCounts,
 ) -> Result<BTreeMap<String, PolicyCounts>, String> {
-    node.with_gateway(|gateway| gateway.policy_counts(question.policy.as_ref()))
+    node.with_gateway(|gateway| gateway.policy_counts(query.policy.as_ref()))
 }
 
 /// Asks which requests to the admin API a node has refused.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct GetRefusals;
 
-impl Question for GetRefusals {
+impl PeerQuery for GetRefusals {
     const NAME: &'static str = "refusals";
     type Answer = Vec<RefusedAttempt>;
 }
@@ -123,16 +120,16 @@ async fn get_refusals(node: Arc<Node>, _: GetRefusals) -> Result<Vec<RefusedAtte
 #[derive(Serialize, Deserialize)]
 pub(crate) struct GetRecentRequests(pub(crate) MatchedNames);
 
-impl Question for GetRecentRequests {
+impl PeerQuery for GetRecentRequests {
     const NAME: &'static str = "recent_requests";
     type Answer = Vec<RecentRequest>;
 }
 
 async fn get_recent_requests(
     node: Arc<Node>,
-    question: GetRecentRequests,
+    query: GetRecentRequests,
 ) -> Result<Vec<RecentRequest>, String> {
-    Ok(node.traffic.samples.recent_requests(&question.0))
+    Ok(node.traffic.samples.recent_requests(&query.0))
 }
 
 /// Asks for the failed and refused requests of clients that match a filter.
@@ -144,16 +141,13 @@ pub(crate) struct GetFailures {
     pub(crate) visibility: Visibility,
 }
 
-impl Question for GetFailures {
+impl PeerQuery for GetFailures {
     const NAME: &'static str = "failed_requests";
     type Answer = Vec<FailedRequest>;
 }
 
-async fn get_failures(
-    node: Arc<Node>,
-    question: GetFailures,
-) -> Result<Vec<FailedRequest>, String> {
-    node.with_gateway(|gateway| gateway.failed_requests(&question.filter, &question.visibility))
+async fn get_failures(node: Arc<Node>, query: GetFailures) -> Result<Vec<FailedRequest>, String> {
+    node.with_gateway(|gateway| gateway.failed_requests(&query.filter, &query.visibility))
 }
 
 /// Opens a tap, which captures live requests that match a filter, or keeps the tap alive.
@@ -167,22 +161,19 @@ pub(crate) struct PollTap {
     pub(crate) token_id: String,
 }
 
-impl Question for PollTap {
+impl PeerQuery for PollTap {
     const NAME: &'static str = "tap";
     type Answer = Result<TapBatch, TapError>;
 }
 
 /// The outer error means that this node can't answer. The inner result is its answer.
-async fn poll_tap(
-    node: Arc<Node>,
-    question: PollTap,
-) -> Result<Result<TapBatch, TapError>, String> {
+async fn poll_tap(node: Arc<Node>, query: PollTap) -> Result<Result<TapBatch, TapError>, String> {
     let PollTap {
         id,
         filter,
         takes,
         token_id,
-    } = question;
+    } = query;
     check_token(&node, &token_id)?;
 
     if takes {
@@ -214,13 +205,13 @@ pub(crate) struct CloseTap {
     pub(crate) id: String,
 }
 
-impl Question for CloseTap {
+impl PeerQuery for CloseTap {
     const NAME: &'static str = "close_tap";
     type Answer = ();
 }
 
-async fn close_tap(node: Arc<Node>, question: CloseTap) -> Result<(), String> {
-    node.with_gateway(|gateway| gateway.close_tap(&question.id))
+async fn close_tap(node: Arc<Node>, query: CloseTap) -> Result<(), String> {
+    node.with_gateway(|gateway| gateway.close_tap(&query.id))
 }
 
 #[cfg(test)]
@@ -234,8 +225,8 @@ mod tests {
             ..Default::default()
         };
         let released = serde_json::to_string(&filter).unwrap();
-        let question: GetFailures = serde_json::from_str(&released).unwrap();
-        assert!(question.visibility.is_all());
-        assert_eq!(serde_json::to_string(&question).unwrap(), released);
+        let query: GetFailures = serde_json::from_str(&released).unwrap();
+        assert!(query.visibility.is_all());
+        assert_eq!(serde_json::to_string(&query).unwrap(), released);
     }
 }

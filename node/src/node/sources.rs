@@ -20,7 +20,7 @@ use tokio::time::sleep;
 
 use super::Node;
 use crate::{
-    cluster::{handle::ClusterHandle, queries::Question},
+    cluster::{handle::ClusterHandle, queries::PeerQuery},
     os::stored_file::StoredFile,
 };
 
@@ -36,7 +36,7 @@ const DEBOUNCE_DELAY: Duration = Duration::from_millis(200);
 /// How often a failed write is repeated, unused sources are removed from the files, and [`FILE`] is
 /// touched.
 const WRITE_INTERVAL: Duration = Duration::from_secs(30);
-/// The backoff between questions to the members while a source has no answer.
+/// The backoff between queries to the members while a source has no answer.
 const BACKOFF: Backoff = Backoff {
     base: Duration::from_millis(250),
     max: Duration::from_secs(10),
@@ -190,17 +190,17 @@ pub(crate) async fn keep_stored(node: Arc<Node>) {
 #[derive(Serialize, Deserialize)]
 pub(super) struct GetSourceAnswers(BTreeSet<Source>);
 
-impl Question for GetSourceAnswers {
+impl PeerQuery for GetSourceAnswers {
     const NAME: &'static str = "source_answers";
     type Answer = SourceAnswers;
 }
 
 pub(super) async fn get_answers(
     node: Arc<Node>,
-    question: GetSourceAnswers,
+    query: GetSourceAnswers,
 ) -> Result<SourceAnswers, String> {
     let mut answers = node.sources.answers();
-    answers.retain(|(source, _)| question.0.contains(source));
+    answers.retain(|(source, _)| query.0.contains(source));
     Ok(answers)
 }
 
@@ -227,8 +227,8 @@ pub(crate) async fn fill_missing(node: Arc<Node>, cluster: Arc<ClusterHandle>) {
 }
 
 async fn ask_members(node: &Node, cluster: &ClusterHandle, missing: Vec<Source>) {
-    let question = GetSourceAnswers(missing.into_iter().collect());
-    let received = cluster.ask(&question).await;
+    let query = GetSourceAnswers(missing.into_iter().collect());
+    let received = cluster.ask(&query).await;
     for answers in received.answers.values() {
         node.sources.table.adopt(answers);
     }

@@ -15,7 +15,7 @@ use tokio::{
 use super::Node;
 use crate::cluster::{
     handle::{ClusterHandle, others},
-    queries::{BoxError, Question},
+    queries::{BoxError, PeerQuery},
 };
 
 /// The maximum time for which a node waits for a goal. The asking node usually gives up earlier.
@@ -48,7 +48,7 @@ pub(crate) enum Goal {
 #[derive(Serialize, Deserialize)]
 pub(super) struct AwaitGoal(Goal);
 
-impl Question for AwaitGoal {
+impl PeerQuery for AwaitGoal {
     const NAME: &'static str = "await_goal";
     type Answer = ();
 }

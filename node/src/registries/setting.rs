@@ -19,7 +19,7 @@ use super::controller::is_transient;
 use crate::{
     cluster::{
         handle::ClusterHandle,
-        queries::{Answers, Question, Responders},
+        queries::{Answers, PeerQuery, Responders},
     },
     node::Node,
 };
@@ -43,7 +43,7 @@ struct CompareSetting {
     gateway_api: Value,
 }
 
-impl Question for CompareSetting {
+impl PeerQuery for CompareSetting {
     const NAME: &'static str = "gateway_api_setting";
     type Answer = bool;
 }
@@ -53,8 +53,8 @@ pub(crate) fn add_responders(responders: &mut Responders, node: &Arc<Node>) {
     responders.add(node, respond);
 }
 
-async fn respond(node: Arc<Node>, question: CompareSetting) -> Result<bool, String> {
-    Ok(node.settings.gateway_api == Some(question.gateway_api))
+async fn respond(node: Arc<Node>, query: CompareSetting) -> Result<bool, String> {
+    Ok(node.settings.gateway_api == Some(query.gateway_api))
 }
 
 /// Adds or updates the controller, while this node is the leader.
@@ -83,10 +83,10 @@ async fn apply_setting(cluster: &ClusterHandle, gateway_api: &Value) -> Result<(
     };
 
     if has_controller(&config) {
-        let question = CompareSetting {
+        let query = CompareSetting {
             gateway_api: gateway_api.clone(),
         };
-        let answers = cluster.ask_within(&question, ANSWER_TIMEOUT).await;
+        let answers = cluster.ask_within(&query, ANSWER_TIMEOUT).await;
         if !is_agreed(&answers) {
             return Err("waiting until all nodes have the same value".to_owned());
         }

@@ -208,8 +208,8 @@ async fn collect_traffic(cluster: &ClusterHandle, way: &WayBack) -> BTreeMap<Str
 
     let mut traffic = BTreeMap::<String, Responses>::new();
     for routes in routes.chunks(ROUTES_MAX) {
-        let question = RecentTraffic(routes.iter().cloned().collect());
-        let answers = cluster.ask_within(&question, ANSWER_TIMEOUT).await.answers;
+        let query = RecentTraffic(routes.iter().cloned().collect());
+        let answers = cluster.ask_within(&query, ANSWER_TIMEOUT).await.answers;
         for (route, series) in answers.into_values().flatten() {
             traffic.entry(route).or_default().merge(&series);
         }

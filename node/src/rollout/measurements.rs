@@ -24,7 +24,7 @@ use super::{Findings, Rollouts, canary, rows, serving::includes};
 use crate::{
     cluster::{
         handle::ClusterHandle,
-        queries::{Answers, Question},
+        queries::{Answers, PeerQuery},
     },
     node::Node,
 };
@@ -210,7 +210,7 @@ pub(super) struct NodeReport {
     findings: Option<Findings>,
 }
 
-impl Question for GetMeasurements {
+impl PeerQuery for GetMeasurements {
     const NAME: &'static str = "trials";
     type Answer = NodeReport;
 }

@@ -215,14 +215,14 @@ async fn fetch(
     skipped: Vec<NodeId>,
 ) -> Result<MergedSnapshot, BoxError> {
     let started_at = Instant::now();
-    let mut question = GetSnapshot { skipped, cursor: 0 };
+    let mut query = GetSnapshot { skipped, cursor: 0 };
     let mut first_page = None;
     loop {
         let view = cluster.limits.clone();
-        let page = match cluster.ask_one(node, &question, TIMEOUT).await {
+        let page = match cluster.ask_one(node, &query, TIMEOUT).await {
             Err(error) if error.to_string().contains(queries::UNKNOWN) => {
-                let question = GetWindows(cluster.identity.node_id);
-                let parts = cluster.ask_one(node, &question, TIMEOUT).await?;
+                let query = GetWindows(cluster.identity.node_id);
+                let parts = cluster.ask_one(node, &query, TIMEOUT).await?;
                 view.scan(move |view| view.merge_windows(parts)).await?;
                 break;
             }
@@ -236,7 +236,7 @@ async fn fetch(
         let next = page.next;
         view.scan(move |view| view.merge(page)).await?;
         match next {
-            Some(cursor) if cursor > question.cursor => question.cursor = cursor,
+            Some(cursor) if cursor > query.cursor => query.cursor = cursor,
             _ => break,
         }
     }

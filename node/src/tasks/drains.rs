@@ -87,8 +87,8 @@ async fn end_if_missing_everywhere(
     cluster: &ClusterHandle,
     (upstream, address): Drain,
 ) -> Result<(), raft::Error> {
-    let question = FindTargets::one(&upstream, &address);
-    if question.ask_all(cluster).await.targets > 0 {
+    let query = FindTargets::one(&upstream, &address);
+    if query.ask_all(cluster).await.targets > 0 {
         return Ok(());
     }
 

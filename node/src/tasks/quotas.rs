@@ -27,7 +27,7 @@ use crate::cluster::{
     clocks::Clocks,
     counters::View,
     handle::{ClusterHandle, Membership},
-    queries::{self, BoxError, Question},
+    queries::{self, BoxError, PeerQuery},
 };
 
 /// The time between two reports. It leaves time to commit a count within 5 s.
@@ -101,7 +101,7 @@ async fn delete(consensus: &Consensus, keys: &[u64], timeout: Duration) -> Resul
 #[derive(Serialize, Deserialize)]
 pub(crate) struct HandOverCounts;
 
-impl Question for HandOverCounts {
+impl PeerQuery for HandOverCounts {
     const NAME: &'static str = "hand_over_counts";
     type Answer = ();
 }

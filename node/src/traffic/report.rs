@@ -22,7 +22,7 @@ use traffic::{By, Counts, Parts, Query, Summary};
 use super::{DAY_S, MINUTE_S, STEP_S, Traffic};
 use crate::cluster::{
     handle::ClusterHandle,
-    queries::{Answers, Question},
+    queries::{Answers, PeerQuery},
 };
 
 /// How far back to search for revision installations.
@@ -31,43 +31,43 @@ const INSTALL_LOOKBACK_S: u64 = 60 * DAY_S;
 const RANGE_PER_TIMEOUT_SECOND_S: u64 = 100 * DAY_S;
 /// The maximum query timeout, in seconds.
 const QUERY_TIMEOUT_MAX_S: u64 = 5;
-/// The maximum number of sums in a question.
+/// The maximum number of sums in a query.
 const SUMS_MAX: usize = 8;
-/// The maximum number of steps of minutes or hours in a question.
+/// The maximum number of steps of minutes or hours in a query.
 const STEPS_MAX: u64 = 500;
 /// The maximum number of routes whose steps are counted.
 const ROUTES_MAX: usize = 100;
 /// The maximum decompressed size of an answer, as a defence against decompression bombs.
 const UNPACKED_BYTES_MAX: usize = 32 << 20;
 /// Limits concurrent queries, because this node buffers their answers.
-static OPEN_QUESTIONS: Semaphore = Semaphore::const_new(64);
+static OPEN_QUERIES: Semaphore = Semaphore::const_new(64);
 
 /// A query for the traffic in some time ranges.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct TrafficQuestion {
+pub(crate) struct TrafficQuery {
     /// The time ranges to return totals for.
     pub(crate) sums: Vec<SummaryRange>,
     /// The time series to return, if any.
     pub(crate) steps: Option<Steps>,
 }
 
-impl Question for TrafficQuestion {
+impl PeerQuery for TrafficQuery {
     const NAME: &'static str = "traffic";
     type Answer = TrafficAnswer;
 }
 
 pub(super) async fn respond(
     traffic: Arc<Traffic>,
-    question: TrafficQuestion,
+    query: TrafficQuery,
 ) -> Result<TrafficAnswer, String> {
-    question.check()?;
+    query.check()?;
     traffic
-        .run_blocking(move |traffic| traffic.answer(&question))
+        .run_blocking(move |traffic| traffic.answer(&query))
         .await
         .map_err(|error| error.to_string())
 }
 
-impl TrafficQuestion {
+impl TrafficQuery {
     /// Rejects a member's query if it is much larger than any that the admin API sends.
     fn check(&self) -> Result<(), &'static str> {
         if self.sums.len() > SUMS_MAX || self.steps.as_ref().is_some_and(Steps::is_too_large) {
@@ -248,23 +248,23 @@ impl Steps {
     }
 }
 
-/// The answer to a [`TrafficQuestion`]: encoded summaries in Base64.
+/// The answer to a [`TrafficQuery`]: encoded summaries in Base64.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct TrafficAnswer {
-    /// In the order of [`TrafficQuestion::sums`]. `None` if the node has no statistics for a range.
+    /// In the order of [`TrafficQuery::sums`]. `None` if the node has no statistics for a range.
     sums: Vec<Option<String>>,
     steps: Vec<String>,
 }
 
 impl Traffic {
     /// Answers a member's query. Blocks on file I/O.
-    fn answer(&self, question: &TrafficQuestion) -> TrafficAnswer {
+    fn answer(&self, query: &TrafficQuery) -> TrafficAnswer {
         let encode = |summary: Summary| STANDARD.encode(summary.encode());
         let mut answer = TrafficAnswer::default();
-        for range in &question.sums {
+        for range in &query.sums {
             answer.sums.push(self.summarize(range).map(encode));
         }
-        if let Some(steps) = &question.steps {
+        if let Some(steps) = &query.steps {
             let summaries =
                 steps.add_up(|parts, each| self.read(steps.length_s, &steps.times_s, parts, each));
             answer.steps = summaries.into_iter().map(encode).collect();
@@ -288,11 +288,7 @@ impl Traffic {
     }
 
     /// Decodes the members' answers, and uses the copies for all other nodes. Blocks on file I/O.
-    fn complete(
-        &self,
-        question: &TrafficQuestion,
-        answers: Answers<TrafficAnswer>,
-    ) -> Answers<Received> {
+    fn complete(&self, query: &TrafficQuery, answers: Answers<TrafficAnswer>) -> Answers<Received> {
         let Answers {
             answers,
             mut silent,
@@ -308,7 +304,7 @@ impl Traffic {
         }
         silent.sort_unstable();
 
-        let mut absent: BTreeSet<NodeId> = question
+        let mut absent: BTreeSet<NodeId> = query
             .times()
             .flat_map(|times_s| self.copies.nodes(times_s))
             .collect();
@@ -318,7 +314,7 @@ impl Traffic {
         let mut bytes = 0;
         for id in absent {
             let received = if bytes < UNPACKED_BYTES_MAX {
-                self.answer_from_copies(id, question)
+                self.answer_from_copies(id, query)
             } else {
                 Received {
                     is_partial: true,
@@ -336,9 +332,9 @@ impl Traffic {
     }
 
     /// Answers a query for another node from the copies of its daily summaries. Blocks on file I/O.
-    fn answer_from_copies(&self, node: NodeId, question: &TrafficQuestion) -> Received {
+    fn answer_from_copies(&self, node: NodeId, query: &TrafficQuery) -> Received {
         let mut received = Received::default();
-        for range in &question.sums {
+        for range in &query.sums {
             let mut counts = Counts::default();
             let mut first_s = None;
             let mut is_partial = false;
@@ -368,7 +364,7 @@ impl Traffic {
             received.sums.push(sum);
         }
 
-        if let Some(steps) = &question.steps
+        if let Some(steps) = &query.steps
             && steps.length_s >= DAY_S
         {
             received.steps =
@@ -409,13 +405,11 @@ impl Received {
 pub(crate) async fn ask(
     traffic: &Arc<Traffic>,
     cluster: &ClusterHandle,
-    question: TrafficQuestion,
+    query: TrafficQuery,
     silent: &[NodeId],
 ) -> Answers<Received> {
-    let _permit = OPEN_QUESTIONS.acquire().await;
-    let answers = cluster
-        .ask_except(&question, question.time_limit(), silent)
-        .await;
+    let _permit = OPEN_QUERIES.acquire().await;
+    let answers = cluster.ask_except(&query, query.time_limit(), silent).await;
 
     let all_members = answers
         .answers
@@ -424,7 +418,7 @@ pub(crate) async fn ask(
         .copied()
         .collect();
     let completed = traffic
-        .run_blocking(move |traffic| traffic.complete(&question, answers))
+        .run_blocking(move |traffic| traffic.complete(&query, answers))
         .await;
     // This fails only if the node is stopping. Then no answer can be used.
     completed.unwrap_or_else(|_| Answers {
@@ -439,14 +433,14 @@ pub(crate) async fn ask_for(
     cluster: &ClusterHandle,
     range: SummaryRange,
 ) -> Answers<Received> {
-    let question = TrafficQuestion {
+    let query = TrafficQuery {
         sums: vec![range],
         steps: None,
     };
-    ask(traffic, cluster, question, &[]).await
+    ask(traffic, cluster, query, &[]).await
 }
 
-/// Returns each node's totals for the range at `index` of the question.
+/// Returns each node's totals for the range at `index` of the query.
 pub(crate) fn summaries(
     answers: &BTreeMap<NodeId, Received>,
     index: usize,
@@ -550,7 +544,7 @@ mod tests {
         let answer = |range: SummaryRange| {
             let received = traffic.answer_from_copies(
                 node,
-                &TrafficQuestion {
+                &TrafficQuery {
                     sums: vec![range],
                     steps: None,
                 },
@@ -595,7 +589,7 @@ mod tests {
                 filter: None,
                 visibility: Visibility::ALL,
             });
-            TrafficQuestion {
+            TrafficQuery {
                 sums: vec![SummaryRange::new(0..end_s, Parts::ALL); sums],
                 steps,
             }

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::cluster::{
     handle::{ClusterHandle, Membership, others},
-    queries::Question,
+    queries::PeerQuery,
 };
 
 /// How often a node fetches missing daily summaries from the others.
@@ -39,7 +39,7 @@ pub(super) const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Serialize, Deserialize)]
 pub(super) struct ListDays;
 
-impl Question for ListDays {
+impl PeerQuery for ListDays {
     const NAME: &'static str = "list_days";
     type Answer = Vec<Day>;
 }
@@ -48,7 +48,7 @@ impl Question for ListDays {
 #[derive(Serialize, Deserialize)]
 pub(super) struct FetchDay(pub(super) Day);
 
-impl Question for FetchDay {
+impl PeerQuery for FetchDay {
     const NAME: &'static str = "fetch_day";
     /// The summary in Base64, if the node has it.
     type Answer = Option<String>;
@@ -58,7 +58,7 @@ impl Question for FetchDay {
 #[derive(Serialize, Deserialize)]
 pub(super) struct CopyDays(NodeId);
 
-impl Question for CopyDays {
+impl PeerQuery for CopyDays {
     const NAME: &'static str = "copy_days";
     type Answer = ();
 }
@@ -168,13 +168,13 @@ impl<'a> Sharing<'a> {
             .await
     }
 
-    pub(super) async fn ask<Q: Question>(
+    pub(super) async fn ask<Q: PeerQuery>(
         &self,
         id: NodeId,
-        question: Q,
+        query: Q,
     ) -> anyhow::Result<Q::Answer> {
         self.cluster
-            .ask_one(id, &question, ANSWER_TIMEOUT)
+            .ask_one(id, &query, ANSWER_TIMEOUT)
             .await
             .map_err(|error| anyhow!(error))
     }

@@ -19,7 +19,7 @@ use policy::{
     admin::{Call, Endpoint, Failure},
     cluster::{
         Cluster,
-        queries::{Answers, Question, Responders},
+        queries::{Answers, PeerQuery, Responders},
     },
 };
 use serde::{Deserialize, Serialize};
@@ -48,7 +48,7 @@ struct GetCacheUsage {
     policy: Option<Name>,
 }
 
-impl Question for GetCacheUsage {
+impl PeerQuery for GetCacheUsage {
     const NAME: &'static str = "cache_usage";
     type Answer = CacheUsage;
 }
@@ -59,7 +59,7 @@ struct GetCachedPages {
     url: String,
 }
 
-impl Question for GetCachedPages {
+impl PeerQuery for GetCachedPages {
     const NAME: &'static str = "cached_pages";
     type Answer = Vec<StoredPage>;
 }

@@ -12,7 +12,7 @@ use model::{
 };
 use policy::{
     admin::{Call, Endpoint, Failure},
-    cluster::queries::{Answers, Question, Responders},
+    cluster::queries::{Answers, PeerQuery, Responders},
 };
 use serde::{Deserialize, Serialize};
 
@@ -31,7 +31,7 @@ struct GetAttacks {
     since: Revision,
 }
 
-impl Question for GetAttacks {
+impl PeerQuery for GetAttacks {
     const NAME: &'static str = "attacks";
     type Answer = Vec<AttackReport>;
 }
@@ -48,7 +48,7 @@ struct SuggestExceptions {
     since: Revision,
 }
 
-impl Question for SuggestExceptions {
+impl PeerQuery for SuggestExceptions {
     const NAME: &'static str = "waf_exceptions";
     type Answer = Vec<SuggestedException>;
 }
@@ -57,22 +57,22 @@ pub(crate) fn add_responders(responders: &mut Responders, log: &Arc<AttackLog>) 
     responders.add(log, |log, GetAttacks { request_id, since }| async move {
         Ok::<_, Infallible>(log.explain(&request_id, since))
     });
-    responders.add(log, |log, question: SuggestExceptions| async move {
-        let policy = question.policy.as_ref();
-        Ok::<_, Infallible>(log.suggest(policy, &question.visibility, question.since))
+    responders.add(log, |log, query: SuggestExceptions| async move {
+        let policy = query.policy.as_ref();
+        Ok::<_, Infallible>(log.suggest(policy, &query.visibility, query.since))
     });
 }
 
 async fn explain(call: Call<ExplainAttack>) -> Result<AttackReports, Failure> {
     let request_id = call.parameters.id.clone();
-    let question = GetAttacks {
+    let query = GetAttacks {
         request_id: request_id.clone(),
         since: first_revision(&call.cluster.config(), call.caller.visibility()),
     };
     let Answers {
         mut answers,
         silent,
-    } = call.cluster.ask_all(&question).await;
+    } = call.cluster.ask_all(&query).await;
 
     // The findings of a shared policy describe its rules, which a team can't read.
     let visibility = call.caller.visibility();
@@ -115,7 +115,7 @@ async fn exceptions(call: Call<ListWafExceptions>) -> Result<SuggestedExceptions
         check_firewall_exists(&call.cluster.config(), visibility, name)?;
     }
 
-    let question = SuggestExceptions {
+    let query = SuggestExceptions {
         policy,
         visibility: visibility.clone(),
         since: first_revision(&call.cluster.config(), visibility),
@@ -123,7 +123,7 @@ async fn exceptions(call: Call<ListWafExceptions>) -> Result<SuggestedExceptions
     let Answers {
         mut answers,
         silent,
-    } = call.cluster.ask_all(&question).await;
+    } = call.cluster.ask_all(&query).await;
 
     for suggestions in answers.values_mut() {
         suggestions.retain(|suggestion| visibility.includes(suggestion.policy.as_str()));

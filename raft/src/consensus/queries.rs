@@ -1,4 +1,4 @@
-//! Request and response calls between members, with opaque payloads of up to 8 MiB: the *question*
+//! Request and response calls between members, with opaque payloads of up to 8 MiB: the *query*
 //! and the *answer*.
 //!
 //! A small payload is sent inline. A large one is uploaded first, and the call then carries an
@@ -22,23 +22,21 @@ use super::Consensus;
 use crate::peer::transfer::{INLINE_BYTES_MAX, send::Uploader, while_progressing};
 
 impl Consensus {
-    /// Sends a question to the member `to` with `call`, and returns the answer. `key` is a random
+    /// Sends a query to the member `to` with `call`, and returns the answer. `key` is a random
     /// name for both. Returns `None` if nothing was transferred for `idle_timeout` plus the
     /// [allowance](Consensus::distance_allowance).
     pub async fn ask<F: Future<Output = Result<Bytes, Status>>>(
         &self,
         to: NodeId,
         key: &Bytes,
-        question: Bytes,
+        query: Bytes,
         idle_timeout: Duration,
         call: impl FnOnce(Bytes) -> F,
     ) -> Option<Result<Bytes, Status>> {
         let sent = Arc::new(AtomicU64::new(0));
         let asking = async {
-            let question = self
-                .upload_if_large(to, key, question, sent.clone())
-                .await?;
-            let answer = call(question).await?;
+            let query = self.upload_if_large(to, key, query, sent.clone()).await?;
+            let answer = call(query).await?;
             self.take_payload(to, key, answer)
         };
         let progress = || sent.load(Ordering::Relaxed) + self.inner.inbox.received_of(to, key);
@@ -50,20 +48,20 @@ impl Consensus {
     }
 
     /// Handles a call that the member `from` has made in [`Consensus::ask`]. `respond` gets the
-    /// question, and returns the answer.
+    /// query, and returns the answer.
     ///
     /// # Errors
-    /// `respond` or an upload has failed, or the member has too many large questions open.
+    /// `respond` or an upload has failed, or the member has too many large queries open.
     pub async fn answer<F: Future<Output = Result<Bytes, Status>>>(
         &self,
         from: NodeId,
         key: &Bytes,
-        question: Bytes,
+        query: Bytes,
         respond: impl FnOnce(Bytes) -> F,
     ) -> Result<Bytes, Status> {
-        let question = self.take_payload(from, key, question)?;
-        let _question_memory = self.reserve(from, &question)?;
-        let answer = respond(question).await?;
+        let query = self.take_payload(from, key, query)?;
+        let _query_memory = self.reserve(from, &query)?;
+        let answer = respond(query).await?;
         let _answer_memory = self.reserve(from, &answer)?;
         self.upload_if_large(from, key, answer, Arc::default())
             .await
@@ -74,10 +72,10 @@ impl Consensus {
         if data.len() <= INLINE_BYTES_MAX {
             return Ok(None);
         }
-        match self.inner.questions.try_reserve(from, data.len()) {
+        match self.inner.queries.try_reserve(from, data.len()) {
             Some(permit) => Ok(Some(permit)),
             None => Err(Status::resource_exhausted(
-                "this member has too many large questions open",
+                "this member has too many large queries open",
             )),
         }
     }

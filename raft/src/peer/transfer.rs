@@ -1,4 +1,4 @@
-//! Moves large data between members: log entries, snapshots, forwarded changes, questions and
+//! Moves large data between members: log entries, snapshots, forwarded changes, queries and
 //! answers (docs/adr/0093).
 //!
 //! The sender uploads the data in small parts, over a connection that carries no heartbeats. The

@@ -1,7 +1,7 @@
 //! Typed queries between members for node-local data, such as when API keys were last used.
 //!
-//! A module that needs a question declares its type, implements [`Question`], and adds a function
-//! to the [`Responders`]. On the wire, a question is the JSON object `{NAME: question}`.
+//! A module that needs a query declares its type, implements [`PeerQuery`], and adds a function
+//! to the [`Responders`]. On the wire, a query is the JSON object `{NAME: query}`.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -10,11 +10,11 @@ use model::NodeId;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
 
-/// Part of the error of a node that does not know a question, because its version is older.
+/// Part of the error of a node that does not know a query, because its version is older.
 pub const UNKNOWN: &str = "unknown query";
 
-/// A question to a node.
-pub trait Question: Serialize + DeserializeOwned + Send + Sync + 'static {
+/// A query to a node.
+pub trait PeerQuery: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Identifies the type on the wire. Each type needs its own name.
     const NAME: &'static str;
     /// The answer of one node.
@@ -26,7 +26,7 @@ pub trait Question: Serialize + DeserializeOwned + Send + Sync + 'static {
 pub struct Answers<T> {
     /// The answer of each member.
     pub answers: BTreeMap<NodeId, T>,
-    /// The members that have not answered in time, or can't answer the question.
+    /// The members that have not answered in time, or can't answer the query.
     pub silent: Vec<NodeId>,
 }
 
@@ -50,13 +50,13 @@ impl<T, E: fmt::Display> FromIterator<(NodeId, Result<T, E>)> for Answers<T> {
     }
 }
 
-/// Why a question has no answer.
+/// Why a query has no answer.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// Resolves to the answer in JSON, or to the reason why there is none.
 type PendingAnswer = BoxFuture<'static, Result<Vec<u8>, BoxError>>;
 type Responder = dyn Fn(&RawValue) -> serde_json::Result<PendingAnswer> + Send + Sync;
 
-/// The functions with which this node answers questions, by [`Question::NAME`].
+/// The functions with which this node answers queries, by [`PeerQuery::NAME`].
 #[derive(Clone, Default)]
 pub struct Responders(BTreeMap<&'static str, Arc<Responder>>);
 
@@ -67,17 +67,17 @@ impl fmt::Debug for Responders {
 }
 
 impl Responders {
-    /// Answers questions of the type `Q` with `respond`, which gets a clone of `state` each time.
+    /// Answers queries of the type `Q` with `respond`, which gets a clone of `state` each time.
     ///
     /// # Panics
-    /// If a question with the same name was added before.
+    /// If a query with the same name was added before.
     pub fn add<S, Q, F, E>(
         &mut self,
         state: &S,
         respond: impl Fn(S, Q) -> F + Send + Sync + 'static,
     ) where
         S: Clone + Send + Sync + 'static,
-        Q: Question,
+        Q: PeerQuery,
         F: Future<Output = Result<Q::Answer, E>> + Send + 'static,
         E: Into<BoxError> + 'static,
     {
@@ -93,36 +93,36 @@ impl Responders {
         assert!(replaced.is_none(), "two queries have the name {}", Q::NAME);
     }
 
-    /// Starts to answer an encoded question.
+    /// Starts to answer an encoded query.
     ///
     /// # Errors
     /// Fails if this node does not know the query, for example because its version is older.
     pub fn respond(&self, encoded: &[u8]) -> Result<PendingAnswer, BoxError> {
         let mut named: BTreeMap<String, &RawValue> = serde_json::from_slice(encoded)?;
-        let (name, question) = named.pop_first().ok_or("the query has no name")?;
+        let (name, query) = named.pop_first().ok_or("the query has no name")?;
         let responder = self
             .0
             .get(name.as_str())
             .ok_or_else(|| format!("{UNKNOWN} {name}"))?;
-        Ok(responder(question)?)
+        Ok(responder(query)?)
     }
 
-    /// Answers a question of this node in the same way as a question of another member.
+    /// Answers a query of this node in the same way as a query of another member.
     ///
     /// # Errors
-    /// Fails if the question has no responder, or if its responder fails.
-    pub async fn ask<Q: Question>(&self, question: &Q) -> Result<Q::Answer, BoxError> {
-        let pending = self.respond(&encode(question)?)?;
+    /// Fails if the query has no responder, or if its responder fails.
+    pub async fn ask<Q: PeerQuery>(&self, query: &Q) -> Result<Q::Answer, BoxError> {
+        let pending = self.respond(&encode(query)?)?;
         Ok(serde_json::from_slice(&pending.await?)?)
     }
 }
 
-/// Encodes a question for the wire.
+/// Encodes a query for the wire.
 ///
 /// # Errors
-/// Fails if the question has no JSON form, such as a map whose keys are not strings.
-pub fn encode<Q: Question>(question: &Q) -> serde_json::Result<Vec<u8>> {
-    serde_json::to_vec(&BTreeMap::from([(Q::NAME, question)]))
+/// Fails if the query has no JSON form, such as a map whose keys are not strings.
+pub fn encode<Q: PeerQuery>(query: &Q) -> serde_json::Result<Vec<u8>> {
+    serde_json::to_vec(&BTreeMap::from([(Q::NAME, query)]))
 }
 
 #[cfg(test)]
@@ -134,7 +134,7 @@ mod tests {
     #[derive(Serialize, Deserialize)]
     struct Subtract(u8);
 
-    impl Question for Subtract {
+    impl PeerQuery for Subtract {
         const NAME: &'static str = "subtract";
         type Answer = u8;
     }
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_question_gets_the_answer_or_the_error_of_its_responder() {
+    async fn a_query_gets_the_answer_or_the_error_of_its_responder() {
         let mut responders = Responders::default();
         responders.add(&5, subtract);
         assert_eq!(responders.ask(&Subtract(2)).await.unwrap(), 3);
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_and_malformed_questions_are_errors() {
+    fn unknown_and_malformed_queries_are_errors() {
         let mut responders = Responders::default();
         responders.add(&5, subtract);
         assert!(responders.respond(br#"{"subtract":1}"#).is_ok());

@@ -33,8 +33,8 @@ pub(crate) async fn find(
     let mut requests = Vec::new();
     let needs_requests = ops.iter().any(affects_requests);
     if needs_requests && let Some(cluster) = node.cluster.get() {
-        let question = GetRecentRequests(MatchedNames::new(&[config, &after]));
-        let answers = cluster.ask_within(&question, ANSWER_TIMEOUT).await.answers;
+        let query = GetRecentRequests(MatchedNames::new(&[config, &after]));
+        let answers = cluster.ask_within(&query, ANSWER_TIMEOUT).await.answers;
         requests.extend(answers.into_values().flatten());
     }
 

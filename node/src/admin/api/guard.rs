@@ -25,7 +25,7 @@ use crate::{
     cluster::{
         admission,
         handle::ClusterHandle,
-        queries::{BoxError, Question, Responders},
+        queries::{BoxError, PeerQuery, Responders},
     },
     node::Node,
 };
@@ -235,7 +235,7 @@ fn find_member(cluster: &Cluster, name: &str) -> Result<NodeId, ApiError> {
 #[derive(Serialize, Deserialize)]
 struct GetLoad;
 
-impl Question for GetLoad {
+impl PeerQuery for GetLoad {
     const NAME: &'static str = "load";
     type Answer = u64;
 }
@@ -308,7 +308,7 @@ struct Preview {
     unprotected: Vec<Unprotected>,
 }
 
-impl Question for CheckChange {
+impl PeerQuery for CheckChange {
     const NAME: &'static str = "check_change";
     type Answer = CheckResult;
 }
@@ -334,7 +334,7 @@ async fn ask_to_check(
 }
 
 /// Answers [`CheckChange`] on the first node, after catching up with the leader.
-async fn check_change(node: Arc<Node>, question: CheckChange) -> Result<CheckResult, String> {
+async fn check_change(node: Arc<Node>, query: CheckChange) -> Result<CheckResult, String> {
     let cluster = node.cluster.require()?;
     cluster
         .consensus
@@ -343,7 +343,7 @@ async fn check_change(node: Arc<Node>, question: CheckChange) -> Result<CheckRes
         .map_err(|error| error.to_string())?;
 
     let process = cluster.process();
-    let ops = question.into_ops().map_err(|error| error.to_string())?;
+    let ops = query.into_ops().map_err(|error| error.to_string())?;
     let (preview, warnings) = match preview(&node, ops).await {
         Ok((preview, warnings)) => (Ok(preview), warnings),
         Err(violations) => (Err(violations), Vec::new()),

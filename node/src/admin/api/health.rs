@@ -34,12 +34,12 @@ async fn targets(node: Arc<Node>, call: Call<GetTargetHealth>) -> Answer<TargetH
         ApiError::unless_visible(&config, &visibility, Kind::Upstream, name)?;
     }
 
-    let question = FindTargets {
+    let query = FindTargets {
         upstream,
         target,
         visibility,
     };
-    reply::json(&question.ask_all(cluster).await)
+    reply::json(&query.ask_all(cluster).await)
 }
 
 async fn drain(node: Arc<Node>, call: Call<DrainTarget>) -> Answer<()> {
@@ -109,8 +109,8 @@ async fn find_target(
     address: &str,
 ) -> Result<Vec<TargetHealth>, ApiError> {
     let spec = find_upstream(cluster, upstream)?;
-    let question = FindTargets::one(upstream, address);
-    let rows = question.ask_all(cluster).await.items;
+    let query = FindTargets::one(upstream, address);
+    let rows = query.ask_all(cluster).await.items;
     let is_configured = spec
         .targets
         .iter()

@@ -336,12 +336,12 @@ pub(super) async fn add_last_use(
     let last = names().max().unwrap_or(first);
 
     // The query names a range of ids instead of listing each key.
-    let question = GetKeyUses {
+    let query = GetKeyUses {
         first: first.clone(),
         last: last.clone(),
     };
     let cluster = &*node.cluster()?;
-    let Answers { answers, silent } = cluster.ask(&question).await;
+    let Answers { answers, silent } = cluster.ask(&query).await;
 
     // A key is only known to be unused for the period that all nodes have observed.
     let observed_since_s = answers.values().map(|answer| answer.since_s).max();

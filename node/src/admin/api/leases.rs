@@ -125,8 +125,8 @@ async fn find_pending(
     upstream: &Name,
     address: SocketAddr,
 ) -> Vec<String> {
-    let question = FindTargets::one(upstream, &address.to_string());
-    let report = question.ask_all(cluster).await;
+    let query = FindTargets::one(upstream, &address.to_string());
+    let report = query.ask_all(cluster).await;
     let registered = report
         .items
         .iter()

@@ -116,12 +116,12 @@ async fn find_names(
         return HashMap::new();
     }
 
-    let question = FindKeys {
+    let query = FindKeys {
         selection: selection.clone(),
         visibility: visibility.clone(),
         of_quotas: false,
     };
-    let answers = cluster.ask(&question).await.answers;
+    let answers = cluster.ask(&query).await.answers;
     answers
         .into_values()
         .flatten()

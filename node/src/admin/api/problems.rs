@@ -27,16 +27,16 @@ async fn accept(node: Arc<Node>, call: Call<AcceptTraffic>) -> Answer<()> {
     let visibility = &call.caller.visibility;
     let cluster = &*node.cluster()?;
     let (answers, condition) = if visibility.is_all() {
-        let question = doctor::Accept(route.to_string());
-        (cluster.ask(&question).await.answers, "")
+        let query = doctor::Accept(route.to_string());
+        (cluster.ask(&query).await.answers, "")
     } else {
         let config = cluster.consensus.config().borrow().clone();
         ApiError::unless_visible(&config, visibility, Kind::Route, route)?;
-        let question = doctor::AcceptWithin {
+        let query = doctor::AcceptWithin {
             route: route.to_string(),
             visibility: visibility.clone(),
         };
-        let answers = cluster.ask(&question).await.answers;
+        let answers = cluster.ask(&query).await.answers;
         (answers, " that the team can accept without the platform")
     };
 

@@ -77,12 +77,12 @@ async fn find(
 ) -> Result<FailedRequests, ApiError> {
     check(&filter)?;
     let items_max = filter.items_max();
-    let question = GetFailures {
+    let query = GetFailures {
         filter,
         visibility: visibility.clone(),
     };
     let cluster = &*node.cluster()?;
-    let Answers { answers, silent } = cluster.ask(&question).await;
+    let Answers { answers, silent } = cluster.ask(&query).await;
 
     let config = cluster.consensus.config().borrow().clone();
     let mut items = Vec::new();

@@ -161,12 +161,12 @@ async fn find_keys(
     selection: &KeySelection,
     limit_type: LimitType,
 ) -> Vec<QuotaUsage> {
-    let question = FindKeys {
+    let query = FindKeys {
         selection: selection.clone(),
         visibility: model::Visibility::ALL,
         of_quotas: limit_type == LimitType::Quota,
     };
-    let answers = cluster.ask(&question).await.answers;
+    let answers = cluster.ask(&query).await.answers;
     let committed = cluster.consensus.usage().borrow().clone();
 
     // Quotas are also in the replicated state, even if no running node has counted them.

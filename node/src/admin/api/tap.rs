@@ -245,13 +245,13 @@ impl Tap {
     /// cluster, or if the caller's token is no longer valid.
     async fn poll(&self, mode: PollMode) -> Option<NodeAnswers> {
         self.caller.check_credential(&self.cluster).ok()?;
-        let question = PollTap {
+        let query = PollTap {
             id: self.id.clone(),
             filter: self.filter.clone(),
             takes: mode == PollMode::Drain,
             token_id: self.caller.token_id.clone(),
         };
-        Some(self.cluster.ask(&question).await)
+        Some(self.cluster.ask(&query).await)
     }
 
     /// Encodes these answers as lines, or returns an empty keep-alive line.

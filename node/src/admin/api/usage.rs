@@ -45,10 +45,10 @@ async fn report(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
     };
     let cluster = &*node.cluster()?;
     let config = cluster.consensus.config().borrow().clone();
-    let question = live_question(&config, &call.caller.visibility, &selection);
+    let query = live_query(&config, &call.caller.visibility, &selection);
     let now_s = Timestamp::now().as_secs();
     let (known, mut crashes) = tokio::join!(
-        Box::pin(KnownUsage::collect(cluster, &question)),
+        Box::pin(KnownUsage::collect(cluster, &query)),
         Box::pin(crashes::find(
             cluster,
             now_s.saturating_sub(PERIOD_S_MAX)..u64::MAX
@@ -83,11 +83,7 @@ async fn report(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
     reply::json(&QuotaReport { keys, items, gaps })
 }
 
-fn live_question(
-    config: &Config,
-    visibility: &Visibility,
-    selection: &KeySelection,
-) -> GetLiveUsage {
+fn live_query(config: &Config, visibility: &Visibility, selection: &KeySelection) -> GetLiveUsage {
     let names = config.policies.keys().filter(|name| {
         visibility.includes(name.as_str())
             && selection.policy.as_ref().is_none_or(|only| only == *name)
@@ -110,8 +106,8 @@ struct KnownUsage {
 }
 
 impl KnownUsage {
-    async fn collect(cluster: &ClusterHandle, question: &GetLiveUsage) -> Self {
-        let answers = cluster.ask(question).await;
+    async fn collect(cluster: &ClusterHandle, query: &GetLiveUsage) -> Self {
+        let answers = cluster.ask(query).await;
         // An answer lacks what its node has committed. Without a quorum, members are silent anyway.
         if cluster.consensus.status().quorum {
             let _ = cluster.consensus.read_barrier(BARRIER_TIMEOUT).await;

@@ -14,7 +14,7 @@ use model::{
 use serde::{Deserialize, Serialize};
 
 use super::{View, to_process};
-use crate::cluster::queries::Question;
+use crate::cluster::queries::PeerQuery;
 
 /// Key names in the Raft log are truncated to this many characters.
 const TEXT_CHARS_MAX: usize = 100;
@@ -47,14 +47,14 @@ pub(crate) struct LiveKey {
     pub(crate) held: u64,
 }
 
-impl Question for GetLiveUsage {
+impl PeerQuery for GetLiveUsage {
     const NAME: &'static str = "live_usage";
     type Answer = LiveUsage;
 }
 
 /// Answers [`GetLiveUsage`].
-pub(super) async fn respond(view: Arc<View>, question: GetLiveUsage) -> Result<LiveUsage, String> {
-    view.scan(move |view| view.live_usage(&question)).await
+pub(super) async fn respond(view: Arc<View>, query: GetLiveUsage) -> Result<LiveUsage, String> {
+    view.scan(move |view| view.live_usage(&query)).await
 }
 
 /// One version of the committed usage, as the limiter reads it.
@@ -114,11 +114,11 @@ impl View {
         self.limiter.unstored_usage(is_silent, Timestamp::now())
     }
 
-    fn live_usage(&self, question: &GetLiveUsage) -> LiveUsage {
+    fn live_usage(&self, query: &GetLiveUsage) -> LiveUsage {
         let GetLiveUsage {
             selection,
             policies,
-        } = question;
+        } = query;
         let mut unstored = self.unstored();
         unstored.retain(|key| policies.contains(&key.rule.policy()));
 

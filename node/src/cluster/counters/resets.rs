@@ -7,7 +7,7 @@ use model::{Visibility, api::KeySelection, usage::QuotaUsage};
 use serde::{Deserialize, Serialize};
 
 use super::{View, quotas::describe};
-use crate::cluster::queries::Question;
+use crate::cluster::queries::PeerQuery;
 
 /// The maximum number of keys in an answer.
 const KEYS_MAX: usize = 10_000;
@@ -42,37 +42,34 @@ impl FindKeys {
     }
 }
 
-impl Question for FindKeys {
+impl PeerQuery for FindKeys {
     const NAME: &'static str = "find_limit_keys";
     type Answer = Vec<QuotaUsage>;
 }
 
 /// Answers [`FindKeys`].
-pub(super) async fn respond(
-    view: Arc<View>,
-    question: FindKeys,
-) -> Result<Vec<QuotaUsage>, String> {
-    view.scan(move |view| view.find_keys(&question)).await
+pub(super) async fn respond(view: Arc<View>, query: FindKeys) -> Result<Vec<QuotaUsage>, String> {
+    view.scan(move |view| view.find_keys(&query)).await
 }
 
 impl View {
-    fn find_keys(&self, question: &FindKeys) -> Vec<QuotaUsage> {
+    fn find_keys(&self, query: &FindKeys) -> Vec<QuotaUsage> {
         let now = Timestamp::now();
         let mut keys = Vec::new();
         self.limiter.for_each_key(now, |usage, name| {
-            if keys.len() >= KEYS_MAX || !question.selects_type(&usage, now) {
+            if keys.len() >= KEYS_MAX || !query.selects_type(&usage, now) {
                 return;
             }
             if let Some(name) = name
-                && question.visibility.includes(&name.limit.policy)
-                && question.selection.matches(&name.limit.policy, &name.by)
+                && query.visibility.includes(&name.limit.policy)
+                && query.selection.matches(&name.limit.policy, &name.by)
             {
                 keys.push(describe(usage.key, usage.rule, name));
             }
         });
 
         // A rate limit has no period, so this sets how long its reset must be remembered.
-        if !question.of_quotas {
+        if !query.of_quotas {
             let ends_at_s = Timestamp::now().as_secs() + COUNTED_S_MAX;
             for key in &mut keys {
                 key.ends_at_s = ends_at_s;

@@ -11,7 +11,7 @@ use model::{NodeId, usage::NodeProcess};
 use serde::{Deserialize, Serialize};
 
 use super::{View, to_process};
-use crate::{cluster::queries::Question, os::stored_file::StoredFile};
+use crate::{cluster::queries::PeerQuery, os::stored_file::StoredFile};
 
 const FILE: StoredFile = StoredFile("counts");
 /// The file of version 0.3.0. It is one part, with the node's own counts of long windows.
@@ -52,23 +52,23 @@ pub(crate) struct GetSnapshot {
     pub(crate) cursor: usize,
 }
 
-impl Question for GetSnapshot {
+impl PeerQuery for GetSnapshot {
     const NAME: &'static str = "counts";
     type Answer = Snapshot;
 }
 
-/// The question of version 0.3.0, with the asking node. That version reads only long windows.
+/// The query of version 0.3.0, with the asking node. That version reads only long windows.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct GetWindows(pub(crate) NodeId);
 
-impl Question for GetWindows {
+impl PeerQuery for GetWindows {
     const NAME: &'static str = "windows";
     type Answer = Parts;
 }
 
 /// Answers [`GetSnapshot`].
-pub(super) async fn respond(view: Arc<View>, question: GetSnapshot) -> Result<Snapshot, String> {
-    view.scan(move |view| view.page(&question.skipped, question.cursor, PAGE_BYTES))
+pub(super) async fn respond(view: Arc<View>, query: GetSnapshot) -> Result<Snapshot, String> {
+    view.scan(move |view| view.page(&query.skipped, query.cursor, PAGE_BYTES))
         .await
 }
 

@@ -26,7 +26,7 @@ use super::{
     renewal_info,
     session::{Handles, Scope, Session, is_unavailable},
 };
-use crate::cluster::queries::{Question, Responders};
+use crate::cluster::queries::{PeerQuery, Responders};
 
 /// How long an order may take, besides the wait for its TXT records.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
@@ -47,7 +47,7 @@ pub(super) struct Issued {
 #[derive(Serialize, Deserialize)]
 struct AddChallenge(ChallengeAnswer);
 
-impl Question for AddChallenge {
+impl PeerQuery for AddChallenge {
     const NAME: &'static str = "add_challenge";
     type Answer = ();
 }

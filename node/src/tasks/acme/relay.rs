@@ -14,7 +14,7 @@ use model::orders::WAIT_MAX;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
-use crate::cluster::queries::{Question, Responders};
+use crate::cluster::queries::{PeerQuery, Responders};
 
 /// How long the authority may take to answer a request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -46,7 +46,7 @@ pub(super) struct AcmeResponse {
     pub(super) body: String,
 }
 
-impl Question for AcmeRequest {
+impl PeerQuery for AcmeRequest {
     const NAME: &'static str = "acme_request";
     type Answer = AcmeResponse;
 }

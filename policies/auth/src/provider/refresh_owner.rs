@@ -5,7 +5,7 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use model::NodeId;
-use policy::cluster::{Cluster, ControlPlane, Members, queries::Question};
+use policy::cluster::{Cluster, ControlPlane, Members, queries::PeerQuery};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
@@ -23,7 +23,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(5_500);
 #[derive(Serialize, Deserialize)]
 struct RefreshTokens(TokenRefresh);
 
-impl Question for RefreshTokens {
+impl PeerQuery for RefreshTokens {
     const NAME: &'static str = "refresh_tokens";
     /// `None` if the provider does not answer.
     type Answer = Option<TokenAnswer>;
@@ -67,8 +67,8 @@ async fn ask(cluster: &Arc<dyn Cluster>, refresh: TokenRefresh) -> Refreshed {
         return Refreshed::Here;
     }
 
-    let question = RefreshTokens(refresh);
-    match cluster.ask(id, &question, ANSWER_TIMEOUT).await {
+    let query = RefreshTokens(refresh);
+    match cluster.ask(id, &query, ANSWER_TIMEOUT).await {
         Ok(Some(answer)) => Refreshed::Elsewhere(answer),
         Ok(None) => Refreshed::Unreachable,
         Err(error) => {

@@ -5,7 +5,7 @@
 use std::{collections::HashSet, convert::Infallible, sync::Arc, time::Duration};
 
 use model::{NodeId, Purge};
-use policy::cluster::{ANSWER_TIMEOUT, Cluster, ControlPlane, queries::Question};
+use policy::cluster::{ANSWER_TIMEOUT, Cluster, ControlPlane, queries::PeerQuery};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc};
 
@@ -27,7 +27,7 @@ const ANNOUNCEMENTS_MAX: usize = 256;
 #[derive(Clone, Serialize, Deserialize)]
 struct DropPages(Vec<Purge>);
 
-impl Question for DropPages {
+impl PeerQuery for DropPages {
     const NAME: &'static str = "drop_pages";
     type Answer = ();
 }
@@ -77,10 +77,10 @@ async fn announce(cluster: Arc<dyn Cluster>, mut changed: mpsc::Receiver<Mark>) 
             mark: mark.0,
             is_soft: false,
         });
-        let question = DropPages(purges.collect());
+        let query = DropPages(purges.collect());
         if let Some(members) = cluster.members() {
             for node in members.others {
-                notify(cluster.clone(), node, question.clone(), permits.clone());
+                notify(cluster.clone(), node, query.clone(), permits.clone());
             }
         }
         tokio::time::sleep(INTERVAL).await;
@@ -88,13 +88,13 @@ async fn announce(cluster: Arc<dyn Cluster>, mut changed: mpsc::Receiver<Mark>) 
 }
 
 /// Asks another member to apply purges, and does not wait for its answer.
-fn notify(cluster: Arc<dyn Cluster>, node: NodeId, question: DropPages, permits: Arc<Semaphore>) {
+fn notify(cluster: Arc<dyn Cluster>, node: NodeId, query: DropPages, permits: Arc<Semaphore>) {
     let Ok(permit) = permits.try_acquire_owned() else {
         tracing::debug!(%node, "dropped an invalidation for a member: too many are unanswered");
         return;
     };
     panics::spawn(panics::Operation::Background, async move {
-        if let Err(error) = cluster.ask(node, &question, ANSWER_TIMEOUT).await {
+        if let Err(error) = cluster.ask(node, &query, ANSWER_TIMEOUT).await {
             tracing::debug!(%node, %error, "a member may have missed an invalidation");
         }
         drop(permit);

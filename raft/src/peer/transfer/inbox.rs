@@ -14,7 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use cluster_proto::{MESSAGE_BYTES_MAX, QUESTION_BYTES_MAX, common::Upload, raft::UploadKind};
+use cluster_proto::{MESSAGE_BYTES_MAX, QUERY_BYTES_MAX, common::Upload, raft::UploadKind};
 use journal::OpenFile;
 use model::{
     NodeId,
@@ -140,7 +140,7 @@ impl Inbox {
     ) -> Result<u64, Status> {
         let bytes_max = match kind {
             UploadKind::Changes => MESSAGE_BYTES_MAX,
-            UploadKind::Question => QUESTION_BYTES_MAX,
+            UploadKind::Question => QUERY_BYTES_MAX,
             UploadKind::Snapshot => {
                 return Err(Status::invalid_argument("a snapshot has its own call"));
             }

@@ -249,17 +249,17 @@ fn changes_and_reads_work_with_a_round_trip_of_600_ms() {
 }
 
 #[test]
-fn a_large_question_and_its_answer_may_take_longer_than_the_timeout() {
+fn a_large_query_and_its_answer_may_take_longer_than_the_timeout() {
     run(Settings::default(), async |group, [_, asking, far]| {
         group.net.set_uplink(far, THIN);
         let key = Bytes::from("key");
         let data = Bytes::from(vec![7_u8; 600_000]);
-        // The thin link carries first the answer, and then the question.
+        // The thin link carries first the answer, and then the query.
         for (from, to) in [(asking, far), (far, asking)] {
             let caller = node(group, from);
             let responder = node(group, to);
-            let echo = |question: Bytes| std::future::ready(Ok(question));
-            let call = |question: Bytes| responder.answer(from, &key, question, echo);
+            let echo = |query: Bytes| std::future::ready(Ok(query));
+            let call = |query: Bytes| responder.answer(from, &key, query, echo);
             let received = caller
                 .ask(to, &key, data.clone(), Duration::from_secs(1), call)
                 .await;

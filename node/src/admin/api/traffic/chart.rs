@@ -19,7 +19,7 @@ use crate::{
     cluster::queries::Answers,
     node::Node,
     traffic::{
-        HOUR_S, MINUTE_S, STEP_S, StepFilter, Steps, SummaryRange, TrafficQuestion, add_up, ask,
+        HOUR_S, MINUTE_S, STEP_S, StepFilter, Steps, SummaryRange, TrafficQuery, add_up, ask,
     },
 };
 
@@ -70,7 +70,7 @@ pub(super) async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Ans
     let Answers {
         mut answers,
         mut silent,
-    } = ask(&node.traffic, cluster, TrafficQuestion { sums, steps }, &[]).await;
+    } = ask(&node.traffic, cluster, TrafficQuery { sums, steps }, &[]).await;
     select_node(cluster, call.parameters.node, &mut answers, &mut silent)?;
 
     let mut counts_by_start = BTreeMap::<u64, Counts>::new();

@@ -18,7 +18,7 @@ use crate::{
     blame::change_of,
     cluster::{handle::ClusterHandle, queries::Answers},
     node::Node,
-    traffic::{MINUTE_S, SummaryRange, TrafficQuestion, add_up, ask, installed_at},
+    traffic::{MINUTE_S, SummaryRange, TrafficQuery, add_up, ask, installed_at},
 };
 
 /// A comparison needs this much time before and after the revision.
@@ -76,8 +76,8 @@ pub(super) async fn compare(
         SummaryRange::new(after_range_s.clone(), parts).within(visibility),
     ];
     // Query each node for its totals in both windows. `silent` lists the nodes that don't answer.
-    let question = TrafficQuestion { sums, steps: None };
-    let Answers { answers, silent } = ask(&node.traffic, cluster, question, &unresponsive).await;
+    let query = TrafficQuery { sums, steps: None };
+    let Answers { answers, silent } = ask(&node.traffic, cluster, query, &unresponsive).await;
     let before = add_up(&answers, BEFORE_RANGE);
     let after = add_up(&answers, AFTER_RANGE);
 
