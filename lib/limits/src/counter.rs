@@ -21,7 +21,7 @@ pub(crate) use self::{
     pushes::{PAUSE, Priority},
 };
 use crate::{
-    Key, Node, Process, Request, Rule, Scope, Span, Timestamp,
+    Key, Process, Request, Rule, Scope, ShortNodeId, Span, Timestamp,
     log::{Entry, EntryId, Kind, Log},
 };
 
@@ -393,7 +393,7 @@ impl Counter {
             Some(entry) if entry.refunds < Rule::LIMIT_MAX => *entry,
             _ => Entry {
                 at,
-                node: Node::LOCAL,
+                node: ShortNodeId::LOCAL,
                 id: EntryId::new(kind, at),
                 cost: 0,
                 refunds: 0,
@@ -435,7 +435,7 @@ impl Counter {
         if cost == 0 {
             return;
         }
-        let Some(mut entry) = self.log.get(Node::LOCAL, id) else {
+        let Some(mut entry) = self.log.get(ShortNodeId::LOCAL, id) else {
             return;
         };
 

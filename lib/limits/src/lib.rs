@@ -36,7 +36,7 @@ pub use base::clock::Timestamp;
 pub use counter::{Admission, Decision, KeyName, LimitName, Receipt, Shortage};
 pub use gradient::{Bounds, Gradient};
 pub use limiter::{Limiter, Settings, Waiter};
-pub use node::{Node, Process};
+pub use node::{Process, ShortNodeId};
 pub use pusher::{Datagram, EXCHANGE_TIMEOUT, Lag, Peers, Pusher, Totals};
 pub use rule::{Key, Period, PolicyId, Request, Rule, Scope, Span};
 pub use snapshot::{KeyDebt, Reader, Snapshot};

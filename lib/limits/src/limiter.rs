@@ -26,8 +26,8 @@ use std::{
 use parking_lot::{Mutex, RwLock};
 
 use crate::{
-    Decision, Evictions, Key, KeyName, Node, Process, Receipt, Request, Rule, Scope, Shortage,
-    Timestamp, UsageStore,
+    Decision, Evictions, Key, KeyName, Process, Receipt, Request, Rule, Scope, ShortNodeId,
+    Shortage, Timestamp, UsageStore,
     counter::{Context, Counter, HoldSize, PAUSE, Priority},
     log::Kind,
     table::{self, Table},
@@ -337,7 +337,7 @@ impl Limiter {
         // A limit per node ignores the counts of peers, but not the counts of this node's earlier
         // processes.
         let applies_to_this_node =
-            from.node == Node::LOCAL || record.rule.scope() == Scope::Cluster;
+            from.node == ShortNodeId::LOCAL || record.rule.scope() == Scope::Cluster;
         if entries.is_empty() || !applies_to_this_node || !record.rule.is_valid() {
             return MergeEffect::default();
         }

@@ -7,7 +7,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Node, Process, Timestamp};
+use crate::{Process, ShortNodeId, Timestamp};
 
 /// Whether the cost of an entry is final.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl EntryId {
 pub(crate) struct Entry {
     /// The time of the first request. For the charges of a quota, the start of the process.
     pub(crate) at: Timestamp,
-    pub(crate) node: Node,
+    pub(crate) node: ShortNodeId,
     pub(crate) id: EntryId,
     /// The sum of the costs, less the refunds.
     pub(crate) cost: u32,
@@ -78,7 +78,7 @@ impl Entry {
     }
 
     pub(crate) fn is_local(&self) -> bool {
-        self.node == Node::LOCAL
+        self.node == ShortNodeId::LOCAL
     }
 
     pub(crate) fn is_hold(&self) -> bool {
@@ -127,7 +127,7 @@ impl Log {
         self.entries.capacity()
     }
 
-    pub(crate) fn get(&self, node: Node, id: EntryId) -> Option<Entry> {
+    pub(crate) fn get(&self, node: ShortNodeId, id: EntryId) -> Option<Entry> {
         self.position(node, id).map(|index| self.entries[index])
     }
 
@@ -186,7 +186,7 @@ impl Log {
         }
     }
 
-    fn position(&self, node: Node, id: EntryId) -> Option<usize> {
+    fn position(&self, node: ShortNodeId, id: EntryId) -> Option<usize> {
         self.entries
             .iter()
             .rposition(|entry| entry.id == id && entry.node == node)
@@ -213,7 +213,7 @@ mod tests {
         (0_u64..50, 0_u64..3, 0_u32..4, any::<u32>(), 0_u32..3).prop_map(
             |(at, node, id, cost, refunds)| Entry {
                 at: Timestamp::from_micros(at),
-                node: Node::from_id(node),
+                node: ShortNodeId::from_id(node),
                 id: EntryId(id),
                 cost,
                 refunds,

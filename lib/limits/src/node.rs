@@ -2,16 +2,16 @@
 
 use crate::Timestamp;
 
-/// A node, identified by the lower 32 bits of its id. Each entry of a log has one, so it is short.
+/// The lower 32 bits of a node's id. Each entry of a log has one, so it is short.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Node(u32);
+pub struct ShortNodeId(u32);
 
-impl Node {
+impl ShortNodeId {
     /// Stands for this node, which counts requests before it knows its own id. No real node has the
     /// id 0.
     pub const LOCAL: Self = Self(0);
 
-    /// Returns the node with this id.
+    /// Shortens the id of a node.
     #[expect(
         clippy::cast_possible_truncation,
         reason = "the members differ in the lower bits"
@@ -30,7 +30,7 @@ impl Node {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Process {
     /// The node.
-    pub node: Node,
+    pub node: ShortNodeId,
     /// When the process started. A later process of the node has a later time.
     pub started_at: Timestamp,
 }
@@ -38,7 +38,7 @@ pub struct Process {
 impl Process {
     /// The process of this limiter.
     pub const LOCAL: Self = Self {
-        node: Node::LOCAL,
+        node: ShortNodeId::LOCAL,
         started_at: Timestamp::EPOCH,
     };
 }

@@ -21,7 +21,7 @@ use self::{
     repair::{Gaps, History},
 };
 use crate::{
-    Key, Limiter, Malformed, Node, Process, Timestamp,
+    Key, Limiter, Malformed, Process, ShortNodeId, Timestamp,
     counter::{Context, PAUSE, Priority},
     limiter::Origin,
     wire::{ENTRIES_MAX, Message, Push, RECORDS_BYTES_MAX, Record},
@@ -41,7 +41,7 @@ const ROUND_BYTES: u64 = 8 * RECORDS_BYTES_MAX;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peers {
     /// This node. If two nodes need the rest of a limit at once, the lower id wins.
-    pub me: Node,
+    pub me: ShortNodeId,
     /// The processes whose datagrams arrive.
     pub reachable: Vec<Process>,
     /// True if the cluster has other members, reachable or not.
@@ -53,7 +53,7 @@ pub struct Peers {
 impl Default for Peers {
     fn default() -> Self {
         Self {
-            me: Node::LOCAL,
+            me: ShortNodeId::LOCAL,
             reachable: Vec::new(),
             has_members: false,
             is_isolated: false,
@@ -62,7 +62,7 @@ impl Default for Peers {
 }
 
 impl Peers {
-    fn is_reachable(&self, node: Node) -> bool {
+    fn is_reachable(&self, node: ShortNodeId) -> bool {
         self.reachable.iter().any(|process| process.node == node)
     }
 }
@@ -71,7 +71,7 @@ impl Peers {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Datagram {
     /// The receiver. `None` for all other members.
-    pub to: Option<Node>,
+    pub to: Option<ShortNodeId>,
     /// The content, of at most 1,176 bytes.
     pub body: Vec<u8>,
     /// The number of keys that it reports, for metrics.
@@ -79,7 +79,7 @@ pub struct Datagram {
 }
 
 impl Datagram {
-    fn new(to: Option<Node>, message: &Message) -> Self {
+    fn new(to: Option<ShortNodeId>, message: &Message) -> Self {
         Self {
             to,
             body: message.encode(),
@@ -121,7 +121,7 @@ pub struct Pusher {
     limiter: Arc<Limiter>,
     peers: Peers,
     history: History,
-    gaps: BTreeMap<Node, Gaps>,
+    gaps: BTreeMap<ShortNodeId, Gaps>,
     lags: Vec<Lag>,
     exchanges: Exchanges,
     /// The datagrams that the next poll returns.
@@ -170,7 +170,7 @@ impl Pusher {
             return;
         }
 
-        let lost_nodes: Vec<Node> = before
+        let lost_nodes: Vec<ShortNodeId> = before
             .reachable
             .iter()
             .filter(|process| !self.peers.reachable.contains(process))
@@ -189,7 +189,7 @@ impl Pusher {
     }
 
     /// Revokes all allowances of this node, and the holds of `lost_nodes`.
-    fn revoke_allowances_and_holds(&self, lost_nodes: &[Node]) {
+    fn revoke_allowances_and_holds(&self, lost_nodes: &[ShortNodeId]) {
         for shard in self.limiter.table.shards() {
             let mut shard = shard.lock();
             for counter in shard.counters.values_mut() {

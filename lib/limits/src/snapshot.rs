@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Key, KeyName, Limiter, Malformed, Node, Process, Rule, Scope, Timestamp,
+    Key, KeyName, Limiter, Malformed, Process, Rule, Scope, ShortNodeId, Timestamp,
     counter::{Context, Counter, Priority},
     limiter::Origin,
     log::Entry,
@@ -26,7 +26,7 @@ pub enum Reader<'a> {
     /// The next process of this node. Holds end with this process.
     Successor,
     /// Another node, which does not need the counts of these nodes.
-    Peer(&'a [Node]),
+    Peer(&'a [ShortNodeId]),
 }
 
 /// The debt of a key, whose entries may have expired long ago.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::{Key, KeyName, Limiter, Node, Rule, Timestamp, counter::Counter};
+use crate::{Key, KeyName, Limiter, Rule, ShortNodeId, Timestamp, counter::Counter};
 
 /// The usage of a key, as far as this node knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,9 +83,9 @@ impl Limiter {
         self.table.lock(key).counters.get(&key)?.name.clone()
     }
 
-    /// Returns the part of each node in the usage of a key. This node is [`Node::LOCAL`].
-    pub fn usage_by_node(&self, key: Key) -> BTreeMap<Node, u64> {
-        let mut by_node = BTreeMap::from([(Node::LOCAL, 0)]);
+    /// Returns the part of each node in the usage of a key. This node is [`ShortNodeId::LOCAL`].
+    pub fn usage_by_node(&self, key: Key) -> BTreeMap<ShortNodeId, u64> {
+        let mut by_node = BTreeMap::from([(ShortNodeId::LOCAL, 0)]);
         let shard = self.table.lock(key);
         if let Some(counter) = shard.counters.get(&key) {
             for entry in counter.log.entries().iter().filter(|entry| entry.cost > 0) {

@@ -22,7 +22,7 @@ use std::{
 };
 
 use gateway_proxy::RateLimits;
-use limits::{Datagram, Node, Peers, Process, Pusher, Timestamp};
+use limits::{Datagram, Peers, Process, Pusher, ShortNodeId, Timestamp};
 use model::{NodeId, usage::NodeProcess};
 
 use self::metrics::Metrics;
@@ -200,7 +200,10 @@ impl Counters {
             // A datagram is for one member or for all. One for a member that has left goes nowhere.
             let receivers = match datagram.to {
                 Some(to) => {
-                    let receiver = self.receivers.iter().find(|id| Node::from_id(id.0) == to);
+                    let receiver = self
+                        .receivers
+                        .iter()
+                        .find(|id| ShortNodeId::from_id(id.0) == to);
                     receiver.map(std::slice::from_ref).unwrap_or_default()
                 }
                 None => &self.receivers,
@@ -238,7 +241,7 @@ impl Counters {
         }
 
         let peers = Peers {
-            me: Node::from_id(me.0),
+            me: ShortNodeId::from_id(me.0),
             reachable: reachable.clone(),
             has_members: member_ids.iter().any(|node| *node != me),
             is_isolated: roles.is_isolated(me, &member_ids, |node| self.is_reachable(node, now)),
@@ -271,7 +274,7 @@ impl Counters {
 pub(crate) fn to_process(process: NodeProcess) -> Process {
     let started_at = Timestamp::EPOCH + Duration::from_millis(process.at_ms);
     Process {
-        node: Node::from_id(process.node.0),
+        node: ShortNodeId::from_id(process.node.0),
         started_at,
     }
 }

@@ -15,7 +15,9 @@ use std::{
     time::Duration,
 };
 
-use limits::{Datagram, Key, Limiter, Node, Peers, Process, Pusher, Settings, Snapshot, Timestamp};
+use limits::{
+    Datagram, Key, Limiter, Peers, Process, Pusher, Settings, ShortNodeId, Snapshot, Timestamp,
+};
 
 pub use self::faults::{DETECTED_WITHIN, Fault};
 use self::requests::Requests;
@@ -74,7 +76,7 @@ impl Setup {
 
 /// The parts of a node that outlive its processes.
 struct Machine {
-    node: Node,
+    node: ShortNodeId,
     /// What its clock would have shown at the beginning of the run.
     clock_origin: Timestamp,
     /// Machines reach each other if they are on the same side.
@@ -162,7 +164,7 @@ impl Cluster {
         let skew = cluster.setup.network.skew;
         for index in cluster.indexes() {
             cluster.machines.push(Machine {
-                node: Node::from_id(index as u64 + 1),
+                node: ShortNodeId::from_id(index as u64 + 1),
                 clock_origin: START - skew + cluster.rng.duration(Duration::ZERO..2 * skew),
                 side: 0,
                 file: None,

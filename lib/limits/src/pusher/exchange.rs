@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::{Datagram, Pusher};
 use crate::{
-    Decision, Key, Node, Process, Request, Timestamp,
+    Decision, Key, Process, Request, ShortNodeId, Timestamp,
     counter::{Context, Counter, Priority},
     limiter::WaitingRequest,
     log::{Entry, Kind},
@@ -71,9 +71,9 @@ struct Exchange {
     /// The holds that were known at the beginning.
     holds: Vec<Entry>,
     /// The peers that have not replied yet.
-    awaited: Vec<Node>,
+    awaited: Vec<ShortNodeId>,
     /// The peers that have replied.
-    replied: Vec<Node>,
+    replied: Vec<ShortNodeId>,
     /// The sum of the allowances in the replies.
     peer_allowances: u32,
     /// The sum of the permits in the replies. A peer may reuse a permit that it releases later.
@@ -198,7 +198,7 @@ impl Pusher {
     }
 
     /// Lowers this node's allowance as the node `from` asks, and replies.
-    pub(super) fn reply(&mut self, from: Node, query: Query, context: Context) {
+    pub(super) fn reply(&mut self, from: ShortNodeId, query: Query, context: Context) {
         let Query { key, number, share } = query;
         let mut reply = Reply {
             key,
@@ -279,7 +279,7 @@ impl Pusher {
     }
 
     /// Removes the holds of `peer` that are missing in its complete reply, and so have ended.
-    fn forget_unreported_holds(&self, peer: Node, reply: &Reply) {
+    fn forget_unreported_holds(&self, peer: ShortNodeId, reply: &Reply) {
         let mut shard = self.limiter.table.lock(reply.key);
         let Some(counter) = shard.counters.get_mut(&reply.key) else {
             return;

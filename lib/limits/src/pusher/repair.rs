@@ -14,7 +14,7 @@ use base::clock::micros;
 
 use super::{Datagram, Lag, Pusher};
 use crate::{
-    Node, Process, Timestamp,
+    Process, ShortNodeId, Timestamp,
     wire::{Message, Position, Push},
 };
 
@@ -207,7 +207,7 @@ impl Pusher {
     }
 
     /// Answers a peer that has missed the pushes with these numbers.
-    pub(super) fn resend(&mut self, to: Node, numbers: &[u64], now: Timestamp) {
+    pub(super) fn resend(&mut self, to: ShortNodeId, numbers: &[u64], now: Timestamp) {
         for &number in numbers.iter().take(RESEND_BATCH_MAX) {
             let Some(push) = self.history.copy_for_resend(number, now) else {
                 // The position shows the peer that the push is gone.
@@ -218,7 +218,7 @@ impl Pusher {
     }
 
     /// Sends this node's position to one peer, or to all if `to` is `None`.
-    fn send_position(&mut self, to: Option<Node>) {
+    fn send_position(&mut self, to: Option<ShortNodeId>) {
         let message = Message::Position(self.history.position);
         self.outbox.push(Datagram::new(to, &message));
     }

@@ -7,8 +7,8 @@ use std::{
 };
 
 use limits::{
-    Decision, EXCHANGE_TIMEOUT, Key, Lag, Limiter, Node, Peers, Period, PolicyId, Process,
-    ProcessCount, Pusher, Reader, Receipt, Request, Rule, Scope, Settings, Snapshot, Span,
+    Decision, EXCHANGE_TIMEOUT, Key, Lag, Limiter, Peers, Period, PolicyId, Process, ProcessCount,
+    Pusher, Reader, Receipt, Request, Rule, Scope, Settings, ShortNodeId, Snapshot, Span,
     StoredUsage, Timestamp, UsageStore,
 };
 
@@ -123,7 +123,7 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    fn new(node: Node, keys: usize, clock: Timestamp) -> Self {
+    fn new(node: ShortNodeId, keys: usize, clock: Timestamp) -> Self {
         let seed = (node.id() ^ clock.as_micros()).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let limiter = Limiter::new(Settings { keys, seed }, || {});
         let pusher = Pusher::new(Arc::clone(&limiter));
@@ -156,7 +156,7 @@ impl Cluster {
     pub(crate) fn with_keys(size: usize, keys: usize) -> Self {
         let ids = 1..=size as u64;
         let nodes = ids
-            .map(|id| Member::new(Node::from_id(id), keys, START))
+            .map(|id| Member::new(ShortNodeId::from_id(id), keys, START))
             .collect();
         let lags = Vec::new();
         let mut cluster = Self { nodes, keys, lags };

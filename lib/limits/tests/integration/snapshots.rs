@@ -1,6 +1,6 @@
 //! Snapshots, with which a node catches up.
 
-use limits::{Malformed, Node, Process, ProcessCount, Reader, Scope, Timestamp};
+use limits::{Malformed, Process, ProcessCount, Reader, Scope, ShortNodeId, Timestamp};
 use proptest::prelude::*;
 
 use crate::cluster::*;
@@ -72,7 +72,7 @@ fn a_running_process_does_not_count_its_own_pushes_again() {
 #[test]
 fn a_snapshot_has_the_counts_of_other_nodes_unless_they_are_skipped() {
     for request in [rate(10, HOUR), quota(10)] {
-        for (skipped, used) in [(&[][..], 7), (&[Node::from_id(3)], 0)] {
+        for (skipped, used) in [(&[][..], 7), (&[ShortNodeId::from_id(3)], 0)] {
             let mut cluster = Cluster::new(3);
             cluster.admit(2, request.with_cost(7));
             cluster.sync();

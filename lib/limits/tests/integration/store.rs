@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use limits::{KeyName, LimitName, Node, Process, ProcessCount, Request, Timestamp, UnstoredUsage};
+use limits::{
+    KeyName, LimitName, Process, ProcessCount, Request, ShortNodeId, Timestamp, UnstoredUsage,
+};
 
 use crate::cluster::*;
 
@@ -179,7 +181,7 @@ fn the_usage_of_a_peer_is_reported_only_while_the_peer_is_silent() {
     cluster.sync();
     assert_eq!(unstored(&cluster), []);
 
-    let is_silent = |process: Process| process.node == Node::from_id(2);
+    let is_silent = |process: Process| process.node == ShortNodeId::from_id(2);
     let found = cluster.nodes[0].limiter.unstored_usage(is_silent, START);
     assert_eq!(found[0].usage.counts, [count(cluster.nodes[1].process, 3)]);
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use journal::DataDir;
-use limits::{Key, KeyDebt, KeyName, LimitName, Node, Process, Reader, Timestamp};
+use limits::{Key, KeyDebt, KeyName, LimitName, Process, Reader, ShortNodeId, Timestamp};
 use model::{NodeId, usage::NodeProcess};
 use serde::{Deserialize, Serialize};
 
@@ -165,7 +165,7 @@ impl View {
 
     pub(super) fn page(&self, skipped: &[NodeId], cursor: usize, bytes_max: usize) -> Snapshot {
         let others = skipped.iter().filter(|node| **node != self.me());
-        let skipped: Vec<Node> = others.map(|node| Node::from_id(node.0)).collect();
+        let skipped: Vec<ShortNodeId> = others.map(|node| ShortNodeId::from_id(node.0)).collect();
         self.snapshot(Reader::Peer(&skipped), cursor, bytes_max)
     }
 

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use limits::{Key, KeyName, Lag, Limiter, Node, Process, Rule, Timestamp, Usage};
+use limits::{Key, KeyName, Lag, Limiter, Process, Rule, ShortNodeId, Timestamp, Usage};
 use model::{NodeId, Usage as CommittedUsage, Visibility, api::KeySelection, usage::NodeProcess};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
@@ -214,8 +214,8 @@ impl View {
     }
 
     fn usage_by_node(&self, key: Key) -> BTreeMap<NodeId, u64> {
-        let to_id = |node: Node| {
-            if node == Node::LOCAL {
+        let to_id = |node: ShortNodeId| {
+            if node == ShortNodeId::LOCAL {
                 self.me()
             } else {
                 NodeId(node.id())

@@ -41,7 +41,7 @@ pub(super) fn fuzz(data: &[u8]) {
 fn counters(bytes: &[u8]) {
     let now = Timestamp::from_micros(1 << 50);
     let peer = limits::Process {
-        node: limits::Node::from_id(2),
+        node: limits::ShortNodeId::from_id(2),
         started_at: now,
     };
     let limiter = Limiter::new(limits::Settings { keys: 4, seed: 1 }, || ());

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use limits::{Limiter, Node, Peers, Process, Pusher, Request, Rule, Settings, Timestamp};
+use limits::{Limiter, Peers, Process, Pusher, Request, Rule, Settings, ShortNodeId, Timestamp};
 use phalanx_tests::limits::{key, per_minute};
 
 use crate::harness::{Bench, print_bytes, print_time, resident_bytes, time_fastest};
@@ -58,11 +58,11 @@ pub(super) fn run(bench: &Bench) {
 
 fn two_peers() -> Peers {
     let reachable = [2, 3].map(|id| Process {
-        node: Node::from_id(id),
+        node: ShortNodeId::from_id(id),
         started_at: START,
     });
     Peers {
-        me: Node::from_id(1),
+        me: ShortNodeId::from_id(1),
         reachable: reachable.to_vec(),
         has_members: true,
         is_isolated: false,
