@@ -21,7 +21,7 @@ pub(crate) use self::{
     pushes::{PAUSE, Priority},
 };
 use crate::{
-    Key, Process, Request, Rule, Scope, ShortNodeId, Span, Timestamp,
+    Key, NodeBoot, Request, Rule, Scope, ShortNodeId, Span, Timestamp,
     log::{Entry, EntryId, Kind, Log},
 };
 
@@ -382,9 +382,9 @@ impl Counter {
 
     /// Returns the entry for a request at the time `at`: an existing one if possible, or a new one.
     fn entry_for(&self, kind: Kind, cost: u32, at: Timestamp, context: Context) -> Entry {
-        // The charges of a quota don't expire, so each process needs only one entry for them.
+        // The charges of a quota don't expire, so each boot needs only one entry for them.
         if self.rule.window().is_none() && kind == Kind::Charge {
-            let empty = Entry::for_process(Process::LOCAL);
+            let empty = Entry::for_boot(NodeBoot::LOCAL);
             return self.log.get(empty.node, empty.id).unwrap_or(empty);
         }
 

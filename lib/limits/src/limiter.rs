@@ -26,7 +26,7 @@ use std::{
 use parking_lot::{Mutex, RwLock};
 
 use crate::{
-    Decision, Evictions, Key, KeyName, Process, Receipt, Request, Rule, Scope, ShortNodeId,
+    Decision, Evictions, Key, KeyName, NodeBoot, Receipt, Request, Rule, Scope, ShortNodeId,
     Shortage, Timestamp, UsageStore,
     counter::{Context, Counter, HoldSize, PAUSE, Priority},
     log::Kind,
@@ -318,10 +318,10 @@ impl Limiter {
         }
     }
 
-    /// Merges a record of the process `from`, which it wrote at `sent_at` by its own clock.
+    /// Merges a record of the boot `from`, which it wrote at `sent_at` by its own clock.
     pub(crate) fn merge(
         &self,
-        from: Process,
+        from: NodeBoot,
         record: &Record,
         sent_at: Timestamp,
         origin: Origin,
@@ -329,9 +329,9 @@ impl Limiter {
     ) -> MergeEffect {
         let mut entries = record.entries(from, sent_at, context);
         if record.rule.period().is_some() {
-            // The store may have the count of an old process only as part of a sum.
+            // The store may have the count of an old boot only as part of a sum.
             let stored = self.stored(record.key).unwrap_or_default();
-            entries.retain(|entry| entry.is_hold() || !stored.is_summed(entry.process()));
+            entries.retain(|entry| entry.is_hold() || !stored.is_summed(entry.boot()));
         }
 
         // A limit per node ignores the counts of peers, but not the counts of this node's earlier

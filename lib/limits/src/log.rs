@@ -7,7 +7,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Process, ShortNodeId, Timestamp};
+use crate::{NodeBoot, ShortNodeId, Timestamp};
 
 /// Whether the cost of an entry is final.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,7 +46,7 @@ impl EntryId {
 /// One or more requests that one node has admitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Entry {
-    /// The time of the first request. For the charges of a quota, the start of the process.
+    /// The time of the first request. For the charges of a quota, the start of the boot.
     pub(crate) at: Timestamp,
     pub(crate) node: ShortNodeId,
     pub(crate) id: EntryId,
@@ -57,21 +57,21 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// Returns the entry of a process in a quota, without any cost.
-    pub(crate) fn for_process(process: Process) -> Self {
-        let id = EntryId::new(Kind::Charge, process.started_at);
+    /// Returns the entry of a boot in a quota, without any cost.
+    pub(crate) fn for_boot(boot: NodeBoot) -> Self {
+        let id = EntryId::new(Kind::Charge, boot.started_at);
         Self {
-            at: process.started_at,
-            node: process.node,
+            at: boot.started_at,
+            node: boot.node,
             id,
             cost: 0,
             refunds: 0,
         }
     }
 
-    /// Returns the process of a charge in a quota.
-    pub(crate) fn process(&self) -> Process {
-        Process {
+    /// Returns the boot of a charge in a quota.
+    pub(crate) fn boot(&self) -> NodeBoot {
+        NodeBoot {
             node: self.node,
             started_at: self.at,
         }

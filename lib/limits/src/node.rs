@@ -1,4 +1,4 @@
-//! The nodes that count requests, and their processes.
+//! The nodes that count requests, and their boots.
 
 use crate::Timestamp;
 
@@ -26,17 +26,17 @@ impl ShortNodeId {
     }
 }
 
-/// One run of a node, from its start to its end.
+/// One run of a node, from the start of its process to the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Process {
+pub struct NodeBoot {
     /// The node.
     pub node: ShortNodeId,
-    /// When the process started. A later process of the node has a later time.
+    /// When the process started. A later boot of the node has a later time.
     pub started_at: Timestamp,
 }
 
-impl Process {
-    /// The process of this limiter.
+impl NodeBoot {
+    /// The boot of this limiter.
     pub const LOCAL: Self = Self {
         node: ShortNodeId::LOCAL,
         started_at: Timestamp::EPOCH,

@@ -21,7 +21,7 @@ use self::{
     repair::{Gaps, History},
 };
 use crate::{
-    Key, Limiter, Malformed, Process, ShortNodeId, Timestamp,
+    Key, Limiter, Malformed, NodeBoot, ShortNodeId, Timestamp,
     counter::{Context, PAUSE, Priority},
     limiter::Origin,
     wire::{ENTRIES_MAX, Message, Push, RECORDS_BYTES_MAX, Record},
@@ -43,7 +43,7 @@ pub struct Peers {
     /// This node. If two nodes need the rest of a limit at once, the lower id wins.
     pub me: ShortNodeId,
     /// The processes whose datagrams arrive.
-    pub reachable: Vec<Process>,
+    pub reachable: Vec<NodeBoot>,
     /// True if the cluster has other members, reachable or not.
     pub has_members: bool,
     /// True if this node reaches no majority of the voters.
@@ -63,7 +63,7 @@ impl Default for Peers {
 
 impl Peers {
     fn is_reachable(&self, node: ShortNodeId) -> bool {
-        self.reachable.iter().any(|process| process.node == node)
+        self.reachable.iter().any(|boot| boot.node == node)
     }
 }
 
@@ -92,16 +92,16 @@ impl Datagram {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lag {
     /// The process is new, or was unreachable.
-    Returned(Process),
+    Returned(NodeBoot),
     /// Too many pushes of the process were lost. All had numbers below this one.
-    Gap(Process, u64),
+    Gap(NodeBoot, u64),
 }
 
 impl Lag {
     /// Returns the peer that has the counts.
-    pub fn process(self) -> Process {
-        let (Self::Returned(process) | Self::Gap(process, _)) = self;
-        process
+    pub fn boot(self) -> NodeBoot {
+        let (Self::Returned(boot) | Self::Gap(boot, _)) = self;
+        boot
     }
 }
 
@@ -173,14 +173,14 @@ impl Pusher {
         let lost_nodes: Vec<ShortNodeId> = before
             .reachable
             .iter()
-            .filter(|process| !self.peers.reachable.contains(process))
-            .map(|process| process.node)
+            .filter(|boot| !self.peers.reachable.contains(boot))
+            .map(|boot| boot.node)
             .collect();
         self.revoke_allowances_and_holds(&lost_nodes);
 
-        for process in &self.peers.reachable {
-            if !before.reachable.contains(process) {
-                self.lags.push(Lag::Returned(*process));
+        for boot in &self.peers.reachable {
+            if !before.reachable.contains(boot) {
+                self.lags.push(Lag::Returned(*boot));
             }
         }
 
@@ -207,7 +207,12 @@ impl Pusher {
     ///
     /// # Errors
     /// [`Malformed`] if it can't be decoded. Nothing changes then.
-    pub fn receive(&mut self, from: Process, body: &[u8], now: Timestamp) -> Result<(), Malformed> {
+    pub fn receive(
+        &mut self,
+        from: NodeBoot,
+        body: &[u8],
+        now: Timestamp,
+    ) -> Result<(), Malformed> {
         let message = Message::decode(body)?;
         let context = self.limiter.context(now);
         match message {
@@ -242,7 +247,7 @@ impl Pusher {
         Some(next_due.since(context.now))
     }
 
-    fn receive_push(&mut self, from: Process, push: &Push, context: Context) {
+    fn receive_push(&mut self, from: NodeBoot, push: &Push, context: Context) {
         self.gaps_of(from).record_push(push.number, context.now);
 
         // The push is at least as old as its resend delay, even if the sender's clock is ahead.
@@ -254,7 +259,7 @@ impl Pusher {
     }
 
     /// Merges a peer's record into the limiter, and updates the statistics.
-    fn merge(&mut self, from: Process, record: &Record, sent_at: Timestamp, context: Context) {
+    fn merge(&mut self, from: NodeBoot, record: &Record, sent_at: Timestamp, context: Context) {
         self.totals.received += 1;
         let merged = self
             .limiter

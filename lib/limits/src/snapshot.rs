@@ -1,7 +1,7 @@
 //! Snapshots: the counts that a node knows, for its next process or for a peer that has missed them
 //! (docs/adr/0015).
 //!
-//! A snapshot has one *part* for each process that has counted. A part is the [`HEADER`], its time,
+//! A snapshot has one *part* for each boot that has counted. A part is the [`HEADER`], its time,
 //! and any number of records. Entries keep their ids, so a request counts once, however many
 //! snapshots contain it.
 
@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Key, KeyName, Limiter, Malformed, Process, Rule, Scope, ShortNodeId, Timestamp,
+    Key, KeyName, Limiter, Malformed, NodeBoot, Rule, Scope, ShortNodeId, Timestamp,
     counter::{Context, Counter, Priority},
     limiter::Origin,
     log::Entry,
@@ -42,8 +42,9 @@ pub struct KeyDebt {
 /// The counts of all kinds of limits, without the usage of quotas that is stored.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Snapshot {
-    /// The input for [`Limiter::restore`]. The counts of this process are under [`Process::LOCAL`].
-    pub parts: BTreeMap<Process, Vec<u8>>,
+    /// The input for [`Limiter::restore`]. The counts of this process are under
+    /// [`NodeBoot::LOCAL`].
+    pub parts: BTreeMap<NodeBoot, Vec<u8>>,
     /// The names of the keys of quotas, without which they can't be stored.
     pub names: Vec<(Key, KeyName)>,
     /// The input for [`Limiter::restore_debt`], after the parts.
@@ -103,7 +104,7 @@ impl Limiter {
         reader: Reader<'_>,
         key: Key,
         counter: &Counter,
-    ) -> Vec<(Process, Entry)> {
+    ) -> Vec<(NodeBoot, Entry)> {
         let rule = counter.rule();
         let stored = rule.period().map(|_| self.stored(key).unwrap_or_default());
         let is_needed = |entry: &Entry| match reader {
@@ -121,12 +122,12 @@ impl Limiter {
             match &stored {
                 Some(stored) if !entry.is_hold() => {
                     if stored.lacks(entry) {
-                        entries.push((entry.process(), *entry));
+                        entries.push((entry.boot(), *entry));
                     }
                 }
-                // These entries belong to a node, and not to a single process.
+                // These entries belong to a node, and not to a single boot.
                 _ => {
-                    let owner = Process {
+                    let owner = NodeBoot {
                         node: entry.node,
                         started_at: Timestamp::EPOCH,
                     };
@@ -137,15 +138,15 @@ impl Limiter {
         entries
     }
 
-    /// Merges a part of a snapshot. `owner` is its process, and `me` is the process of this
+    /// Merges a part of a snapshot. `owner` is its boot, and `me` is the boot of this
     /// limiter, both with their real ids.
     ///
     /// # Errors
     /// [`Malformed`] if the part is damaged. The records before the damage are merged.
     pub fn restore(
         &self,
-        owner: Process,
-        me: Process,
+        owner: NodeBoot,
+        me: NodeBoot,
         part: &[u8],
         now: Timestamp,
     ) -> Result<(), Malformed> {
@@ -154,9 +155,9 @@ impl Limiter {
         let taken_at = wire::take(&mut rest)?;
         while !rest.is_empty() {
             let record: Record = wire::take(&mut rest)?;
-            // A quota has a count for each process. Other entries pass to the next process.
+            // A quota has a count for each boot. Other entries pass to the next process.
             let is_local = owner == me || (owner.node == me.node && record.rule.period().is_none());
-            let from = if is_local { Process::LOCAL } else { owner };
+            let from = if is_local { NodeBoot::LOCAL } else { owner };
             self.merge(from, &record, taken_at, Origin::Snapshot, context);
         }
         Ok(())
@@ -194,7 +195,7 @@ impl Snapshot {
         &mut self,
         key: Key,
         counter: &Counter,
-        mut entries: Vec<(Process, Entry)>,
+        mut entries: Vec<(NodeBoot, Entry)>,
         context: Context,
     ) {
         if let Some(name) = &counter.name

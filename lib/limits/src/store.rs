@@ -3,7 +3,7 @@
 //! The limiter reads the stored usage of a key when the key enters the table. So an evicted key
 //! loses none of it, and stored keys without requests take no room.
 
-use crate::{Key, KeyName, Process, Rule, Timestamp, counter::Counter, log::Entry};
+use crate::{Key, KeyName, NodeBoot, Rule, Timestamp, counter::Counter, log::Entry};
 
 /// One version of the stored usage. Requests read it, so it must not block.
 pub trait UsageStore: Send + Sync {
@@ -16,16 +16,16 @@ pub trait UsageStore: Send + Sync {
 pub struct StoredUsage {
     /// How often an admin has reset the key.
     pub resets: u32,
-    /// The usage of a quota since the last reset, by process. The old processes of a node may be
+    /// The usage of a quota since the last reset, by boot. The old boots of a node may be
     /// merged into one count, which is marked by a start at the Unix epoch.
-    pub counts: Vec<ProcessCount>,
+    pub counts: Vec<BootCount>,
 }
 
-/// The usage of a quota by one process.
+/// The usage of a quota by one boot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ProcessCount {
-    /// The process, or [`Process::LOCAL`].
-    pub process: Process,
+pub struct BootCount {
+    /// The boot, or [`NodeBoot::LOCAL`].
+    pub boot: NodeBoot,
     /// The sum of the final costs.
     pub used: u32,
     /// The number of refunds. Of two counts, the one with more refunds is the later one. With
@@ -40,51 +40,51 @@ pub struct UnstoredUsage {
     pub key: Key,
     /// The limit and its period.
     pub rule: Rule,
-    /// `None` if only other processes have had requests for the key.
+    /// `None` if only other boots have had requests for the key.
     pub name: Option<KeyName>,
     /// The number of resets, and the new counts.
     pub usage: StoredUsage,
-    /// The sum of this process's holds, which are never stored.
+    /// The sum of this boot's holds, which are never stored.
     pub held: u64,
 }
 
-impl ProcessCount {
+impl BootCount {
     fn to_entry(self) -> Entry {
         Entry {
             cost: self.used,
             refunds: self.refunds,
-            ..Entry::for_process(self.process)
+            ..Entry::for_boot(self.boot)
         }
     }
 }
 
 impl StoredUsage {
-    /// True if this process was merged into the sum of its node's old processes: the node has such
-    /// a sum, and the process is older than all its processes that are listed individually.
-    pub(crate) fn is_summed(&self, process: Process) -> bool {
+    /// True if this boot was merged into the sum of its node's old boots: the node has such
+    /// a sum, and the boot is older than all its boots that are listed individually.
+    pub(crate) fn is_summed(&self, boot: NodeBoot) -> bool {
         let node_counts = self
             .counts
             .iter()
-            .filter(|count| count.process.node == process.node);
+            .filter(|count| count.boot.node == boot.node);
 
         let mut has_sum = false;
         for count in node_counts {
-            if count.process.started_at == Timestamp::EPOCH {
+            if count.boot.started_at == Timestamp::EPOCH {
                 has_sum = true;
-            } else if count.process.started_at <= process.started_at {
+            } else if count.boot.started_at <= boot.started_at {
                 return false;
             }
         }
-        has_sum && process.started_at != Timestamp::EPOCH
+        has_sum && boot.started_at != Timestamp::EPOCH
     }
 
     /// True if an entry has usage that is not stored.
     pub(crate) fn lacks(&self, entry: &Entry) -> bool {
-        let process = entry.process();
-        match self.counts.iter().find(|count| count.process == process) {
+        let boot = entry.boot();
+        match self.counts.iter().find(|count| count.boot == boot) {
             Some(stored) => entry.is_newer_than(&stored.to_entry()),
             // Requests that were refunded at once must not fill the store.
-            None => entry.cost > 0 && !self.is_summed(process),
+            None => entry.cost > 0 && !self.is_summed(boot),
         }
     }
 
@@ -98,7 +98,7 @@ impl StoredUsage {
         if counter.rule().period().is_some() {
             counter
                 .log
-                .retain(|entry| entry.is_hold() || !self.is_summed(entry.process()));
+                .retain(|entry| entry.is_hold() || !self.is_summed(entry.boot()));
             for count in &self.counts {
                 counter.log.merge(count.to_entry());
             }

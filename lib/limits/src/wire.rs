@@ -8,7 +8,7 @@ use bincode::Options;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
-    Key, Process, Rule, Timestamp,
+    Key, NodeBoot, Rule, Timestamp,
     counter::{Context, Counter},
     log::{Entry, EntryId, Kind},
 };
@@ -124,14 +124,14 @@ impl Record {
         }
     }
 
-    /// Returns the entries, attributed to the process `from`. `sent_at` is the time of the record
+    /// Returns the entries, attributed to the boot `from`. `sent_at` is the time of the record
     /// by the clock of its sender.
     ///
     /// A receiver whose clock is behind can't see how long the record has travelled, so it counts
     /// the entries longer by that time.
     pub(crate) fn entries(
         &self,
-        from: Process,
+        from: NodeBoot,
         sent_at: Timestamp,
         context: Context,
     ) -> Vec<Entry> {
@@ -139,11 +139,11 @@ impl Record {
         let mut entries = Vec::with_capacity(self.entries.len());
         for sent in &self.entries {
             let entry = if self.rule.period().is_some() && sent.id.kind() == Kind::Charge {
-                // The charges of a quota have one entry for each process.
+                // The charges of a quota have one entry for each boot.
                 Entry {
                     cost: sent.cost,
                     refunds: sent.refunds,
-                    ..Entry::for_process(from)
+                    ..Entry::for_boot(from)
                 }
             } else {
                 let age = delay.saturating_add(Duration::from_micros(sent.age_us));

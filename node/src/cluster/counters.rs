@@ -22,7 +22,7 @@ use std::{
 };
 
 use gateway_proxy::RateLimits;
-use limits::{Datagram, Peers, Process, Pusher, ShortNodeId, Timestamp};
+use limits::{Datagram, NodeBoot, Peers, Pusher, ShortNodeId, Timestamp};
 use model::{NodeId, usage::NodeProcess};
 
 use self::metrics::Metrics;
@@ -143,7 +143,7 @@ impl Counters {
     /// [`Malformed`] if the body can't be decoded. The counters are unchanged then.
     pub(crate) fn receive(&mut self, from: NodeProcess, body: &[u8]) -> Result<(), Malformed> {
         self.pusher
-            .receive(to_process(from), body, Timestamp::now())
+            .receive(to_boot(from), body, Timestamp::now())
             .map_err(|_| Malformed)?;
         self.make_due();
         Ok(())
@@ -233,7 +233,7 @@ impl Counters {
                 // During the grace period, a member may not have been heard yet. Its boot time is 0
                 // then.
                 let at_ms = self.peers.get(&node).map_or(0, |peer| peer.boot_ms);
-                reachable.push(to_process(NodeProcess { node, at_ms }));
+                reachable.push(to_boot(NodeProcess { node, at_ms }));
             }
             if is_reachable || !roles.is_stopped(node) {
                 self.receivers.push(node);
@@ -271,9 +271,9 @@ impl Counters {
 }
 
 /// Converts the id of a process to the limiter's type.
-pub(crate) fn to_process(process: NodeProcess) -> Process {
+pub(crate) fn to_boot(process: NodeProcess) -> NodeBoot {
     let started_at = Timestamp::EPOCH + Duration::from_millis(process.at_ms);
-    Process {
+    NodeBoot {
         node: ShortNodeId::from_id(process.node.0),
         started_at,
     }

@@ -10,7 +10,7 @@ use std::{
 use base::backoff::Backoff;
 use futures::future::join_all;
 use journal::DataDir;
-use limits::Process;
+use limits::NodeBoot;
 use model::NodeId;
 use tokio::{sync::watch, time::sleep};
 
@@ -19,7 +19,7 @@ use crate::cluster::{
     counters::{
         PendingLag,
         snapshots::{GetSnapshot, GetWindows},
-        to_process,
+        to_boot,
     },
     handle::ClusterHandle,
     queries::{self, BoxError},
@@ -80,7 +80,7 @@ pub(crate) async fn run(
 /// A snapshot that this node has merged.
 struct MergedSnapshot {
     /// `None` for a node of version 0.3.0.
-    process: Option<Process>,
+    boot: Option<NodeBoot>,
     /// See [`limits::Snapshot::pushes`].
     pushes: u64,
     /// See [`QUIET_FACTOR`].
@@ -90,7 +90,7 @@ struct MergedSnapshot {
 impl MergedSnapshot {
     /// True if the lag needs no further snapshot.
     fn covers(&self, lag: &PendingLag) -> bool {
-        self.process.is_none_or(|process| process == lag.process)
+        self.boot.is_none_or(|boot| boot == lag.boot)
             && lag.pushes <= self.pushes
             && lag.returned_at.is_none_or(|at| at < self.quiet_until)
     }
@@ -243,7 +243,7 @@ async fn fetch(
 
     tracing::debug!(%node, took = ?started_at.elapsed(), "fetched the counts of a member");
     Ok(MergedSnapshot {
-        process: first_page.map(|(process, _)| to_process(process)),
+        boot: first_page.map(|(process, _)| to_boot(process)),
         pushes: first_page.map_or(0, |(_, pushes)| pushes),
         quiet_until: Instant::now() + started_at.elapsed() * QUIET_FACTOR,
     })
@@ -257,13 +257,13 @@ mod tests {
 
     #[test]
     fn a_snapshot_is_fetched_again_only_for_new_losses_late_returns_and_new_processes() {
-        let process = |at_ms| {
+        let boot = |at_ms| {
             let node = NodeId(2);
-            to_process(NodeProcess { node, at_ms })
+            to_boot(NodeProcess { node, at_ms })
         };
         let now = Instant::now();
         let fetched = MergedSnapshot {
-            process: Some(process(1)),
+            boot: Some(boot(1)),
             pushes: 100,
             quiet_until: now + TIMEOUT,
         };
@@ -274,7 +274,7 @@ mod tests {
             (2, Some(now), 0, false),
         ] {
             let lag = PendingLag {
-                process: process(at_ms),
+                boot: boot(at_ms),
                 returned_at,
                 pushes,
             };

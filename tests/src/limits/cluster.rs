@@ -16,7 +16,7 @@ use std::{
 };
 
 use limits::{
-    Datagram, Key, Limiter, Peers, Process, Pusher, Settings, ShortNodeId, Snapshot, Timestamp,
+    Datagram, Key, Limiter, NodeBoot, Peers, Pusher, Settings, ShortNodeId, Snapshot, Timestamp,
 };
 
 pub use self::faults::{DETECTED_WITHIN, Fault};
@@ -82,7 +82,7 @@ struct Machine {
     /// Machines reach each other if they are on the same side.
     side: usize,
     /// The snapshot that the last graceful stop has saved.
-    file: Option<(Process, Snapshot)>,
+    file: Option<(NodeBoot, Snapshot)>,
     /// Its copy of the Raft store.
     store: Store,
     gateway: Option<Gateway>,
@@ -90,7 +90,7 @@ struct Machine {
 
 /// The running process of a node.
 struct Gateway {
-    process: Process,
+    boot: NodeBoot,
     limiter: Arc<Limiter>,
     pusher: Pusher,
     /// Set by the limiter if it wants a poll.
@@ -103,7 +103,7 @@ struct Gateway {
 /// The last heartbeat of a peer.
 #[derive(Clone, Copy)]
 struct Heard {
-    process: Process,
+    boot: NodeBoot,
     at: Duration,
 }
 
@@ -111,7 +111,7 @@ struct Heard {
 enum Event {
     Poll(usize),
     Deliver {
-        from: Process,
+        from: NodeBoot,
         to: usize,
         body: Rc<[u8]>,
     },
@@ -290,18 +290,18 @@ impl Cluster {
             clock,
         );
 
-        let process = Process {
+        let boot = NodeBoot {
             node: machine.node,
             started_at: START + self.now,
         };
-        machine.store.install(&limiter, process);
+        machine.store.install(&limiter, boot);
         if let Some((former, snapshot)) = &machine.file {
-            persistence::restore(&limiter, process, *former, snapshot, clock);
+            persistence::restore(&limiter, boot, *former, snapshot, clock);
         }
 
         let heard = BTreeMap::new();
         machine.gateway = Some(Gateway {
-            process,
+            boot,
             limiter,
             pusher,
             is_woken,
@@ -347,7 +347,7 @@ impl Cluster {
         let Some(gateway) = &mut self.machines[node].gateway else {
             return;
         };
-        let process = gateway.process;
+        let boot = gateway.boot;
         let mut datagrams = Vec::new();
         let wait = gateway
             .pusher
@@ -360,13 +360,13 @@ impl Cluster {
             self.schedule_poll(node, self.now + wait.max(Duration::from_micros(1)));
         }
         for datagram in datagrams {
-            self.transmit(node, process, datagram);
+            self.transmit(node, boot, datagram);
         }
         self.take_decisions();
         self.wake_if_asked(node);
     }
 
-    fn transmit(&mut self, node: usize, from: Process, datagram: Datagram) {
+    fn transmit(&mut self, node: usize, from: NodeBoot, datagram: Datagram) {
         let body: Rc<[u8]> = datagram.body.into();
         for to in self.indexes() {
             let is_addressed = datagram
@@ -391,7 +391,7 @@ impl Cluster {
         }
     }
 
-    fn deliver(&mut self, from: Process, to: usize, body: &[u8]) {
+    fn deliver(&mut self, from: NodeBoot, to: usize, body: &[u8]) {
         let clock = self.clock(to);
         let Some(gateway) = &mut self.machines[to].gateway else {
             return;

@@ -2,28 +2,28 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use limits::{Key, Limiter, Process, ProcessCount, StoredUsage, UnstoredUsage, UsageStore};
+use limits::{BootCount, Key, Limiter, NodeBoot, StoredUsage, UnstoredUsage, UsageStore};
 
 /// One version of the stored usage.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Store {
     /// The number of reports that this version contains.
     pub(super) version: u64,
-    counts: Arc<BTreeMap<Key, BTreeMap<Process, ProcessCount>>>,
+    counts: Arc<BTreeMap<Key, BTreeMap<NodeBoot, BootCount>>>,
 }
 
 impl Store {
-    /// Applies a report of the process `from`.
-    pub(super) fn commit(&mut self, from: Process, report: Vec<UnstoredUsage>) {
+    /// Applies a report of the boot `from`.
+    pub(super) fn commit(&mut self, from: NodeBoot, report: Vec<UnstoredUsage>) {
         for unstored in report {
             let counts = Arc::make_mut(&mut self.counts)
                 .entry(unstored.key)
                 .or_default();
             for mut count in unstored.usage.counts {
-                if count.process == Process::LOCAL {
-                    count.process = from;
+                if count.boot == NodeBoot::LOCAL {
+                    count.boot = from;
                 }
-                let stored = counts.entry(count.process).or_insert(count);
+                let stored = counts.entry(count.boot).or_insert(count);
                 if (count.refunds, count.used) > (stored.refunds, stored.used) {
                     *stored = count;
                 }
@@ -37,11 +37,11 @@ impl Store {
     }
 
     /// Passes this version to the limiter of a process.
-    pub(super) fn install(&self, limiter: &Limiter, process: Process) {
+    pub(super) fn install(&self, limiter: &Limiter, boot: NodeBoot) {
         limiter.set_store(
             View {
                 store: self.clone(),
-                process,
+                boot,
             },
             self.counts.keys().copied(),
         );
@@ -51,16 +51,15 @@ impl Store {
 /// The store as one process sees it.
 struct View {
     store: Store,
-    process: Process,
+    boot: NodeBoot,
 }
 
 impl UsageStore for View {
     fn get(&self, key: Key) -> Option<StoredUsage> {
-        let mut counts: Vec<ProcessCount> =
-            self.store.counts.get(&key)?.values().copied().collect();
+        let mut counts: Vec<BootCount> = self.store.counts.get(&key)?.values().copied().collect();
         for count in &mut counts {
-            if count.process == self.process {
-                count.process = Process::LOCAL;
+            if count.boot == self.boot {
+                count.boot = NodeBoot::LOCAL;
             }
         }
         Some(StoredUsage { resets: 0, counts })

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Limiter;
 use crate::{
-    Key, Process, ProcessCount, Rule, StoredUsage, Timestamp, UnstoredUsage, UsageStore,
+    BootCount, Key, NodeBoot, Rule, StoredUsage, Timestamp, UnstoredUsage, UsageStore,
     counter::Counter, log::Entry, table,
 };
 
@@ -41,11 +41,11 @@ impl Limiter {
     }
 
     /// Returns the keys of quotas that have holds, or counts that the store lacks. It includes only
-    /// the counts of this process, and of those for which `is_silent` is true. The other processes
+    /// the counts of this boot, and of those for which `is_silent` is true. The other boots
     /// report their own. The work grows only with the keys that were used since they were stored.
     pub fn unstored_usage(
         &self,
-        is_silent: impl Fn(Process) -> bool,
+        is_silent: impl Fn(NodeBoot) -> bool,
         now: Timestamp,
     ) -> Vec<UnstoredUsage> {
         let mut reports = Vec::new();
@@ -61,7 +61,7 @@ impl Limiter {
                 };
 
                 let counts = &mut report.usage.counts;
-                counts.retain(|count| count.process == Process::LOCAL || is_silent(count.process));
+                counts.retain(|count| count.boot == NodeBoot::LOCAL || is_silent(count.boot));
                 if !counts.is_empty() || report.held > 0 {
                     reports.push(report);
                 }
@@ -71,7 +71,7 @@ impl Limiter {
         reports
     }
 
-    /// Returns the counts of all processes that the store lacks, or `None` if the key has neither
+    /// Returns the counts of all boots that the store lacks, or `None` if the key has neither
     /// such counts nor holds.
     fn find_unstored(&self, key: Key, counter: &Counter, now: Timestamp) -> Option<UnstoredUsage> {
         let period = counter.rule().period()?;
@@ -84,8 +84,8 @@ impl Limiter {
         let entries = counter.log.entries().iter();
         let counts: Vec<_> = entries
             .filter(|entry| !entry.is_hold() && stored.lacks(entry))
-            .map(|entry| ProcessCount {
-                process: entry.process(),
+            .map(|entry| BootCount {
+                boot: entry.boot(),
                 used: entry.cost,
                 refunds: entry.refunds,
             })

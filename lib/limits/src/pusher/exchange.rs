@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::{Datagram, Pusher};
 use crate::{
-    Decision, Key, Process, Request, ShortNodeId, Timestamp,
+    Decision, Key, NodeBoot, Request, ShortNodeId, Timestamp,
     counter::{Context, Counter, Priority},
     limiter::WaitingRequest,
     log::{Entry, Kind},
@@ -175,7 +175,7 @@ impl Pusher {
             let need = cost_that_fits(requests, available);
             let share = counter.remaining().saturating_sub(need) / context.nodes;
             let peers = self.peers.reachable.iter();
-            let awaited = peers.map(|process| process.node).collect();
+            let awaited = peers.map(|boot| boot.node).collect();
 
             // The claim replaces the allowance, and is not used until the peers have replied.
             counter.allowance = 0;
@@ -255,7 +255,7 @@ impl Pusher {
     }
 
     /// Adds a peer's reply to its exchange. Ignores late and repeated replies.
-    pub(super) fn receive_reply(&mut self, from: Process, reply: &Reply, context: Context) {
+    pub(super) fn receive_reply(&mut self, from: NodeBoot, reply: &Reply, context: Context) {
         let Some(exchange) = self.exchanges.active_mut(reply.key) else {
             return;
         };

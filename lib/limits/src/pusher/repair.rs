@@ -14,7 +14,7 @@ use base::clock::micros;
 
 use super::{Datagram, Lag, Pusher};
 use crate::{
-    Process, ShortNodeId, Timestamp,
+    NodeBoot, ShortNodeId, Timestamp,
     wire::{Message, Position, Push},
 };
 
@@ -95,7 +95,7 @@ impl History {
 /// The pushes of one peer that have not arrived.
 #[derive(Debug)]
 pub(super) struct Gaps {
-    process: Process,
+    boot: NodeBoot,
     /// The number after the highest number that the peer is known to have sent.
     next: u64,
     missing: BTreeSet<u64>,
@@ -106,9 +106,9 @@ pub(super) struct Gaps {
 }
 
 impl Gaps {
-    fn new(process: Process) -> Self {
+    fn new(boot: NodeBoot) -> Self {
         Self {
-            process,
+            boot,
             next: 0,
             missing: BTreeSet::new(),
             has_lag: false,
@@ -159,13 +159,13 @@ impl Gaps {
 
 impl Pusher {
     /// Returns the gaps of a peer. A new process numbers its pushes from 0 again.
-    pub(super) fn gaps_of(&mut self, process: Process) -> &mut Gaps {
+    pub(super) fn gaps_of(&mut self, boot: NodeBoot) -> &mut Gaps {
         let gaps = self
             .gaps
-            .entry(process.node)
-            .or_insert_with(|| Gaps::new(process));
-        if gaps.process != process {
-            *gaps = Gaps::new(process);
+            .entry(boot.node)
+            .or_insert_with(|| Gaps::new(boot));
+        if gaps.boot != boot {
+            *gaps = Gaps::new(boot);
         }
         gaps
     }
@@ -180,13 +180,13 @@ impl Pusher {
         let mut due_at = self.history.announce_at.last().copied();
         for (node, gaps) in &mut self.gaps {
             let has_work = gaps.has_lag || !gaps.missing.is_empty();
-            if !has_work || !self.peers.reachable.contains(&gaps.process) {
+            if !has_work || !self.peers.reachable.contains(&gaps.boot) {
                 continue;
             }
             if std::mem::take(&mut gaps.has_lag) {
                 // The snapshot also covers the pushes that were missed since then.
                 gaps.missing.clear();
-                self.lags.push(Lag::Gap(gaps.process, gaps.next));
+                self.lags.push(Lag::Gap(gaps.boot, gaps.next));
                 continue;
             }
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use limits::{
-    Decision, EXCHANGE_TIMEOUT, Key, Lag, Limiter, Peers, Period, PolicyId, Process, ProcessCount,
+    BootCount, Decision, EXCHANGE_TIMEOUT, Key, Lag, Limiter, NodeBoot, Peers, Period, PolicyId,
     Pusher, Reader, Receipt, Request, Rule, Scope, Settings, ShortNodeId, Snapshot, Span,
     StoredUsage, Timestamp, UsageStore,
 };
@@ -87,7 +87,7 @@ pub(crate) struct Store {
 
 impl Store {
     /// Returns a store that has only [`KEY`].
-    pub(crate) fn new(resets: u32, counts: &[ProcessCount]) -> Self {
+    pub(crate) fn new(resets: u32, counts: &[BootCount]) -> Self {
         let usage = StoredUsage {
             resets,
             counts: counts.to_vec(),
@@ -107,7 +107,7 @@ impl UsageStore for Store {
 /// A datagram on its way to one node.
 #[derive(Debug, Clone)]
 pub(crate) struct Packet {
-    pub(crate) from: Process,
+    pub(crate) from: NodeBoot,
     pub(crate) to: usize,
     pub(crate) body: Vec<u8>,
     pub(crate) records: usize,
@@ -116,7 +116,7 @@ pub(crate) struct Packet {
 pub(crate) struct Member {
     pub(crate) limiter: Arc<Limiter>,
     pub(crate) pusher: Pusher,
-    pub(crate) process: Process,
+    pub(crate) boot: NodeBoot,
     pub(crate) clock: Timestamp,
     /// True if the node neither sends nor receives. Its peers don't notice that by themselves.
     pub(crate) is_silent: bool,
@@ -130,7 +130,7 @@ impl Member {
         Self {
             limiter,
             pusher,
-            process: Process {
+            boot: NodeBoot {
                 node,
                 started_at: clock,
             },
@@ -171,14 +171,14 @@ impl Cluster {
     pub(crate) fn detect_failures(&mut self) {
         let size = self.nodes.len();
         let heard = self.nodes.iter().filter(|member| !member.is_silent);
-        let heard: Vec<Process> = heard.map(|member| member.process).collect();
+        let heard: Vec<NodeBoot> = heard.map(|member| member.boot).collect();
 
         for member in &mut self.nodes {
             let mut reachable = heard.clone();
-            reachable.retain(|process| *process != member.process && !member.is_silent);
+            reachable.retain(|boot| *boot != member.boot && !member.is_silent);
             let is_isolated = reachable.len() < size / 2;
             let peers = Peers {
-                me: member.process.node,
+                me: member.boot.node,
                 reachable,
                 has_members: size > 1,
                 is_isolated,
@@ -197,28 +197,28 @@ impl Cluster {
     pub(crate) fn restart(&mut self, node: usize) {
         self.advance(MILLISECOND);
         let old = &self.nodes[node];
-        self.nodes[node] = Member::new(old.process.node, self.keys, old.clock);
+        self.nodes[node] = Member::new(old.boot.node, self.keys, old.clock);
         self.detect_failures();
     }
 
-    /// Returns a node's whole snapshot, and its process.
-    pub(crate) fn snapshot(&self, node: usize, reader: Reader<'_>) -> (Process, Snapshot) {
+    /// Returns a node's whole snapshot, and its boot.
+    pub(crate) fn snapshot(&self, node: usize, reader: Reader<'_>) -> (NodeBoot, Snapshot) {
         let member = &self.nodes[node];
         let snapshot = member.limiter.snapshot(reader, 0, usize::MAX, member.clock);
-        (member.process, snapshot)
+        (member.boot, snapshot)
     }
 
-    pub(crate) fn restore(&self, node: usize, (from, snapshot): &(Process, Snapshot)) {
+    pub(crate) fn restore(&self, node: usize, (from, snapshot): &(NodeBoot, Snapshot)) {
         let member = &self.nodes[node];
         for (&owner, part) in &snapshot.parts {
-            let owner = if owner == Process::LOCAL {
+            let owner = if owner == NodeBoot::LOCAL {
                 *from
             } else {
                 owner
             };
             member
                 .limiter
-                .restore(owner, member.process, part, member.clock)
+                .restore(owner, member.boot, part, member.clock)
                 .unwrap();
         }
         for debt in &snapshot.debts {
@@ -231,7 +231,7 @@ impl Cluster {
         for node in 0..self.nodes.len() {
             for lag in self.nodes[node].pusher.take_lags() {
                 let mut members = self.nodes.iter();
-                if let Some(peer) = members.position(|peer| peer.process == lag.process()) {
+                if let Some(peer) = members.position(|peer| peer.boot == lag.boot()) {
                     self.restore(node, &self.snapshot(peer, Reader::Peer(&[])));
                     self.lags.push(lag);
                 }
@@ -389,7 +389,7 @@ impl Cluster {
         let mut waits = Vec::new();
         let mut sent = Vec::new();
         for member in self.nodes.iter_mut().filter(|member| !member.is_silent) {
-            let from = member.process;
+            let from = member.boot;
             waits.extend(
                 member
                     .pusher
@@ -400,7 +400,7 @@ impl Cluster {
         for (from, datagram) in sent {
             assert!(datagram.body.len() <= 1_176);
             for (to, member) in self.nodes.iter().enumerate() {
-                let node = member.process.node;
+                let node = member.boot.node;
                 let is_receiver = datagram
                     .to
                     .map_or(node != from.node, |receiver| receiver == node);

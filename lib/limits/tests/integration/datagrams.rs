@@ -12,7 +12,7 @@ use crate::cluster::*;
 
 /// Gives node 1 a datagram from node 0.
 fn receive(cluster: &mut Cluster, body: &[u8]) -> Result<(), Malformed> {
-    let from = cluster.nodes[0].process;
+    let from = cluster.nodes[0].boot;
     let member = &mut cluster.nodes[1];
     member.pusher.receive(from, body, member.clock)
 }

@@ -83,10 +83,7 @@ fn a_large_gap_costs_one_snapshot_and_no_datagram_with_counts() {
         }
     }
     assert_eq!(count_records(&cluster.run(MINUTE)), 0);
-    assert_eq!(
-        cluster.lags,
-        [Lag::Gap(cluster.nodes[0].process, MANY_PUSHES)]
-    );
+    assert_eq!(cluster.lags, [Lag::Gap(cluster.nodes[0].boot, MANY_PUSHES)]);
     assert_eq!(known_keys(&cluster, 2, MANY_PUSHES), MANY_PUSHES);
 }
 

@@ -1,6 +1,6 @@
 //! Snapshots, with which a node catches up.
 
-use limits::{Malformed, Process, ProcessCount, Reader, Scope, ShortNodeId, Timestamp};
+use limits::{BootCount, Malformed, NodeBoot, Reader, Scope, ShortNodeId, Timestamp};
 use proptest::prelude::*;
 
 use crate::cluster::*;
@@ -15,14 +15,14 @@ fn restart_with_file(cluster: &mut Cluster, node: usize) {
 /// Returns the part of node 0's snapshot with its own counts.
 fn own_part(cluster: &Cluster) -> Vec<u8> {
     let (_, mut snapshot) = cluster.snapshot(0, Reader::Successor);
-    snapshot.parts.remove(&Process::LOCAL).unwrap()
+    snapshot.parts.remove(&NodeBoot::LOCAL).unwrap()
 }
 
 fn restore_own_part(cluster: &Cluster, part: &[u8]) -> Result<(), Malformed> {
     let member = &cluster.nodes[0];
     member
         .limiter
-        .restore(member.process, member.process, part, member.clock)
+        .restore(member.boot, member.boot, part, member.clock)
 }
 
 #[test]
@@ -98,8 +98,8 @@ fn a_limit_for_each_node_is_restored_only_on_its_own_node() {
 fn the_file_has_no_holds_and_no_stored_usage() {
     let mut cluster = Cluster::new(1);
     cluster.admit(0, quota(10));
-    let count = ProcessCount {
-        process: Process::LOCAL,
+    let count = BootCount {
+        boot: NodeBoot::LOCAL,
         used: 1,
         refunds: 0,
     };
@@ -116,12 +116,12 @@ fn an_old_file_adds_nothing_to_the_sum_of_old_processes() {
     let file = cluster.snapshot(0, Reader::Successor);
     cluster.restart(0);
 
-    let process = Process {
+    let boot = NodeBoot {
         started_at: Timestamp::EPOCH,
         ..file.0
     };
-    let sum = ProcessCount {
-        process,
+    let sum = BootCount {
+        boot,
         used: 4,
         refunds: 0,
     };
@@ -167,16 +167,14 @@ fn the_pages_of_a_snapshot_have_all_keys() {
         cluster.admit(0, rate(10, HOUR).with_key(number));
     }
 
-    let Member {
-        limiter, process, ..
-    } = &cluster.nodes[0];
+    let Member { limiter, boot, .. } = &cluster.nodes[0];
     let mut next = Some(0);
     let mut pages = 0;
     while let Some(cursor) = next {
         let page = limiter.snapshot(Reader::Peer(&[]), cursor, 1, START);
         next = page.next;
         pages += 1;
-        cluster.restore(1, &(*process, page));
+        cluster.restore(1, &(*boot, page));
     }
     assert!(pages > 1);
     assert!((1..=1_000).all(|number| cluster.used(1, key(number)) == 1));

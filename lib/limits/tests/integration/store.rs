@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use limits::{
-    KeyName, LimitName, Process, ProcessCount, Request, ShortNodeId, Timestamp, UnstoredUsage,
+    BootCount, KeyName, LimitName, NodeBoot, Request, ShortNodeId, Timestamp, UnstoredUsage,
 };
 
 use crate::cluster::*;
 
-fn count(process: Process, used: u32) -> ProcessCount {
-    ProcessCount {
-        process,
+fn count(boot: NodeBoot, used: u32) -> BootCount {
+    BootCount {
+        boot,
         used,
         refunds: 0,
     }
@@ -61,7 +61,7 @@ fn the_last_requests_of_a_quota_pass_although_a_peer_was_busy() {
 #[test]
 fn stored_usage_is_loaded_by_the_first_request() {
     let cluster = Cluster::new(2);
-    cluster.set_store(0, &Store::new(2, &[count(cluster.nodes[1].process, 7)]));
+    cluster.set_store(0, &Store::new(2, &[count(cluster.nodes[1].boot, 7)]));
     assert_eq!(cluster.nodes[0].limiter.usage(KEY, START), None);
     assert_eq!(cluster.exhaust(0, quota(10)), 3);
 }
@@ -74,7 +74,7 @@ fn eviction_loses_no_stored_usage() {
         0,
         &Store::new(
             0,
-            &[count(Process::LOCAL, 2), count(cluster.nodes[1].process, 3)],
+            &[count(NodeBoot::LOCAL, 2), count(cluster.nodes[1].boot, 3)],
         ),
     );
     for number in 2..1_000 {
@@ -87,9 +87,9 @@ fn eviction_loses_no_stored_usage() {
 #[test]
 fn stored_and_pushed_usage_of_a_process_count_once() {
     let mut cluster = Cluster::new(3);
-    let store = Store::new(0, &[count(cluster.nodes[0].process, 4)]);
+    let store = Store::new(0, &[count(cluster.nodes[0].boot, 4)]);
     cluster.admit(0, quota(10).with_cost(4));
-    cluster.set_store(0, &Store::new(0, &[count(Process::LOCAL, 4)]));
+    cluster.set_store(0, &Store::new(0, &[count(NodeBoot::LOCAL, 4)]));
     cluster.set_store(1, &store);
     cluster.sync();
     cluster.set_store(2, &store);
@@ -105,7 +105,7 @@ fn a_settled_reservation_counts_once_beside_its_stored_cost() {
         let receipt = cluster.reserve(0, quota(1_000).with_cost(400)).unwrap();
         cluster.settle(0, receipt, cost);
         cluster.run(SECOND);
-        cluster.set_store(1, &Store::new(0, &[count(cluster.nodes[0].process, cost)]));
+        cluster.set_store(1, &Store::new(0, &[count(cluster.nodes[0].boot, cost)]));
         assert_eq!(cluster.exhaust(1, quota(1_000)), 1_000 - cost);
     }
 }
@@ -115,13 +115,13 @@ fn stored_usage_from_before_a_refund_changes_nothing() {
     let cluster = Cluster::new(1);
     let receipt = cluster.admit(0, quota(10).with_cost(8));
     cluster.refund(0, receipt);
-    cluster.set_store(0, &Store::new(0, &[count(Process::LOCAL, 8)]));
+    cluster.set_store(0, &Store::new(0, &[count(NodeBoot::LOCAL, 8)]));
     assert_eq!(cluster.used(0, KEY), 0);
     assert_eq!(
         unstored(&cluster)[0].usage.counts,
-        [ProcessCount {
+        [BootCount {
             refunds: 1,
-            ..count(Process::LOCAL, 0)
+            ..count(NodeBoot::LOCAL, 0)
         }]
     );
 }
@@ -136,8 +136,8 @@ fn the_usage_of_old_processes_counts_once_after_it_is_summed() {
     }
     assert_eq!(cluster.used(0, KEY), 12);
 
-    let latest = cluster.nodes[1].process;
-    let sum = Process {
+    let latest = cluster.nodes[1].boot;
+    let sum = NodeBoot {
         started_at: Timestamp::EPOCH,
         ..latest
     };
@@ -154,10 +154,10 @@ fn usage_is_reported_until_it_is_stored() {
     for _ in 0..2 {
         let found = unstored(&cluster);
         assert_eq!(found.len(), 1);
-        assert_eq!(found[0].usage.counts, [count(Process::LOCAL, 3)]);
+        assert_eq!(found[0].usage.counts, [count(NodeBoot::LOCAL, 3)]);
     }
 
-    cluster.set_store(0, &Store::new(0, &[count(Process::LOCAL, 3)]));
+    cluster.set_store(0, &Store::new(0, &[count(NodeBoot::LOCAL, 3)]));
     assert_eq!(unstored(&cluster), []);
     cluster.nodes[0].limiter.set_store(Store::default(), [KEY]);
     assert_eq!(
@@ -169,7 +169,7 @@ fn usage_is_reported_until_it_is_stored() {
     cluster.admit(0, quota(10));
     assert_eq!(
         unstored(&cluster)[0].usage.counts,
-        [count(Process::LOCAL, 4)]
+        [count(NodeBoot::LOCAL, 4)]
     );
 }
 
@@ -181,9 +181,9 @@ fn the_usage_of_a_peer_is_reported_only_while_the_peer_is_silent() {
     cluster.sync();
     assert_eq!(unstored(&cluster), []);
 
-    let is_silent = |process: Process| process.node == ShortNodeId::from_id(2);
+    let is_silent = |boot: NodeBoot| boot.node == ShortNodeId::from_id(2);
     let found = cluster.nodes[0].limiter.unstored_usage(is_silent, START);
-    assert_eq!(found[0].usage.counts, [count(cluster.nodes[1].process, 3)]);
+    assert_eq!(found[0].usage.counts, [count(cluster.nodes[1].boot, 3)]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use limits::{
-    Key, KeyName, PolicyId, Process, ProcessCount, Rule, StoredUsage, Timestamp, UnstoredUsage,
+    BootCount, Key, KeyName, NodeBoot, PolicyId, Rule, StoredUsage, Timestamp, UnstoredUsage,
     UsageStore,
 };
 use model::{
@@ -13,7 +13,7 @@ use model::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{View, to_process};
+use super::{View, to_boot};
 use crate::cluster::queries::PeerQuery;
 
 /// Key names in the Raft log are truncated to this many characters.
@@ -66,11 +66,11 @@ struct CommittedUsage {
 impl UsageStore for CommittedUsage {
     fn get(&self, key: Key) -> Option<StoredUsage> {
         let stored = self.usage.get(key.get())?;
-        let counts = stored.counts.iter().map(|(process, count)| ProcessCount {
-            process: if *process == self.me {
-                Process::LOCAL
+        let counts = stored.counts.iter().map(|(process, count)| BootCount {
+            boot: if *process == self.me {
+                NodeBoot::LOCAL
             } else {
-                to_process(*process)
+                to_boot(*process)
             },
             used: u32::try_from(count.used).unwrap_or(u32::MAX),
             refunds: count.refunds,
@@ -110,7 +110,7 @@ impl View {
     /// last counts of processes that can't report them now.
     pub(crate) fn unstored(&self) -> Vec<UnstoredUsage> {
         let reachable = self.reachable.lock().clone();
-        let is_silent = |process| !reachable.contains(&process);
+        let is_silent = |boot| !reachable.contains(&boot);
         self.limiter.unstored_usage(is_silent, Timestamp::now())
     }
 
@@ -160,7 +160,7 @@ impl View {
         };
 
         let counts = usage.counts.iter().map(|count| {
-            let process = self.to_node_process(count.process);
+            let process = self.to_node_process(count.boot);
             let count = Count {
                 refunds: count.refunds,
                 used: count.used.into(),
@@ -174,13 +174,13 @@ impl View {
         }
     }
 
-    pub(super) fn to_node_process(&self, process: Process) -> NodeProcess {
-        if process == Process::LOCAL {
+    pub(super) fn to_node_process(&self, boot: NodeBoot) -> NodeProcess {
+        if boot == NodeBoot::LOCAL {
             return self.process();
         }
         NodeProcess {
-            node: NodeId(process.node.id()),
-            at_ms: base::clock::millis(since_epoch(process.started_at)),
+            node: NodeId(boot.node.id()),
+            at_ms: base::clock::millis(since_epoch(boot.started_at)),
         }
     }
 }

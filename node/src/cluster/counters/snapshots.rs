@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use journal::DataDir;
-use limits::{Key, KeyDebt, KeyName, LimitName, Process, Reader, ShortNodeId, Timestamp};
+use limits::{Key, KeyDebt, KeyName, LimitName, NodeBoot, Reader, ShortNodeId, Timestamp};
 use model::{NodeId, usage::NodeProcess};
 use serde::{Deserialize, Serialize};
 
-use super::{View, to_process};
+use super::{View, to_boot};
 use crate::{cluster::queries::PeerQuery, os::stored_file::StoredFile};
 
 const FILE: StoredFile = StoredFile("counts");
@@ -109,7 +109,7 @@ impl View {
             let now = Timestamp::now();
             Ok(self
                 .limiter
-                .restore(Process::LOCAL, Process::LOCAL, part, now)?)
+                .restore(NodeBoot::LOCAL, NodeBoot::LOCAL, part, now)?)
         });
 
         if let Some(snapshot) = FILE.load_json::<Option<Snapshot>>(data) {
@@ -156,7 +156,7 @@ impl View {
             let now = Timestamp::now();
             let restored = self
                 .limiter
-                .restore(to_process(owner), to_process(me), &part, now);
+                .restore(to_boot(owner), to_boot(me), &part, now);
             if let Err(error) = restored {
                 tracing::warn!(node = %owner.node, %error, "the counts of a node are ignored");
             }

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use limits::{Key, KeyName, Lag, Limiter, Process, Rule, ShortNodeId, Timestamp, Usage};
+use limits::{Key, KeyName, Lag, Limiter, NodeBoot, Rule, ShortNodeId, Timestamp, Usage};
 use model::{NodeId, Usage as CommittedUsage, Visibility, api::KeySelection, usage::NodeProcess};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
@@ -27,7 +27,7 @@ pub(crate) struct View {
     /// The start time of this process, or 0 until [`View::set_start`].
     started_ms: AtomicU64,
     /// The other members whose datagrams arrive.
-    pub(super) reachable: Mutex<Vec<Process>>,
+    pub(super) reachable: Mutex<Vec<NodeBoot>>,
     lags: Mutex<BTreeMap<NodeId, PendingLag>>,
     has_lags: Notify,
     /// The committed usage that the limiter has.
@@ -41,7 +41,7 @@ pub(crate) struct View {
 /// The [`Lag`]s behind one peer, for which no snapshot was fetched yet.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PendingLag {
-    pub(crate) process: Process,
+    pub(crate) boot: NodeBoot,
     /// When the peer has last become reachable, if it has.
     pub(crate) returned_at: Option<Instant>,
     /// All lost pushes have lower numbers.
@@ -97,25 +97,25 @@ impl View {
     /// Returns the other members whose datagrams arrive.
     pub(crate) fn reachable(&self) -> Vec<NodeId> {
         let reachable = self.reachable.lock();
-        let ids = reachable.iter().map(|process| NodeId(process.node.id()));
+        let ids = reachable.iter().map(|boot| NodeId(boot.node.id()));
         ids.collect()
     }
 
     pub(super) fn record_lag(&self, lag: Lag, now: Instant) {
-        let process = lag.process();
+        let boot = lag.boot();
         // After a start, members count as reachable before they are heard.
-        if process.started_at == Timestamp::EPOCH {
+        if boot.started_at == Timestamp::EPOCH {
             return;
         }
 
         let none = PendingLag {
-            process,
+            boot,
             returned_at: None,
             pushes: 0,
         };
         let mut lags = self.lags.lock();
-        let pending = lags.entry(NodeId(process.node.id())).or_insert(none);
-        if pending.process != process {
+        let pending = lags.entry(NodeId(boot.node.id())).or_insert(none);
+        if pending.boot != boot {
             *pending = none;
         }
         match lag {

@@ -40,7 +40,7 @@ pub(super) fn fuzz(data: &[u8]) {
 /// No datagram and no snapshot of the limiter may cause a panic.
 fn counters(bytes: &[u8]) {
     let now = Timestamp::from_micros(1 << 50);
-    let peer = limits::Process {
+    let peer = limits::NodeBoot {
         node: limits::ShortNodeId::from_id(2),
         started_at: now,
     };
@@ -56,7 +56,7 @@ fn counters(bytes: &[u8]) {
     );
 
     let _ = pusher.receive(peer, bytes, now);
-    let _ = limiter.restore(peer, limits::Process::LOCAL, bytes, now);
+    let _ = limiter.restore(peer, limits::NodeBoot::LOCAL, bytes, now);
     pusher.poll(now, drop);
 }
 

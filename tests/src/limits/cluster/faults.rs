@@ -104,7 +104,7 @@ impl Cluster {
                 heard.push((
                     peer,
                     Heard {
-                        process: gateway.process,
+                        boot: gateway.boot,
                         at: self.now,
                     },
                 ));
@@ -129,7 +129,7 @@ impl Cluster {
 
         let peers = Peers {
             me: machine.node,
-            reachable: gateway.heard.values().map(|heard| heard.process).collect(),
+            reachable: gateway.heard.values().map(|heard| heard.boot).collect(),
             has_members: self.setup.nodes > 1,
             is_isolated: gateway.heard.len() < self.setup.nodes / 2,
         };

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use limits::{Lag, Limiter, Process, Reader, Snapshot, Timestamp};
+use limits::{Lag, Limiter, NodeBoot, Reader, Snapshot, Timestamp};
 
 use super::{Cluster, Event};
 
@@ -12,16 +12,20 @@ const FETCH_DELAY: Duration = Duration::from_millis(50);
 /// The time between two reports of a node to the Raft store.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Merges the snapshot of the process `from` into the limiter of the process `me`.
+/// Merges the snapshot of the boot `from` into the limiter of the boot `me`.
 pub(super) fn restore(
     limiter: &Limiter,
-    me: Process,
-    from: Process,
+    me: NodeBoot,
+    from: NodeBoot,
     snapshot: &Snapshot,
     now: Timestamp,
 ) {
     for (&owner, part) in &snapshot.parts {
-        let owner = if owner == Process::LOCAL { from } else { owner };
+        let owner = if owner == NodeBoot::LOCAL {
+            from
+        } else {
+            owner
+        };
         limiter
             .restore(owner, me, part, now)
             .expect("the snapshot is intact");
@@ -45,7 +49,7 @@ impl Cluster {
         let file = gateway
             .limiter
             .snapshot(Reader::Successor, 0, usize::MAX, self.clock(node));
-        self.machines[node].file = Some((gateway.process, file));
+        self.machines[node].file = Some((gateway.boot, file));
         self.poll(node);
     }
 
@@ -55,7 +59,7 @@ impl Cluster {
     }
 
     pub(super) fn schedule_fetch(&mut self, node: usize, lag: Lag) {
-        let is_peer = |peer: &usize| self.machines[*peer].node == lag.process().node;
+        let is_peer = |peer: &usize| self.machines[*peer].node == lag.boot().node;
         let peer = self.indexes().find(is_peer).expect("the peer is a member");
         self.timeline
             .schedule(self.now + FETCH_DELAY, Event::Fetch { node, peer });
@@ -92,8 +96,8 @@ impl Cluster {
         let clock = self.clock(node);
         restore(
             &asking.limiter,
-            asking.process,
-            answering.process,
+            asking.boot,
+            answering.boot,
             &snapshot,
             clock,
         );
@@ -117,7 +121,7 @@ impl Cluster {
         let Some(gateway) = self.gateway(node) else {
             return;
         };
-        let is_silent = |process| gateway.heard.values().all(|heard| heard.process != process);
+        let is_silent = |boot| gateway.heard.values().all(|heard| heard.boot != boot);
         let mut report = gateway.limiter.unstored_usage(is_silent, self.clock(node));
         report.retain(|key| {
             !key.usage.counts.is_empty() && (key.name.is_some() || self.store.has(key.key))
@@ -126,7 +130,7 @@ impl Cluster {
             return;
         }
 
-        self.store.commit(gateway.process, report);
+        self.store.commit(gateway.boot, report);
         for follower in self.indexes() {
             self.follow_store(follower);
         }
@@ -139,7 +143,7 @@ impl Cluster {
         }
         self.machines[node].store = self.store.clone();
         if let Some(gateway) = self.gateway(node) {
-            self.store.install(&gateway.limiter, gateway.process);
+            self.store.install(&gateway.limiter, gateway.boot);
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use limits::{Limiter, Peers, Process, Pusher, Request, Rule, Settings, ShortNodeId, Timestamp};
+use limits::{Limiter, NodeBoot, Peers, Pusher, Request, Rule, Settings, ShortNodeId, Timestamp};
 use phalanx_tests::limits::{key, per_minute};
 
 use crate::harness::{Bench, print_bytes, print_time, resident_bytes, time_fastest};
@@ -57,7 +57,7 @@ pub(super) fn run(bench: &Bench) {
 }
 
 fn two_peers() -> Peers {
-    let reachable = [2, 3].map(|id| Process {
+    let reachable = [2, 3].map(|id| NodeBoot {
         node: ShortNodeId::from_id(id),
         started_at: START,
     });
