@@ -76,13 +76,13 @@ struct Limit {
     name: Arc<LimitName>,
     /// The name in response headers.
     label: String,
-    span: Span,
+    timeframe: LimitTimeframe,
     counts_tokens: bool,
 }
 
 /// The time over which a limit counts.
 #[derive(Debug)]
-enum Span {
+enum LimitTimeframe {
     Window(Rule),
     Calendar(Calendar),
 }
@@ -91,13 +91,13 @@ impl Limit {
     /// Returns the request to the limiter that charges `cost` to this partition.
     fn request(&self, partition: &Partition, cost: u32, now: Timestamp) -> Request {
         let unit_flag = if self.counts_tokens { KIND_TOKENS } else { 0 };
-        match &self.span {
-            Span::Window(rule) => Request {
+        match &self.timeframe {
+            LimitTimeframe::Window(rule) => Request {
                 key: partition.key(window_ms(*rule) | unit_flag),
                 rule: *rule,
                 cost,
             },
-            Span::Calendar(calendar) => {
+            LimitTimeframe::Calendar(calendar) => {
                 let rule = calendar.at(now.as_micros()).rule;
                 let counter = partition.key(calendar.kind() | unit_flag);
                 // Each period has its own key, so counting starts at 0 again.
@@ -114,16 +114,16 @@ impl Limit {
 
     /// Returns the permitted number of requests or tokens.
     fn quota(&self) -> u32 {
-        match &self.span {
-            Span::Window(rule) => rule.limit(),
-            Span::Calendar(calendar) => calendar.limit(),
+        match &self.timeframe {
+            LimitTimeframe::Window(rule) => rule.limit(),
+            LimitTimeframe::Calendar(calendar) => calendar.limit(),
         }
     }
 
     /// Returns the length of the window if it is a whole number of seconds. Calendar periods vary
     /// in length, so they have none.
     fn window_s(&self) -> Option<u32> {
-        let Span::Window(rule) = &self.span else {
+        let LimitTimeframe::Window(rule) = &self.timeframe else {
             return None;
         };
         let length_ms = window_ms(*rule);
@@ -132,9 +132,9 @@ impl Limit {
 
     /// Returns a sort key that is larger for longer windows and periods.
     fn order(&self) -> u32 {
-        match &self.span {
-            Span::Window(rule) => window_ms(*rule),
-            Span::Calendar(calendar) => calendar.order(),
+        match &self.timeframe {
+            LimitTimeframe::Window(rule) => window_ms(*rule),
+            LimitTimeframe::Calendar(calendar) => calendar.order(),
         }
     }
 }
@@ -234,7 +234,7 @@ impl RateLimit {
     /// Returns `None` for a rate limit.
     fn stored_counts(&self) -> Option<StoredCounts> {
         let describe = |limit: &Limit| {
-            let Span::Calendar(calendar) = &limit.span else {
+            let LimitTimeframe::Calendar(calendar) = &limit.timeframe else {
                 return None;
             };
             let unit = if limit.counts_tokens {

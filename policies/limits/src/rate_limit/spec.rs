@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{
-    Limit, RateLimit, Span,
+    Limit, LimitTimeframe, RateLimit,
     calendar::{Calendar, Length},
     cost::{Cost, CostSpec, read_cost},
     fields, per,
@@ -74,14 +74,14 @@ pub(super) trait CompileLimit {
     fn tokens(&self) -> Option<u32>;
 
     /// Compiles the limit. Errors are reported at this path.
-    fn span(
+    fn timeframe(
         &self,
         amount: u32,
         scope: Scope,
         policy: PolicyId,
         path: &str,
         violations: &mut Violations,
-    ) -> Option<Span>;
+    ) -> Option<LimitTimeframe>;
 }
 
 /// A number of requests or tokens in each day, week or month.
@@ -123,14 +123,14 @@ impl CompileLimit for Quota {
         self.tokens
     }
 
-    fn span(
+    fn timeframe(
         &self,
         amount: u32,
         scope: Scope,
         policy: PolicyId,
         path: &str,
         violations: &mut Violations,
-    ) -> Option<Span> {
+    ) -> Option<LimitTimeframe> {
         if scope != Scope::Cluster {
             let message =
                 "is not possible for a quota: all nodes count it together, so remove scope: node";
@@ -145,7 +145,7 @@ impl CompileLimit for Quota {
             violations.add(format!("{path}.time_zone"), message);
             return None;
         };
-        Calendar::new(amount, self.per, zone, policy).map(Span::Calendar)
+        Calendar::new(amount, self.per, zone, policy).map(LimitTimeframe::Calendar)
     }
 }
 
@@ -181,17 +181,18 @@ impl CompileLimit for Rate {
         self.tokens
     }
 
-    fn span(
+    fn timeframe(
         &self,
         amount: u32,
         scope: Scope,
         policy: PolicyId,
         path: &str,
         violations: &mut Violations,
-    ) -> Option<Span> {
+    ) -> Option<LimitTimeframe> {
         let burst = self.burst.unwrap_or(amount);
         let length_ms = self.window_ms(amount, burst, path, violations)?;
-        Rule::new(burst, limits::Span::Window { length_ms, scope }, policy).map(Span::Window)
+        Rule::new(burst, limits::Span::Window { length_ms, scope }, policy)
+            .map(LimitTimeframe::Window)
     }
 }
 
@@ -328,7 +329,7 @@ fn compile_limit(
     if context.is_shadow {
         policy_id = policy_id.in_shadow();
     }
-    let span = spec.span(amount, scope, policy_id, &path, violations)?;
+    let timeframe = spec.timeframe(amount, scope, policy_id, &path, violations)?;
     let label = match key {
         Some(key) => format!("{policy}/{key}"),
         None => policy.to_string(),
@@ -336,7 +337,7 @@ fn compile_limit(
     Some(Limit {
         name: Arc::new(name),
         label,
-        span,
+        timeframe,
         counts_tokens: spec.tokens().is_some(),
     })
 }
