@@ -21,7 +21,7 @@ pub(crate) use self::{
     pushes::{PAUSE, Priority},
 };
 use crate::{
-    Key, NodeBoot, Request, Rule, Scope, ShortNodeId, Span, Timestamp,
+    Key, NodeBoot, Request, Rule, Scope, ShortNodeId, Timeframe, Timestamp,
     log::{Entry, EntryId, Kind, Log},
 };
 
@@ -514,9 +514,9 @@ impl Counter {
 
     /// True if forgetting the key changes no decision, on this node or on a peer.
     pub(crate) fn is_idle(&self, context: Context) -> bool {
-        let is_unused = match self.rule.span() {
-            Span::Period(period) => period.is_over(context.clock),
-            Span::Window { .. } | Span::InFlight(_) => self.used() == 0,
+        let is_unused = match self.rule.timeframe() {
+            Timeframe::Period(period) => period.is_over(context.clock),
+            Timeframe::Window { .. } | Timeframe::InFlight(_) => self.used() == 0,
         };
         is_unused && self.push.queued.is_none()
     }

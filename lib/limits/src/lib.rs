@@ -38,7 +38,7 @@ pub use gradient::{Bounds, Gradient};
 pub use limiter::{Limiter, Settings, Waiter};
 pub use node::{NodeBoot, ShortNodeId};
 pub use pusher::{Datagram, EXCHANGE_TIMEOUT, Lag, Peers, Pusher, Totals};
-pub use rule::{Key, Period, PolicyId, Request, Rule, Scope, Span};
+pub use rule::{Key, Period, PolicyId, Request, Rule, Scope, Timeframe};
 pub use snapshot::{KeyDebt, Reader, Snapshot};
 pub use store::{BootCount, StoredUsage, UnstoredUsage, UsageStore};
 pub use table::Evictions;

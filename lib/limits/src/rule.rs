@@ -10,7 +10,7 @@ use crate::Timestamp;
 /// The digest of whatever is counted together, such as one consumer under one limit.
 ///
 /// It must be the same on all nodes, and keyed with a secret, so that clients can't choose it.
-/// Rules with different spans need different keys.
+/// Rules with different timeframes need different keys.
 pub type Key = NonZeroU64;
 
 /// What a request asks of a limit.
@@ -28,13 +28,13 @@ pub struct Request {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
     limit: u32,
-    span: Span,
+    timeframe: Timeframe,
     policy: PolicyId,
 }
 
 /// For how long a request counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Span {
+pub enum Timeframe {
     /// A rate limit: for one window from the time of the request.
     Window {
         /// The length of the window, in milliseconds.
@@ -110,10 +110,10 @@ impl Rule {
     const LONG_WINDOW_MIN: Duration = Duration::from_secs(10);
 
     /// Creates a rule. Returns `None` if the limit or the window is 0 or too large.
-    pub fn new(limit: u32, span: Span, policy: PolicyId) -> Option<Self> {
+    pub fn new(limit: u32, timeframe: Timeframe, policy: PolicyId) -> Option<Self> {
         let rule = Self {
             limit,
-            span,
+            timeframe,
             policy,
         };
         rule.is_valid().then_some(rule)
@@ -121,19 +121,19 @@ impl Rule {
 
     /// True if the limit and the window are in range. A rule from a peer may have any values.
     pub(crate) fn is_valid(self) -> bool {
-        let has_valid_span = match self.span {
-            Span::Window { length_ms, .. } => {
+        let has_valid_timeframe = match self.timeframe {
+            Timeframe::Window { length_ms, .. } => {
                 length_ms > 0 && Duration::from_millis(length_ms.into()) <= Self::WINDOW_MAX
             }
-            Span::Period(_) | Span::InFlight(_) => true,
+            Timeframe::Period(_) | Timeframe::InFlight(_) => true,
         };
-        has_valid_span && (1..=Self::LIMIT_MAX).contains(&self.limit)
+        has_valid_timeframe && (1..=Self::LIMIT_MAX).contains(&self.limit)
     }
 
     /// Returns the same limit for another calendar period.
     pub fn for_period(self, period: Period) -> Self {
         Self {
-            span: Span::Period(period),
+            timeframe: Timeframe::Period(period),
             ..self
         }
     }
@@ -152,8 +152,8 @@ impl Rule {
     }
 
     /// Returns for how long a request counts.
-    pub fn span(self) -> Span {
-        self.span
+    pub fn timeframe(self) -> Timeframe {
+        self.timeframe
     }
 
     /// Returns the policy that has the limit.
@@ -163,31 +163,31 @@ impl Rule {
 
     /// Returns which nodes count together.
     pub fn scope(self) -> Scope {
-        match self.span {
-            Span::Window { scope, .. } | Span::InFlight(scope) => scope,
-            Span::Period(_) => Scope::Cluster,
+        match self.timeframe {
+            Timeframe::Window { scope, .. } | Timeframe::InFlight(scope) => scope,
+            Timeframe::Period(_) => Scope::Cluster,
         }
     }
 
     /// Returns the length of the window, if this is a rate limit.
     pub fn window(self) -> Option<Duration> {
-        match self.span {
-            Span::Window { length_ms, .. } => Some(Duration::from_millis(length_ms.into())),
-            Span::Period(_) | Span::InFlight(_) => None,
+        match self.timeframe {
+            Timeframe::Window { length_ms, .. } => Some(Duration::from_millis(length_ms.into())),
+            Timeframe::Period(_) | Timeframe::InFlight(_) => None,
         }
     }
 
     /// Returns the calendar period, if this is a quota.
     pub fn period(self) -> Option<Period> {
-        match self.span {
-            Span::Period(period) => Some(period),
-            Span::Window { .. } | Span::InFlight(_) => None,
+        match self.timeframe {
+            Timeframe::Period(period) => Some(period),
+            Timeframe::Window { .. } | Timeframe::InFlight(_) => None,
         }
     }
 
     /// True for a concurrency limit.
     pub fn is_in_flight(self) -> bool {
-        matches!(self.span, Span::InFlight(_))
+        matches!(self.timeframe, Timeframe::InFlight(_))
     }
 
     /// True for a rate limit whose counts can be reset.
@@ -209,11 +209,11 @@ mod tests {
             (Rule::LIMIT_MAX + 1, 1),
             (1, u32::try_from(Rule::WINDOW_MAX.as_millis()).unwrap() + 1),
         ] {
-            let span = Span::Window {
+            let timeframe = Timeframe::Window {
                 length_ms,
                 scope: Scope::Cluster,
             };
-            assert_eq!(Rule::new(limit, span, PolicyId::default()), None);
+            assert_eq!(Rule::new(limit, timeframe, PolicyId::default()), None);
         }
     }
 }

@@ -218,7 +218,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::{Period, PolicyId, Span};
+    use crate::{Period, PolicyId, Timeframe};
 
     #[test]
     fn the_largest_record_fits_into_a_datagram() {
@@ -229,11 +229,11 @@ mod tests {
             cost: u32::MAX,
             refunds: u32::MAX,
         };
-        let span = Span::Period(Period {
+        let timeframe = Timeframe::Period(Period {
             number: u32::MAX,
             ends_at_minute: u32::MAX,
         });
-        let rule = Rule::new(Rule::LIMIT_MAX, span, PolicyId::from_name("quota")).unwrap();
+        let rule = Rule::new(Rule::LIMIT_MAX, timeframe, PolicyId::from_name("quota")).unwrap();
         let record = Record {
             key: Key::MAX,
             rule,

@@ -6,7 +6,7 @@ mod adaptive;
 use std::sync::Arc;
 
 use http::{HeaderValue, header};
-use limits::{Bounds, Key, KeyName, LimitName, PolicyId, Request, Rule, Span};
+use limits::{Bounds, Key, KeyName, LimitName, PolicyId, Request, Rule, Timeframe};
 use model::{Code, Name};
 use policy::{
     BuildContext, BuildResult, Declaration, Exchange, Isolation, Policy, PolicyType, ProblemType,
@@ -161,7 +161,7 @@ impl Spec {
             .compile(self.on_partition, &mut violations);
         let rule = Rule::new(
             limit,
-            Span::InFlight(scope),
+            Timeframe::InFlight(scope),
             PolicyId::from_name(context.name.as_str()),
         );
         let refused = self.refusal.compile("refusal", &mut violations);

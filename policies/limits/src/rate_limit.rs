@@ -24,7 +24,7 @@ use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use base::clock::Timestamp;
 use http::HeaderValue;
-use limits::{Decision, Key, KeyName, LimitName, Request, Rule, Shortage};
+use limits::{Decision, Key, KeyName, LimitName, Request, Rule, Shortage, Timeframe};
 use model::{Code, Name, usage::period_key};
 use policy::{
     BodyUse, BuildContext, BuildResult, Declaration, Exchange, Isolation, Policy, PolicyType,
@@ -141,9 +141,9 @@ impl Limit {
 
 /// Returns the length of a rule's window in milliseconds, or 0 if it has none.
 fn window_ms(rule: Rule) -> u32 {
-    match rule.span() {
-        limits::Span::Window { length_ms, .. } => length_ms,
-        limits::Span::Period(_) | limits::Span::InFlight(_) => 0,
+    match rule.timeframe() {
+        Timeframe::Window { length_ms, .. } => length_ms,
+        Timeframe::Period(_) | Timeframe::InFlight(_) => 0,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use limits::{Key, Period, PolicyId, Request, Rule, Scope, Span, Timestamp};
+use limits::{Key, Period, PolicyId, Request, Rule, Scope, Timeframe, Timestamp};
 
 const START_DAY: u32 = 20_000;
 /// The true time at the beginning of a run.
@@ -13,7 +13,7 @@ pub fn rate(limit: u32, window: Duration) -> Rule {
     let length_ms = u32::try_from(window.as_millis()).expect("the window is at most a day");
     rule(
         limit,
-        Span::Window {
+        Timeframe::Window {
             length_ms,
             scope: Scope::Cluster,
         },
@@ -36,16 +36,16 @@ pub fn quota(limit: u32) -> Rule {
         number: START_DAY * 24,
         ends_at_minute: (START_DAY + 1) * 24 * 60,
     };
-    rule(limit, Span::Period(period))
+    rule(limit, Timeframe::Period(period))
 }
 
 /// Returns a concurrency limit.
 pub fn concurrency(limit: u32) -> Rule {
-    rule(limit, Span::InFlight(Scope::Cluster))
+    rule(limit, Timeframe::InFlight(Scope::Cluster))
 }
 
-fn rule(limit: u32, span: Span) -> Rule {
-    Rule::new(limit, span, PolicyId::default()).expect("the limit is valid")
+fn rule(limit: u32, timeframe: Timeframe) -> Rule {
+    Rule::new(limit, timeframe, PolicyId::default()).expect("the limit is valid")
 }
 
 /// Returns the key of the client with this number.

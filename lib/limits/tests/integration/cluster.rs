@@ -8,8 +8,8 @@ use std::{
 
 use limits::{
     BootCount, Decision, EXCHANGE_TIMEOUT, Key, Lag, Limiter, NodeBoot, Peers, Period, PolicyId,
-    Pusher, Reader, Receipt, Request, Rule, Scope, Settings, ShortNodeId, Snapshot, Span,
-    StoredUsage, Timestamp, UsageStore,
+    Pusher, Reader, Receipt, Request, Rule, Scope, Settings, ShortNodeId, Snapshot, StoredUsage,
+    Timeframe, Timestamp, UsageStore,
 };
 
 pub(crate) const MICROSECOND: Duration = Duration::from_micros(1);
@@ -28,8 +28,8 @@ pub(crate) const PERIOD: Period = Period {
 pub(crate) const KEY: Key = Key::MIN;
 
 /// Returns a request for [`KEY`] with the cost 1.
-pub(crate) fn request(limit: u32, span: Span) -> Request {
-    let rule = Rule::new(limit, span, PolicyId::from_name("api")).unwrap();
+pub(crate) fn request(limit: u32, timeframe: Timeframe) -> Request {
+    let rule = Rule::new(limit, timeframe, PolicyId::from_name("api")).unwrap();
     Request {
         key: KEY,
         rule,
@@ -37,8 +37,8 @@ pub(crate) fn request(limit: u32, span: Span) -> Request {
     }
 }
 
-pub(crate) fn window(length: Duration, scope: Scope) -> Span {
-    Span::Window {
+pub(crate) fn window(length: Duration, scope: Scope) -> Timeframe {
+    Timeframe::Window {
         length_ms: length.as_millis().try_into().unwrap(),
         scope,
     }
@@ -49,11 +49,11 @@ pub(crate) fn rate(limit: u32, per: Duration) -> Request {
 }
 
 pub(crate) fn quota(limit: u32) -> Request {
-    request(limit, Span::Period(PERIOD))
+    request(limit, Timeframe::Period(PERIOD))
 }
 
 pub(crate) fn concurrency(limit: u32) -> Request {
-    request(limit, Span::InFlight(Scope::Cluster))
+    request(limit, Timeframe::InFlight(Scope::Cluster))
 }
 
 pub(crate) fn key(number: u64) -> Key {

@@ -97,7 +97,7 @@ fn lowering_a_limit_creates_no_debt_on_any_node() {
 fn the_end_of_shadow_and_a_reset_cancel_a_debt() {
     let enforced = rate(100, MINUTE);
     let policy = enforced.rule.policy().in_shadow();
-    let rule = Rule::new(100, enforced.rule.span(), policy).unwrap();
+    let rule = Rule::new(100, enforced.rule.timeframe(), policy).unwrap();
     for ends_after in [SECOND, 2 * MINUTE] {
         let mut cluster = Cluster::new(2);
         spend(&mut cluster, Request { rule, ..enforced }, 5_000);

@@ -7,7 +7,7 @@ use crate::cluster::*;
 /// Returns a request of the policy that gets invented keys.
 fn invented(number: u64) -> Request {
     let request = rate(10, HOUR).with_key(1_000_000 + number);
-    let rule = Rule::new(10, request.rule.span(), PolicyId::from_name("public")).unwrap();
+    let rule = Rule::new(10, request.rule.timeframe(), PolicyId::from_name("public")).unwrap();
     Request { rule, ..request }
 }
 

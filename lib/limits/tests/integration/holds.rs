@@ -5,7 +5,7 @@ use std::{
     thread,
 };
 
-use limits::{EXCHANGE_TIMEOUT, Rule, Scope, Span};
+use limits::{EXCHANGE_TIMEOUT, Rule, Scope, Timeframe};
 use proptest::prelude::*;
 
 use crate::cluster::*;
@@ -73,7 +73,7 @@ fn the_permits_of_all_nodes_count_together() {
 #[test]
 fn a_concurrency_limit_for_each_node_needs_no_datagrams() {
     let mut cluster = Cluster::new(2);
-    let request = request(1, Span::InFlight(Scope::Node));
+    let request = request(1, Timeframe::InFlight(Scope::Node));
     for node in 0..2 {
         cluster.reserve(node, request).unwrap();
         assert_eq!(cluster.reserve(node, request), None);

@@ -1,14 +1,14 @@
-use limits::{Key, KeyName, LimitName, Period, PolicyId, Request, Rule, Scope, Span};
+use limits::{Key, KeyName, LimitName, Period, PolicyId, Request, Rule, Scope, Timeframe};
 use model::{Usage, api::KeySelection, usage::QuotaUsage};
 
 use super::*;
 
 /// The tests use the real clock, so the window must not end during a test.
-const DAY: Span = Span::Window {
+const DAY: Timeframe = Timeframe::Window {
     length_ms: 86_400_000,
     scope: Scope::Cluster,
 };
-const FAR_PERIOD: Span = Span::Period(Period {
+const FAR_PERIOD: Timeframe = Timeframe::Period(Period {
     number: 1,
     ends_at_minute: u32::MAX,
 });
@@ -39,8 +39,8 @@ fn members(count: u64) -> BTreeMap<NodeId, Option<SocketAddr>> {
 }
 
 /// Tries `times` requests under a limit of 100. Returns how many are admitted.
-fn admitted(counters: &Counters, span: Span, times: usize) -> usize {
-    let rule = Rule::new(100, span, PolicyId::default()).unwrap();
+fn admitted(counters: &Counters, timeframe: Timeframe, times: usize) -> usize {
+    let rule = Rule::new(100, timeframe, PolicyId::default()).unwrap();
     let request = Request {
         key: Key::MIN,
         rule,

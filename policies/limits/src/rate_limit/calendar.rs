@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use jiff::{Timestamp, ToSpan, Zoned, tz::TimeZone};
-use limits::{PolicyId, Rule, Span};
+use limits::{PolicyId, Rule, Timeframe};
 
 const MINUTE_S: i64 = 60;
 const HOUR_S: i64 = 3_600;
@@ -54,11 +54,11 @@ impl Calendar {
         policy: PolicyId,
     ) -> Option<Self> {
         // An empty period, so that the first use computes the real one.
-        let span = Span::Period(limits::Period {
+        let timeframe = Timeframe::Period(limits::Period {
             number: 1,
             ends_at_minute: 0,
         });
-        let rule = Rule::new(limit, span, policy)?;
+        let rule = Rule::new(limit, timeframe, policy)?;
         let empty = Period {
             begins_us: 0,
             ends_us: 0,

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use jiff::tz::TimeZone;
-use limits::{LimitName, PolicyId, Rule, Scope};
+use limits::{LimitName, PolicyId, Rule, Scope, Timeframe};
 use model::Name;
 use policy::{BodyUse, BuildContext, Isolation, Review, Violations};
 use schemars::JsonSchema;
@@ -191,8 +191,7 @@ impl CompileLimit for Rate {
     ) -> Option<LimitTimeframe> {
         let burst = self.burst.unwrap_or(amount);
         let length_ms = self.window_ms(amount, burst, path, violations)?;
-        Rule::new(burst, limits::Span::Window { length_ms, scope }, policy)
-            .map(LimitTimeframe::Window)
+        Rule::new(burst, Timeframe::Window { length_ms, scope }, policy).map(LimitTimeframe::Window)
     }
 }
 

@@ -275,7 +275,7 @@ fn invented_keys_gain_a_client_at_most_the_limit_on_each_node() {
 #[test]
 fn invented_keys_do_not_harm_another_policy() {
     // Each invented key uses its whole limit, so only its policy makes it the first to be evicted.
-    let other_rule = Rule::new(1, rate(1, HOUR).span(), PolicyId::from_name("other")).unwrap();
+    let other_rule = Rule::new(1, rate(1, HOUR).timeframe(), PolicyId::from_name("other")).unwrap();
     for rule in [per_minute(5), per_minute(1_000)] {
         let cluster = overload_beside_other_keys(rule, other_rule, 8_000, 1);
         assert!(peak_of_client(&cluster, rule) <= 1.05);
