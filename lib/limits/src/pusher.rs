@@ -2,11 +2,12 @@
 //! peers.
 //!
 //! [`Pusher::poll`] produces the datagrams, and [`Pusher::receive`] handles them on a peer. The
-//! caller owns the socket. `repair` resends lost pushes, and `exchange` asks the peers about a
-//! request that waits. If this node has missed too much, the caller fetches a snapshot: see [`Lag`].
+//! caller owns the socket. `repair` resends lost pushes, and `reservation_round` asks the peers
+//! about a request that waits. If this node has missed too much, the caller fetches a snapshot: see
+//! [`Lag`].
 
-mod exchange;
 mod repair;
+mod reservation_round;
 
 use std::{
     cmp::Reverse,
@@ -15,10 +16,10 @@ use std::{
     time::Duration,
 };
 
-pub use self::exchange::EXCHANGE_TIMEOUT;
+pub use self::reservation_round::EXCHANGE_TIMEOUT;
 use self::{
-    exchange::Exchanges,
     repair::{Gaps, History},
+    reservation_round::Exchanges,
 };
 use crate::{
     Key, Limiter, Malformed, NodeBoot, ShortNodeId, Timestamp,
