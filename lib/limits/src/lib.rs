@@ -14,7 +14,7 @@
 //! | `log`, `counter` | the requests of one key, and the decisions about it |
 //! | `table` | all keys, and which ones are evicted |
 //! | `limiter` | the interface for workers |
-//! | `pusher`, `wire` | the datagrams: pushes, repairs, and the exchanges for reservations |
+//! | `pusher`, `wire` | the datagrams: pushes, repairs, and reservation rounds |
 //! | `store`, `snapshot` | the counts that outlive a process |
 //! | `usage` | reports for the admin API |
 //! | `gradient` | adaptive concurrency limits, which each node finds alone |
@@ -37,7 +37,7 @@ pub use counter::{Admission, Decision, KeyName, LimitName, Receipt, Shortage};
 pub use gradient::{Bounds, Gradient};
 pub use limiter::{Limiter, Settings, Waiter};
 pub use node::{NodeBoot, ShortNodeId};
-pub use pusher::{Datagram, EXCHANGE_TIMEOUT, Lag, Peers, Pusher, Totals};
+pub use pusher::{Datagram, Lag, Peers, Pusher, RESERVATION_ROUND_TIMEOUT, Totals};
 pub use rule::{Key, Period, PolicyId, Request, Rule, Scope, Timeframe};
 pub use snapshot::{KeyDebt, Reader, Snapshot};
 pub use store::{BootCount, StoredUsage, UnstoredUsage, UsageStore};

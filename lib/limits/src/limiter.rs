@@ -168,7 +168,8 @@ impl Limiter {
     /// after the hold has ended or this node has become unreachable.
     ///
     /// Returns `None` if the peers must be asked first. The [`Waiter`] from `make_waiter` then gets
-    /// the decision within about twice the [`EXCHANGE_TIMEOUT`](crate::EXCHANGE_TIMEOUT).
+    /// the decision within about twice the
+    /// [`RESERVATION_ROUND_TIMEOUT`](crate::RESERVATION_ROUND_TIMEOUT).
     pub fn hold(
         &self,
         request: Request,

@@ -16,10 +16,10 @@ use std::{
     time::Duration,
 };
 
-pub use self::reservation_round::EXCHANGE_TIMEOUT;
+pub use self::reservation_round::RESERVATION_ROUND_TIMEOUT;
 use self::{
     repair::{Gaps, History},
-    reservation_round::Exchanges,
+    reservation_round::ReservationRounds,
 };
 use crate::{
     Key, Limiter, Malformed, NodeBoot, ShortNodeId, Timestamp,
@@ -124,7 +124,7 @@ pub struct Pusher {
     history: History,
     gaps: BTreeMap<ShortNodeId, Gaps>,
     lags: Vec<Lag>,
-    exchanges: Exchanges,
+    reservation_rounds: ReservationRounds,
     /// The datagrams that the next poll returns.
     outbox: Vec<Datagram>,
     /// When the next round would be due without any burst (generic cell rate algorithm, ITU-T
@@ -137,7 +137,7 @@ impl Pusher {
     /// Creates the pusher of a limiter, without peers.
     pub fn new(limiter: Arc<Limiter>) -> Self {
         Self {
-            exchanges: Exchanges::new(limiter.seed),
+            reservation_rounds: ReservationRounds::new(limiter.seed),
             limiter,
             peers: Peers::default(),
             history: History::default(),
@@ -232,7 +232,7 @@ impl Pusher {
     /// the next poll, or `None` if there is nothing to wait for.
     pub fn poll(&mut self, now: Timestamp, mut send: impl FnMut(Datagram)) -> Option<Duration> {
         let context = self.limiter.context(now);
-        let exchange_due = self.advance_exchanges(context);
+        let reservation_due = self.advance_reservation_rounds(context);
         let watch_due = self.queue_rests(context);
         let push_due = self.push(context);
         let repair_due = self.repair(context.now);
@@ -241,7 +241,7 @@ impl Pusher {
             send(datagram);
         }
 
-        let next_due = [exchange_due, watch_due, push_due, repair_due]
+        let next_due = [reservation_due, watch_due, push_due, repair_due]
             .into_iter()
             .flatten()
             .min()?;

@@ -64,7 +64,7 @@ pub(crate) struct Position {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Query {
     pub(crate) key: Key,
-    /// Identifies the exchange. The reply repeats it.
+    /// Identifies the reservation round. The reply repeats it.
     pub(crate) number: u32,
     /// The allowance that the peer may keep.
     pub(crate) share: u32,

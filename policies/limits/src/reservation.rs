@@ -4,13 +4,13 @@
 use std::{pin::Pin, sync::Arc, time::Duration};
 
 use base::clock::Timestamp;
-use limits::{Decision, EXCHANGE_TIMEOUT, Limiter, Receipt, Request, Waiter};
+use limits::{Decision, Limiter, RESERVATION_ROUND_TIMEOUT, Receipt, Request, Waiter};
 use policy::HeldResource;
 use tokio::sync::oneshot;
 
 /// How long a request waits for the other nodes. After that, the task that exchanges counts must
 /// have stalled, so this node decides alone.
-const WAIT_MAX: Duration = EXCHANGE_TIMEOUT.saturating_mul(4);
+const WAIT_MAX: Duration = RESERVATION_ROUND_TIMEOUT.saturating_mul(4);
 
 /// The result of [`hold`] or [`reserve`].
 pub(crate) enum Reserving {

@@ -38,8 +38,8 @@ impl Counter {
             return Some(self.admit(request, Kind::Hold, context));
         }
 
-        // Refuse a flooded key at once, so that not every request causes an exchange with the
-        // peers.
+        // Refuse a flooded key at once, so that not every request causes a reservation round with
+        // the peers.
         if self.is_flooded(context.now) {
             return Some(self.refuse(request, context));
         }

@@ -1,13 +1,13 @@
 //! Asks the peers before a hold is refused, or admitted beyond this node's allowance
 //! (docs/adr/0123).
 //!
-//! An *exchange* is one query about a key to all peers, with their replies. An *allowance* is the
-//! part of a limit that a node may use without an exchange.
+//! A *reservation round* is one query about a key to all peers, with their replies. An *allowance*
+//! is the part of a limit that a node may use without a round.
 //!
 //! A node claims an allowance before it sends a query, and uses none of it until the peers have
-//! replied. So of any two exchanges, at least one sees the claim of the other. A reply has the
+//! replied. So of any two rounds, at least one sees the claim of the other. A reply has the
 //! peer's entries and its allowance at one moment, and their sum can only grow with the peer's next
-//! exchange.
+//! round.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -20,22 +20,22 @@ use crate::{
     wire::{ENTRIES_MAX, Message, Query, Record, Reply},
 };
 
-/// An exchange ends after this time, without the peers that have not replied. A request that has
+/// A round ends after this time, without the peers that have not replied. A request that has
 /// waited for this long is admitted, unless there is evidence against it.
-pub const EXCHANGE_TIMEOUT: Duration = Duration::from_millis(250);
+pub const RESERVATION_ROUND_TIMEOUT: Duration = Duration::from_millis(250);
 /// The time after which a query is sent again to the peers that have not replied.
 const QUERY_INTERVAL: Duration = Duration::from_millis(25);
-/// The backoff before another exchange for the same requests.
+/// The backoff before another round for the same requests.
 const BACKOFF: Duration = Duration::from_millis(1);
 
 /// The requests that wait for the peers.
-pub(super) struct Exchanges {
+pub(super) struct ReservationRounds {
     by_key: BTreeMap<Key, WaitQueue>,
-    /// The number of the last exchange.
+    /// The number of the last round.
     last_number: u32,
 }
 
-impl Exchanges {
+impl ReservationRounds {
     /// Starts at a random number, so that a new process ignores the replies to its predecessor.
     pub(super) fn new(seed: u64) -> Self {
         Self {
@@ -44,9 +44,9 @@ impl Exchanges {
         }
     }
 
-    /// Returns the exchange that is in progress for a key.
-    fn active_mut(&mut self, key: Key) -> Option<&mut Exchange> {
-        self.by_key.get_mut(&key)?.exchange.as_mut()
+    /// Returns the round that is in progress for a key.
+    fn active_mut(&mut self, key: Key) -> Option<&mut ReservationRound> {
+        self.by_key.get_mut(&key)?.round.as_mut()
     }
 }
 
@@ -55,13 +55,13 @@ impl Exchanges {
 struct WaitQueue {
     /// In the order of their arrival.
     requests: Vec<WaitingRequest>,
-    exchange: Option<Exchange>,
-    /// When to begin the next exchange, or to repeat the query of this one.
+    round: Option<ReservationRound>,
+    /// When to begin the next round, or to repeat the query of this one.
     due_at: Timestamp,
 }
 
 /// A query to all reachable peers.
-struct Exchange {
+struct ReservationRound {
     query: Query,
     started_at: Timestamp,
     /// The allowance that this node wants. A peer's query can lower it.
@@ -80,7 +80,7 @@ struct Exchange {
     peer_permits: u64,
 }
 
-impl Exchange {
+impl ReservationRound {
     /// Returns the part of `limit` that is neither in use, nor in the allowance of a peer.
     fn unclaimed(&self, counter: &Counter, limit: u32) -> u32 {
         // The log may no longer have the permits that peers have released since their replies. The
@@ -91,7 +91,7 @@ impl Exchange {
         remaining.saturating_sub(self.peer_allowances)
     }
 
-    /// Returns the proven usage at the beginning of the exchange, plus the costs of the requests
+    /// Returns the proven usage at the beginning of the round, plus the costs of the requests
     /// that were already waiting then.
     fn proven_demand(&self, counter: &Counter, requests: &[WaitingRequest]) -> u64 {
         let waiting_cost: u64 = requests
@@ -104,28 +104,28 @@ impl Exchange {
 }
 
 impl Pusher {
-    /// Advances the exchanges of all keys with waiting requests. Returns when the next step is due.
-    pub(super) fn advance_exchanges(&mut self, context: Context) -> Option<Timestamp> {
+    /// Advances the rounds of all keys with waiting requests. Returns when the next step is due.
+    pub(super) fn advance_reservation_rounds(&mut self, context: Context) -> Option<Timestamp> {
         let arrived = std::mem::take(&mut self.limiter.queues.lock().waiting);
-        // The queues are moved out, because `advance_exchange` borrows the whole pusher.
-        let mut queues = std::mem::take(&mut self.exchanges.by_key);
+        // The queues are moved out, because `advance_reservation_round` borrows the whole pusher.
+        let mut queues = std::mem::take(&mut self.reservation_rounds.by_key);
         for waiting in arrived {
             let queue = queues.entry(waiting.request.key).or_default();
             queue.requests.push(waiting);
         }
 
         for queue in queues.values_mut() {
-            self.advance_exchange(queue, context);
+            self.advance_reservation_round(queue, context);
         }
         queues.retain(|_, queue| !queue.requests.is_empty());
 
         let next_due = queues.values().map(|queue| queue.due_at).min();
-        self.exchanges.by_key = queues;
+        self.reservation_rounds.by_key = queues;
         next_due
     }
 
-    /// Begins the exchange of one key, repeats its query, or finishes it.
-    fn advance_exchange(&mut self, queue: &mut WaitQueue, context: Context) {
+    /// Begins the round of one key, repeats its query, or finishes it.
+    fn advance_reservation_round(&mut self, queue: &mut WaitQueue, context: Context) {
         queue
             .requests
             .retain(|waiting| !waiting.waiter.is_cancelled());
@@ -134,42 +134,40 @@ impl Pusher {
         };
 
         let is_due = queue.due_at <= context.now;
-        if queue.exchange.is_none() && is_due {
-            queue.exchange = Some(self.begin_exchange(latest, &queue.requests, context));
+        if queue.round.is_none() && is_due {
+            queue.round = Some(self.begin_reservation_round(latest, &queue.requests, context));
         }
-        let Some(mut exchange) = queue.exchange.take() else {
+        let Some(mut round) = queue.round.take() else {
             return;
         };
 
-        exchange
-            .awaited
-            .retain(|node| self.peers.is_reachable(*node));
-        let deadline = exchange.started_at + EXCHANGE_TIMEOUT;
-        if exchange.awaited.is_empty() || deadline <= context.now {
-            self.finish_exchange(latest, &exchange, &mut queue.requests, context);
+        round.awaited.retain(|node| self.peers.is_reachable(*node));
+        let deadline = round.started_at + RESERVATION_ROUND_TIMEOUT;
+        if round.awaited.is_empty() || deadline <= context.now {
+            self.finish_reservation_round(latest, &round, &mut queue.requests, context);
             queue.due_at = context.now + BACKOFF;
             return;
         }
 
         if is_due {
-            for node in &exchange.awaited {
+            for node in &round.awaited {
                 self.outbox
-                    .push(Datagram::new(Some(*node), &Message::Query(exchange.query)));
+                    .push(Datagram::new(Some(*node), &Message::Query(round.query)));
             }
             queue.due_at = deadline.min(context.now + QUERY_INTERVAL);
         }
-        queue.exchange = Some(exchange);
+        queue.round = Some(round);
     }
 
     /// Claims the costs of the waiting requests that may fit, and an even share of the remainder.
     /// `latest` is the last of the requests, which has the newest rule.
-    fn begin_exchange(
+    fn begin_reservation_round(
         &mut self,
         latest: Request,
         requests: &[WaitingRequest],
         context: Context,
-    ) -> Exchange {
-        self.exchanges.last_number = self.exchanges.last_number.wrapping_add(1);
+    ) -> ReservationRound {
+        self.reservation_rounds.last_number = self.reservation_rounds.last_number.wrapping_add(1);
         self.limiter.update_refreshed(latest, context, |counter| {
             let available = u64::from(latest.rule.limit()).saturating_sub(counter.certain_usage());
             let need = cost_that_fits(requests, available);
@@ -179,10 +177,10 @@ impl Pusher {
 
             // The claim replaces the allowance, and is not used until the peers have replied.
             counter.allowance = 0;
-            Exchange {
+            ReservationRound {
                 query: Query {
                     key: latest.key,
-                    number: self.exchanges.last_number,
+                    number: self.reservation_rounds.last_number,
                     share,
                 },
                 started_at: context.now,
@@ -209,15 +207,11 @@ impl Pusher {
             is_complete: true,
         };
 
-        if let Some(exchange) = self.exchanges.active_mut(key) {
+        if let Some(round) = self.reservation_rounds.active_mut(key) {
             // If both nodes need the rest of the limit, the lower id wins.
-            let kept_need = if self.peers.me < from {
-                exchange.need
-            } else {
-                0
-            };
-            exchange.claim = exchange.claim.min(kept_need.saturating_add(share));
-            reply.allowance = exchange.claim;
+            let kept_need = if self.peers.me < from { round.need } else { 0 };
+            round.claim = round.claim.min(kept_need.saturating_add(share));
+            reply.allowance = round.claim;
         }
 
         self.add_counter_to_reply(&mut reply, share, context);
@@ -254,22 +248,22 @@ impl Pusher {
         }
     }
 
-    /// Adds a peer's reply to its exchange. Ignores late and repeated replies.
+    /// Adds a peer's reply to its round. Ignores late and repeated replies.
     pub(super) fn receive_reply(&mut self, from: NodeBoot, reply: &Reply, context: Context) {
-        let Some(exchange) = self.exchanges.active_mut(reply.key) else {
+        let Some(round) = self.reservation_rounds.active_mut(reply.key) else {
             return;
         };
-        if exchange.query.number != reply.number || !exchange.awaited.contains(&from.node) {
+        if round.query.number != reply.number || !round.awaited.contains(&from.node) {
             return;
         }
 
-        exchange.awaited.retain(|node| *node != from.node);
-        exchange.replied.push(from.node);
-        exchange.peer_allowances = exchange.peer_allowances.saturating_add(reply.allowance);
+        round.awaited.retain(|node| *node != from.node);
+        round.replied.push(from.node);
+        round.peer_allowances = round.peer_allowances.saturating_add(reply.allowance);
 
         if let Some(record) = &reply.record {
             if record.rule.is_in_flight() {
-                exchange.peer_permits += record.cost();
+                round.peer_permits += record.cost();
             }
             self.merge(from, record, reply.sent_at, context);
         }
@@ -295,10 +289,10 @@ impl Pusher {
 
     /// Takes the allowance that the peers have left, and decides about the waiting requests. Those
     /// without a decision stay in `requests`.
-    fn finish_exchange(
+    fn finish_reservation_round(
         &self,
         latest: Request,
-        exchange: &Exchange,
+        round: &ReservationRound,
         requests: &mut Vec<WaitingRequest>,
         context: Context,
     ) {
@@ -306,14 +300,11 @@ impl Pusher {
         let mut decided = Vec::new();
         self.limiter.update_refreshed(latest, context, |counter| {
             // The holds of peers that have not replied are unconfirmed, so they don't count.
-            counter.forget_holds(|hold| !exchange.replied.contains(&hold.node));
-            let unclaimed = exchange.unclaimed(counter, limit);
-            counter.allowance = counter
-                .allowance
-                .saturating_add(exchange.claim)
-                .min(unclaimed);
+            counter.forget_holds(|hold| !round.replied.contains(&hold.node));
+            let unclaimed = round.unclaimed(counter, limit);
+            counter.allowance = counter.allowance.saturating_add(round.claim).min(unclaimed);
 
-            let is_exceeded = exchange.proven_demand(counter, requests) > u64::from(limit);
+            let is_exceeded = round.proven_demand(counter, requests) > u64::from(limit);
             if is_exceeded {
                 counter.record_overload(context.now);
             }
@@ -346,8 +337,8 @@ fn cost_that_fits(requests: &[WaitingRequest], available: u64) -> u32 {
     sum
 }
 
-/// Decides about a request after an exchange. `is_exceeded` is true if the exchange has proven that
-/// the key asks for more than its limit. Returns `None` if the request needs another exchange.
+/// Decides about a request after a round. `is_exceeded` is true if the round has proven that
+/// the key asks for more than its limit. Returns `None` if the request needs another round.
 fn decide(
     counter: &mut Counter,
     waiting: &WaitingRequest,
@@ -363,7 +354,7 @@ fn decide(
     }
 
     let is_within_allowance = fits && request.cost <= counter.allowance;
-    let has_timed_out = waiting.arrived_at + EXCHANGE_TIMEOUT <= context.now;
+    let has_timed_out = waiting.arrived_at + RESERVATION_ROUND_TIMEOUT <= context.now;
     if !is_within_allowance && !has_timed_out {
         return None;
     }

@@ -7,9 +7,9 @@ use std::{
 };
 
 use limits::{
-    BootCount, Decision, EXCHANGE_TIMEOUT, Key, Lag, Limiter, NodeBoot, Peers, Period, PolicyId,
-    Pusher, Reader, Receipt, Request, Rule, Scope, Settings, ShortNodeId, Snapshot, StoredUsage,
-    Timeframe, Timestamp, UsageStore,
+    BootCount, Decision, Key, Lag, Limiter, NodeBoot, Peers, Period, PolicyId, Pusher,
+    RESERVATION_ROUND_TIMEOUT, Reader, Receipt, Request, Rule, Scope, Settings, ShortNodeId,
+    Snapshot, StoredUsage, Timeframe, Timestamp, UsageStore,
 };
 
 pub(crate) const MICROSECOND: Duration = Duration::from_micros(1);
@@ -292,7 +292,7 @@ impl Cluster {
     /// Asks for a hold, and runs until the decision. Returns `None` if the request is refused.
     pub(crate) fn reserve(&mut self, node: usize, request: Request) -> Option<Receipt> {
         let receiver = self.begin_reserve(node, request);
-        for _ in 0..=2 * EXCHANGE_TIMEOUT.as_millis() {
+        for _ in 0..=2 * RESERVATION_ROUND_TIMEOUT.as_millis() {
             self.sync();
             if let Ok(decision) = receiver.try_recv() {
                 return decision.admission.map(|admission| admission.receipt);

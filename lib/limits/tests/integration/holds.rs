@@ -5,7 +5,7 @@ use std::{
     thread,
 };
 
-use limits::{EXCHANGE_TIMEOUT, Rule, Scope, Timeframe};
+use limits::{RESERVATION_ROUND_TIMEOUT, Rule, Scope, Timeframe};
 use proptest::prelude::*;
 
 use crate::cluster::*;
@@ -44,7 +44,7 @@ proptest! {
         for (node, cost) in wanted {
             waiting.push((cost, cluster.begin_reserve(node, request.with_cost(cost))));
         }
-        cluster.run(2 * EXCHANGE_TIMEOUT);
+        cluster.run(2 * RESERVATION_ROUND_TIMEOUT);
 
         let mut reserved = 0;
         let mut refused = Vec::new();
@@ -138,7 +138,7 @@ fn the_permits_of_a_silent_peer_delay_one_request_and_refuse_none() {
     let receipt = cluster.reserve(0, concurrency(1)).unwrap();
     cluster.refund(0, receipt);
     cluster.reserve(0, concurrency(1)).unwrap();
-    assert_eq!(cluster.nodes[0].clock, START + EXCHANGE_TIMEOUT);
+    assert_eq!(cluster.nodes[0].clock, START + RESERVATION_ROUND_TIMEOUT);
     assert_eq!(cluster.reserve(0, concurrency(1)), None);
 }
 
@@ -175,7 +175,7 @@ fn requests_that_waited_for_a_silent_peer_stay_within_the_limit_of_their_node() 
         cluster.advance(MILLISECOND);
     }
 
-    cluster.advance(2 * EXCHANGE_TIMEOUT);
+    cluster.advance(2 * RESERVATION_ROUND_TIMEOUT);
     cluster.sync();
     assert_eq!(
         decisions
@@ -222,7 +222,7 @@ fn a_lost_query_is_sent_again() {
     cluster.reserve(1, concurrency(1)).unwrap();
     let receiver = cluster.begin_reserve(0, concurrency(1));
     assert_eq!(cluster.poll().len(), 1);
-    cluster.run(EXCHANGE_TIMEOUT / 5);
+    cluster.run(RESERVATION_ROUND_TIMEOUT / 5);
     assert_eq!(receiver.try_recv().unwrap().admission, None);
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use limits::{EXCHANGE_TIMEOUT, Rule};
+use limits::{RESERVATION_ROUND_TIMEOUT, Rule};
 use phalanx_tests::{
     limits::{
         Call, Cluster, Condition, DETECTED_WITHIN, Fault, Outcome, Setup, Status, concurrency,
@@ -96,13 +96,13 @@ fn the_holds_of_a_killed_node_end_when_its_death_is_noticed() {
         assert_eq!(cluster.known_usage(key(0)), [0; 2], "{rule:?}");
 
         cluster.send(0, Call::reservation(rule, 9_000, 0, MINUTE));
-        cluster.run_for(EXCHANGE_TIMEOUT / 2);
+        cluster.run_for(RESERVATION_ROUND_TIMEOUT / 2);
         assert_eq!(cluster.count(key(0), Status::Running), 1, "{rule:?}");
     }
 }
 
 #[test]
-fn no_request_waits_for_more_than_two_exchange_timeouts() {
+fn no_request_waits_for_more_than_two_round_timeouts() {
     for condition in Condition::ALL {
         let mut cluster = condition.start(5, 4 * SECOND, 1);
         for number in 0..400 {
@@ -118,7 +118,7 @@ fn no_request_waits_for_more_than_two_exchange_timeouts() {
             .max()
             .unwrap();
         assert!(
-            longest <= 2 * EXCHANGE_TIMEOUT,
+            longest <= 2 * RESERVATION_ROUND_TIMEOUT,
             "{condition:?}: {longest:?}"
         );
     }
