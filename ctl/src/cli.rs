@@ -27,7 +27,7 @@ use crate::{
         team::TeamSpec,
         token, top, traffic, undo, upstream, usage, waf,
     },
-    failure::Failure,
+    error::Failure,
     global::Global,
     output::{self, Format},
 };

@@ -36,7 +36,7 @@ pub(crate) use self::{
     call::{Call, RawCall},
     node_names::NodeNames,
 };
-use crate::{failure::Failure, input::clean_secret};
+use crate::{error::Failure, input::clean_secret};
 
 /// The connect timeout for one node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -12,7 +12,7 @@ use crate::{
         context::{self, Context, Contexts},
         local,
     },
-    failure::Failure,
+    error::Failure,
     input::{clean_secret, read, secret},
     output::Format,
 };

@@ -15,7 +15,7 @@ pub(crate) use model_files::{
     Origins, Source, ValueOptions, document, folder, is_stdin_read, parse_text,
 };
 
-use crate::failure::Failure;
+use crate::error::Failure;
 
 /// Reads a file, or standard input for `-`.
 pub(crate) fn read(path: &str) -> Result<String, Failure> {

@@ -1,7 +1,7 @@
 //! `gwctl`: the command line client for Phalanx clusters.
 //!
 //! Each module imports only from those after it: `cli`, `command`, `global`, `client`, `output`,
-//! `input`, `failure`, `text`.
+//! `input`, `error`, `text`.
 //!
 //! [`Cli::run`] dispatches to a module of `command`. docs/inside/life-of-a-change.md follows `gwctl
 //! route add` from here to the data plane.
@@ -12,7 +12,7 @@
 mod cli;
 mod client;
 mod command;
-mod failure;
+mod error;
 mod global;
 mod input;
 mod output;
@@ -20,7 +20,7 @@ mod text;
 
 use std::process::ExitCode;
 
-use crate::{cli::Cli, failure::Failure};
+use crate::{cli::Cli, error::Failure};
 
 fn main() -> ExitCode {
     cli::complete::complete_if_requested();
@@ -48,7 +48,7 @@ fn report_usage(error: &clap::Error) -> ExitCode {
     // Ignore write errors, so that a closed pipe does not change the exit code.
     let _ = error.print();
     if error.use_stderr() {
-        ExitCode::from(failure::USAGE)
+        ExitCode::from(error::USAGE)
     } else {
         ExitCode::SUCCESS
     }

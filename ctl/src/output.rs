@@ -17,7 +17,7 @@ use model::{Kind, api::Items};
 use serde::Serialize;
 
 use crate::{
-    failure::Failure,
+    error::Failure,
     text::{affects_terminal, sanitize},
 };
 

@@ -16,7 +16,7 @@ use model::{
     api::{ListObjects, Object},
 };
 
-use crate::{cli::Cli, client::Client, failure::Failure, output::command_name};
+use crate::{cli::Cli, client::Client, error::Failure, output::command_name};
 
 /// The environment variable that marks a call from a completion script.
 const VARIABLE: &str = "GWCTL_COMPLETE";

@@ -6,7 +6,7 @@ use base::contexts::Error;
 pub(crate) use base::contexts::{Context, Contexts, path};
 
 use super::local;
-use crate::failure::Failure;
+use crate::error::Failure;
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
@@ -73,7 +73,7 @@ mod tests {
         assert_eq!(select(&contexts, None).unwrap().0, "a.b c");
         assert_eq!(
             select(&contexts, Some("x")).unwrap_err().exit,
-            crate::failure::NOT_FOUND
+            crate::error::NOT_FOUND
         );
     }
 }

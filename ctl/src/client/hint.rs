@@ -4,7 +4,7 @@ use http::Method;
 use model::Kind;
 
 use super::local;
-use crate::{failure::Failure, output::command_name};
+use crate::{error::Failure, output::command_name};
 
 /// The message for an address that does not serve the admin API.
 pub(super) const NO_ADMIN_PORT: &str = "this is not an admin port; the default admin port is 9000";

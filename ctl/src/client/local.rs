@@ -9,7 +9,7 @@ use std::{
 use base::contexts::LocalSocket;
 use rustix::process::geteuid;
 
-use crate::failure::Failure;
+use crate::error::Failure;
 
 /// The name of the admin socket in a data directory.
 const SOCKET_FILE: &str = "admin.sock";

@@ -9,7 +9,7 @@ use super::{
     context::{self, Context, Contexts, path},
     local,
 };
-use crate::failure::Failure;
+use crate::error::Failure;
 
 /// The name of a context for a socket. If it is taken, it gets a number.
 const SOCKET_CONTEXT: &str = "local";

@@ -10,7 +10,7 @@ use model::{
 
 use super::Client;
 use crate::{
-    failure::Failure,
+    error::Failure,
     text::{join, sanitize},
 };
 
@@ -166,7 +166,7 @@ mod tests {
     use tokio::net::UnixListener;
 
     use super::*;
-    use crate::failure::{NOT_FOUND, USAGE};
+    use crate::error::{NOT_FOUND, USAGE};
 
     #[tokio::test]
     async fn the_names_are_fetched_while_the_request_waits() {

@@ -10,7 +10,7 @@ use model_files::MergedDocument;
 use crate::{
     client::{Call, Client},
     command::write::{GuardOptions, WriteOptions},
-    failure::Failure,
+    error::Failure,
     global::Global,
     input::{self, Origins, ValueOptions},
     output::{self, changes::report_plan},

@@ -10,7 +10,7 @@ use model::{
 use crate::{
     client::NodeNames,
     command::history::{EventOptions, describe_objects, format_author},
-    failure::Failure,
+    error::Failure,
     global::Global,
     output::{
         self,

@@ -14,7 +14,7 @@ use tokio::{
     task::LocalSet,
 };
 
-use crate::failure::Failure;
+use crate::error::Failure;
 
 /// The backoff after `accept` fails, for example for lack of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);

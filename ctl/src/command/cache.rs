@@ -12,7 +12,7 @@ use model::{
 use crate::{
     client::{Call, Client, NodeNames},
     command::write::WriteOptions,
-    failure::{Failure, check_lagging},
+    error::{Failure, check_lagging},
     global::Global,
     output::{self, table::Table, time::format_span},
     text::sanitize,

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use crate::{
     client::Call,
     command::object::{Spec, Verbs, list},
-    failure::Failure,
+    error::Failure,
     global::Global,
     input::{field, read, secret},
     output::{

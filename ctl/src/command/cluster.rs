@@ -20,7 +20,7 @@ use self::backup::Backup;
 use crate::{
     client::{Client, local, members},
     command::rollout::ClusterGuard,
-    failure::Failure,
+    error::Failure,
     global::Global,
     input::parse_name,
     output::{self, time::format_expiry},

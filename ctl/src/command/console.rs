@@ -11,7 +11,7 @@ use model::api::{Explain, GetCluster, GetConsole, GetSession, Operation, ROLE_HE
 use crate::{
     client::{Client, RawCall, random_hex},
     command::browser::{self, text_response},
-    failure::Failure,
+    error::Failure,
     global::Global,
     output,
 };

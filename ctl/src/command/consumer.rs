@@ -4,7 +4,7 @@ use clap::Args;
 use model::Kind;
 use serde_json::Value;
 
-use crate::{command::object::Spec, failure::Failure, input::field, output::table::join_strings};
+use crate::{command::object::Spec, error::Failure, input::field, output::table::join_strings};
 
 /// The options for a consumer.
 #[derive(Debug, Args)]

@@ -11,7 +11,7 @@ use crate::{
         self,
         context::{Contexts, line, path, select},
     },
-    failure::Failure,
+    error::Failure,
     global::Global,
     input::{read, secret},
     output::{self, table::Table},

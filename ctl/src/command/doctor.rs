@@ -8,7 +8,7 @@ use model::{
 };
 
 use crate::{
-    failure::Failure,
+    error::Failure,
     global::Global,
     output::{
         self,
@@ -28,7 +28,7 @@ pub(crate) struct Doctor {
 }
 
 impl Doctor {
-    /// Runs the command. Exits with [`crate::failure::FOUND`] if there is a problem.
+    /// Runs the command. Exits with [`crate::error::FOUND`] if there is a problem.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
         if let Some(route) = self.accept {

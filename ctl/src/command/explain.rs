@@ -9,7 +9,7 @@ use model::api::{
 use model_files::MergedDocument;
 
 use crate::{
-    failure::Failure,
+    error::Failure,
     global::Global,
     input::{self, Origins},
     output::{
@@ -410,7 +410,7 @@ mod tests {
         ] {
             assert_eq!(
                 check_url(url, has_host).unwrap_err().exit,
-                crate::failure::USAGE,
+                crate::error::USAGE,
                 "{url}"
             );
         }

@@ -5,7 +5,7 @@ use model::{Revision, api::ExportConfig};
 
 use crate::{
     command::team::note_omitted_teams,
-    failure::Failure,
+    error::Failure,
     global::Global,
     output::{self, Format},
 };

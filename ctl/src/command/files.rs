@@ -16,7 +16,7 @@ use crate::{
         object::{delete, list},
         write::{WriteOptions, report},
     },
-    failure::Failure,
+    error::Failure,
     global::Global,
     input::{parse_name, read},
     output::{

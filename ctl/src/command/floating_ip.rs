@@ -4,7 +4,7 @@ use clap::Args;
 use model::Kind;
 use serde_json::Value;
 
-use crate::{command::object::Spec, failure::Failure, input::field};
+use crate::{command::object::Spec, error::Failure, input::field};
 
 /// The options for a floating IP.
 #[derive(Debug, Args)]

@@ -4,7 +4,7 @@ use clap::Args;
 use model::Kind;
 use serde_json::Value;
 
-use crate::{command::object::Spec, failure::Failure, output::table::join_items};
+use crate::{command::object::Spec, error::Failure, output::table::join_items};
 
 /// Groups have no options of their own. `--set POLICY:FIELD=VALUE` changes the settings of a policy
 /// for a group.

@@ -16,7 +16,7 @@ use model::{
 
 use crate::{
     command::{rollout, team::note_omitted_teams},
-    failure::Failure,
+    error::Failure,
     global::Global,
     output::{
         self, changes,

@@ -15,7 +15,7 @@ use import::{Effect, Imported, Options};
 use model::Name;
 
 use crate::{
-    failure::Failure,
+    error::Failure,
     global::Global,
     input,
     output::{self, Format},

@@ -12,7 +12,7 @@ use crate::{
         object::list,
         write::{WriteOptions, report},
     },
-    failure::Failure,
+    error::Failure,
     global::Global,
     input::parse_name,
     output::{self, table::Table, time::format_date},

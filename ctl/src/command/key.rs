@@ -18,7 +18,7 @@ use crate::{
         object::{Listing, delete, list, list_with},
         write::WriteOptions,
     },
-    failure::{Failure, check_lagging},
+    error::{Failure, check_lagging},
     global::Global,
     input::{clean_secret, parse_name, read},
     output::{

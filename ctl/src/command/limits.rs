@@ -10,7 +10,7 @@ use model::{
 use crate::{
     client::{Call, NodeNames},
     command::reset,
-    failure::Failure,
+    error::Failure,
     global::Global,
     output::{self, table::Columns},
     text::join,

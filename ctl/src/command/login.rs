@@ -14,7 +14,7 @@ use crate::{
         members::{self, is_same_ca},
     },
     command::cluster::status,
-    failure::Failure,
+    error::Failure,
     global::Global,
     input::{parse_name, secret},
     output::{self, time::format_expiry},

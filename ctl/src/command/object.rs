@@ -24,7 +24,7 @@ use self::put::{Mode, Put};
 use crate::{
     client::{Call, Client},
     command::write::{GuardOptions, WriteOptions, report},
-    failure::{Failure, NOT_FOUND},
+    error::{Failure, NOT_FOUND},
     global::Global,
     input::{field, parse_name},
     output::{self, command_name, table::Table},

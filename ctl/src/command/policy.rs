@@ -4,7 +4,7 @@ use clap::Args;
 use model::Kind;
 use serde_json::Value;
 
-use crate::{command::object::Spec, failure::Failure, input::field, output::diff};
+use crate::{command::object::Spec, error::Failure, input::field, output::diff};
 
 /// The options for a policy. `--set FIELD=VALUE` changes the settings of the policy type.
 #[derive(Debug, Args)]

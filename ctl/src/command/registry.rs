@@ -4,7 +4,7 @@ use clap::Args;
 use model::{Kind, registry::GatewayApi};
 use serde_json::Value;
 
-use crate::{command::object::Spec, failure::Failure, input::field, output::table::join_strings};
+use crate::{command::object::Spec, error::Failure, input::field, output::table::join_strings};
 
 /// The most common options for a registry. Other fields can be set with `--set` or a file.
 #[derive(Debug, Args)]

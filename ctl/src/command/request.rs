@@ -13,7 +13,7 @@ use model::{
 
 use crate::{
     client::Client,
-    failure::Failure,
+    error::Failure,
     global::Global,
     input::parse_name,
     output::{self, number::duration, table::Table, time::format_span},

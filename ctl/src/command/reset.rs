@@ -7,7 +7,7 @@ use model::{
 };
 
 use crate::{
-    failure::Failure,
+    error::Failure,
     global::Global,
     output::{self, table::Columns},
 };

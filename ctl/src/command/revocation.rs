@@ -13,7 +13,7 @@ use crate::{
         object::{delete, list},
         write::WriteOptions,
     },
-    failure::{Failure, check_lagging},
+    error::{Failure, check_lagging},
     global::Global,
     output::{self, table::Table, time::format_date},
 };

@@ -15,7 +15,7 @@ use model::{
     rollout::DefaultGuard,
 };
 
-use crate::{client::Call, failure::Failure, global::Global, output};
+use crate::{client::Call, error::Failure, global::Global, output};
 
 /// The examples in the help of `gwctl rollout`.
 pub(crate) const EXAMPLES: &str = "\

@@ -17,7 +17,7 @@ use crate::{
         trial::{self, Try},
         upstream::{PROTOCOLS, UpstreamSpec, remove_default_host},
     },
-    failure::Failure,
+    error::Failure,
     global::Global,
     input::field,
 };
@@ -524,7 +524,7 @@ mod tests {
             "--upstream a:x",
             "--to a:1 --redirect-status 301",
         ] {
-            assert_eq!(new(bad).unwrap_err().exit, crate::failure::USAGE, "{bad}");
+            assert_eq!(new(bad).unwrap_err().exit, crate::error::USAGE, "{bad}");
         }
     }
 

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use model::Kind;
 use waf_engine::rules::{Files, Phase, Problem, Program, RuleSet, Settings};
 
-use crate::{command::files, failure::Failure, global::Global, output};
+use crate::{command::files, error::Failure, global::Global, output};
 
 /// The file with the rules that `--skip-unsupported` leaves out.
 const SKIPPED_FILE: &str = "skipped.conf";

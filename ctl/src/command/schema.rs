@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 use clap::{Args, Subcommand};
 use model::Kind;
 
-use crate::{
-    command::files, failure::Failure, global::Global, input::shape::CONFIG_SCHEMA, output,
-};
+use crate::{command::files, error::Failure, global::Global, input::shape::CONFIG_SCHEMA, output};
 
 /// Commands for schemas.
 #[derive(Debug, Subcommand)]

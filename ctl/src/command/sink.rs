@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::{
     command::object::{Spec, Verbs},
-    failure::Failure,
+    error::Failure,
     global::Global,
     input::field,
     output::{self, table::join_items},

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::{
     command::object::Spec,
-    failure::Failure,
+    error::Failure,
     output::table::{join_items, join_strings},
 };
 

@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use crate::{
     client::{Download, NodeNames},
-    failure::Failure,
+    error::Failure,
     global::Global,
     output::{self, Format, fit::terminal_width},
     text::{LINE_WIDTH, sanitize, shorten, shorten_cell},

@@ -11,7 +11,7 @@ use model::{
 
 use crate::{
     client::NodeNames,
-    failure::Failure,
+    error::Failure,
     global::Global,
     output::{
         self,

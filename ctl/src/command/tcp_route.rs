@@ -13,7 +13,7 @@ use crate::{
         route::{columns::upstreams, parse_weighted},
         upstream::set_tcp_targets,
     },
-    failure::Failure,
+    error::Failure,
     global::Global,
     input::field,
     output::{
@@ -211,7 +211,7 @@ mod tests {
         for bad in ["--host db.example", "--to 10.0.1.11", "--to http://a:1"] {
             assert_eq!(
                 change(bad, json!({})).unwrap_err().exit,
-                crate::failure::USAGE,
+                crate::error::USAGE,
                 "{bad}"
             );
         }

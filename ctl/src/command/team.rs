@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::{
     client::Client,
     command::object::Spec,
-    failure::Failure,
+    error::Failure,
     input::field,
     output::{self, table::join_strings},
 };

@@ -15,7 +15,7 @@ use crate::{
         members,
     },
     command::cluster::status,
-    failure::Failure,
+    error::Failure,
     global::Global,
     input::parse_name,
     output,

@@ -17,7 +17,7 @@ use self::{
     state::{Reaction, State},
     terminal::{Input, Screen},
 };
-use crate::{client::Client, failure::Failure, global::Global, output};
+use crate::{client::Client, error::Failure, global::Global, output};
 
 /// The refresh interval.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);

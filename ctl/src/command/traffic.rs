@@ -19,7 +19,7 @@ use model::{
 use crate::{
     client::{Client, NodeNames},
     command::doctor,
-    failure::Failure,
+    error::Failure,
     global::Global,
     output::{self, Format, fit::line_width},
 };

@@ -8,7 +8,7 @@ use model::api::{
 };
 
 use crate::{
-    command::explain::Explain, failure::Failure, global::Global, input, output, text::sanitize,
+    command::explain::Explain, error::Failure, global::Global, input, output, text::sanitize,
 };
 
 /// The examples in the help text.

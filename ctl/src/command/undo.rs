@@ -13,7 +13,7 @@ use crate::{
         team::note_omitted_teams,
         write::{GuardOptions, WriteOptions},
     },
-    failure::Failure,
+    error::Failure,
     global::Global,
     output::{
         self,

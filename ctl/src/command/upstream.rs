@@ -16,7 +16,7 @@ use self::{
 use crate::{
     client,
     command::object::{Spec, Verbs},
-    failure::Failure,
+    error::Failure,
     global::Global,
     input::{field, read},
     output::table::join_items,

@@ -15,7 +15,7 @@ use crate::{
         limits::{format_amount, format_nodes},
         reset,
     },
-    failure::Failure,
+    error::Failure,
     global::Global,
     output::{
         self, Format, csv,

@@ -14,7 +14,7 @@ use model::{
 
 use crate::{
     client::NodeNames,
-    failure::Failure,
+    error::Failure,
     global::Global,
     output::{self, table::Table, time::format_span},
     text::sanitize,

@@ -15,7 +15,7 @@ use model::{
 use crate::{
     client,
     command::rollout::verdict,
-    failure::{Failure, check_lagging},
+    error::{Failure, check_lagging},
     global::Global,
     output::{self, changes},
 };

@@ -8,7 +8,7 @@
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use crate::failure::Failure;
+use crate::error::Failure;
 
 /// Lists whose items have an identifying field, as pairs of list name and field name.
 const IDENTIFYING_FIELDS: [(&str, &str); 3] = [
@@ -430,7 +430,7 @@ mod tests {
         ] {
             assert_eq!(
                 set(&mut spec(), bad, json!(7)).unwrap_err().exit,
-                crate::failure::USAGE,
+                crate::error::USAGE,
                 "{bad}"
             );
         }
@@ -479,7 +479,7 @@ mod tests {
         ] {
             let value = value.map(|value| json!(value));
             let failure = remove(&mut changed, path, value.as_ref()).unwrap_err();
-            assert_eq!(failure.exit, crate::failure::NOT_FOUND, "{path}");
+            assert_eq!(failure.exit, crate::error::NOT_FOUND, "{path}");
         }
     }
 }

@@ -8,7 +8,7 @@ use model::{
 };
 
 use crate::{
-    failure::Failure,
+    error::Failure,
     input,
     output::{self, Format, command_name, diff, number},
     text::{join, sanitize},

@@ -4,7 +4,7 @@ use model::Kind;
 use serde_json::{Map, Value, json};
 
 use crate::{
-    failure::Failure,
+    error::Failure,
     input::shape::Shape,
     output,
     text::{LINE_WIDTH, join, paragraph, shorten},

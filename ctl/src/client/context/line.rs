@@ -3,7 +3,7 @@
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 
 use super::Context;
-use crate::{client, failure::Failure};
+use crate::{client, error::Failure};
 
 /// The prefix of an encoded context.
 const PREFIX: &str = "gwc1.";

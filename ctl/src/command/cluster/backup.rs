@@ -13,7 +13,7 @@ use http::HeaderMap;
 use model::{api::GetBackup, secrets::StoredSecrets};
 
 use self::{encryption::Encryption, writer::BackupWriter};
-use crate::{client::Download, failure::Failure, global::Global, output, text::sanitize};
+use crate::{client::Download, error::Failure, global::Global, output, text::sanitize};
 
 /// The options of the command.
 #[derive(Debug, Args)]

@@ -17,7 +17,7 @@ use crate::{
         context::{Context, Contexts, path},
         members,
     },
-    failure::Failure,
+    error::Failure,
     global::Global,
     input::{clean_secret, secret},
     output,

@@ -5,7 +5,7 @@ use model::api::{LeaveCluster, RemoveMember};
 use super::status;
 use crate::{
     client::{Client, NodeNames, members},
-    failure::{Failure, TIMEOUT, UNAVAILABLE},
+    error::{Failure, TIMEOUT, UNAVAILABLE},
     global::Global,
     output,
 };

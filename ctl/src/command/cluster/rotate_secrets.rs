@@ -13,7 +13,7 @@ use crate::{
         context::{Contexts, path},
         members,
     },
-    failure::Failure,
+    error::Failure,
     global::Global,
     output,
     text::{sanitize, sanitize_lines},

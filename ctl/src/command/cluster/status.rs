@@ -9,7 +9,7 @@ use model::{
 
 use crate::{
     client::{Client, NodeNames, members},
-    failure::{AUTH, Failure, USAGE},
+    error::{AUTH, Failure, USAGE},
     global::Global,
     output::{
         self,
@@ -634,7 +634,7 @@ mod tests {
         ] {
             assert_eq!(
                 change_refusal(&refusing).unwrap().exit,
-                crate::failure::UNAVAILABLE,
+                crate::error::UNAVAILABLE,
                 "{refusing:?}"
             );
         }

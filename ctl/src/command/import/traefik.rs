@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::display_name;
-use crate::{failure::Failure, input};
+use crate::{error::Failure, input};
 
 /// Returns the name and text of each file, of the YAML and TOML files in each folder, and of each
 /// `.env` next to them.

@@ -13,7 +13,7 @@ use tokio::{net::TcpListener, sync::mpsc};
 use crate::{
     client::random_hex,
     command::browser::{self, text_response},
-    failure::Failure,
+    error::Failure,
     output,
 };
 

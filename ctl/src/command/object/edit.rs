@@ -13,7 +13,7 @@ use super::fetch_existing;
 use crate::{
     client::{Call, Client},
     command::write::{GuardOptions, WriteOptions},
-    failure::{CONFLICT, Failure, TIMEOUT},
+    error::{CONFLICT, Failure, TIMEOUT},
     global::Global,
     input::{self, parse_name},
     output::{self, command_name},

@@ -14,7 +14,7 @@ use super::{Listing, Spec, list_with};
 use crate::{
     client::Client,
     command::traffic::format::cell,
-    failure::Failure,
+    error::Failure,
     global::Global,
     output::{
         self,

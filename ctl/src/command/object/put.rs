@@ -23,7 +23,7 @@ use super::{Spec, fetch_existing, fetch_latest, linearizable};
 use crate::{
     client::{Call, Client},
     command::write::{GuardOptions, WriteOptions},
-    failure::{CONFLICT, Failure, REFUSED},
+    error::{CONFLICT, Failure, REFUSED},
     global::Global,
     input::{self, Source, field, parse_name, shape::Shape},
     output::{self, changes::ask_for_confirmation, command_name, guide},

@@ -18,7 +18,7 @@ use serde::Serialize;
 use super::format;
 use crate::{
     client::{Call, Client},
-    failure::{Failure, TIMEOUT, UNAVAILABLE, check_lagging},
+    error::{Failure, TIMEOUT, UNAVAILABLE, check_lagging},
     global::Global,
     output::{self, Format, changes, fit},
     text::{sanitize, shorten},

@@ -16,7 +16,7 @@ use serde::Serialize;
 use crate::{
     client::{Client, NodeNames},
     command::history::describe_change,
-    failure::Failure,
+    error::Failure,
     input::parse_name,
     output,
 };

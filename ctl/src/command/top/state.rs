@@ -10,7 +10,7 @@ use ratatui::{termion::event::Key, widgets::TableState};
 use tokio::time::Instant;
 
 use super::load::{Loaded, Request, Row, Scope, Snapshot, View};
-use crate::failure::Failure;
+use crate::error::Failure;
 
 /// The minimum time between re-sorts, so that the rows stay readable.
 const RESORT_INTERVAL: Duration = Duration::from_secs(5);

@@ -15,7 +15,7 @@ use super::{
     load::{Loaded, Request, Scope, Snapshot, View, combine},
     state::{Reaction, State},
 };
-use crate::failure::Failure;
+use crate::error::Failure;
 
 /// A cluster with a node that is down, an ejected target, and these requests in 10 s.
 fn snapshot(view: View, rows: &[(&str, u64, u64)]) -> Snapshot {

@@ -15,7 +15,7 @@ use model::{
 
 use crate::{
     client::{Call, Client, NodeNames},
-    failure::{Failure, NOT_FOUND, TIMEOUT, UNAVAILABLE},
+    error::{Failure, NOT_FOUND, TIMEOUT, UNAVAILABLE},
     global::Global,
     output,
     text::sanitize,

@@ -21,7 +21,7 @@ use tokio::{
 use super::drain::POLL_INTERVAL;
 use crate::{
     client::{Call, Client},
-    failure::{AUTH, Failure, NOT_FOUND, TIMEOUT, UNAVAILABLE},
+    error::{AUTH, Failure, NOT_FOUND, TIMEOUT, UNAVAILABLE},
     global::Global,
     output,
     text::sanitize,

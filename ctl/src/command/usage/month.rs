@@ -11,7 +11,7 @@ use model::{
 
 use crate::{
     client::{Client, NodeNames},
-    failure::Failure,
+    error::Failure,
     global::Global,
     output::{self, Format, csv, number::count, table::Table},
 };

@@ -5,7 +5,7 @@ use backup_keys::{Error, PublicKey};
 use base::secret::Form;
 use clap::Args;
 
-use crate::{failure::Failure, input::secret};
+use crate::{error::Failure, input::secret};
 
 /// The scrypt work factor, the same as in the `age` tool: N = 2^18 takes 1 s and 256 MiB.
 const WORK_FACTOR: u8 = 18;
