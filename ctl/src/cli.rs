@@ -27,7 +27,7 @@ use crate::{
         team::TeamSpec,
         token, top, traffic, undo, upstream, usage, waf,
     },
-    error::Failure,
+    error::CommandError,
     global::Global,
     output::{self, Format},
 };
@@ -258,11 +258,11 @@ impl Cli {
     }
 
     /// Runs the command.
-    pub(crate) async fn run(mut self) -> Result<(), Failure> {
+    pub(crate) async fn run(mut self) -> Result<(), CommandError> {
         if self.global.output == Format::Csv && !self.command.has_csv() {
             let hint =
                 "use `-o json`; only the tables of `gwctl usage` and `gwctl traffic` have CSV";
-            return Err(Failure::usage("this command can't print CSV").hint(hint));
+            return Err(CommandError::usage("this command can't print CSV").hint(hint));
         }
         if !self.is_wide {
             output::fit::use_terminal_width();
@@ -274,11 +274,11 @@ impl Cli {
         let mut result = Box::pin(self.command.run(&self.global)).await;
 
         // Commands report nodes by their ids, but users know them by their names.
-        if let Err(failure) = &mut result
-            && !failure.nodes.is_empty()
+        if let Err(error) = &mut result
+            && !error.nodes.is_empty()
         {
             let names = self.global.client()?.node_names().await;
-            failure.text += &format!(" on node {}", names.list(&failure.nodes));
+            error.text += &format!(" on node {}", names.list(&error.nodes));
         }
         result
     }
@@ -300,7 +300,7 @@ fn wait_option(arguments: &ArgMatches) -> Option<String> {
 }
 
 /// Parses the value of `--wait`. For the name of a node, queries the cluster for its id.
-async fn resolve_wait(global: &Global, text: &str) -> Result<WaitFor, Failure> {
+async fn resolve_wait(global: &Global, text: &str) -> Result<WaitFor, CommandError> {
     if let Ok(wait) = text.parse::<WaitFor>() {
         return Ok(wait);
     }
@@ -317,7 +317,7 @@ impl Command {
         }
     }
 
-    async fn run(self, global: &Global) -> Result<(), Failure> {
+    async fn run(self, global: &Global) -> Result<(), CommandError> {
         match self {
             Command::Route(command) => command.run(global).await,
             Command::TcpRoute(command) => command.run(global).await,
@@ -370,7 +370,7 @@ impl Command {
             Command::Completions { shell } => output::write(&complete::script(shell)?),
             Command::Manual { folder } => {
                 clap_mangen::generate_to(help::with_types(Cli::command(), None), &folder)
-                    .map_err(|error| Failure::usage(format!("{}: {error}", folder.display())))
+                    .map_err(|error| CommandError::usage(format!("{}: {error}", folder.display())))
             }
             Command::Version => output::write(concat!("gwctl ", env!("CARGO_PKG_VERSION"), "\n")),
         }

@@ -1,8 +1,8 @@
 //! A client for the admin API, over TLS or the local socket of a node. It trusts only the CA of the
 //! cluster.
 //!
-//! A request passes through three layers: `exchange` turns error responses into failures, `request`
-//! fails over between the addresses of the nodes, and `attempt` talks to one node.
+//! A request passes through three layers: `exchange` turns an error response into a `CommandError`,
+//! `request` fails over between the addresses of the nodes, and `attempt` talks to one node.
 
 mod addresses;
 mod call;
@@ -36,7 +36,7 @@ pub(crate) use self::{
     call::{Call, RawCall},
     node_names::NodeNames,
 };
-use crate::{error::Failure, input::clean_secret};
+use crate::{error::CommandError, input::clean_secret};
 
 /// The connect timeout for one node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -98,9 +98,9 @@ impl Download {
     }
 
     /// Returns the next body chunk, or `None` at the end. Fails if the connection closed early.
-    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, CommandError> {
         let broken = |reason: String| {
-            Failure::unavailable(format!("the download was interrupted: {reason}"))
+            CommandError::unavailable(format!("the download was interrupted: {reason}"))
                 .hint("try again")
         };
         loop {
@@ -133,19 +133,21 @@ impl Client {
     }
 
     /// Creates a client for the cluster of this context.
-    pub(crate) fn network(context: &Context, timeout: Duration) -> Result<Self, Failure> {
+    pub(crate) fn network(context: &Context, timeout: Duration) -> Result<Self, CommandError> {
         if context.token.is_empty() {
-            return Err(Failure::unauthenticated("the context has no token").hint(
-                "log in: gwctl login. Without single sign-on, run `gwctl token create` on the \
+            return Err(
+                CommandError::unauthenticated("the context has no token").hint(
+                    "log in: gwctl login. Without single sign-on, run `gwctl token create` on the \
                  machine of a member",
-            ));
+                ),
+            );
         }
         let token = clean_secret("the token of the context", &context.token, Form::Token)?;
         Self::with_token(context, Some(token), timeout)
     }
 
     /// Creates a client for the cluster of this context that sends no token.
-    pub(crate) fn anonymous(context: &Context, timeout: Duration) -> Result<Self, Failure> {
+    pub(crate) fn anonymous(context: &Context, timeout: Duration) -> Result<Self, CommandError> {
         Self::with_token(context, None, timeout)
     }
 
@@ -153,10 +155,10 @@ impl Client {
         context: &Context,
         token: Option<String>,
         timeout: Duration,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, CommandError> {
         if context.addresses.is_empty() {
             return Err(
-                Failure::usage("the context has no address").hint("use --address HOST:PORT")
+                CommandError::usage("the context has no address").hint("use --address HOST:PORT")
             );
         }
 
@@ -165,7 +167,7 @@ impl Client {
         // Without ALPN, a node presents its own certificate instead of `admin_certificate`.
         let config = rustls::ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(|error| Failure::refused(error.to_string()))?
+            .map_err(|error| CommandError::refused(error.to_string()))?
             .with_root_certificates(roots)
             .with_no_client_auth();
 
@@ -197,12 +199,12 @@ impl Client {
 
     /// True if `--team` or the token limits this client to a team. Check this before an optional
     /// request that is closed to teams, because the audit log would list it as refused.
-    pub(crate) async fn acts_as_team(&self) -> Result<bool, Failure> {
+    pub(crate) async fn acts_as_team(&self) -> Result<bool, CommandError> {
         Ok(!self.visibility().await?.is_all())
     }
 
     /// Returns the objects that this client can read, according to `--team` or the token.
-    pub(crate) async fn visibility(&self) -> Result<Visibility, Failure> {
+    pub(crate) async fn visibility(&self) -> Result<Visibility, CommandError> {
         if self.team.is_some() {
             return Ok(Visibility::new(self.team.clone()));
         }
@@ -232,7 +234,7 @@ impl Client {
     }
 
     /// Calls an operation that takes no body.
-    pub(crate) async fn call<O>(&self, operation: &O) -> Result<O::Response, Failure>
+    pub(crate) async fn call<O>(&self, operation: &O) -> Result<O::Response, CommandError>
     where
         O: Operation<Body = NoBody, Response: DeserializeOwned>,
     {
@@ -244,7 +246,7 @@ impl Client {
         &self,
         operation: &O,
         body: &O::Body,
-    ) -> Result<O::Response, Failure>
+    ) -> Result<O::Response, CommandError>
     where
         O: Operation<Response: DeserializeOwned>,
     {
@@ -257,14 +259,14 @@ impl Client {
     /// Nodes that cannot be reached, were removed or have a faulty disk are skipped. A request that
     /// was sent but got no response goes to no other node, because it may have crashed the first
     /// node (ADR 0077).
-    pub(crate) async fn send<T: DeserializeOwned>(&self, call: Call<T>) -> Result<T, Failure> {
+    pub(crate) async fn send<T: DeserializeOwned>(&self, call: Call<T>) -> Result<T, CommandError> {
         let body = self.exchange(call.raw, read_body).await?;
 
         // Ignore a body that the operation doesn't have. Otherwise a compromised node could send
         // invalid JSON to abort the command that removes it.
         let json = if call.has_content { &body[..] } else { b"null" };
         serde_json::from_slice(json).map_err(|error| {
-            Failure::refused(format!("the node's response is invalid: {error}"))
+            CommandError::refused(format!("the node's response is invalid: {error}"))
                 .hint("`gwctl version` and `gwctl cluster status` show whether the versions differ")
         })
     }
@@ -273,7 +275,7 @@ impl Client {
     pub(crate) async fn download(
         &self,
         operation: &impl Operation<Body = NoBody>,
-    ) -> Result<Download, Failure> {
+    ) -> Result<Download, CommandError> {
         let call = Call::new(operation, &NoBody, &CommonParameters::default());
         let response = self
             .exchange(call.raw, async |response| Ok(response))
@@ -285,15 +287,15 @@ impl Client {
     }
 
     /// Sends the request like [`Client::send`], but returns the response regardless of its status.
-    pub(crate) async fn forward(&self, call: RawCall) -> Result<Response<Bytes>, Failure> {
+    pub(crate) async fn forward(&self, call: RawCall) -> Result<Response<Bytes>, CommandError> {
         let read = async |response: Response<Incoming>| {
             let (head, body) = response.into_parts();
             let body = read_body(Response::new(body)).await?;
             if head.status.is_server_error() {
-                let failure = Failure::from_response(head.status.as_u16(), &body);
+                let error = CommandError::from_response(head.status.as_u16(), &body);
                 // After these errors, `request` tries the next node.
-                if matches!(failure.code.as_str(), REMOVED_CODE | DISK_FAULT_CODE) {
-                    return Ok(Err(failure));
+                if matches!(error.code.as_str(), REMOVED_CODE | DISK_FAULT_CODE) {
+                    return Ok(Err(error));
                 }
             }
             Ok(Ok(Response::from_parts(head, body)))
@@ -306,7 +308,7 @@ impl Client {
         &self,
         call: RawCall,
         read: impl AsyncFn(Response<Incoming>) -> Result<T, String>,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, CommandError> {
         let method = call.method.clone();
         let path = call.path.clone();
         let read_or_refuse = async |response: Response<Incoming>| {
@@ -315,8 +317,8 @@ impl Client {
                 return read(response).await.map(Ok);
             }
             let problem = read_body(response).await?;
-            let failure = Failure::from_response(status.as_u16(), &problem);
-            Ok(Err(hint::refused(failure, &method, &path, self.is_local())))
+            let error = CommandError::from_response(status.as_u16(), &problem);
+            Ok(Err(hint::refused(error, &method, &path, self.is_local())))
         };
         self.request(call, read_or_refuse).await
     }
@@ -326,8 +328,8 @@ impl Client {
     async fn request<T>(
         &self,
         mut call: RawCall,
-        read: impl AsyncFn(Response<Incoming>) -> Result<Result<T, Failure>, String>,
-    ) -> Result<T, Failure> {
+        read: impl AsyncFn(Response<Incoming>) -> Result<Result<T, CommandError>, String>,
+    ) -> Result<T, CommandError> {
         if let Transport::Socket(socket) = &self.transport {
             local::check_length(&socket.path)?;
         }
@@ -350,14 +352,14 @@ impl Client {
             let is_only_node = addresses.len() == 1;
             let is_last_node = addresses.last() == Some(address);
             match self.attempt(address, &call, &read).await {
-                Ok(Err(failure)) if failure.code == REMOVED_CODE && !is_only_node => {
+                Ok(Err(error)) if error.code == REMOVED_CODE && !is_only_node => {
                     self.addresses.avoid(address);
                     reasons.push(format!("{address}: the node was removed from the cluster"));
                 }
                 // With no node left to try, the disk error itself is returned.
-                Ok(Err(failure)) if failure.code == DISK_FAULT_CODE && !is_last_node => {
+                Ok(Err(error)) if error.code == DISK_FAULT_CODE && !is_last_node => {
                     self.addresses.avoid(address);
-                    reasons.push(format!("{address}: {}", failure.text));
+                    reasons.push(format!("{address}: {}", error.text));
                 }
                 Ok(result) => {
                     self.addresses.record_success(address);
@@ -377,7 +379,7 @@ impl Client {
     }
 
     /// Adds an idempotency key, and makes the node time out before this client does.
-    fn prepare_write(&self, call: &mut RawCall) -> Result<(), Failure> {
+    fn prepare_write(&self, call: &mut RawCall) -> Result<(), CommandError> {
         let header = HeaderName::from_static("idempotency-key");
         call.headers.push((header, random_hex()?));
 
@@ -449,13 +451,13 @@ impl Client {
 }
 
 /// Returns the error for a request that was sent, but got no complete response.
-fn no_response(call: &RawCall) -> Failure {
+fn no_response(call: &RawCall) -> CommandError {
     if call.is_write() {
-        Failure::unknown("it is unknown whether the change was made").hint(format!(
+        CommandError::unknown("it is unknown whether the change was made").hint(format!(
             "check the current state before you repeat the command. {CRASH_HINT}"
         ))
     } else {
-        Failure::unknown("no response")
+        CommandError::unknown("no response")
             .hint(format!("the request went to no other node. {CRASH_HINT}"))
     }
 }
@@ -467,17 +469,18 @@ pub(crate) fn node_timeout(timeout: Duration) -> Duration {
 }
 
 /// Parses CA certificates in PEM format.
-pub(crate) fn roots(ca: &str) -> Result<rustls::RootCertStore, Failure> {
+pub(crate) fn roots(ca: &str) -> Result<rustls::RootCertStore, CommandError> {
     let mut roots = rustls::RootCertStore::empty();
-    let invalid =
-        |error: &dyn Display| Failure::usage(format!("the CA certificate is invalid: {error}"));
+    let invalid = |error: &dyn Display| {
+        CommandError::usage(format!("the CA certificate is invalid: {error}"))
+    };
     for certificate in CertificateDer::pem_slice_iter(ca.as_bytes()) {
         let certificate = certificate.map_err(|error| invalid(&error))?;
         roots.add(certificate).map_err(|error| invalid(&error))?;
     }
 
     if roots.is_empty() {
-        return Err(Failure::usage("there is no CA certificate for verifying the nodes").hint(
+        return Err(CommandError::usage("there is no CA certificate for verifying the nodes").hint(
             "set PHALANX_CA to the cluster's CA certificate (PEM, or a file that contains it), or \
              use a context",
         ));
@@ -555,12 +558,12 @@ pub(crate) fn is_loopback(address: &str) -> bool {
 }
 
 /// Returns 32 random hexadecimal digits.
-pub(crate) fn random_hex() -> Result<String, Failure> {
+pub(crate) fn random_hex() -> Result<String, CommandError> {
     let mut bytes = [0_u8; 16];
     rustls::crypto::aws_lc_rs::default_provider()
         .secure_random
         .fill(&mut bytes)
-        .map_err(|_| Failure::refused("the system returned no random bytes"))?;
+        .map_err(|_| CommandError::refused("the system returned no random bytes"))?;
     Ok(base::hex::encode(&bytes))
 }
 

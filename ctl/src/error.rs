@@ -30,7 +30,7 @@ const HARMFUL: u8 = 10;
 
 /// The error of a command.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Failure {
+pub(crate) struct CommandError {
     /// The exit code.
     pub(crate) exit: u8,
     /// The error message.
@@ -46,7 +46,7 @@ pub(crate) struct Failure {
     pub(crate) nodes: Box<[NodeId]>,
 }
 
-impl Failure {
+impl CommandError {
     fn new(exit: u8, text: impl Into<String>) -> Self {
         Self {
             exit,
@@ -188,7 +188,7 @@ impl Failure {
     }
 }
 
-impl From<model_files::Error> for Failure {
+impl From<model_files::Error> for CommandError {
     fn from(error: model_files::Error) -> Self {
         let exit = if error.is_usage { USAGE } else { REFUSED };
         Self {
@@ -199,7 +199,7 @@ impl From<model_files::Error> for Failure {
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for CommandError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "error: {}", sanitize(&self.text))?;
         for line in &self.lines {
@@ -213,14 +213,14 @@ impl fmt::Display for Failure {
 }
 
 /// Fails if some nodes did not install the change in time.
-pub(crate) fn check_lagging(nodes: &[NodeId]) -> Result<(), Failure> {
+pub(crate) fn check_lagging(nodes: &[NodeId]) -> Result<(), CommandError> {
     if nodes.is_empty() {
         return Ok(());
     }
-    let failure = Failure::unknown("the change was made, but not installed in time")
+    let error = CommandError::unknown("the change was made, but not installed in time")
         .on_nodes(nodes)
         .hint("these nodes install it as soon as they can; `gwctl cluster wait` waits for them");
-    Err(failure)
+    Err(error)
 }
 
 #[cfg(test)]
@@ -239,12 +239,16 @@ mod tests {
             (503, 5),
             (504, 6),
         ] {
-            assert_eq!(Failure::from_response(status, b"").exit, exit, "{status}");
+            assert_eq!(
+                CommandError::from_response(status, b"").exit,
+                exit,
+                "{status}"
+            );
         }
 
         let body = br#"{"type":"urn:phalanx:problem:invalid","title":"Invalid","status":400,"detail":"1 violation",
             "code":"invalid","violations":[{"path":"routes.a.upstream","message":"no such \u001b[31mupstream"}]}"#;
-        let text = Failure::from_response(400, body).to_string();
+        let text = CommandError::from_response(400, body).to_string();
         assert!(text.contains("routes.a.upstream: no such"), "{text}");
         assert!(!text.contains('\u{1b}'), "{text:?}");
     }
@@ -253,7 +257,10 @@ mod tests {
     fn a_not_found_error_has_no_request_id() {
         let body =
             br#"{"type":"","title":"","status":0,"detail":"no","code":"","request_id":"fd"}"#;
-        assert_eq!(Failure::from_response(404, body).text, "no");
-        assert_eq!(Failure::from_response(500, body).text, "no (request fd)");
+        assert_eq!(CommandError::from_response(404, body).text, "no");
+        assert_eq!(
+            CommandError::from_response(500, body).text,
+            "no (request fd)"
+        );
     }
 }

@@ -12,7 +12,7 @@ use crate::{
         context::{self, Context, Contexts},
         local,
     },
-    error::Failure,
+    error::CommandError,
     input::{clean_secret, read, secret},
     output::Format,
 };
@@ -82,12 +82,12 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
 impl Global {
     /// Returns a client for the node or cluster that the options, environment variables and context
     /// select. If they select none, it uses the node on this machine.
-    pub(crate) fn client(&self) -> Result<Client, Failure> {
+    pub(crate) fn client(&self) -> Result<Client, CommandError> {
         Ok(self.client_without_team()?.with_team(self.team.clone()))
     }
 
     /// Like [`Global::client`], but ignores `--team`.
-    pub(crate) fn client_without_team(&self) -> Result<Client, Failure> {
+    pub(crate) fn client_without_team(&self) -> Result<Client, CommandError> {
         if let Some(socket) = &self.socket {
             return Ok(Client::socket(socket.clone(), self.timeout));
         }
@@ -149,15 +149,15 @@ impl Global {
     /// that `fallback` returns.
     pub(crate) fn build_context(
         &self,
-        fallback: impl FnOnce() -> Result<Context, Failure>,
-    ) -> Result<Context, Failure> {
+        fallback: impl FnOnce() -> Result<Context, CommandError>,
+    ) -> Result<Context, CommandError> {
         if !self.has_credentials() {
             return self.override_context(fallback()?);
         }
 
         let missing = self.missing_options().join(", ");
         if !missing.is_empty() {
-            return Err(Failure::usage(format!("missing: {missing}")).hint(
+            return Err(CommandError::usage(format!("missing: {missing}")).hint(
                 "PHALANX_TOKEN and PHALANX_CA are used if they are set: unset them to paste a \
                  line instead",
             ));
@@ -167,17 +167,18 @@ impl Global {
 
     /// Returns only the parts of a context that the options and environment variables set, for
     /// `login` and `logout`. Fails for `--socket`.
-    pub(crate) fn given_context(&self) -> Result<Context, Failure> {
+    pub(crate) fn given_context(&self) -> Result<Context, CommandError> {
         match self.socket {
             Some(_) => {
-                Err(Failure::usage("the local socket needs no login").hint("leave out --socket"))
+                Err(CommandError::usage("the local socket needs no login")
+                    .hint("leave out --socket"))
             }
             None => self.override_context(Context::default()),
         }
     }
 
     /// Returns the selected context with all overrides. Complete options need no stored context.
-    pub(crate) fn effective_context(&self) -> Result<Context, Failure> {
+    pub(crate) fn effective_context(&self) -> Result<Context, CommandError> {
         if self.context.is_none() && self.missing_options().is_empty() {
             return self.override_context(Context::default());
         }
@@ -187,7 +188,7 @@ impl Global {
     }
 
     /// Overrides parts of the context with the options and environment variables.
-    fn override_context(&self, mut context: Context) -> Result<Context, Failure> {
+    fn override_context(&self, mut context: Context) -> Result<Context, CommandError> {
         if !self.address.is_empty() {
             context.addresses = self
                 .address
@@ -215,7 +216,7 @@ impl Global {
         Ok(context)
     }
 
-    fn read_token_once(&self, file: &str) -> Result<String, Failure> {
+    fn read_token_once(&self, file: &str) -> Result<String, CommandError> {
         if let Some(token) = self.cached_token.get() {
             return Ok(token.clone());
         }

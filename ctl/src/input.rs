@@ -15,20 +15,20 @@ pub(crate) use model_files::{
     Origins, Source, ValueOptions, document, folder, is_stdin_read, parse_text,
 };
 
-use crate::error::Failure;
+use crate::error::CommandError;
 
 /// Reads a file, or standard input for `-`.
-pub(crate) fn read(path: &str) -> Result<String, Failure> {
+pub(crate) fn read(path: &str) -> Result<String, CommandError> {
     Ok(model_files::read(path)?)
 }
 
 /// Reads a secret from a file, or from standard input for `-`: all of it for [`Form::Text`], and
 /// otherwise its next line. Unlike command line options, other users cannot see it in the process
 /// list.
-pub(crate) fn secret(file: &str, form: Form) -> Result<String, Failure> {
+pub(crate) fn secret(file: &str, form: Form) -> Result<String, CommandError> {
     if file != "-" {
         return read_file(Path::new(file), form)
-            .map_err(|error| Failure::usage(format!("{file}: {error}")));
+            .map_err(|error| CommandError::usage(format!("{file}: {error}")));
     }
     if form == Form::Text {
         return clean_secret("standard input", read(file)?, form);
@@ -49,21 +49,21 @@ pub(crate) fn clean_secret(
     source: &str,
     input: impl AsRef<[u8]>,
     form: Form,
-) -> Result<String, Failure> {
-    clean(input.as_ref(), form).map_err(|error| Failure::usage(format!("{source}: {error}")))
+) -> Result<String, CommandError> {
+    clean(input.as_ref(), form).map_err(|error| CommandError::usage(format!("{source}: {error}")))
 }
 
 /// Parses the name of an object. An invalid name is a usage error.
-pub(crate) fn parse_name(name: &str) -> Result<Name, Failure> {
-    Name::new(name).map_err(|error| Failure::usage(error.to_string()))
+pub(crate) fn parse_name(name: &str) -> Result<Name, CommandError> {
+    Name::new(name).map_err(|error| CommandError::usage(error.to_string()))
 }
 
 /// Reads the answer to a prompt from standard input. Returns true for yes.
-pub(crate) fn read_confirmation() -> Result<bool, Failure> {
+pub(crate) fn read_confirmation() -> Result<bool, CommandError> {
     let mut answer = String::new();
     io::stdin()
         .read_line(&mut answer)
-        .map_err(|error| Failure::usage(format!("the answer can't be read: {error}")))?;
+        .map_err(|error| CommandError::usage(format!("the answer can't be read: {error}")))?;
     Ok(is_yes(&answer))
 }
 

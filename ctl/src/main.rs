@@ -20,7 +20,7 @@ mod text;
 
 use std::process::ExitCode;
 
-use crate::{cli::Cli, error::Failure};
+use crate::{cli::Cli, error::CommandError};
 
 fn main() -> ExitCode {
     cli::complete::complete_if_requested();
@@ -31,15 +31,15 @@ fn main() -> ExitCode {
     };
     match run(cli) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => report_failure(&failure),
+        Err(error) => report_error(&error),
     }
 }
 
-fn run(cli: Cli) -> Result<(), Failure> {
+fn run(cli: Cli) -> Result<(), CommandError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::refused(format!("can't start the runtime: {error}")))?;
+        .map_err(|error| CommandError::refused(format!("can't start the runtime: {error}")))?;
     runtime.block_on(cli.run())
 }
 
@@ -54,10 +54,10 @@ fn report_usage(error: &clap::Error) -> ExitCode {
     }
 }
 
-fn report_failure(failure: &Failure) -> ExitCode {
-    // A failure without a text only sets the exit code.
-    if !failure.text.is_empty() {
-        output::note(failure.to_string().trim_end());
+fn report_error(error: &CommandError) -> ExitCode {
+    // An error without a text only sets the exit code.
+    if !error.text.is_empty() {
+        output::note(error.to_string().trim_end());
     }
-    ExitCode::from(failure.exit)
+    ExitCode::from(error.exit)
 }

@@ -17,7 +17,7 @@ use model::{Kind, api::Items};
 use serde::Serialize;
 
 use crate::{
-    error::Failure,
+    error::CommandError,
     text::{affects_terminal, sanitize},
 };
 
@@ -35,12 +35,12 @@ pub(crate) enum Format {
 }
 
 /// Writes `text` to standard output. A closed pipe is not an error.
-pub(crate) fn write(text: &str) -> Result<(), Failure> {
+pub(crate) fn write(text: &str) -> Result<(), CommandError> {
     let mut out = std::io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-            Err(Failure::refused(format!("can't write the output: {error}")))
-        }
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(CommandError::refused(
+            format!("can't write the output: {error}"),
+        )),
         _ => Ok(()),
     }
 }
@@ -53,8 +53,8 @@ pub(crate) fn note(line: &str) {
 /// Reports a step on standard error, and adds dots to its line until `work` is done.
 pub(crate) async fn step<T>(
     title: &str,
-    work: impl Future<Output = Result<T, Failure>>,
-) -> Result<T, Failure> {
+    work: impl Future<Output = Result<T, CommandError>>,
+) -> Result<T, CommandError> {
     const DOT_INTERVAL: Duration = Duration::from_millis(500);
 
     let _ = write!(std::io::stderr(), "{title} ...");
@@ -88,7 +88,7 @@ pub(crate) fn print<T: Serialize>(
     format: Format,
     value: &T,
     table: impl FnOnce(&T) -> String,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let text = match format {
         Format::Table | Format::Csv => table(value),
         Format::Json => json(value)?,
@@ -102,7 +102,7 @@ pub(crate) fn print_list<T: Serialize>(
     format: Format,
     items: &[T],
     table: impl FnOnce(&[T]) -> String,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let list = Items {
         items: items.iter().collect(),
     };
@@ -110,15 +110,15 @@ pub(crate) fn print_list<T: Serialize>(
 }
 
 /// Formats a value as JSON that is safe for a terminal.
-fn json<T: Serialize>(value: &T) -> Result<String, Failure> {
+fn json<T: Serialize>(value: &T) -> Result<String, CommandError> {
     let text = serde_json::to_string_pretty(value)
-        .map_err(|error| Failure::refused(format!("not JSON: {error}")))?;
+        .map_err(|error| CommandError::refused(format!("not JSON: {error}")))?;
     Ok(escape(&text) + "\n")
 }
 
 /// Formats a value as YAML.
-pub(crate) fn yaml<T: Serialize>(value: &T) -> Result<String, Failure> {
-    yaml::to_string(value).map_err(|error| Failure::refused(format!("not YAML: {error}")))
+pub(crate) fn yaml<T: Serialize>(value: &T) -> Result<String, CommandError> {
+    yaml::to_string(value).map_err(|error| CommandError::refused(format!("not YAML: {error}")))
 }
 
 /// Escapes characters in JSON that could affect a terminal. JSON allows some of them in strings,

@@ -16,7 +16,7 @@ use model::{
     api::{ListObjects, Object},
 };
 
-use crate::{cli::Cli, client::Client, error::Failure, output::command_name};
+use crate::{cli::Cli, client::Client, error::CommandError, output::command_name};
 
 /// The environment variable that marks a call from a completion script.
 const VARIABLE: &str = "GWCTL_COMPLETE";
@@ -35,17 +35,17 @@ pub(crate) fn complete_if_requested() {
 }
 
 /// Returns the completion script for this shell.
-pub(crate) fn script(shell: clap_complete::Shell) -> Result<String, Failure> {
+pub(crate) fn script(shell: clap_complete::Shell) -> Result<String, CommandError> {
     let shell = shell.to_string();
     let shells = Shells::builtins();
     let completer = shells
         .completer(&shell)
-        .ok_or_else(|| Failure::usage(format!("there is no completion for {shell}")))?;
+        .ok_or_else(|| CommandError::usage(format!("there is no completion for {shell}")))?;
 
     let mut script = Vec::new();
     completer
         .write_registration(VARIABLE, "gwctl", "gwctl", "gwctl", &mut script)
-        .map_err(|error| Failure::refused(error.to_string()))?;
+        .map_err(|error| CommandError::refused(error.to_string()))?;
     Ok(String::from_utf8_lossy(&script).into_owned())
 }
 
@@ -113,7 +113,7 @@ fn fetch_objects_after(kind: Kind, prefix: &str) -> Option<Vec<Object>> {
 }
 
 /// Returns a client for the cluster that the incomplete command line selects.
-fn client() -> Result<Client, Failure> {
+fn client() -> Result<Client, CommandError> {
     let words: Vec<String> = std::env::args().collect();
 
     // The line can't be parsed yet, so copy its options to a command that needs no arguments.
@@ -124,7 +124,7 @@ fn client() -> Result<Client, Failure> {
         }
     }
 
-    let cli = Cli::from_line(line).map_err(|error| Failure::usage(error.to_string()))?;
+    let cli = Cli::from_line(line).map_err(|error| CommandError::usage(error.to_string()))?;
     let mut global = cli.global;
     global.timeout = TIMEOUT;
     global.client()

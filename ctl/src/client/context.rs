@@ -6,9 +6,9 @@ use base::contexts::Error;
 pub(crate) use base::contexts::{Context, Contexts, path};
 
 use super::local;
-use crate::error::Failure;
+use crate::error::CommandError;
 
-impl From<Error> for Failure {
+impl From<Error> for CommandError {
     fn from(error: Error) -> Self {
         let text = error.to_string();
         match error {
@@ -25,13 +25,15 @@ impl From<Error> for Failure {
 pub(crate) fn select<'c>(
     contexts: &'c Contexts,
     name: Option<&str>,
-) -> Result<(&'c str, &'c Context), Failure> {
+) -> Result<(&'c str, &'c Context), CommandError> {
     let Some(name) = name.or(contexts.current.as_deref()) else {
         return Err(no_context_selected());
     };
     let Some((name, context)) = contexts.contexts.get_key_value(name) else {
-        return Err(Failure::not_found(format!("there is no context {name:?}"))
-            .hint("`gwctl context list` shows them"));
+        return Err(
+            CommandError::not_found(format!("there is no context {name:?}"))
+                .hint("`gwctl context list` shows them"),
+        );
     };
     Ok((name.as_str(), context))
 }
@@ -47,13 +49,13 @@ pub(crate) fn has_stored_contexts() -> bool {
     }
 }
 
-fn no_context_selected() -> Failure {
+fn no_context_selected() -> CommandError {
     let local_hint = if local::is_socket_denied() {
         "run gwctl with `sudo` to use the node on this machine"
     } else {
         "for a node on this machine, such as `gwnode serve`, use `gwctl --socket DATA/admin.sock`"
     };
-    Failure::usage("no context is selected").hint(format!(
+    CommandError::usage("no context is selected").hint(format!(
         "{local_hint}; `gwctl context use NAME` selects a context; or set PHALANX_ADDRESS, \
          PHALANX_TOKEN and PHALANX_CA"
     ))

@@ -4,7 +4,7 @@ use http::Method;
 use model::Kind;
 
 use super::local;
-use crate::{error::Failure, output::command_name};
+use crate::{error::CommandError, output::command_name};
 
 /// The message for an address that does not serve the admin API.
 pub(super) const NO_ADMIN_PORT: &str = "this is not an admin port; the default admin port is 9000";
@@ -23,29 +23,34 @@ pub(super) fn connection_error(error: &std::io::Error) -> String {
 }
 
 /// Adds a hint to an error response. `is_local` is true if the request used the local socket.
-pub(super) fn refused(failure: Failure, method: &Method, path: &str, is_local: bool) -> Failure {
-    match (failure.code.as_str(), object_kind(path)) {
-        ("no_quorum", _) => failure.hint(
+pub(super) fn refused(
+    error: CommandError,
+    method: &Method,
+    path: &str,
+    is_local: bool,
+) -> CommandError {
+    match (error.code.as_str(), object_kind(path)) {
+        ("no_quorum", _) => error.hint(
             "a majority of the voters must be running: `gwctl cluster status` shows the others",
         ),
         // The message says why the login was refused.
-        ("unauthenticated", _) if path.starts_with("/v1/login") => failure,
+        ("unauthenticated", _) if path.starts_with("/v1/login") => error,
         // Requests over the local socket need no admin token, so the refused token is a join token.
-        ("unauthenticated", _) if !is_local => failure.hint(
+        ("unauthenticated", _) if !is_local => error.hint(
             "with single sign-on, log in again: gwctl login. A team gets a new token from the \
              platform. An admin can create one on the machine of a node: gwctl --socket \
              DIR/admin.sock token create --role admin --label NAME",
         ),
         // If a part of the object is missing, such as a target, the message names the right
         // command.
-        ("not_found", Some(kind)) if !failure.text.contains("`gwctl ") => failure.hint(format!(
+        ("not_found", Some(kind)) if !error.text.contains("`gwctl ") => error.hint(format!(
             "`gwctl {} list` shows the existing objects",
             command_name(kind)
         )),
-        ("unknown_outcome" | "timeout", _) if method != Method::GET => failure.hint(
+        ("unknown_outcome" | "timeout", _) if method != Method::GET => error.hint(
             "the change may have been made: check the current state before you repeat the command",
         ),
-        _ => failure,
+        _ => error,
     }
 }
 
@@ -56,8 +61,8 @@ fn object_kind(path: &str) -> Option<Kind> {
 }
 
 /// Returns the error for a request that reached no node, with the reasons for each address.
-pub(super) fn unreachable(reasons: &[String], is_local: bool) -> Failure {
-    let failure = Failure::unavailable("no node can be reached");
+pub(super) fn unreachable(reasons: &[String], is_local: bool) -> CommandError {
+    let error = CommandError::unavailable("no node can be reached");
     let mentions = |words: &[&str]| {
         reasons
             .iter()
@@ -65,13 +70,13 @@ pub(super) fn unreachable(reasons: &[String], is_local: bool) -> Failure {
     };
 
     if is_local && mentions(&["Permission denied"]) {
-        return failure.hint("run gwctl with sudo, or as the user that runs gwnode");
+        return error.hint("run gwctl with sudo, or as the user that runs gwnode");
     }
     if is_local && mentions(&[local::OTHER_USER]) {
-        return failure.hint("if that user runs your node, name the socket with --socket");
+        return error.hint("if that user runs your node, name the socket with --socket");
     }
     if is_local {
-        return failure.hint(
+        return error.hint(
             "is gwnode running on this machine? If so, name its data directory: --socket \
              DIR/admin.sock. If the node is down, gwctl still works on the other members",
         );
@@ -79,23 +84,23 @@ pub(super) fn unreachable(reasons: &[String], is_local: bool) -> Failure {
 
     // The new CA of a cluster has the same name as the old one, so only the signature differs.
     if mentions(&["UnknownIssuer", "BadSignature"]) {
-        return failure.hint(
+        return error.hint(
             "the certificate was issued by an untrusted CA. Is this the admin port of a node? If \
              the cluster's CA was replaced or restored: gwctl context trust FILE. To create FILE, \
              run on a node: gwctl --socket DIR/admin.sock cluster ca > FILE",
         );
     }
     if mentions(&["not valid for name"]) {
-        return failure.hint(
+        return error.hint(
             "use an address that the node advertises, or set this name in its admin_advertise",
         );
     }
 
     // These messages already explain what to change.
     if mentions(&[NO_ADMIN_PORT, "certificate"]) {
-        return failure;
+        return error;
     }
-    failure.hint(
+    error.hint(
         "is gwnode running there? To find the cluster at another address, and update the context: \
          gwctl cluster status --address HOST:PORT",
     )
@@ -115,8 +120,8 @@ mod tests {
                 "detail": "",
                 "code": code,
             });
-            let failure = Failure::from_response(status, body.to_string().as_bytes());
-            refused(failure, &method, path, is_local).hint
+            let error = CommandError::from_response(status, body.to_string().as_bytes());
+            refused(error, &method, path, is_local).hint
         };
         for (status, code) in [
             (403, "denied"),
@@ -152,12 +157,12 @@ mod tests {
     #[test]
     fn an_unknown_target_gets_no_hint_about_upstreams() {
         let text = "upstream demo has no target a:1: `gwctl targets --upstream demo` lists them";
-        let failure = Failure {
+        let error = CommandError {
             code: "not_found".to_owned(),
-            ..Failure::not_found(text)
+            ..CommandError::not_found(text)
         };
         assert_eq!(
-            refused(failure, &Method::POST, "/v1/upstreams/demo/drain", false).hint,
+            refused(error, &Method::POST, "/v1/upstreams/demo/drain", false).hint,
             None
         );
     }

@@ -9,7 +9,7 @@ use std::{
 use base::contexts::LocalSocket;
 use rustix::process::geteuid;
 
-use crate::error::Failure;
+use crate::error::CommandError;
 
 /// The name of the admin socket in a data directory.
 const SOCKET_FILE: &str = "admin.sock";
@@ -75,11 +75,11 @@ pub(crate) fn has_data_dir() -> bool {
 }
 
 /// Returns the form of `socket` for a context: with an absolute path, and bound to its user.
-pub(crate) fn pin(socket: &LocalSocket) -> Result<LocalSocket, Failure> {
-    let failure = |error| Failure::refused(format!("{}: {error}", socket.path.display()));
-    let path = socket.path.canonicalize().map_err(failure)?;
+pub(crate) fn pin(socket: &LocalSocket) -> Result<LocalSocket, CommandError> {
+    let to_error = |error| CommandError::refused(format!("{}: {error}", socket.path.display()));
+    let path = socket.path.canonicalize().map_err(to_error)?;
     check_length(&path)?;
-    let owner = path.metadata().map_err(failure)?.uid();
+    let owner = path.metadata().map_err(to_error)?.uid();
     Ok(LocalSocket {
         path,
         uid: socket.uid.or(Some(owner)),
@@ -87,9 +87,9 @@ pub(crate) fn pin(socket: &LocalSocket) -> Result<LocalSocket, Failure> {
 }
 
 /// Fails if the path is too long for a socket.
-pub(super) fn check_length(path: &Path) -> Result<(), Failure> {
+pub(super) fn check_length(path: &Path) -> Result<(), CommandError> {
     if path.as_os_str().len() > SOCKET_PATH_BYTES_MAX {
-        return Err(Failure::usage(format!(
+        return Err(CommandError::usage(format!(
             "{}: the path of a socket can have at most {SOCKET_PATH_BYTES_MAX} bytes",
             path.display()
         )));

@@ -9,7 +9,7 @@ use super::{
     context::{self, Context, Contexts, path},
     local,
 };
-use crate::error::Failure;
+use crate::error::CommandError;
 
 /// The name of a context for a socket. If it is taken, it gets a number.
 const SOCKET_CONTEXT: &str = "local";
@@ -19,7 +19,7 @@ const SOCKET_CONTEXT: &str = "local";
 pub(crate) async fn select_local_node(
     client: &Client,
     socket: &LocalSocket,
-) -> Result<Option<String>, Failure> {
+) -> Result<Option<String>, CommandError> {
     // Without contexts, gwctl finds the node of a service or container by itself.
     if !context::has_stored_contexts() && local::socket().as_ref() == Some(&socket.path) {
         return Ok(None);
@@ -68,7 +68,7 @@ pub(crate) async fn update_contexts(client: &Client, status: &ClusterStatus) {
     let _ = try_update_contexts(client, status).await;
 }
 
-async fn try_update_contexts(client: &Client, status: &ClusterStatus) -> Result<(), Failure> {
+async fn try_update_contexts(client: &Client, status: &ClusterStatus) -> Result<(), CommandError> {
     // A removed node's member list is stale.
     if status.removed {
         return Ok(());
@@ -96,7 +96,7 @@ async fn try_update_contexts(client: &Client, status: &ClusterStatus) -> Result<
 
 /// Returns the CA that selects the contexts to update. Over the network, this is the CA that the
 /// client trusts, because a stolen node could report the CA of another cluster.
-pub(crate) async fn trusted_ca(client: &Client) -> Result<String, Failure> {
+pub(crate) async fn trusted_ca(client: &Client) -> Result<String, CommandError> {
     match client.ca() {
         Some(ca) => Ok(ca.to_owned()),
         None => fetch_ca(client).await,
@@ -104,7 +104,7 @@ pub(crate) async fn trusted_ca(client: &Client) -> Result<String, Failure> {
 }
 
 /// Fetches the CA certificate of the cluster in PEM format.
-pub(crate) async fn fetch_ca(client: &Client) -> Result<String, Failure> {
+pub(crate) async fn fetch_ca(client: &Client) -> Result<String, CommandError> {
     Ok(client.call(&GetCa {}).await?.pem)
 }
 

@@ -10,7 +10,7 @@ use model::{
 
 use super::Client;
 use crate::{
-    error::Failure,
+    error::CommandError,
     text::{join, sanitize},
 };
 
@@ -21,7 +21,7 @@ pub(crate) struct NodeNames {
     /// The names of the former members that a report mentions.
     former: BTreeMap<NodeId, String>,
     /// The reason why the names could not be fetched.
-    failure: Option<Failure>,
+    error: Option<CommandError>,
 }
 
 impl Client {
@@ -29,8 +29,8 @@ impl Client {
     pub(crate) async fn node_names(&self) -> NodeNames {
         match Box::pin(self.call(&GetCluster {})).await {
             Ok(status) => NodeNames::from(&status),
-            Err(failure) => NodeNames {
-                failure: Some(failure),
+            Err(error) => NodeNames {
+                error: Some(error),
                 ..NodeNames::default()
             },
         }
@@ -40,11 +40,11 @@ impl Client {
     /// not respond, so one after the other would take two timeouts.
     pub(crate) fn with_node_names<T>(
         &self,
-        request: impl Future<Output = Result<T, Failure>>,
-    ) -> impl Future<Output = Result<(T, NodeNames), Failure>> {
+        request: impl Future<Output = Result<T, CommandError>>,
+    ) -> impl Future<Output = Result<(T, NodeNames), CommandError>> {
         let request = Box::pin(request);
         async move {
-            let names = async { Ok::<_, Failure>(self.node_names().await) };
+            let names = async { Ok::<_, CommandError>(self.node_names().await) };
             tokio::try_join!(request, names)
         }
     }
@@ -115,20 +115,23 @@ impl NodeNames {
     }
 
     /// Returns the node with this name or id. A former member needs its id, or `NAME#ID`.
-    pub(crate) fn id(&self, text: &str) -> Result<NodeId, Failure> {
+    pub(crate) fn id(&self, text: &str) -> Result<NodeId, CommandError> {
         match self.matching(text).as_slice() {
             [id] => Ok(*id),
             [] => self.unlisted_id(text),
             several => {
                 let choices = several.iter().map(|id| format!("{}#{id}", self.names[id]));
                 let hint = format!("use one of these: {}", join(choices, ", "));
-                Err(Failure::usage(format!("{text} matches {} nodes", several.len())).hint(hint))
+                Err(
+                    CommandError::usage(format!("{text} matches {} nodes", several.len()))
+                        .hint(hint),
+                )
             }
         }
     }
 
     /// Parses `ID` or `NAME#ID` of a node that is not among the known members.
-    fn unlisted_id(&self, text: &str) -> Result<NodeId, Failure> {
+    fn unlisted_id(&self, text: &str) -> Result<NodeId, CommandError> {
         let number = text.rsplit_once('#').map_or(text, |(_, number)| number);
         // The id of a current member only gets here with the wrong name, which is an error.
         if let Ok(id) = number.parse::<u64>().map(NodeId)
@@ -136,12 +139,12 @@ impl NodeNames {
         {
             return Ok(id);
         }
-        if let Some(failure) = &self.failure {
-            return Err(failure.clone());
+        if let Some(error) = &self.error {
+            return Err(error.clone());
         }
 
         let names = self.names.values().map(String::as_str);
-        Err(Failure::not_found(unknown_name("node", text, names))
+        Err(CommandError::not_found(unknown_name("node", text, names))
             .hint("`gwctl cluster members` shows the nodes"))
     }
 

@@ -10,7 +10,7 @@ use model_files::MergedDocument;
 use crate::{
     client::{Call, Client},
     command::write::{GuardOptions, WriteOptions},
-    error::Failure,
+    error::CommandError,
     global::Global,
     input::{self, Origins, ValueOptions},
     output::{self, changes::report_plan},
@@ -57,7 +57,7 @@ pub(super) fn parse_kept_kind(text: &str) -> Result<Kind, String> {
 
 impl Document {
     /// Reads the files. The origins map each part of the document to its file and line.
-    fn read_request(&self) -> Result<(ApplyRequest, Origins), Failure> {
+    fn read_request(&self) -> Result<(ApplyRequest, Origins), CommandError> {
         let MergedDocument { json, origins } = input::document(&self.file, &self.values)?;
         let request = ApplyRequest {
             document: json.unwrap_or_default(),
@@ -70,7 +70,7 @@ impl Document {
 }
 
 /// Prints the name of the cluster to standard error, and returns a client for it.
-fn announce_cluster(global: &Global) -> Result<Client, Failure> {
+fn announce_cluster(global: &Global) -> Result<Client, CommandError> {
     let client = global.client()?;
     let addresses = client.addresses.order().join(", ");
     let cluster = match global.context_name() {
@@ -108,7 +108,7 @@ pub(crate) struct Apply {
 
 impl Apply {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let (mut request, origins) = self.document.read_request()?;
         request.dry_run = self.dry_run;
         let parameters = self.guard_options.parameters(&self.write_options, global);
@@ -117,7 +117,7 @@ impl Apply {
         let applied = announce_cluster(global)?
             .send(call)
             .await
-            .map_err(|failure| failure.locate(&origins))?;
+            .map_err(|error| error.locate(&origins))?;
         if self.dry_run {
             report_plan(global.output, &applied)
         } else {
@@ -138,17 +138,17 @@ pub(crate) struct Plan {
 
 impl Plan {
     /// Shows all objects that would change, with their changed fields.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let (mut request, origins) = self.document.read_request()?;
         request.dry_run = true;
         let planned = announce_cluster(global)?
             .call_with(&api::Apply {}, &request)
             .await
-            .map_err(|failure| failure.locate(&origins))?;
+            .map_err(|error| error.locate(&origins))?;
 
         report_plan(global.output, &planned)?;
         if self.exit_code && !planned.steps.is_empty() {
-            Err(Failure::found())
+            Err(CommandError::found())
         } else {
             Ok(())
         }

@@ -10,7 +10,7 @@ use model::{
 use crate::{
     client::NodeNames,
     command::history::{EventOptions, describe_objects, format_author},
-    error::Failure,
+    error::CommandError,
     global::Global,
     output::{
         self,
@@ -31,7 +31,7 @@ pub(crate) struct Audit {
 
 impl Audit {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let client = global.client()?;
         let filter = self.events.filter();
         if self.refused {

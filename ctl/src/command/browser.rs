@@ -14,15 +14,16 @@ use tokio::{
     task::LocalSet,
 };
 
-use crate::error::Failure;
+use crate::error::CommandError;
 
 /// The backoff after `accept` fails, for example for lack of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Listens on a free port of 127.0.0.1. Also returns that port.
-pub(super) async fn listen() -> Result<(TcpListener, u16), Failure> {
-    let failed =
-        |error: std::io::Error| Failure::refused(format!("can't listen on this machine: {error}"));
+pub(super) async fn listen() -> Result<(TcpListener, u16), CommandError> {
+    let failed = |error: std::io::Error| {
+        CommandError::refused(format!("can't listen on this machine: {error}"))
+    };
     let listener = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0)))
         .await
         .map_err(failed)?;

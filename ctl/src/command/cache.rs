@@ -12,7 +12,7 @@ use model::{
 use crate::{
     client::{Call, Client, NodeNames},
     command::write::WriteOptions,
-    error::{Failure, check_lagging},
+    error::{CommandError, check_lagging},
     global::Global,
     output::{self, table::Table, time::format_span},
     text::sanitize,
@@ -73,7 +73,7 @@ pub(crate) struct PurgeSelection {
 
 impl Command {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let client = global.client()?;
         match self {
             Self::Purge {
@@ -101,14 +101,14 @@ async fn purge(
     client: &Client,
     request: &PurgeRequest,
     write_options: &WriteOptions,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let call = Call::new(&PurgeCache {}, request, &write_options.parameters(global));
     let purged = client.send(call).await?;
     output::print(global.output, &purged, |_| "purged\n".to_owned())?;
     check_lagging(&purged.lagging)
 }
 
-async fn explain(global: &Global, client: &Client, url: String) -> Result<(), Failure> {
+async fn explain(global: &Global, client: &Client, url: String) -> Result<(), CommandError> {
     let (stored, names) = client
         .with_node_names(client.call(&GetStoredPages { url }))
         .await?;
@@ -117,7 +117,11 @@ async fn explain(global: &Global, client: &Client, url: String) -> Result<(), Fa
     })
 }
 
-async fn show_stats(global: &Global, client: &Client, policy: Option<Name>) -> Result<(), Failure> {
+async fn show_stats(
+    global: &Global,
+    client: &Client,
+    policy: Option<Name>,
+) -> Result<(), CommandError> {
     let (report, names) = client
         .with_node_names(client.call(&GetCacheReport { policy }))
         .await?;

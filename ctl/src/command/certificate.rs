@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use crate::{
     client::Call,
     command::object::{Spec, Verbs, list},
-    error::Failure,
+    error::CommandError,
     global::Global,
     input::{field, read, secret},
     output::{
@@ -64,7 +64,7 @@ Examples:
 
 impl Command {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         match self {
             Self::Object(verb) => verb.run(global).await,
             Self::Renew { name, message } => renew(global, name, message).await,
@@ -142,7 +142,7 @@ fn format_hosts(spec: &Value) -> String {
 }
 
 /// Requests an order, and waits up to `--timeout` for the new certificate.
-async fn renew(global: &Global, name: Name, message: Option<String>) -> Result<(), Failure> {
+async fn renew(global: &Global, name: Name, message: Option<String>) -> Result<(), CommandError> {
     let client = global.client()?;
     let started = Instant::now();
     let common = CommonParameters {
@@ -167,14 +167,14 @@ async fn renew(global: &Global, name: Name, message: Option<String>) -> Result<(
             .unwrap_or_default();
         let remaining = global.timeout.saturating_sub(started.elapsed());
         if status.wait_s > remaining.as_secs() {
-            return Err(Failure::unknown(format!(
+            return Err(CommandError::unknown(format!(
                 "certificate {name} is not renewed yet{reason}. The authority has asked for a \
                  wait, so the cluster orders it in {}",
                 format_span(status.wait_s)
             )));
         }
         if remaining.is_zero() {
-            return Err(Failure::unknown(format!(
+            return Err(CommandError::unknown(format!(
                 "certificate {name} is not renewed yet{reason}. The cluster keeps trying: see \
                  `gwctl doctor`"
             )));
@@ -266,7 +266,7 @@ pub(crate) struct CertificateSpec {
 
 impl CertificateSpec {
     /// Applies the options for client certificates (mTLS).
-    fn change_client(&self, spec: &mut Value) -> Result<(), Failure> {
+    fn change_client(&self, spec: &mut Value) -> Result<(), CommandError> {
         if let Some(file) = &self.client_ca {
             field::put(spec, &["client", "ca"], read(file)?.into());
         }
@@ -280,7 +280,7 @@ impl CertificateSpec {
         Ok(())
     }
 
-    fn change_acme(&self, spec: &mut Value) -> Result<(), Failure> {
+    fn change_acme(&self, spec: &mut Value) -> Result<(), CommandError> {
         if self.acme && !uses_acme(spec) {
             field::put(spec, &["acme"], json!({}));
         }
@@ -307,8 +307,8 @@ impl CertificateSpec {
 }
 
 /// Reads revocation lists from a file, or PEM from standard input for `-`. Returns them as PEM.
-fn read_crl(file: &str) -> Result<String, Failure> {
-    let invalid = |reason: String| Failure::usage(format!("{file}: {reason}"));
+fn read_crl(file: &str) -> Result<String, CommandError> {
+    let invalid = |reason: String| CommandError::usage(format!("{file}: {reason}"));
     let mut bytes = Vec::new();
     if file == "-" {
         bytes = read(file)?.into_bytes();
@@ -376,7 +376,7 @@ Examples:
     const COLUMNS: &'static [&'static str] = &["HOSTS", "EXPIRES", "DEFAULT", "SUBJECT", "CRL"];
     const OPTIONAL_COLUMNS: &'static [&'static str] = &["SUBJECT"];
 
-    fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {
+    fn change(&self, _name: &str, spec: &mut Value) -> Result<(), CommandError> {
         if let Some(file) = &self.chain {
             // Otherwise the next ACME renewal would overwrite this certificate.
             field::drop_field(spec, "acme");
@@ -397,10 +397,10 @@ Examples:
         self.chain.is_some()
     }
 
-    fn check(spec: &Value) -> Result<(), Failure> {
+    fn check(spec: &Value) -> Result<(), CommandError> {
         let has_key_pair = !spec["chain"].is_null() && !spec["key"].is_null();
         if !uses_acme(spec) && !has_key_pair {
-            return Err(Failure::usage(
+            return Err(CommandError::usage(
                 "a new certificate needs --chain and --key, or --acme and --host",
             ));
         }

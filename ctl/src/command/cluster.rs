@@ -20,7 +20,7 @@ use self::backup::Backup;
 use crate::{
     client::{Client, local, members},
     command::rollout::ClusterGuard,
-    error::Failure,
+    error::CommandError,
     global::Global,
     input::parse_name,
     output::{self, time::format_expiry},
@@ -157,7 +157,7 @@ pub(crate) enum TokenCommand {
 
 impl Command {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         match self {
             Self::Init(init) => init.run(global).await,
             Self::Join(join) => join.run(global).await,
@@ -182,12 +182,12 @@ impl Command {
     }
 }
 
-async fn reconnect(client: &Client, addresses: Vec<String>) -> Result<(), Failure> {
+async fn reconnect(client: &Client, addresses: Vec<String>) -> Result<(), CommandError> {
     let request = ReconnectRequest { addresses };
     let ReconnectResult { reached } = client.call_with(&Reconnect {}, &request).await?;
     if reached.is_empty() {
         let hint = "check that these are addresses of peer ports (7000 by default)";
-        return Err(Failure::unavailable("no other member responds").hint(hint));
+        return Err(CommandError::unavailable("no other member responds").hint(hint));
     }
 
     let names = client.node_names().await;
@@ -197,23 +197,23 @@ async fn reconnect(client: &Client, addresses: Vec<String>) -> Result<(), Failur
     ))
 }
 
-async fn freeze(client: &Client, reason: String) -> Result<(), Failure> {
+async fn freeze(client: &Client, reason: String) -> Result<(), CommandError> {
     let request = FreezeRequest { reason };
     client.call_with(&FreezeConfig {}, &request).await?;
     output::write("The config is frozen. To allow changes again: gwctl cluster unfreeze\n")
 }
 
-async fn unfreeze(client: &Client) -> Result<(), Failure> {
+async fn unfreeze(client: &Client) -> Result<(), CommandError> {
     client.call(&UnfreezeConfig {}).await?;
     output::write("The config can be changed.\n")
 }
 
-async fn raise_level(client: &Client) -> Result<(), Failure> {
+async fn raise_level(client: &Client) -> Result<(), CommandError> {
     client.call(&RaiseFeatureLevel {}).await?;
     output::write("The cluster has the highest feature level of its version.\n")
 }
 
-async fn transfer_leadership(client: &Client, to: Option<String>) -> Result<(), Failure> {
+async fn transfer_leadership(client: &Client, to: Option<String>) -> Result<(), CommandError> {
     let names = client.node_names().await;
     let request = TransferRequest {
         to: to.map(|to| names.id(&to)).transpose()?,
@@ -224,7 +224,7 @@ async fn transfer_leadership(client: &Client, to: Option<String>) -> Result<(), 
     output::write(&format!("The leadership was transferred to {leader}.\n"))
 }
 
-async fn print_ca(global: &Global) -> Result<(), Failure> {
+async fn print_ca(global: &Global) -> Result<(), CommandError> {
     let ca = CaCertificate {
         pem: members::fetch_ca(&global.client()?).await?,
     };
@@ -232,7 +232,7 @@ async fn print_ca(global: &Global) -> Result<(), Failure> {
 }
 
 impl TokenCommand {
-    async fn run(self, global: &Global) -> Result<(), Failure> {
+    async fn run(self, global: &Global) -> Result<(), CommandError> {
         let client = global.client()?;
         match self {
             Self::Create { ttl, uses } => {

@@ -11,7 +11,7 @@ use model::api::{Explain, GetCluster, GetConsole, GetSession, Operation, ROLE_HE
 use crate::{
     client::{Client, RawCall, random_hex},
     command::browser::{self, text_response},
-    error::Failure,
+    error::CommandError,
     global::Global,
     output,
 };
@@ -76,7 +76,7 @@ impl Refusal {
 
 impl Console {
     /// Runs the command until Ctrl-C.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let client = global.client()?;
         // Fail early, instead of in the browser, if no node is reachable.
         client.download(&GetConsole {}).await?;
@@ -118,7 +118,7 @@ impl Proxy {
         match self.client.forward(call).await {
             Ok(response) if is_session => self.add_context_name(response).map(Full::new),
             Ok(response) => response.map(Full::new),
-            Err(failure) => text_response(StatusCode::BAD_GATEWAY, &failure.to_string()),
+            Err(error) => text_response(StatusCode::BAD_GATEWAY, &error.to_string()),
         }
     }
 

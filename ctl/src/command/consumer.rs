@@ -4,7 +4,9 @@ use clap::Args;
 use model::Kind;
 use serde_json::Value;
 
-use crate::{command::object::Spec, error::Failure, input::field, output::table::join_strings};
+use crate::{
+    command::object::Spec, error::CommandError, input::field, output::table::join_strings,
+};
 
 /// The options for a consumer.
 #[derive(Debug, Args)]
@@ -39,7 +41,7 @@ Examples:
   gwctl consumer set acme --add groups=beta";
     const COLUMNS: &'static [&'static str] = &["GROUPS", "DISABLED"];
 
-    fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {
+    fn change(&self, _name: &str, spec: &mut Value) -> Result<(), CommandError> {
         field::put_option(spec, &["groups"], &self.group);
         field::put_option(spec, &["disabled"], self.disabled);
         for label in &self.label {

@@ -11,7 +11,7 @@ use crate::{
         self,
         context::{Contexts, line, path, select},
     },
-    error::Failure,
+    error::CommandError,
     global::Global,
     input::{read, secret},
     output::{self, table::Table},
@@ -58,7 +58,7 @@ pub(crate) enum Command {
 }
 
 /// Reads the next line of standard input. On a terminal, a prompt is shown first.
-fn read_pasted_line() -> Result<String, Failure> {
+fn read_pasted_line() -> Result<String, CommandError> {
     if std::io::stdin().is_terminal() {
         output::note("Paste the line that `gwctl token create` printed (gwc1.…):");
     }
@@ -67,7 +67,7 @@ fn read_pasted_line() -> Result<String, Failure> {
 
 impl Command {
     /// Runs the command.
-    pub(crate) fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) fn run(self, global: &Global) -> Result<(), CommandError> {
         let path = path()?;
         let mut contexts = Contexts::load(&path)?;
         match self {
@@ -95,15 +95,22 @@ impl Command {
     }
 }
 
-fn ensure_exists(contexts: &Contexts, name: &str) -> Result<(), Failure> {
+fn ensure_exists(contexts: &Contexts, name: &str) -> Result<(), CommandError> {
     select(contexts, Some(name))?;
     Ok(())
 }
 
-fn add(global: &Global, mut contexts: Contexts, path: &Path, name: &str) -> Result<(), Failure> {
+fn add(
+    global: &Global,
+    mut contexts: Contexts,
+    path: &Path,
+    name: &str,
+) -> Result<(), CommandError> {
     if contexts.contexts.contains_key(name) {
         let hint = format!("choose another name, or run `gwctl context delete {name}` first");
-        return Err(Failure::conflict(format!("the context {name:?} already exists")).hint(hint));
+        return Err(
+            CommandError::conflict(format!("the context {name:?} already exists")).hint(hint),
+        );
     }
 
     let context = global.build_context(|| line::decode(&read_pasted_line()?))?;
@@ -123,7 +130,7 @@ fn add(global: &Global, mut contexts: Contexts, path: &Path, name: &str) -> Resu
     output::write(&text)
 }
 
-fn show(global: &Global, contexts: &Contexts, name: Option<&str>) -> Result<(), Failure> {
+fn show(global: &Global, contexts: &Contexts, name: Option<&str>) -> Result<(), CommandError> {
     let (name, context) = select(contexts, name)?;
     let mut without_token =
         json!({ "name": name, "addresses": context.addresses, "ca": context.ca });
@@ -142,7 +149,7 @@ fn trust(
     path: &Path,
     name: Option<&str>,
     ca_file: &str,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let (name, _) = select(&contexts, name)?;
     let name = name.to_owned();
     let ca = read(ca_file)?;

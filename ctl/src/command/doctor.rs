@@ -8,7 +8,7 @@ use model::{
 };
 
 use crate::{
-    error::Failure,
+    error::CommandError,
     global::Global,
     output::{
         self,
@@ -29,7 +29,7 @@ pub(crate) struct Doctor {
 
 impl Doctor {
     /// Runs the command. Exits with [`crate::error::FOUND`] if there is a problem.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let client = global.client()?;
         if let Some(route) = self.accept {
             let accept = AcceptTraffic {
@@ -54,7 +54,7 @@ impl Doctor {
         if !has_open_problem && report.silent.is_empty() {
             Ok(())
         } else {
-            Err(Failure::found())
+            Err(CommandError::found())
         }
     }
 }

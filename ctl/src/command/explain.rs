@@ -9,7 +9,7 @@ use model::api::{
 use model_files::MergedDocument;
 
 use crate::{
-    error::Failure,
+    error::CommandError,
     global::Global,
     input::{self, Origins},
     output::{
@@ -50,13 +50,13 @@ pub(crate) struct Explain {
 
 impl Explain {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let (request, origins) = self.read()?;
         let client = global.client()?;
         let explanation = client
             .call_with(&api::Explain {}, &request)
             .await
-            .map_err(|failure| failure.locate(&origins))?;
+            .map_err(|error| error.locate(&origins))?;
 
         let mut legend = client.legend(global.output).await;
         output::print(global.output, &explanation, |explanation| {
@@ -70,7 +70,7 @@ impl Explain {
     }
 
     /// Reads the request and its files. Also returns the locations of the document's objects.
-    pub(super) fn read(self) -> Result<(ExplainRequest, Origins), Failure> {
+    pub(super) fn read(self) -> Result<(ExplainRequest, Origins), CommandError> {
         let headers = parse_headers(&self.header)?;
         let host = headers
             .iter()
@@ -101,7 +101,7 @@ impl Explain {
 
 /// Parses `NAME: VALUE` headers and `@FILE` header files. A file keeps credentials out of the
 /// command line, which other local users can see.
-fn parse_headers(texts: &[String]) -> Result<Vec<(String, String)>, Failure> {
+fn parse_headers(texts: &[String]) -> Result<Vec<(String, String)>, CommandError> {
     let mut headers = Vec::with_capacity(texts.len());
     for text in texts {
         match text.strip_prefix('@') {
@@ -113,10 +113,10 @@ fn parse_headers(texts: &[String]) -> Result<Vec<(String, String)>, Failure> {
 }
 
 /// Reads one header from each line that is not empty.
-fn read_header_file(path: &str) -> Result<Vec<(String, String)>, Failure> {
+fn read_header_file(path: &str) -> Result<Vec<(String, String)>, CommandError> {
     // Don't quote the line in the error: it may contain a credential.
     let invalid_line =
-        || Failure::usage(format!("{path}: each line must have the form NAME: VALUE"));
+        || CommandError::usage(format!("{path}: each line must have the form NAME: VALUE"));
     let content = input::read(path)?;
     content
         .lines()
@@ -125,15 +125,15 @@ fn read_header_file(path: &str) -> Result<Vec<(String, String)>, Failure> {
         .collect()
 }
 
-fn parse_header(text: &str) -> Result<(String, String), Failure> {
+fn parse_header(text: &str) -> Result<(String, String), CommandError> {
     let (name, value) = text
         .split_once(':')
-        .ok_or_else(|| Failure::usage(format!("{text:?} must have the form NAME: VALUE")))?;
+        .ok_or_else(|| CommandError::usage(format!("{text:?} must have the form NAME: VALUE")))?;
     Ok((name.trim().to_owned(), value.trim().to_owned()))
 }
 
 /// Rejects a URL without a host, because its explanation would be misleading.
-fn check_url(url: &str, has_host_header: bool) -> Result<(), Failure> {
+fn check_url(url: &str, has_host_header: bool) -> Result<(), CommandError> {
     let rest = url
         .strip_prefix("http://")
         .or_else(|| url.strip_prefix("https://"));
@@ -145,7 +145,7 @@ fn check_url(url: &str, has_host_header: bool) -> Result<(), Failure> {
     if is_valid {
         Ok(())
     } else {
-        Err(Failure::usage(format!("{url:?} is not a URL with a host")).hint(hint))
+        Err(CommandError::usage(format!("{url:?} is not a URL with a host")).hint(hint))
     }
 }
 
@@ -393,8 +393,8 @@ mod tests {
         );
 
         std::fs::write(file.path(), "s3cret").unwrap();
-        let failure = parse_headers(&[from]).unwrap_err();
-        assert!(!failure.to_string().contains("s3cret"), "{failure}");
+        let error = parse_headers(&[from]).unwrap_err();
+        assert!(!error.to_string().contains("s3cret"), "{error}");
     }
 
     #[test]

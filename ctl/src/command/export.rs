@@ -5,7 +5,7 @@ use model::{Revision, api::ExportConfig};
 
 use crate::{
     command::team::note_omitted_teams,
-    error::Failure,
+    error::CommandError,
     global::Global,
     output::{self, Format},
 };
@@ -20,7 +20,7 @@ pub(crate) struct Export {
 
 impl Export {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let export = ExportConfig {
             revision: self.revision.map(Revision),
             format: None,

@@ -16,7 +16,7 @@ use crate::{
         object::{delete, list},
         write::{WriteOptions, report},
     },
-    error::Failure,
+    error::CommandError,
     global::Global,
     input::{parse_name, read},
     output::{
@@ -56,7 +56,7 @@ pub(crate) fn add(
     path: &str,
     is_wanted: fn(&str) -> bool,
     files: &mut BTreeMap<String, String>,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     if Path::new(path).is_dir() {
         return add_folder(Path::new(path), "", is_wanted, DEPTH_MAX, files);
     }
@@ -79,12 +79,12 @@ pub(crate) async fn store(
     }: &Set,
     files: BTreeMap<String, String>,
     skip_unsupported: bool,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let bytes: usize = files.values().map(String::len).sum();
     if bytes > UNPACKED_BYTES_MAX {
         let mebibytes = bytes >> 20;
         let limit = UNPACKED_BYTES_MAX >> 20;
-        return Err(Failure::usage(format!(
+        return Err(CommandError::usage(format!(
             "the files have {mebibytes} MiB, but may have at most {limit} MiB"
         )));
     }
@@ -113,15 +113,15 @@ fn add_folder(
     is_wanted: fn(&str) -> bool,
     depth_left: usize,
     files: &mut BTreeMap<String, String>,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let unreadable =
-        |error: std::io::Error| Failure::usage(format!("{}: {error}", folder.display()));
+        |error: std::io::Error| CommandError::usage(format!("{}: {error}", folder.display()));
     for entry in std::fs::read_dir(folder).map_err(unreadable)? {
         let entry = entry.map_err(unreadable)?;
         let name = format!("{prefix}{}", entry.file_name().to_string_lossy());
         if entry.path().is_dir() {
             if depth_left == 0 {
-                return Err(Failure::usage(format!(
+                return Err(CommandError::usage(format!(
                     "{} has too many levels of subdirectories",
                     folder.display()
                 )));
@@ -130,7 +130,7 @@ fn add_folder(
             add_folder(&entry.path(), &prefix, is_wanted, depth_left - 1, files)?;
         } else if is_wanted(&name) {
             if files.len() >= FILES_MAX {
-                return Err(Failure::usage(format!(
+                return Err(CommandError::usage(format!(
                     "{} has more than {FILES_MAX} files",
                     folder.display()
                 )));
@@ -142,7 +142,7 @@ fn add_folder(
 }
 
 /// Lists all sets of this kind.
-pub(crate) async fn show_all(global: &Global, kind: Kind) -> Result<(), Failure> {
+pub(crate) async fn show_all(global: &Global, kind: Kind) -> Result<(), CommandError> {
     let items = list(&global.client()?, kind).await?;
     output::print_list(global.output, &items, table)
 }
@@ -170,7 +170,7 @@ fn table(items: &[Object]) -> String {
 
 impl Delete {
     /// Deletes a set that no policy refers to.
-    pub(crate) async fn run(self, global: &Global, kind: Kind) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global, kind: Kind) -> Result<(), CommandError> {
         delete(
             global,
             &global.client()?,

@@ -4,7 +4,7 @@ use clap::Args;
 use model::Kind;
 use serde_json::Value;
 
-use crate::{command::object::Spec, error::Failure, input::field};
+use crate::{command::object::Spec, error::CommandError, input::field};
 
 /// The options for a floating IP.
 #[derive(Debug, Args)]
@@ -25,15 +25,15 @@ Examples:
   gwctl floating-ip set public --ip 192.0.2.101";
     const COLUMNS: &'static [&'static str] = &["IP"];
 
-    fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {
+    fn change(&self, _name: &str, spec: &mut Value) -> Result<(), CommandError> {
         field::put_option(spec, &["ip"], &self.ip);
         Ok(())
     }
 
-    fn check(spec: &Value) -> Result<(), Failure> {
+    fn check(spec: &Value) -> Result<(), CommandError> {
         if spec["ip"].is_null() {
             let hint = "use --ip ADDRESS or -f FILE";
-            return Err(Failure::usage("the floating IP has no address").hint(hint));
+            return Err(CommandError::usage("the floating IP has no address").hint(hint));
         }
         Ok(())
     }

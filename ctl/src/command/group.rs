@@ -4,7 +4,7 @@ use clap::Args;
 use model::Kind;
 use serde_json::Value;
 
-use crate::{command::object::Spec, error::Failure, output::table::join_items};
+use crate::{command::object::Spec, error::CommandError, output::table::join_items};
 
 /// Groups have no options of their own. `--set POLICY:FIELD=VALUE` changes the settings of a policy
 /// for a group.
@@ -24,7 +24,7 @@ Examples:
   gwctl group set gold --remove per-client:limit";
     const COLUMNS: &'static [&'static str] = &["CHANGES POLICIES"];
 
-    fn change(&self, _name: &str, _spec: &mut Value) -> Result<(), Failure> {
+    fn change(&self, _name: &str, _spec: &mut Value) -> Result<(), CommandError> {
         Ok(())
     }
 

@@ -16,7 +16,7 @@ use model::{
 
 use crate::{
     command::{rollout, team::note_omitted_teams},
-    error::Failure,
+    error::CommandError,
     global::Global,
     output::{
         self, changes,
@@ -109,7 +109,7 @@ struct ObjectFilter {
 
 impl History {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let client = global.client()?;
         if let Some(revision) = self.revision {
             let revision = Revision(revision);
@@ -149,7 +149,7 @@ pub(crate) struct Diff {
 
 impl Diff {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let diff = GetDiff {
             from: Revision(self.from),
             to: self.to.map(Revision),

@@ -15,7 +15,7 @@ use import::{Effect, Imported, Options};
 use model::Name;
 
 use crate::{
-    error::Failure,
+    error::CommandError,
     global::Global,
     input,
     output::{self, Format},
@@ -115,7 +115,7 @@ pub(crate) struct CommonOptions {
 
 impl Command {
     /// Runs the command. It needs no cluster.
-    pub(crate) fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) fn run(self, global: &Global) -> Result<(), CommandError> {
         let common = self.common_options();
         let imported = self.translate(common)?;
         common.write(global, &imported)?;
@@ -137,7 +137,7 @@ impl Command {
     }
 
     /// Reads the old config, and passes it to the importer of its format.
-    fn translate(&self, common: &CommonOptions) -> Result<Imported, Failure> {
+    fn translate(&self, common: &CommonOptions) -> Result<Imported, CommandError> {
         let file = display_name(&common.file);
         // Read lazily, because the input for Traefik may be a folder.
         let read = || input::read(&common.file);
@@ -175,7 +175,7 @@ impl Command {
             Self::Openapi { upstream, .. } => import::openapi(file, &read()?, upstream, &options),
             Self::GatewayApi { .. } => import::gateway_api(file, &read()?, &options),
         };
-        imported.map_err(|error| Failure::refused(error.to_string()))
+        imported.map_err(|error| CommandError::refused(error.to_string()))
     }
 }
 
@@ -186,7 +186,7 @@ fn display_name(path: &str) -> &str {
 
 impl CommonOptions {
     /// Writes the credentials script if it was requested, and then the document.
-    fn write(&self, global: &Global, imported: &Imported) -> Result<(), Failure> {
+    fn write(&self, global: &Global, imported: &Imported) -> Result<(), CommandError> {
         let document = match global.output {
             Format::Json => format!("{:#}\n", imported.value),
             Format::Table | Format::Yaml | Format::Csv => imported.document.clone(),
@@ -203,7 +203,7 @@ impl CommonOptions {
 
 /// Creates a file, or does nothing if it already has this text. Never overwrites a file, because a
 /// node may be serving it as its config.
-fn create_new_file(file: &Path, text: &str, mode: u32) -> Result<(), Failure> {
+fn create_new_file(file: &Path, text: &str, mode: u32) -> Result<(), CommandError> {
     if file.is_file() && fs::read(file).is_ok_and(|old| old == text.as_bytes()) {
         return Ok(());
     }
@@ -215,11 +215,11 @@ fn create_new_file(file: &Path, text: &str, mode: u32) -> Result<(), Failure> {
         .open(file)
         .and_then(|mut new| new.write_all(text.as_bytes()))
         .map_err(|error| {
-            let failure = Failure::refused(format!("{}: {error}", file.display()));
+            let error = CommandError::refused(format!("{}: {error}", file.display()));
             if file.exists() {
-                failure.hint("choose a new file, or remove this one first")
+                error.hint("choose a new file, or remove this one first")
             } else {
-                failure
+                error
             }
         })
 }
@@ -276,7 +276,7 @@ mod tests {
         assert_eq!(create_new_file(&file, "a", 0o600), Ok(()));
         assert!(
             create_new_file(&file, "b", 0o600)
-                .is_err_and(|failure| failure.to_string().contains("imported.yaml"))
+                .is_err_and(|error| error.to_string().contains("imported.yaml"))
         );
         assert_eq!(fs::read_to_string(&file).unwrap(), "a");
     }

@@ -12,7 +12,7 @@ use crate::{
         object::list,
         write::{WriteOptions, report},
     },
-    error::Failure,
+    error::CommandError,
     global::Global,
     input::parse_name,
     output::{self, table::Table, time::format_date},
@@ -38,7 +38,7 @@ pub(crate) enum Command {
 
 impl Command {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let client = global.client()?;
         match self {
             Self::List => {

@@ -18,7 +18,7 @@ use crate::{
         object::{Listing, delete, list, list_with},
         write::WriteOptions,
     },
-    error::{Failure, check_lagging},
+    error::{CommandError, check_lagging},
     global::Global,
     input::{clean_secret, parse_name, read},
     output::{
@@ -101,7 +101,7 @@ impl KeyOptions {
         client: &Client,
         write_options: &WriteOptions,
         import: Option<String>,
-    ) -> Result<NewKey, Failure> {
+    ) -> Result<NewKey, CommandError> {
         let request = KeyRequest {
             consumer: self.consumer.clone(),
             label: self.label.clone(),
@@ -115,7 +115,7 @@ impl KeyOptions {
 
 impl Command {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let client = global.client()?;
         match self {
             Self::Create {
@@ -165,7 +165,7 @@ async fn import_keys(
     file: &str,
     options: &KeyOptions,
     write_options: &WriteOptions,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let keys = read_keys(file)?;
     let total = keys.len();
 
@@ -176,19 +176,21 @@ async fn import_keys(
             .await;
         match result {
             Ok(imported) => last = Some(imported),
-            Err(mut failure) => {
-                failure.text = format!(
+            Err(mut error) => {
+                error.text = format!(
                     "key {} of {total}: {}; imported {} before it",
                     index + 1,
-                    failure.text,
+                    error.text,
                     quantity(index, "key")
                 );
-                return Err(failure);
+                return Err(error);
             }
         }
     }
     let Some(last) = last else {
-        return Err(Failure::usage(format!("{file}: the file contains no keys")));
+        return Err(CommandError::usage(format!(
+            "{file}: the file contains no keys"
+        )));
     };
 
     let imported = quantity(total, "key");
@@ -199,7 +201,7 @@ async fn import_keys(
 }
 
 /// Reads one key from each line that is not empty.
-fn read_keys(file: &str) -> Result<Vec<String>, Failure> {
+fn read_keys(file: &str) -> Result<Vec<String>, CommandError> {
     let mut keys = Vec::new();
     for (index, line) in read(file)?.lines().enumerate() {
         if !line.trim().is_empty() {
@@ -217,7 +219,7 @@ async fn revoke_all(
     client: &Client,
     consumer: Option<&Name>,
     write_options: &WriteOptions,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     // Check that the consumer exists. With a mistyped name, a leaked key would stay valid.
     if let Some(name) = consumer {
         let get = GetObject {
@@ -235,7 +237,7 @@ async fn revoke_all(
     output::write(&format!("Revoked {}.\n", quantity(keys.len(), "key")))
 }
 
-async fn list_keys(global: &Global, client: &Client) -> Result<(), Failure> {
+async fn list_keys(global: &Global, client: &Client) -> Result<(), CommandError> {
     let request = ListObjects {
         last_use: Some(true),
         ..ListObjects::new(Kind::Key)
@@ -256,7 +258,11 @@ async fn list_keys(global: &Global, client: &Client) -> Result<(), Failure> {
 }
 
 /// Prints a new key. It can't be retrieved later.
-async fn print_new_key(global: &Global, client: &Client, issued: &NewKey) -> Result<(), Failure> {
+async fn print_new_key(
+    global: &Global,
+    client: &Client,
+    issued: &NewKey,
+) -> Result<(), CommandError> {
     output::print(global.output, issued, |issued| {
         format!(
             "id:  {}\nkey: {}\nThe key is only shown once.\n",

@@ -10,7 +10,7 @@ use model::{
 use crate::{
     client::{Call, NodeNames},
     command::reset,
-    error::Failure,
+    error::CommandError,
     global::Global,
     output::{self, table::Columns},
     text::join,
@@ -45,7 +45,7 @@ Examples:
 
 impl Limits {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let client = global.client()?;
         if let Some(Command::Reset(options)) = self.command {
             let (selection, parameters) = options.into_request();

@@ -14,7 +14,7 @@ use crate::{
         members::{self, is_same_ca},
     },
     command::cluster::status,
-    error::Failure,
+    error::CommandError,
     global::Global,
     input::{parse_name, secret},
     output::{self, time::format_expiry},
@@ -46,7 +46,7 @@ pub(crate) struct Login {
 
 impl Login {
     /// Logs in, and stores the token in the context of the cluster.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let path = context::path()?;
         let options = global.given_context()?;
         let mut contexts = Contexts::load(&path)?;
@@ -104,7 +104,7 @@ impl Login {
     }
 
     /// Gets the proof of identity: a JWT from a file, or a code from a login in the browser.
-    async fn authenticate(&self, client: &Client) -> Result<LoginRequest, Failure> {
+    async fn authenticate(&self, client: &Client) -> Result<LoginRequest, CommandError> {
         if let Some(file) = &self.jwt_file {
             return Ok(LoginRequest {
                 sso: self.sso.as_deref().map(parse_name).transpose()?,
@@ -120,7 +120,7 @@ impl Login {
 }
 
 /// Deletes the token of a login, in the cluster and in the context.
-pub(crate) async fn log_out(global: &Global) -> Result<(), Failure> {
+pub(crate) async fn log_out(global: &Global) -> Result<(), CommandError> {
     let path = context::path()?;
     let options = global.given_context()?;
     let mut contexts = Contexts::load(&path)?;
@@ -133,10 +133,10 @@ pub(crate) async fn log_out(global: &Global) -> Result<(), Failure> {
 
     // If the token has expired or was deleted, the cluster refuses it. Still clear the context.
     let client = Client::network(&context, global.timeout)?;
-    if let Err(failure) = delete_token(&client).await
-        && failure.code != "unauthenticated"
+    if let Err(error) = delete_token(&client).await
+        && error.code != "unauthenticated"
     {
-        return Err(failure);
+        return Err(error);
     }
 
     if let Some(stored) = contexts.contexts.get_mut(&name) {
@@ -148,12 +148,12 @@ pub(crate) async fn log_out(global: &Global) -> Result<(), Failure> {
 
 /// Deletes the token of the client in the cluster. Fails if an admin has created the token: it
 /// would stay valid, and the context may have its only copy.
-async fn delete_token(client: &Client) -> Result<(), Failure> {
+async fn delete_token(client: &Client) -> Result<(), CommandError> {
     // The label of a login is `NAME:EMAIL` or `NAME:SUB`.
     let session = client.call(&GetSession {}).await?;
     let is_from_login = session.name.contains(':');
     if !is_from_login {
-        return Err(Failure::refused("the token of this context is not from a login").hint(
+        return Err(CommandError::refused("the token of this context is not from a login").hint(
             "`gwctl token delete ID` deletes it in the cluster, and `gwctl context delete NAME` \
              here",
         ));
@@ -167,7 +167,7 @@ fn context_name(
     contexts: &Contexts,
     explicit_name: Option<&str>,
     options: &Context,
-) -> Result<String, Failure> {
+) -> Result<String, CommandError> {
     let stored = &contexts.contexts;
     let has_matching_ca =
         |context: &Context| options.ca.is_empty() || is_same_ca(&context.ca, &options.ca);
@@ -198,15 +198,15 @@ fn context_name(
         .ok_or_else(|| ca_conflict("default"))
 }
 
-fn ca_conflict(name: &str) -> Failure {
+fn ca_conflict(name: &str) -> CommandError {
     let text = format!("the context {name:?} belongs to a cluster with another CA");
-    Failure::conflict(text).hint(
+    CommandError::conflict(text).hint(
         "name a new context with --context NAME. If the CA was replaced: gwctl context trust FILE",
     )
 }
 
 /// Adds the addresses and the CA of the options to a stored context, or to a new one.
-fn merge(stored: Option<&Context>, options: &Context) -> Result<Context, Failure> {
+fn merge(stored: Option<&Context>, options: &Context) -> Result<Context, CommandError> {
     let mut context = stored.cloned().unwrap_or_else(|| Context {
         ca: options.ca.clone(),
         ..Context::default()
@@ -218,7 +218,7 @@ fn merge(stored: Option<&Context>, options: &Context) -> Result<Context, Failure
     context.addresses = [options.addresses.clone(), context.addresses].concat();
 
     if context.addresses.is_empty() || context.ca.is_empty() {
-        return Err(Failure::usage(
+        return Err(CommandError::usage(
             "the first login needs the address and the CA certificate of the cluster",
         )
         .hint(
@@ -232,7 +232,7 @@ fn merge(stored: Option<&Context>, options: &Context) -> Result<Context, Failure
 fn choose_provider<'p>(
     providers: &'p [LoginProvider],
     name: Option<&str>,
-) -> Result<&'p LoginProvider, Failure> {
+) -> Result<&'p LoginProvider, CommandError> {
     let names = providers
         .iter()
         .map(|provider| provider.name.as_str())
@@ -240,19 +240,19 @@ fn choose_provider<'p>(
         .join(", ");
     match (providers, name) {
         ([], _) => Err(
-            Failure::not_found("this cluster has no single sign-on for people")
+            CommandError::not_found("this cluster has no single sign-on for people")
                 .hint("an admin adds it with `gwctl sso set`. Pipelines log in with --jwt-file"),
         ),
         ([only], None) => Ok(only),
         (_, None) => Err(
-            Failure::usage("this cluster has several identity providers")
+            CommandError::usage("this cluster has several identity providers")
                 .hint(format!("choose one with --sso: {names}")),
         ),
         (_, Some(name)) => providers
             .iter()
             .find(|provider| provider.name.as_str() == name)
             .ok_or_else(|| {
-                Failure::not_found(format!("there is no sso {name:?} for people"))
+                CommandError::not_found(format!("there is no sso {name:?} for people"))
                     .hint(format!("there are: {names}"))
             }),
     }

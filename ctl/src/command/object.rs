@@ -24,7 +24,7 @@ use self::put::{Mode, Put};
 use crate::{
     client::{Call, Client},
     command::write::{GuardOptions, WriteOptions, report},
-    error::{Failure, NOT_FOUND},
+    error::{CommandError, NOT_FOUND},
     global::Global,
     input::{field, parse_name},
     output::{self, command_name, table::Table},
@@ -44,11 +44,11 @@ pub(crate) trait Spec: Args {
     const OPTIONAL_COLUMNS: &'static [&'static str] = &[];
 
     /// Applies the options to `spec`, keeping all other fields. `spec` is empty for a new object.
-    fn change(&self, name: &str, spec: &mut Value) -> Result<(), Failure>;
+    fn change(&self, name: &str, spec: &mut Value) -> Result<(), CommandError>;
 
     /// Applies the target options to the upstream that is named after the object. Returns true if
     /// any such option was given. `spec` is the object with all options applied.
-    fn change_upstream(&self, _spec: &Value, _upstream: &mut Value) -> Result<bool, Failure> {
+    fn change_upstream(&self, _spec: &Value, _upstream: &mut Value) -> Result<bool, CommandError> {
         Ok(false)
     }
 
@@ -58,7 +58,7 @@ pub(crate) trait Spec: Args {
     }
 
     /// Fails if a new object lacks a required field.
-    fn check(_spec: &Value) -> Result<(), Failure> {
+    fn check(_spec: &Value) -> Result<(), CommandError> {
         Ok(())
     }
 
@@ -120,7 +120,7 @@ pub(crate) enum Verbs<S: Spec> {
 
 impl<S: Spec> Verbs<S> {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let client = global.client()?;
         match self {
             Self::Add(put) => put.run(global, &client, Mode::Add).await,
@@ -174,7 +174,7 @@ pub(crate) async fn delete(
     kind: Kind,
     name: &str,
     write_options: &WriteOptions,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let call = delete_request(kind, name, &write_options.parameters(global))?;
     let applied = client.send(call).await?;
     report(global, &applied).await
@@ -185,7 +185,7 @@ fn delete_request(
     kind: Kind,
     name: &str,
     common: &CommonParameters,
-) -> Result<Call<WriteResult>, Failure> {
+) -> Result<Call<WriteResult>, CommandError> {
     let delete = DeleteObject {
         kind,
         name: parse_name(name)?,
@@ -240,7 +240,7 @@ fn row<S: Spec>(item: &api::Object) -> Vec<String> {
 }
 
 /// Fetches all objects of a kind.
-pub(crate) async fn list(client: &Client, kind: Kind) -> Result<Vec<api::Object>, Failure> {
+pub(crate) async fn list(client: &Client, kind: Kind) -> Result<Vec<api::Object>, CommandError> {
     Ok(list_with(client, ListObjects::new(kind)).await?.items)
 }
 
@@ -252,7 +252,10 @@ pub(crate) struct Listing {
 }
 
 /// Fetches all pages of a list.
-pub(crate) async fn list_with(client: &Client, mut list: ListObjects) -> Result<Listing, Failure> {
+pub(crate) async fn list_with(
+    client: &Client,
+    mut list: ListObjects,
+) -> Result<Listing, CommandError> {
     let mut items = Vec::new();
     let mut silent = BTreeSet::new();
     loop {
@@ -268,16 +271,20 @@ pub(crate) async fn list_with(client: &Client, mut list: ListObjects) -> Result<
 
 /// Fetches the latest version of an object before a change. If it does not exist, the error
 /// suggests a similar name.
-async fn fetch_existing(client: &Client, kind: Kind, name: &str) -> Result<api::Object, Failure> {
+async fn fetch_existing(
+    client: &Client,
+    kind: Kind,
+    name: &str,
+) -> Result<api::Object, CommandError> {
     let get = GetObject {
         kind,
         name: parse_name(name)?,
     };
     let has_add_command = kind.is_in_documents() || kind == Kind::Certificate;
     match client.send(Call::new(&get, &NoBody, &linearizable())).await {
-        Err(failure) if failure.exit == NOT_FOUND && has_add_command => {
+        Err(error) if error.exit == NOT_FOUND && has_add_command => {
             let command = command_name(kind);
-            Err(failure.hint(format!("`gwctl {command} add {name}` creates a new one")))
+            Err(error.hint(format!("`gwctl {command} add {name}` creates a new one")))
         }
         result => result,
     }
@@ -288,11 +295,11 @@ async fn fetch_latest(
     client: &Client,
     kind: Kind,
     name: &str,
-) -> Result<Option<api::Object>, Failure> {
+) -> Result<Option<api::Object>, CommandError> {
     match fetch_existing(client, kind, name).await {
         Ok(object) => Ok(Some(object)),
-        Err(failure) if failure.exit == NOT_FOUND => Ok(None),
-        Err(failure) => Err(failure),
+        Err(error) if error.exit == NOT_FOUND => Ok(None),
+        Err(error) => Err(error),
     }
 }
 

@@ -4,7 +4,7 @@ use clap::Args;
 use model::Kind;
 use serde_json::Value;
 
-use crate::{command::object::Spec, error::Failure, input::field, output::diff};
+use crate::{command::object::Spec, error::CommandError, input::field, output::diff};
 
 /// The options for a policy. `--set FIELD=VALUE` changes the settings of the policy type.
 #[derive(Debug, Args)]
@@ -29,15 +29,15 @@ Examples:
   gwctl policy set plan --set limit.requests=6000 --set limit.per=1m";
     const COLUMNS: &'static [&'static str] = &["TYPE", "SETTINGS"];
 
-    fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {
+    fn change(&self, _name: &str, spec: &mut Value) -> Result<(), CommandError> {
         field::put_option(spec, &["type"], &self.kind);
         Ok(())
     }
 
-    fn check(spec: &Value) -> Result<(), Failure> {
+    fn check(spec: &Value) -> Result<(), CommandError> {
         if spec["type"].is_null() {
             let hint = "use --type TYPE or -f FILE";
-            return Err(Failure::usage("the policy has no type").hint(hint));
+            return Err(CommandError::usage("the policy has no type").hint(hint));
         }
         Ok(())
     }

@@ -4,7 +4,9 @@ use clap::Args;
 use model::{Kind, registry::GatewayApi};
 use serde_json::Value;
 
-use crate::{command::object::Spec, error::Failure, input::field, output::table::join_strings};
+use crate::{
+    command::object::Spec, error::CommandError, input::field, output::table::join_strings,
+};
 
 /// The most common options for a registry. Other fields can be set with `--set` or a file.
 #[derive(Debug, Args)]
@@ -34,17 +36,17 @@ Examples:
   gwctl registry set prod --add gateway_api.uses.policies=staff";
     const COLUMNS: &'static [&'static str] = &["TYPE", "SERVER", "NAMESPACES", "CONTROLLER"];
 
-    fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {
+    fn change(&self, _name: &str, spec: &mut Value) -> Result<(), CommandError> {
         field::put_option(spec, &["type"], &self.kind);
         field::put_option(spec, &["kubeconfig"], &self.kubeconfig);
         field::put_option(spec, &["namespaces"], &self.namespace);
         Ok(())
     }
 
-    fn check(spec: &Value) -> Result<(), Failure> {
+    fn check(spec: &Value) -> Result<(), CommandError> {
         if spec["type"].is_null() {
             let hint = "use --type TYPE or -f FILE";
-            return Err(Failure::usage("the registry has no type").hint(hint));
+            return Err(CommandError::usage("the registry has no type").hint(hint));
         }
         Ok(())
     }

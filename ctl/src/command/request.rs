@@ -13,7 +13,7 @@ use model::{
 
 use crate::{
     client::Client,
-    error::Failure,
+    error::CommandError,
     global::Global,
     input::parse_name,
     output::{self, number::duration, table::Table, time::format_span},
@@ -40,7 +40,7 @@ pub(crate) struct Request {
 
 impl Request {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let client = global.client()?;
         let id = self.id.trim().to_owned();
         let (failed, names) = client
@@ -99,7 +99,7 @@ pub(crate) struct Requests {
 
 impl Requests {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let client = global.client()?;
         let filter = ListFailedRequests {
             id: None,
@@ -145,7 +145,11 @@ impl Requests {
 }
 
 /// Fails if a filter names an unknown object. `(none)` selects requests without such an object.
-async fn check_exists(client: &Client, kind: Kind, filter: Option<&str>) -> Result<(), Failure> {
+async fn check_exists(
+    client: &Client,
+    kind: Kind,
+    filter: Option<&str>,
+) -> Result<(), CommandError> {
     if let Some(text) = filter
         && text != NONE
     {

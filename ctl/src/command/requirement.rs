@@ -4,7 +4,9 @@ use clap::Args;
 use model::Kind;
 use serde_json::Value;
 
-use crate::{command::object::Spec, error::Failure, input::field, output::table::join_strings};
+use crate::{
+    command::object::Spec, error::CommandError, input::field, output::table::join_strings,
+};
 
 /// The options for a requirement.
 #[derive(Debug, Args)]
@@ -36,7 +38,7 @@ Examples:
   gwctl requirement set internal --add for=shop.example/admin";
     const COLUMNS: &'static [&'static str] = &["POLICIES", "FOR", "EXCEPT"];
 
-    fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {
+    fn change(&self, _name: &str, spec: &mut Value) -> Result<(), CommandError> {
         field::put_option(spec, &["policies"], &self.policy);
         field::put_option(spec, &["for"], &self.shares);
         field::put_option(spec, &["except"], &self.except);

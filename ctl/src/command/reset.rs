@@ -7,7 +7,7 @@ use model::{
 };
 
 use crate::{
-    error::Failure,
+    error::CommandError,
     global::Global,
     output::{self, table::Columns},
 };
@@ -51,13 +51,13 @@ impl Reset {
 }
 
 /// Prints the keys that were reset. Fails if a node has not applied the reset yet.
-pub(super) fn print(global: &Global, result: &ResetResult) -> Result<(), Failure> {
+pub(super) fn print(global: &Global, result: &ResetResult) -> Result<(), CommandError> {
     output::print(global.output, result, format_result)?;
     if result.lagging.is_empty() {
         return Ok(());
     }
     Err(
-        Failure::unknown("the reset was made, but not applied in time")
+        CommandError::unknown("the reset was made, but not applied in time")
             .on_nodes(&result.lagging)
             .hint("these nodes apply it as soon as they can; don't repeat the reset"),
     )

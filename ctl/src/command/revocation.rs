@@ -13,7 +13,7 @@ use crate::{
         object::{delete, list},
         write::WriteOptions,
     },
-    error::{Failure, check_lagging},
+    error::{CommandError, check_lagging},
     global::Global,
     output::{self, table::Table, time::format_date},
 };
@@ -88,7 +88,7 @@ impl From<Tokens> for RevokedTokens {
 
 impl Command {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let client = global.client()?;
         match self {
             Self::Add {

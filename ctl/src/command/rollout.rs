@@ -15,7 +15,7 @@ use model::{
     rollout::DefaultGuard,
 };
 
-use crate::{client::Call, error::Failure, global::Global, output};
+use crate::{client::Call, error::CommandError, global::Global, output};
 
 /// The examples in the help of `gwctl rollout`.
 pub(crate) const EXAMPLES: &str = "\
@@ -46,7 +46,7 @@ pub(crate) enum Command {
 
 impl Command {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let call = match self {
             Self::Status => {
                 let client = global.client()?;
@@ -110,7 +110,7 @@ pub(crate) struct ClusterGuard {
 
 impl ClusterGuard {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let Self {
             guard,
             one_node_first,
@@ -126,7 +126,7 @@ impl ClusterGuard {
                 one_node_first,
             }),
             GuardChoice::Off if one_node_first => {
-                return Err(Failure::usage(
+                return Err(CommandError::usage(
                     "--one-node-first can't be combined with `off`",
                 ));
             }

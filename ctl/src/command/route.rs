@@ -17,7 +17,7 @@ use crate::{
         trial::{self, Try},
         upstream::{PROTOCOLS, UpstreamSpec, remove_default_host},
     },
-    error::Failure,
+    error::CommandError,
     global::Global,
     input::field,
 };
@@ -42,7 +42,7 @@ pub(crate) enum Command {
 
 impl Command {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         match self {
             Self::Object(verb) => verb.run(global).await,
             Self::Explain(explain) => explain.run(global).await,
@@ -160,7 +160,7 @@ Examples:
     const COLUMNS: &'static [&'static str] = &["HOSTS", "PATHS", "METHODS", "POLICIES", "GOES TO"];
     const OPTIONAL_COLUMNS: &'static [&'static str] = &["METHODS", "POLICIES"];
 
-    fn change(&self, name: &str, spec: &mut Value) -> Result<(), Failure> {
+    fn change(&self, name: &str, spec: &mut Value) -> Result<(), CommandError> {
         field::put_option(spec, &["hosts"], &self.host);
         self.change_match(name, spec)?;
         field::put_option(spec, &["policies"], &self.policy);
@@ -180,7 +180,7 @@ Examples:
         self.change_redirect_status(spec)
     }
 
-    fn change_upstream(&self, spec: &Value, upstream: &mut Value) -> Result<bool, Failure> {
+    fn change_upstream(&self, spec: &Value, upstream: &mut Value) -> Result<bool, CommandError> {
         if self.to.is_empty() {
             return Ok(false);
         }
@@ -195,12 +195,12 @@ Examples:
         Ok(true)
     }
 
-    fn check(spec: &Value) -> Result<(), Failure> {
+    fn check(spec: &Value) -> Result<(), CommandError> {
         if ACTIONS.into_iter().any(|action| spec.get(action).is_some()) {
             return Ok(());
         }
         let hint = "use --to URL, --upstream NAME, --redirect URL, --respond STATUS or -f FILE";
-        Err(Failure::usage("the route has no action").hint(hint))
+        Err(CommandError::usage("the route has no action").hint(hint))
     }
 
     fn cells(spec: &Value) -> Vec<String> {
@@ -226,7 +226,7 @@ impl RouteSpec {
     }
 
     /// Applies the options for the match of the route. Fails if the route has several matches.
-    fn change_match(&self, name: &str, spec: &mut Value) -> Result<(), Failure> {
+    fn change_match(&self, name: &str, spec: &mut Value) -> Result<(), CommandError> {
         let path = self.path_condition();
         if path.is_none() && self.method.is_empty() && self.header.is_empty() {
             return Ok(());
@@ -238,7 +238,7 @@ impl RouteSpec {
                 "route {name} has {} matches, and these options only work for one",
                 matches.len()
             );
-            return Err(Failure::usage(text).hint(format!(
+            return Err(CommandError::usage(text).hint(format!(
                 "use --set 'match[0].path.prefix=/…', or gwctl route edit {name}"
             )));
         }
@@ -269,7 +269,7 @@ impl RouteSpec {
     }
 
     /// Replaces the action of the route, if an option names one.
-    fn change_action(&self, route_name: &str, spec: &mut Value) -> Result<(), Failure> {
+    fn change_action(&self, route_name: &str, spec: &mut Value) -> Result<(), CommandError> {
         if !self.to.is_empty() {
             // `change_upstream` writes the targets to the upstream with the name of the route.
             set_action(spec, "upstream", json!(route_name));
@@ -291,12 +291,12 @@ impl RouteSpec {
         Ok(())
     }
 
-    fn change_redirect_status(&self, spec: &mut Value) -> Result<(), Failure> {
+    fn change_redirect_status(&self, spec: &mut Value) -> Result<(), CommandError> {
         let Some(status) = self.redirect_status else {
             return Ok(());
         };
         if spec["redirect"].is_null() {
-            return Err(Failure::usage("--redirect-status needs --redirect"));
+            return Err(CommandError::usage("--redirect-status needs --redirect"));
         }
         field::put(spec, &["redirect", "status"], json!(status));
         Ok(())
@@ -312,7 +312,7 @@ fn set_action(spec: &mut Value, action: &str, value: Value) {
 }
 
 /// Applies `NAME=VALUE` options to the headers of `message`, which is `request` or `response`.
-fn set_headers(spec: &mut Value, message: &str, options: &[String]) -> Result<(), Failure> {
+fn set_headers(spec: &mut Value, message: &str, options: &[String]) -> Result<(), CommandError> {
     for option in options {
         let (name, text) = field::split_option(option)?;
         // `{secret: NAME}` refers to a secret. Any other value is text, even if it looks like JSON.
@@ -331,14 +331,14 @@ fn has_weight(upstream: &str) -> bool {
 }
 
 /// Parses options of the form `NAME[:WEIGHT]`. Either all have a weight, or none.
-pub(crate) fn parse_weighted(upstreams: &[String]) -> Result<Value, Failure> {
+pub(crate) fn parse_weighted(upstreams: &[String]) -> Result<Value, CommandError> {
     let weighted_count = upstreams
         .iter()
         .filter(|upstream| has_weight(upstream))
         .count();
     if weighted_count != 0 && weighted_count != upstreams.len() {
         return Err(
-            Failure::usage("some upstreams have a weight and others do not")
+            CommandError::usage("some upstreams have a weight and others do not")
                 .hint("write --upstream NAME:WEIGHT for each"),
         );
     }
@@ -347,10 +347,10 @@ pub(crate) fn parse_weighted(upstreams: &[String]) -> Result<Value, Failure> {
 }
 
 /// Parses `NAME[:WEIGHT]`. The default weight is 1.
-fn parse_upstream(text: &str) -> Result<Value, Failure> {
+fn parse_upstream(text: &str) -> Result<Value, CommandError> {
     let (name, weight) = text.split_once(':').unwrap_or((text, "1"));
     let Ok(weight) = weight.parse::<u16>() else {
-        return Err(Failure::usage(format!(
+        return Err(CommandError::usage(format!(
             "{text:?}: the weight must be a number from 0 to 65535"
         )));
     };
@@ -358,14 +358,14 @@ fn parse_upstream(text: &str) -> Result<Value, Failure> {
 }
 
 /// Parses a fixed response (`STATUS[:BODY]`). Other fields are taken from `before`.
-fn parse_respond(text: &str, before: &Value) -> Result<Value, Failure> {
+fn parse_respond(text: &str, before: &Value) -> Result<Value, CommandError> {
     let (status, body) = match text.split_once(':') {
         Some((status, body)) => (status, Some(body)),
         None => (text, None),
     };
     let status: u16 = status
         .parse()
-        .map_err(|_| Failure::usage(format!("{status:?} is not a status")))?;
+        .map_err(|_| CommandError::usage(format!("{status:?} is not a status")))?;
 
     let mut respond = if before.is_object() {
         before.clone()
@@ -380,13 +380,13 @@ fn parse_respond(text: &str, before: &Value) -> Result<Value, Failure> {
 }
 
 /// Parses the destination of a redirect: a URL, or a path on the same host.
-fn parse_redirect(url: &str, status: u64) -> Result<Value, Failure> {
+fn parse_redirect(url: &str, status: u64) -> Result<Value, CommandError> {
     if url.starts_with('/') {
         return Ok(json!({"status": status, "path": {"full": url}}));
     }
 
     let invalid = || {
-        Failure::usage(format!("{url:?} is not a URL to redirect to"))
+        CommandError::usage(format!("{url:?} is not a URL to redirect to"))
             .hint("write https://HOST/PATH or /PATH")
     };
     let (scheme, rest) = url.split_once("://").ok_or_else(invalid)?;
@@ -431,7 +431,7 @@ mod tests {
         line: &str,
         mut route: Value,
         mut upstream: Value,
-    ) -> Result<(Value, Value), Failure> {
+    ) -> Result<(Value, Value), CommandError> {
         let words = std::iter::once("x").chain(line.split_whitespace());
         let flags = Line::try_parse_from(words).unwrap().spec;
         flags.change("orders", &mut route)?;
@@ -440,7 +440,7 @@ mod tests {
         Ok((route, upstream))
     }
 
-    fn new(line: &str) -> Result<Value, Failure> {
+    fn new(line: &str) -> Result<Value, CommandError> {
         let (route, _) = change(line, json!({}), json!({}))?;
         serde_json::from_value::<model::Route>(route.clone()).unwrap();
         Ok(route)

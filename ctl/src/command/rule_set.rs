@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use model::Kind;
 use waf_engine::rules::{Files, Phase, Problem, Program, RuleSet, Settings};
 
-use crate::{command::files, error::Failure, global::Global, output};
+use crate::{command::files, error::CommandError, global::Global, output};
 
 /// The file with the rules that `--skip-unsupported` leaves out.
 const SKIPPED_FILE: &str = "skipped.conf";
@@ -44,7 +44,7 @@ pub(crate) struct SetRules {
 
 impl Command {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         match self {
             Self::Set(SetRules {
                 set,
@@ -66,7 +66,7 @@ impl Command {
 }
 
 /// Collects the files of a rule set from archives, directories and single files.
-fn collect_files(paths: &[String]) -> Result<BTreeMap<String, String>, Failure> {
+fn collect_files(paths: &[String]) -> Result<BTreeMap<String, String>, CommandError> {
     let mut files = BTreeMap::new();
     for path in paths {
         if path.ends_with(".tar.gz") || path.ends_with(".tgz") {
@@ -74,7 +74,7 @@ fn collect_files(paths: &[String]) -> Result<BTreeMap<String, String>, Failure> 
         } else if path.ends_with(".zip") {
             let message =
                 format!("{path}: ZIP archives can't be read; download the .tar.gz of the release");
-            return Err(Failure::usage(message));
+            return Err(CommandError::usage(message));
         } else {
             let mut unpacked = BTreeMap::new();
             files::add(path, is_rule_file, &mut unpacked)?;
@@ -85,7 +85,7 @@ fn collect_files(paths: &[String]) -> Result<BTreeMap<String, String>, Failure> 
     }
 
     if files.is_empty() {
-        return Err(Failure::usage(format!(
+        return Err(CommandError::usage(format!(
             "{} has no rules: no files *.conf",
             paths.join(", ")
         )));
@@ -93,15 +93,15 @@ fn collect_files(paths: &[String]) -> Result<BTreeMap<String, String>, Failure> 
     Ok(files)
 }
 
-fn add_archive(path: &str, files: &mut BTreeMap<String, String>) -> Result<(), Failure> {
+fn add_archive(path: &str, files: &mut BTreeMap<String, String>) -> Result<(), CommandError> {
     let archive =
-        std::fs::read(path).map_err(|error| Failure::usage(format!("{path}: {error}")))?;
+        std::fs::read(path).map_err(|error| CommandError::usage(format!("{path}: {error}")))?;
     let unpacked = Files::from_archive(&archive)
-        .map_err(|problem| Failure::usage(format!("{path}: {}", problem.message)))?;
+        .map_err(|problem| CommandError::usage(format!("{path}: {}", problem.message)))?;
 
     for (name, text) in unpacked.iter() {
         let text = String::from_utf8(text.to_vec())
-            .map_err(|_| Failure::usage(format!("{path}: {name} is not valid UTF-8")))?;
+            .map_err(|_| CommandError::usage(format!("{path}: {name} is not valid UTF-8")))?;
         files.insert(name.to_owned(), text);
     }
     Ok(())
@@ -116,7 +116,7 @@ fn is_rule_file(name: &str) -> bool {
 }
 
 /// Disables all unsupported rules, and returns a problem for each.
-fn disable_unsupported(texts: &mut BTreeMap<String, String>) -> Result<Vec<Problem>, Failure> {
+fn disable_unsupported(texts: &mut BTreeMap<String, String>) -> Result<Vec<Problem>, CommandError> {
     let mut files = Files::default();
     for (name, text) in &*texts {
         files.insert(name.clone(), text.clone());
@@ -132,7 +132,7 @@ fn disable_unsupported(texts: &mut BTreeMap<String, String>) -> Result<Vec<Probl
         .and_then(|rules| Program::compile(&rules, &settings))
         .map_err(|problems| {
             let problems: Vec<String> = problems.iter().map(Problem::to_string).collect();
-            Failure::refused(problems.join("\n"))
+            CommandError::refused(problems.join("\n"))
         })?;
 
     let ids: Vec<String> = program

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use clap::{Args, Subcommand};
 use model::Kind;
 
-use crate::{command::files, error::Failure, global::Global, input::shape::CONFIG_SCHEMA, output};
+use crate::{
+    command::files, error::CommandError, global::Global, input::shape::CONFIG_SCHEMA, output,
+};
 
 /// Commands for schemas.
 #[derive(Debug, Subcommand)]
@@ -41,7 +43,7 @@ pub(crate) struct SetSchema {
 
 impl Command {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         match self {
             Self::Set(SetSchema {
                 set,
@@ -58,13 +60,13 @@ impl Command {
 }
 
 /// Collects the files of an API schema from directories and single files.
-fn collect_files(paths: &[String]) -> Result<BTreeMap<String, String>, Failure> {
+fn collect_files(paths: &[String]) -> Result<BTreeMap<String, String>, CommandError> {
     let mut files = BTreeMap::new();
     for path in paths {
         files::add(path, is_schema_file, &mut files)?;
     }
     if files.is_empty() {
-        return Err(Failure::usage(format!(
+        return Err(CommandError::usage(format!(
             "{} has no schema files",
             paths.join(", ")
         )));

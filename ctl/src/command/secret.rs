@@ -16,7 +16,7 @@ use crate::{
         object::{delete, list},
         write::{WriteOptions, report},
     },
-    error::Failure,
+    error::CommandError,
     global::Global,
     input::{parse_name, secret},
     output::{self, table::Columns},
@@ -52,7 +52,7 @@ Examples:
 
 impl Command {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let client = global.client()?;
         match self {
             Self::Set {
@@ -89,9 +89,9 @@ impl Command {
 
 /// Reads the value of a secret. If `file` does not exist, the user may have passed the secret
 /// itself, so the error does not quote it.
-fn read_value(name: &str, file: &str) -> Result<String, Failure> {
+fn read_value(name: &str, file: &str) -> Result<String, CommandError> {
     if file != "-" && !Path::new(file).exists() {
-        return Err(Failure::usage(
+        return Err(CommandError::usage(
             "the argument after the name must be a file, but there is no such file",
         )
         .hint(format!(
@@ -107,8 +107,8 @@ mod tests {
 
     #[test]
     fn a_value_in_place_of_the_file_is_not_repeated() {
-        let failure = read_value("a", "hush/1").unwrap_err();
-        let text = format!("{} {}", failure.text, failure.hint.unwrap());
+        let error = read_value("a", "hush/1").unwrap_err();
+        let text = format!("{} {}", error.text, error.hint.unwrap());
         assert!(
             !text.contains("hush") && text.contains("standard input"),
             "{text}"

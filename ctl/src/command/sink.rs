@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::{
     command::object::{Spec, Verbs},
-    error::Failure,
+    error::CommandError,
     global::Global,
     input::field,
     output::{self, table::join_items},
@@ -35,7 +35,7 @@ Examples:
 
 impl Command {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         match self {
             Self::Object(verb) => verb.run(global).await,
             Self::Test { name } => test(global, name).await,
@@ -43,13 +43,13 @@ impl Command {
     }
 }
 
-async fn test(global: &Global, name: Name) -> Result<(), Failure> {
+async fn test(global: &Global, name: Name) -> Result<(), CommandError> {
     let client = global
         .client()?
         .with_timeout(global.timeout.max(TEST_TIMEOUT));
     let result = client.call(&TestSink { name: name.clone() }).await?;
     if let Some(error) = &result.error {
-        return Err(Failure::refused(format!(
+        return Err(CommandError::refused(format!(
             "sink {name} did not get the notification: {}",
             sanitize(error)
         )));
@@ -115,7 +115,7 @@ Examples:
   gwctl sink set siem --add logs.headers=user-agent --add logs.omit=client";
     const COLUMNS: &'static [&'static str] = &["UPSTREAM", "GETS"];
 
-    fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {
+    fn change(&self, _name: &str, spec: &mut Value) -> Result<(), CommandError> {
         if self.kind.is_some() || spec.get("type").is_none() {
             let kind = self.kind.as_deref().unwrap_or("otlp");
             field::put(spec, &["type"], json!(kind));

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::{
     command::object::Spec,
-    error::Failure,
+    error::CommandError,
     output::table::{join_items, join_strings},
 };
 
@@ -38,7 +38,7 @@ A change deletes the tokens of all earlier logins with this provider. An example
 For pipelines, write `audience: [NAME]` in place of `client`.";
     const COLUMNS: &'static [&'static str] = &["ISSUER", "CLIENT", "AUDIENCE", "ROLES"];
 
-    fn change(&self, _name: &str, _spec: &mut Value) -> Result<(), Failure> {
+    fn change(&self, _name: &str, _spec: &mut Value) -> Result<(), CommandError> {
         Ok(())
     }
 

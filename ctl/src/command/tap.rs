@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use crate::{
     client::{Download, NodeNames},
-    error::Failure,
+    error::CommandError,
     global::Global,
     output::{self, Format, fit::terminal_width},
     text::{LINE_WIDTH, sanitize, shorten, shorten_cell},
@@ -128,7 +128,7 @@ impl Tap {
     }
 
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let client = global.client()?;
         // Check the names first: with a typo, the tap would silently show nothing.
         for (kind, name) in self.objects() {
@@ -194,13 +194,13 @@ impl LineReader {
     }
 
     /// Returns the next line that is not empty, or `None` at the end of the tap.
-    async fn next(&mut self) -> Result<Option<TapLine>, Failure> {
+    async fn next(&mut self) -> Result<Option<TapLine>, CommandError> {
         loop {
             while let Some(length) = self.pending.iter().position(|byte| *byte == b'\n') {
                 let line = self.pending.split_to(length + 1);
                 if length > 0 {
                     let parsed = serde_json::from_slice(&line[..length]).map_err(|error| {
-                        Failure::refused(format!("the node's response is invalid: {error}"))
+                        CommandError::refused(format!("the node's response is invalid: {error}"))
                     })?;
                     return Ok(Some(parsed));
                 }
@@ -209,9 +209,9 @@ impl LineReader {
             match self.download.next().await {
                 Ok(Some(chunk)) => self.pending.extend_from_slice(&chunk),
                 Ok(None) => return Ok(None),
-                Err(failure) => {
+                Err(error) => {
                     let hint = "try again. A tap also stops when its admin token is deleted";
-                    return Err(failure.hint(hint));
+                    return Err(error.hint(hint));
                 }
             }
         }
@@ -219,7 +219,7 @@ impl LineReader {
 }
 
 /// Prints a request. Returns false if the pipe was closed, for example by `head`.
-fn print(request: &TappedRequest, format: Format, layout: &Layout) -> Result<bool, Failure> {
+fn print(request: &TappedRequest, format: Format, layout: &Layout) -> Result<bool, CommandError> {
     let text = match format {
         Format::Table | Format::Csv => describe(request, TimeZone::system(), layout),
         Format::Json => output::escape(&serde_json::json!(request).to_string()) + "\n",
@@ -228,7 +228,9 @@ fn print(request: &TappedRequest, format: Format, layout: &Layout) -> Result<boo
     match std::io::stdout().write_all(text.as_bytes()) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(false),
-        Err(error) => Err(Failure::refused(format!("can't write the output: {error}"))),
+        Err(error) => Err(CommandError::refused(format!(
+            "can't write the output: {error}"
+        ))),
     }
 }
 

@@ -11,7 +11,7 @@ use model::{
 
 use crate::{
     client::NodeNames,
-    error::Failure,
+    error::CommandError,
     global::Global,
     output::{
         self,
@@ -29,7 +29,7 @@ pub(crate) struct Targets {
 
 impl Targets {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let client = global.client()?;
         let request = GetTargetHealth {
             upstream: self.upstream,

@@ -13,7 +13,7 @@ use crate::{
         route::{columns::upstreams, parse_weighted},
         upstream::set_tcp_targets,
     },
-    error::Failure,
+    error::CommandError,
     global::Global,
     input::field,
     output::{
@@ -35,7 +35,7 @@ pub(crate) enum Command {
 
 impl Command {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         match self {
             Self::Object(verb) => verb.run(global).await,
             Self::Explain(explain) => explain.run(global).await,
@@ -79,7 +79,7 @@ Examples:
   gwctl tcp-route set db --upstream db:90 --upstream db-new:10";
     const COLUMNS: &'static [&'static str] = &["LISTENERS", "HOSTS", "GOES TO"];
 
-    fn change(&self, name: &str, spec: &mut Value) -> Result<(), Failure> {
+    fn change(&self, name: &str, spec: &mut Value) -> Result<(), CommandError> {
         field::put_option(spec, &["listeners"], &self.listener);
         field::put_option(spec, &["hosts"], &self.host);
 
@@ -97,14 +97,14 @@ Examples:
         Ok(())
     }
 
-    fn change_upstream(&self, _spec: &Value, upstream: &mut Value) -> Result<bool, Failure> {
+    fn change_upstream(&self, _spec: &Value, upstream: &mut Value) -> Result<bool, CommandError> {
         set_tcp_targets(upstream, &self.to)?;
         Ok(!self.to.is_empty())
     }
 
-    fn check(spec: &Value) -> Result<(), Failure> {
+    fn check(spec: &Value) -> Result<(), CommandError> {
         if spec["upstream"].is_null() && spec["upstreams"].is_null() {
-            return Err(Failure::usage("the TCP route has no upstream")
+            return Err(CommandError::usage("the TCP route has no upstream")
                 .hint("use --to HOST:PORT, --upstream NAME or -f FILE"));
         }
         Ok(())
@@ -130,7 +130,7 @@ pub(crate) struct Explain {
 }
 
 impl Explain {
-    async fn run(self, global: &Global) -> Result<(), Failure> {
+    async fn run(self, global: &Global) -> Result<(), CommandError> {
         let request = TcpExplainRequest {
             listener: Some(self.listener),
             host: self.host,
@@ -181,7 +181,7 @@ mod tests {
     }
 
     /// Applies options to the TCP route `db` and its upstream.
-    fn change(line: &str, mut route: Value) -> Result<(Value, Value), Failure> {
+    fn change(line: &str, mut route: Value) -> Result<(Value, Value), CommandError> {
         let words = std::iter::once("x").chain(line.split_whitespace());
         let flags = Line::try_parse_from(words).unwrap().spec;
         flags.change("db", &mut route)?;

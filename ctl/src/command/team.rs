@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::{
     client::Client,
     command::object::Spec,
-    error::Failure,
+    error::CommandError,
     input::field,
     output::{self, table::join_strings},
 };
@@ -72,7 +72,7 @@ Examples:
   gwctl team set pay --add uses.policies=staff";
     const COLUMNS: &'static [&'static str] = &["OWNS", "TARGETS", "NAMESPACES"];
 
-    fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {
+    fn change(&self, _name: &str, spec: &mut Value) -> Result<(), CommandError> {
         field::put_option(spec, &["owns"], &self.owns);
         field::put_option(spec, &["targets"], &self.target);
         field::put_option(spec, &["namespaces"], &self.namespace);

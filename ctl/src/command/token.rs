@@ -15,7 +15,7 @@ use crate::{
         members,
     },
     command::cluster::status,
-    error::Failure,
+    error::CommandError,
     global::Global,
     input::parse_name,
     output,
@@ -107,7 +107,7 @@ pub(crate) enum Command {
 
 impl Command {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         match self {
             Self::Create {
                 role,
@@ -141,7 +141,7 @@ impl Command {
     }
 }
 
-async fn create(global: &Global, request: &AdminTokenRequest) -> Result<(), Failure> {
+async fn create(global: &Global, request: &AdminTokenRequest) -> Result<(), CommandError> {
     // `--team` names the team of the new token, and not of the caller.
     let client = global.client_without_team()?;
 

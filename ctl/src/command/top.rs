@@ -17,7 +17,7 @@ use self::{
     state::{Reaction, State},
     terminal::{Input, Screen},
 };
-use crate::{client::Client, error::Failure, global::Global, output};
+use crate::{client::Client, error::CommandError, global::Global, output};
 
 /// The refresh interval.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
@@ -40,7 +40,7 @@ pub(crate) struct Top {
 
 impl Top {
     /// Runs the command until the user quits.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let client = global.client()?;
         let scope = Scope::all(self.view);
         // If no node is reachable, fail before switching to the alternate screen.
@@ -51,14 +51,16 @@ impl Top {
             });
         }
         if !std::io::stdin().is_terminal() || !std::io::stdout().is_terminal() {
-            return Err(Failure::usage("gwctl top needs a terminal").hint("in scripts, use --once"));
+            return Err(
+                CommandError::usage("gwctl top needs a terminal").hint("in scripts, use --once")
+            );
         }
 
         let mut state = State::new(global.context_name(), self.view);
         state.show(Ok(load::Loaded::Snapshot(first)), Instant::now());
         watch(&client, state)
             .await
-            .map_err(|error| Failure::refused(format!("the terminal can't be used: {error}")))
+            .map_err(|error| CommandError::refused(format!("the terminal can't be used: {error}")))
     }
 }
 

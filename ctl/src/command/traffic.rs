@@ -19,7 +19,7 @@ use model::{
 use crate::{
     client::{Client, NodeNames},
     command::doctor,
-    error::Failure,
+    error::CommandError,
     global::Global,
     output::{self, Format, fit::line_width},
 };
@@ -121,7 +121,7 @@ impl Traffic {
     }
 
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let client = global.client()?;
         if let Some(revision) = self.compare {
             let request = CompareTraffic {
@@ -144,7 +144,7 @@ impl Traffic {
         self.show_report(global, &client).await
     }
 
-    async fn show_report(self, global: &Global, client: &Client) -> Result<(), Failure> {
+    async fn show_report(self, global: &Global, client: &Client) -> Result<(), CommandError> {
         let node = match &self.node {
             Some(node) => Some(client.node_names().await.id(node)?),
             None => None,
@@ -215,7 +215,7 @@ fn replace_node_ids(report: &mut TrafficReport, names: &NodeNames) {
 async fn related_problems(
     client: &Client,
     query: &GetTraffic,
-) -> Result<Vec<FoundProblem>, Failure> {
+) -> Result<Vec<FoundProblem>, CommandError> {
     let request = ListProblems {};
     let fetch_problems = Box::pin(client.call(&request));
     let fetch_routes = Box::pin(selected_routes(client, query));
@@ -234,7 +234,7 @@ async fn related_problems(
 async fn selected_routes(
     client: &Client,
     query: &GetTraffic,
-) -> Result<Option<BTreeSet<String>>, Failure> {
+) -> Result<Option<BTreeSet<String>>, CommandError> {
     if let Some(route) = &query.route {
         return Ok(Some(BTreeSet::from([route.clone()])));
     }

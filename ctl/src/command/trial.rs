@@ -8,7 +8,7 @@ use model::api::{
 };
 
 use crate::{
-    command::explain::Explain, error::Failure, global::Global, input, output, text::sanitize,
+    command::explain::Explain, error::CommandError, global::Global, input, output, text::sanitize,
 };
 
 /// The examples in the help text.
@@ -34,13 +34,13 @@ pub(crate) struct Try {
 
 impl Try {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let (sample, origins) = self.request.read()?;
         let responses = self
             .response
             .iter()
             .map(|text| read_response(text))
-            .collect::<Result<_, Failure>>()?;
+            .collect::<Result<_, CommandError>>()?;
         let request = TrialRequest {
             method: sample.method,
             url: sample.url,
@@ -55,7 +55,7 @@ impl Try {
         let trial = client
             .call_with(&TryRequest {}, &request)
             .await
-            .map_err(|failure| failure.locate(&origins))?;
+            .map_err(|error| error.locate(&origins))?;
 
         let mut legend = client.legend(global.output).await;
         output::print(global.output, &trial, |trial| {
@@ -65,7 +65,7 @@ impl Try {
 }
 
 /// Reads `FILE` or `STEP=FILE`. Returns the step, which is empty for `FILE`, and its response.
-fn read_response(argument: &str) -> Result<(String, TrialResponse), Failure> {
+fn read_response(argument: &str) -> Result<(String, TrialResponse), CommandError> {
     let (step, path) = match argument.split_once('=') {
         // A file name may also contain `=`.
         Some((step, path)) if !step.contains(['/', '.']) && !Path::new(argument).exists() => {
@@ -74,7 +74,8 @@ fn read_response(argument: &str) -> Result<(String, TrialResponse), Failure> {
         _ => ("", argument),
     };
     let text = input::read(path)?;
-    let response = parse(&text).map_err(|problem| Failure::usage(format!("{path}: {problem}")))?;
+    let response =
+        parse(&text).map_err(|problem| CommandError::usage(format!("{path}: {problem}")))?;
     Ok((step.to_owned(), response))
 }
 

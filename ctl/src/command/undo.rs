@@ -13,7 +13,7 @@ use crate::{
         team::note_omitted_teams,
         write::{GuardOptions, WriteOptions},
     },
-    error::Failure,
+    error::CommandError,
     global::Global,
     output::{
         self,
@@ -37,7 +37,7 @@ pub(crate) struct Undo {
 
 impl Undo {
     /// Undoes one change.
-    pub(crate) async fn revert(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn revert(self, global: &Global) -> Result<(), CommandError> {
         self.run(global, Revert {}, "Revert", &[]).await
     }
 
@@ -48,7 +48,7 @@ impl Undo {
         operation: impl Operation<Body = UndoRequest, Response = WriteResult>,
         verb: &str,
         keep: &[Kind],
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CommandError> {
         let client = global.client()?;
         let revision = Revision(self.revision);
         let common = self.guard_options.parameters(&self.write_options, global);
@@ -94,7 +94,7 @@ pub(crate) struct RollBack {
 
 impl RollBack {
     /// Restores the objects of one owner to an earlier revision.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         self.undo
             .run(global, Rollback {}, "Roll back", &self.keep)
             .await?;
@@ -112,7 +112,7 @@ pub(crate) struct ConfirmChange {
 
 impl ConfirmChange {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let request = ConfirmRequest {
             revision: self.revision.map(Revision),
         };

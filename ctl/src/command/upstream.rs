@@ -16,7 +16,7 @@ use self::{
 use crate::{
     client,
     command::object::{Spec, Verbs},
-    error::Failure,
+    error::CommandError,
     global::Global,
     input::{field, read},
     output::table::join_items,
@@ -50,7 +50,7 @@ pub(crate) enum Command {
 
 impl Command {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         match self {
             Self::Object(verb) => verb.run(global).await,
             Self::Drain(drain) => Box::pin(drain.begin(global)).await,
@@ -119,7 +119,7 @@ Examples:
     const COLUMNS: &'static [&'static str] = &["TARGETS", "PROTOCOL", "BALANCE", "HEALTH CHECK"];
     const OPTIONAL_COLUMNS: &'static [&'static str] = &["BALANCE", "PROTOCOL"];
 
-    fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {
+    fn change(&self, _name: &str, spec: &mut Value) -> Result<(), CommandError> {
         set_targets(spec, &self.to)?;
         field::put_option(spec, &["balance"], &self.balance);
         field::put_option(spec, &["protocol"], &self.protocol);
@@ -141,10 +141,10 @@ Examples:
         Ok(())
     }
 
-    fn check(spec: &Value) -> Result<(), Failure> {
+    fn check(spec: &Value) -> Result<(), CommandError> {
         if spec["targets"].is_null() {
             let hint = "use --to URL or -f FILE";
-            return Err(Failure::usage("the upstream has no target").hint(hint));
+            return Err(CommandError::usage("the upstream has no target").hint(hint));
         }
         Ok(())
     }
@@ -197,17 +197,17 @@ fn describe_health_check(active: &Value) -> &str {
 
 /// Sets the targets of an upstream, and turns on TLS for `https` URLs. Existing targets keep their
 /// weight, priority and zone. `headers.host` follows the targets, unless the user has changed it.
-pub(crate) fn set_targets(spec: &mut Value, urls: &[String]) -> Result<(), Failure> {
+pub(crate) fn set_targets(spec: &mut Value, urls: &[String]) -> Result<(), CommandError> {
     let has_https = urls.iter().any(|url| url.starts_with("https://"));
     if has_https && !urls.iter().all(|url| url.starts_with("https://")) {
-        let failure = Failure::usage("some targets are https:// and others are not");
-        return Err(failure.hint("create one upstream for each scheme"));
+        let error = CommandError::usage("some targets are https:// and others are not");
+        return Err(error.hint("create one upstream for each scheme"));
     }
 
     let uses_tls = !spec["tls"].is_null();
     if uses_tls && urls.iter().any(|url| url.starts_with("http://")) {
-        let failure = Failure::usage("the upstream uses TLS, but a target is http://");
-        return Err(failure.hint("write https://, or first turn TLS off with --remove tls"));
+        let error = CommandError::usage("the upstream uses TLS, but a target is http://");
+        return Err(error.hint("write https://, or first turn TLS off with --remove tls"));
     }
 
     let default_port = if uses_tls || has_https { 443 } else { 80 };
@@ -276,13 +276,13 @@ pub(crate) fn remove_default_host(spec: &mut Value) {
 }
 
 /// Sets the targets of an upstream for TCP connections. Each address needs a port.
-pub(crate) fn set_tcp_targets(spec: &mut Value, targets: &[String]) -> Result<(), Failure> {
+pub(crate) fn set_tcp_targets(spec: &mut Value, targets: &[String]) -> Result<(), CommandError> {
     let mut addresses = Vec::new();
     for target in targets {
         let address = target.strip_prefix("tcp://").unwrap_or(target);
         if address.contains('/') || client::host(address).is_none() {
-            let failure = Failure::usage(format!("{target:?} is not an address"));
-            return Err(failure.hint("write HOST:PORT"));
+            let error = CommandError::usage(format!("{target:?} is not an address"));
+            return Err(error.hint("write HOST:PORT"));
         }
         addresses.push(address.to_owned());
     }
@@ -308,9 +308,10 @@ fn put_targets(spec: &mut Value, addresses: &[String]) {
 }
 
 /// Returns the address in a target URL. `default_port` is used if the URL has no port.
-fn parse_address(url: &str, default_port: u16) -> Result<String, Failure> {
-    let invalid =
-        |reason: &str| Failure::usage(format!("{url:?}: {reason}")).hint("write http://HOST:PORT");
+fn parse_address(url: &str, default_port: u16) -> Result<String, CommandError> {
+    let invalid = |reason: &str| {
+        CommandError::usage(format!("{url:?}: {reason}")).hint("write http://HOST:PORT")
+    };
     let without_scheme = url
         .strip_prefix("https://")
         .or_else(|| url.strip_prefix("http://"))
@@ -354,10 +355,10 @@ mod tests {
         spec: UpstreamSpec,
     }
 
-    fn built(flags: &str) -> Result<Value, Failure> {
+    fn built(flags: &str) -> Result<Value, CommandError> {
         let line = Line::try_parse_from(std::iter::once("add").chain(flags.split(' ')));
         let flags = line
-            .map_err(|error| Failure::usage(error.to_string()))?
+            .map_err(|error| CommandError::usage(error.to_string()))?
             .spec;
         let mut spec = json!({});
         flags.change("u", &mut spec).map(|()| spec)

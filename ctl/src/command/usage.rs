@@ -15,7 +15,7 @@ use crate::{
         limits::{format_amount, format_nodes},
         reset,
     },
-    error::Failure,
+    error::CommandError,
     global::Global,
     output::{
         self, Format, csv,
@@ -69,7 +69,7 @@ impl Usage {
     }
 
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let client = global.client()?;
         if let Some(Command::Reset(options)) = self.command {
             let (selection, parameters) = options.into_request();

@@ -14,7 +14,7 @@ use model::{
 
 use crate::{
     client::NodeNames,
-    error::Failure,
+    error::CommandError,
     global::Global,
     output::{self, table::Table, time::format_span},
     text::sanitize,
@@ -44,14 +44,14 @@ pub(crate) enum Command {
 
 impl Command {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let client = global.client()?;
         match self {
             Self::Explain { id } => {
                 let id = id.trim().to_owned();
                 let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
                 if !id.bytes().all(is_allowed) {
-                    return Err(Failure::usage(
+                    return Err(CommandError::usage(
                         "the id of a request has only letters, digits, -, _ and .",
                     ));
                 }

@@ -15,7 +15,7 @@ use model::{
 use crate::{
     client,
     command::rollout::verdict,
-    error::{Failure, check_lagging},
+    error::{CommandError, check_lagging},
     global::Global,
     output::{self, changes},
 };
@@ -103,7 +103,7 @@ impl GuardOptions {
         &self,
         global: &Global,
         applied: &WriteResult,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CommandError> {
         // The cluster's default guard can apply even without `--guard`, so go by the response.
         if applied.guarded && !self.detach {
             let needs_confirmation = self.confirm_within.is_some();
@@ -134,6 +134,6 @@ impl GuardOptions {
 
 /// Prints the changes of a write request that can't have a guard. Fails if some nodes did not
 /// install them in time.
-pub(crate) async fn report(global: &Global, applied: &WriteResult) -> Result<(), Failure> {
+pub(crate) async fn report(global: &Global, applied: &WriteResult) -> Result<(), CommandError> {
     GuardOptions::default().report(global, applied).await
 }

@@ -8,7 +8,7 @@
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use crate::error::Failure;
+use crate::error::CommandError;
 
 /// Lists whose items have an identifying field, as pairs of list name and field name.
 const IDENTIFYING_FIELDS: [(&str, &str); 3] = [
@@ -67,12 +67,12 @@ fn ensure_object(value: &mut Value) -> &mut Value {
 }
 
 /// Parses `FIELD=VALUE` like [`pair`], but `FIELD=@FILE` has the text of that file as its value.
-pub(crate) fn pair_or_file(text: &str) -> Result<(&str, Value), Failure> {
+pub(crate) fn pair_or_file(text: &str) -> Result<(&str, Value), CommandError> {
     if let Some((field, value)) = text.split_once('=')
         && let Some(file) = value.strip_prefix('@')
     {
         let hint = format!("for a text that begins with @, write {field}='\"@…\"'");
-        let content = super::read(file).map_err(|failure| failure.hint(hint))?;
+        let content = super::read(file).map_err(|error| error.hint(hint))?;
         return Ok((field, Value::String(content)));
     }
     pair(text)
@@ -80,17 +80,17 @@ pub(crate) fn pair_or_file(text: &str) -> Result<(&str, Value), Failure> {
 
 /// Parses `FIELD=VALUE`. A value is JSON, a YAML map or list such as `{secret: NAME}`, or else a
 /// string.
-pub(crate) fn pair(text: &str) -> Result<(&str, Value), Failure> {
+pub(crate) fn pair(text: &str) -> Result<(&str, Value), CommandError> {
     let (field, value) = text
         .split_once('=')
-        .ok_or_else(|| Failure::usage(format!("{text:?} must have the form FIELD=VALUE")))?;
+        .ok_or_else(|| CommandError::usage(format!("{text:?} must have the form FIELD=VALUE")))?;
 
     let parsed = scalar(value);
     let is_json_collection = parsed.is_object() || parsed.is_array();
     if is_json_collection || is_yaml_map(value) || is_yaml_list(field, value) {
         // This parser also refuses duplicate keys.
         let strict = model::document::parse(value)
-            .map_err(|violation| Failure::usage(format!("{field}: {}", violation.message)))?;
+            .map_err(|violation| CommandError::usage(format!("{field}: {}", violation.message)))?;
         return Ok((field, strict));
     }
     Ok((field, parsed))
@@ -137,28 +137,34 @@ fn is_yaml_list(field: &str, text: &str) -> bool {
 }
 
 /// Sets the field at `path`.
-pub(crate) fn set(spec: &mut Value, path: &str, value: Value) -> Result<(), Failure> {
+pub(crate) fn set(spec: &mut Value, path: &str, value: Value) -> Result<(), CommandError> {
     *find_or_create(spec, path, path)? = value;
     Ok(())
 }
 
 /// Adds a value to the list at `path`, unless the list already contains it.
-pub(crate) fn add(spec: &mut Value, path: &str, value: Value) -> Result<(), Failure> {
+pub(crate) fn add(spec: &mut Value, path: &str, value: Value) -> Result<(), CommandError> {
     match find_or_create(spec, path, path)? {
         Value::Array(items) if items.iter().any(|item| identifies_item(path, item, &value)) => {}
         Value::Array(items) => items.push(value),
         empty @ Value::Null => *empty = json!([value]),
         other => {
-            return Err(Failure::usage(format!("{path} is not a list, but {other}"))
-                .hint(format!("use --set {path}=VALUE")));
+            return Err(
+                CommandError::usage(format!("{path} is not a list, but {other}"))
+                    .hint(format!("use --set {path}=VALUE")),
+            );
         }
     }
     Ok(())
 }
 
 /// Removes the field at `path`, or only `value` from the list at `path`.
-pub(crate) fn remove(spec: &mut Value, path: &str, value: Option<&Value>) -> Result<(), Failure> {
-    let missing = || Failure::not_found(format!("there is no {path} to remove"));
+pub(crate) fn remove(
+    spec: &mut Value,
+    path: &str,
+    value: Option<&Value>,
+) -> Result<(), CommandError> {
+    let missing = || CommandError::not_found(format!("there is no {path} to remove"));
 
     // Walk down to the parent of the last key.
     let mut parent = spec;
@@ -201,11 +207,10 @@ fn child<'a>(parent: &'a mut Value, key: &str) -> Option<&'a mut Value> {
 }
 
 /// Removes a value from `list`, which is the field at `path`.
-fn remove_value(list: &mut Value, path: &str, value: &Value) -> Result<(), Failure> {
+fn remove_value(list: &mut Value, path: &str, value: &Value) -> Result<(), CommandError> {
     let Value::Array(items) = list else {
-        return Err(
-            Failure::usage(format!("{path} is not a list")).hint(format!("use --remove {path}"))
-        );
+        return Err(CommandError::usage(format!("{path} is not a list"))
+            .hint(format!("use --remove {path}")));
     };
 
     let len_before = items.len();
@@ -216,7 +221,7 @@ fn remove_value(list: &mut Value, path: &str, value: &Value) -> Result<(), Failu
     };
     items.retain(|item| !identifies_item(path, item, value) && *item != text);
     if items.len() == len_before {
-        return Err(Failure::not_found(format!(
+        return Err(CommandError::not_found(format!(
             "{path} does not contain {text}"
         )));
     }
@@ -231,10 +236,12 @@ fn identifies_item(path: &str, item: &Value, value: &Value) -> bool {
 
 /// Fails if the last value of a list was removed. A route without hosts matches all hosts, and a
 /// route without policies admits all clients. Users who remove a single value rarely want that.
-fn check_not_empty(items: &[Value], list: &str) -> Result<(), Failure> {
+fn check_not_empty(items: &[Value], list: &str) -> Result<(), CommandError> {
     if items.is_empty() {
-        return Err(Failure::usage(format!("this is the last value of {list}"))
-            .hint(format!("to remove the whole list: --remove {list}")));
+        return Err(
+            CommandError::usage(format!("this is the last value of {list}"))
+                .hint(format!("to remove the whole list: --remove {list}")),
+        );
     }
     Ok(())
 }
@@ -244,11 +251,11 @@ fn find_or_create<'a>(
     parent: &'a mut Value,
     path: &str,
     full_path: &str,
-) -> Result<&'a mut Value, Failure> {
+) -> Result<&'a mut Value, CommandError> {
     let (name, rest) = split_first_key(parent, path);
     if name.is_empty() {
         return Err(
-            Failure::usage(format!("{full_path:?} is not the path of a field"))
+            CommandError::usage(format!("{full_path:?} is not the path of a field"))
                 .hint("write a path as timeout.request or targets[0].weight"),
         );
     }
@@ -259,11 +266,11 @@ fn find_or_create<'a>(
             let hint = format!(
                 "indexes start at 0, and the length is {length}; to add an item, use --add"
             );
-            return Err(Failure::usage(text).hint(hint));
+            return Err(CommandError::usage(text).hint(hint));
         };
         &mut parent[index]
     } else if path.starts_with('[') {
-        return Err(Failure::usage(format!(
+        return Err(CommandError::usage(format!(
             "{full_path}: there is no list with an item {name}"
         )));
     } else {
@@ -332,9 +339,9 @@ fn last_key(path: &str) -> &str {
 }
 
 /// Splits an option of the form `NAME=VALUE`. Unlike [`pair`], it does not parse the value.
-pub(crate) fn split_option(text: &str) -> Result<(&str, &str), Failure> {
+pub(crate) fn split_option(text: &str) -> Result<(&str, &str), CommandError> {
     text.split_once('=')
-        .ok_or_else(|| Failure::usage(format!("{text:?} must have the form NAME=VALUE")))
+        .ok_or_else(|| CommandError::usage(format!("{text:?} must have the form NAME=VALUE")))
 }
 
 #[cfg(test)]
@@ -478,8 +485,8 @@ mod tests {
             ("targets[9]", None),
         ] {
             let value = value.map(|value| json!(value));
-            let failure = remove(&mut changed, path, value.as_ref()).unwrap_err();
-            assert_eq!(failure.exit, crate::error::NOT_FOUND, "{path}");
+            let error = remove(&mut changed, path, value.as_ref()).unwrap_err();
+            assert_eq!(error.exit, crate::error::NOT_FOUND, "{path}");
         }
     }
 }

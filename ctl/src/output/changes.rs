@@ -8,21 +8,21 @@ use model::{
 };
 
 use crate::{
-    error::Failure,
+    error::CommandError,
     input,
     output::{self, Format, command_name, diff, number},
     text::{join, sanitize},
 };
 
 /// Prints the changes and the warnings of a write request.
-pub(crate) fn print_result(format: Format, applied: &WriteResult) -> Result<(), Failure> {
+pub(crate) fn print_result(format: Format, applied: &WriteResult) -> Result<(), CommandError> {
     output::print(format, applied, format_result)?;
     output::warn(&applied.warnings);
     Ok(())
 }
 
 /// Prints the result and the warnings of a dry run.
-pub(crate) fn report_plan(format: Format, planned: &WriteResult) -> Result<(), Failure> {
+pub(crate) fn report_plan(format: Format, planned: &WriteResult) -> Result<(), CommandError> {
     output::print(format, planned, format_plan)?;
     output::warn(&planned.warnings);
     Ok(())
@@ -33,12 +33,13 @@ pub(crate) fn ask_for_confirmation(
     format: Format,
     planned: &WriteResult,
     verb: &str,
-) -> Result<bool, Failure> {
+) -> Result<bool, CommandError> {
     if format != Format::Table || !std::io::stdin().is_terminal() {
-        let failure =
-            Failure::usage("can't ask for confirmation without a terminal; nothing was changed");
+        let error = CommandError::usage(
+            "can't ask for confirmation without a terminal; nothing was changed",
+        );
         let lines = planned.unprotected.iter().map(describe_loss).collect();
-        return Err(failure.with_lines(lines).hint("add --yes"));
+        return Err(error.with_lines(lines).hint("add --yes"));
     }
 
     report_plan(format, planned)?;

@@ -4,7 +4,7 @@ use model::Kind;
 use serde_json::{Map, Value, json};
 
 use crate::{
-    error::Failure,
+    error::CommandError,
     input::shape::Shape,
     output,
     text::{LINE_WIDTH, join, paragraph, shorten},
@@ -193,19 +193,19 @@ pub(crate) fn explain_errors(
     kind: Kind,
     name: &str,
     spec: &Value,
-    mut failure: Failure,
-) -> Failure {
+    mut error: CommandError,
+) -> CommandError {
     let path = format!("{}.{name}", kind.plural());
     let policy_type = spec["type"].as_str().unwrap_or_default();
     if let Some(fields) = example(policy_type)
-        && failure.lines.iter().any(|line| line.starts_with(&path))
+        && error.lines.iter().any(|line| line.starts_with(&path))
     {
-        failure.hint.get_or_insert(format!(
+        error.hint.get_or_insert(format!(
             "`gwctl policy add --type {policy_type} --help` lists the fields. Example: {}",
             example_command(policy_type, &fields).join(" ")
         ));
     }
-    failure
+    error
 }
 
 #[cfg(test)]
@@ -252,18 +252,18 @@ mod tests {
     #[test]
     fn errors_of_a_policy_get_the_example_of_its_type() {
         let explain = |spec: Value, line: &str| {
-            let failure = Failure {
+            let error = CommandError {
                 lines: vec![line.to_owned()],
-                ..Failure::refused("invalid")
+                ..CommandError::refused("invalid")
             };
-            explain_errors(Kind::Policy, "p", &spec, failure)
+            explain_errors(Kind::Policy, "p", &spec, error)
         };
-        let failure = explain(
+        let error = explain(
             json!({"type": "quota"}),
             "policies.p: lacks the field limit",
         );
         assert!(
-            failure
+            error
                 .hint
                 .unwrap()
                 .contains("gwctl policy add my-quota --type quota --set ")

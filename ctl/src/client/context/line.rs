@@ -3,22 +3,22 @@
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 
 use super::Context;
-use crate::{client, error::Failure};
+use crate::{client, error::CommandError};
 
 /// The prefix of an encoded context.
 const PREFIX: &str = "gwc1.";
 
 /// Encodes a context, including its token, for [`decode`].
-pub(crate) fn encode(context: &Context) -> Result<String, Failure> {
+pub(crate) fn encode(context: &Context) -> Result<String, CommandError> {
     let json = serde_json::to_vec(context)
-        .map_err(|error| Failure::refused(format!("not JSON: {error}")))?;
+        .map_err(|error| CommandError::refused(format!("not JSON: {error}")))?;
     Ok(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(json)))
 }
 
 /// Parses a line that `gwctl token create` has printed.
-pub(crate) fn decode(line: &str) -> Result<Context, Failure> {
+pub(crate) fn decode(line: &str) -> Result<Context, CommandError> {
     let encoded = line.trim().strip_prefix(PREFIX).ok_or_else(|| {
-        Failure::usage(format!(
+        CommandError::usage(format!(
             "this is not the line that `gwctl token create` prints, which begins with {PREFIX}"
         ))
         .hint(
@@ -27,7 +27,8 @@ pub(crate) fn decode(line: &str) -> Result<Context, Failure> {
         )
     })?;
 
-    let damaged = || Failure::usage("the line is incomplete or mistyped").hint("copy it again");
+    let damaged =
+        || CommandError::usage("the line is incomplete or mistyped").hint("copy it again");
     let json = URL_SAFE_NO_PAD.decode(encoded).map_err(|_| damaged())?;
     let context: Context = serde_json::from_slice(&json).map_err(|_| damaged())?;
     // The author of the line must not choose a socket on this machine.
@@ -38,10 +39,10 @@ pub(crate) fn decode(line: &str) -> Result<Context, Failure> {
 }
 
 /// Fails if the addresses or the CA certificate are invalid.
-pub(crate) fn check(context: Context) -> Result<Context, Failure> {
+pub(crate) fn check(context: Context) -> Result<Context, CommandError> {
     for address in &context.addresses {
         if client::host(address).is_none() {
-            return Err(Failure::usage(format!(
+            return Err(CommandError::usage(format!(
                 "{address:?} is not an address: write HOST:PORT, as 10.0.0.1:9000"
             )));
         }

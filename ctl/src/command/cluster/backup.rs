@@ -13,7 +13,7 @@ use http::HeaderMap;
 use model::{api::GetBackup, secrets::StoredSecrets};
 
 use self::{encryption::Encryption, writer::BackupWriter};
-use crate::{client::Download, error::Failure, global::Global, output, text::sanitize};
+use crate::{client::Download, error::CommandError, global::Global, output, text::sanitize};
 
 /// The options of the command.
 #[derive(Debug, Args)]
@@ -30,7 +30,7 @@ pub(crate) struct Backup {
 
 impl Backup {
     /// Writes the backup. The file gets its final name when it is complete.
-    pub(super) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(super) async fn run(self, global: &Global) -> Result<(), CommandError> {
         self.check_destination()?;
 
         // Deriving a key from a passphrase takes a second. Do this before the download, so that the
@@ -40,7 +40,7 @@ impl Backup {
         let mut download = self.start_download(global).await?;
 
         let file = self.file.display();
-        let failed = |error: std::io::Error| Failure::refused(format!("{file}: {error}"));
+        let failed = |error: std::io::Error| CommandError::refused(format!("{file}: {error}"));
         let mut writer = BackupWriter::create(&self.file, encryptor).map_err(failed)?;
         while let Some(chunk) = download.next().await? {
             writer.write_all(&chunk).map_err(failed)?;
@@ -64,28 +64,28 @@ impl Backup {
         self.file == Path::new("-")
     }
 
-    fn check_destination(&self) -> Result<(), Failure> {
+    fn check_destination(&self) -> Result<(), CommandError> {
         if self.is_stdout() && std::io::stdout().is_terminal() {
             let text = "a backup is a binary file and cannot be shown on a terminal";
             let hint =
                 "redirect the output to a file or a pipe, as in `gwctl cluster backup - | ssh …`";
-            return Err(Failure::usage(text).hint(hint));
+            return Err(CommandError::usage(text).hint(hint));
         }
         if !self.is_stdout() && self.file.exists() {
             let text = format!("{} already exists", self.file.display());
-            return Err(Failure::usage(text).hint("choose another name"));
+            return Err(CommandError::usage(text).hint("choose another name"));
         }
         Ok(())
     }
 
-    async fn start_download(&self, global: &Global) -> Result<Download, Failure> {
+    async fn start_download(&self, global: &Global) -> Result<Download, CommandError> {
         let request = GetBackup {
             stale: Some(self.stale),
         };
         match global.client()?.download(&request).await {
-            Err(failure) if failure.code == "no_quorum" => {
+            Err(error) if error.code == "no_quorum" => {
                 let hint = "--stale backs up the state of this node, which may lack recent changes";
-                Err(failure.hint(hint))
+                Err(error.hint(hint))
             }
             result => result,
         }

@@ -17,7 +17,7 @@ use crate::{
         context::{Context, Contexts, path},
         members,
     },
-    error::Failure,
+    error::CommandError,
     global::Global,
     input::{clean_secret, secret},
     output,
@@ -112,7 +112,7 @@ fn shell_quote(word: &str) -> String {
 
 impl Init {
     /// Forms the cluster and stores a context for it.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         // Check that the contexts file is readable before forming the cluster. Otherwise, the new
         // admin token could be lost.
         let path = path()?;
@@ -163,7 +163,7 @@ impl Init {
 
 impl Join {
     /// Joins the cluster and waits until the node serves the config.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let client = Client::socket(self.local.socket(global), global.timeout);
         let token = self.read_token()?;
         let request = JoinRequest {
@@ -196,15 +196,15 @@ impl Join {
         match members::select_local_node(client, &socket).await {
             Ok(Some(name)) => output::note(&format!("gwctl now uses this node (context {name}).")),
             Ok(None) => {}
-            Err(failure) => output::warn(&[format!(
+            Err(error) => output::warn(&[format!(
                 "no context was saved ({}). Use `gwctl --socket {}`",
-                failure.text,
+                error.text,
                 socket.path.display()
             )]),
         }
     }
 
-    fn read_token(&self) -> Result<String, Failure> {
+    fn read_token(&self) -> Result<String, CommandError> {
         if let Some(file) = &self.token_file {
             return secret(file, Form::Token);
         }
@@ -239,11 +239,11 @@ async fn wait_until_serving(
     client: &Client,
     joined: &JoinResult,
     deadline: Instant,
-) -> Result<ClusterStatus, Failure> {
+) -> Result<ClusterStatus, CommandError> {
     let Some(serving) = poll_status(client, deadline, |status| is_serving(joined, status)).await
     else {
         let readiness = client.call(&CheckReadiness {}).await;
-        let reasons = readiness.err().map(|failure| failure.text);
+        let reasons = readiness.err().map(|error| error.text);
         return Err(not_caught_up(joined).with_lines(Vec::from_iter(reasons)));
     };
     let settled = poll_status(client, Instant::now() + SETTLING_MAX, is_settled).await;
@@ -253,10 +253,10 @@ async fn wait_until_serving(
     }
 }
 
-async fn wait_for_vote(client: &Client, deadline: Instant) -> Result<ClusterStatus, Failure> {
+async fn wait_for_vote(client: &Client, deadline: Instant) -> Result<ClusterStatus, CommandError> {
     let status = poll_status(client, deadline, has_final_role).await;
     status.ok_or_else(|| {
-        Failure::unknown("the node serves the config, but does not vote yet")
+        CommandError::unknown("the node serves the config, but does not vote yet")
             .hint("`gwctl cluster status` shows the node as a learner until it votes")
     })
 }
@@ -301,12 +301,12 @@ fn format_join(joined: &JoinResult, status: &ClusterStatus) -> String {
 }
 
 /// Returns the error for a node that has joined, but was not ready before `--within` elapsed.
-fn not_caught_up(joined: &JoinResult) -> Failure {
+fn not_caught_up(joined: &JoinResult) -> CommandError {
     if joined.restarts {
-        return Failure::unknown("the node has not come back in the restored cluster yet")
+        return CommandError::unknown("the node has not come back in the restored cluster yet")
             .hint("start the node if it has exited, and read its log");
     }
-    Failure::unknown("the node has joined, but does not serve the config yet")
+    CommandError::unknown("the node has joined, but does not serve the config yet")
         .hint("this continues in the background: read the node's log, or repeat this command")
 }
 

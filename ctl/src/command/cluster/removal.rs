@@ -5,7 +5,7 @@ use model::api::{LeaveCluster, RemoveMember};
 use super::status;
 use crate::{
     client::{Client, NodeNames, members},
-    error::{Failure, TIMEOUT, UNAVAILABLE},
+    error::{CommandError, TIMEOUT, UNAVAILABLE},
     global::Global,
     output,
 };
@@ -16,7 +16,7 @@ const STOP_ADVICE: &str = "Stop this node now. It gets no more changes, and so n
                            valid.\n";
 
 /// Removes the node to which `client` is connected.
-pub(super) async fn leave(client: &Client) -> Result<(), Failure> {
+pub(super) async fn leave(client: &Client) -> Result<(), CommandError> {
     client
         .call(&LeaveCluster {})
         .await
@@ -25,7 +25,7 @@ pub(super) async fn leave(client: &Client) -> Result<(), Failure> {
 }
 
 /// Removes a member from the cluster, and its address from this user's contexts.
-pub(super) async fn remove(global: &Global, node: &str) -> Result<(), Failure> {
+pub(super) async fn remove(global: &Global, node: &str) -> Result<(), CommandError> {
     let mut status = status::fetch_and_update_contexts(global).await?;
     let names = NodeNames::from(&status);
     let id = names.id(node)?;
@@ -49,7 +49,7 @@ pub(super) async fn remove(global: &Global, node: &str) -> Result<(), Failure> {
         client.is_local() || confirm_at_second_node(&client, &removal, address).await?;
     if member.is_none() && !status.leaving.contains(&id) {
         let text = format!("no member has the id {id}: it was removed earlier, or never existed");
-        return Err(Failure::not_found(text).hint("`gwctl cluster status` shows the members"));
+        return Err(CommandError::not_found(text).hint("`gwctl cluster status` shows the members"));
     }
 
     let mut text = format!(
@@ -70,24 +70,24 @@ async fn confirm_at_second_node(
     client: &Client,
     removal: &RemoveMember,
     removed_address: &str,
-) -> Result<bool, Failure> {
+) -> Result<bool, CommandError> {
     // Each round drops the last node tried and the removed node, while another address remains.
     while client.addresses.skip_current() && client.addresses.skip(removed_address) {
         match client.call(removal).await {
             Ok(_) => return Ok(true),
-            // A failure without a code did not come from a node.
-            Err(failure) if failure.exit == UNAVAILABLE || failure.code.is_empty() => {}
-            Err(failure) => return Err(explain_timeout(failure)),
+            // An error without a code did not come from a node.
+            Err(error) if error.exit == UNAVAILABLE || error.code.is_empty() => {}
+            Err(error) => return Err(explain_timeout(error)),
         }
     }
     Ok(false)
 }
 
-fn explain_timeout(failure: Failure) -> Failure {
-    if failure.exit != TIMEOUT {
-        return failure;
+fn explain_timeout(error: CommandError) -> CommandError {
+    if error.exit != TIMEOUT {
+        return error;
     }
-    failure.hint(
+    error.hint(
         "leave the node running, because the quorum may still need it. If `gwctl cluster status` \
          shows nodes that are down, start or remove them. Then repeat this command",
     )

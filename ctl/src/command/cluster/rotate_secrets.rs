@@ -13,14 +13,14 @@ use crate::{
         context::{Contexts, path},
         members,
     },
-    error::Failure,
+    error::CommandError,
     global::Global,
     output,
     text::{sanitize, sanitize_lines},
 };
 
 /// Rotates the secrets, and updates the CA certificate in this user's contexts.
-pub(super) async fn run(global: &Global) -> Result<(), Failure> {
+pub(super) async fn run(global: &Global) -> Result<(), CommandError> {
     let path = path()?;
     let mut contexts = Contexts::load(&path)?;
     let client = global.client()?;

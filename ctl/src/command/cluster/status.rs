@@ -9,7 +9,7 @@ use model::{
 
 use crate::{
     client::{Client, NodeNames, members},
-    error::{AUTH, Failure, USAGE},
+    error::{AUTH, CommandError, USAGE},
     global::Global,
     output::{
         self,
@@ -36,7 +36,9 @@ fn is_faulty(member: &MemberStatus) -> bool {
 }
 
 /// Fetches the status, and updates the addresses in this user's contexts.
-pub(super) async fn fetch_and_update_contexts(global: &Global) -> Result<ClusterStatus, Failure> {
+pub(super) async fn fetch_and_update_contexts(
+    global: &Global,
+) -> Result<ClusterStatus, CommandError> {
     let client = global.client()?;
     let status = fetch(&client).await?;
     members::update_contexts(&client, &status).await;
@@ -44,26 +46,26 @@ pub(super) async fn fetch_and_update_contexts(global: &Global) -> Result<Cluster
 }
 
 /// Prints all members.
-pub(crate) async fn list_members(global: &Global) -> Result<(), Failure> {
+pub(crate) async fn list_members(global: &Global) -> Result<(), CommandError> {
     let status = fetch_and_update_contexts(global).await?;
     output::print_list(global.output, &status.members, |_| format_members(&status))
 }
 
 /// Prints the state of the cluster and its members. Fails if the cluster refuses changes.
-pub(crate) async fn run(global: &Global) -> Result<(), Failure> {
+pub(crate) async fn run(global: &Global) -> Result<(), CommandError> {
     let status = fetch_and_update_contexts(global).await?;
     print(global, &status)?;
     match change_refusal(&status) {
-        Some(failure) => Err(failure),
+        Some(error) => Err(error),
         None => Ok(()),
     }
 }
 
 /// Waits up to `timeout` until all members are healthy and have installed the current
 /// configuration.
-pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), Failure> {
+pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), CommandError> {
     if timeout <= STABLE_FOR {
-        return Err(Failure::usage(
+        return Err(CommandError::usage(
             "--within must be longer than 5s: a node that was killed looks healthy for some \
              seconds",
         ));
@@ -72,7 +74,7 @@ pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), Failu
     let deadline = Instant::now() + timeout;
     let mut healthy_since = None;
     let mut revision = None;
-    let mut has_reported_failure = false;
+    let mut has_reported_error = false;
     loop {
         let result = fetch_and_update_contexts(global).await;
         match &result {
@@ -89,15 +91,15 @@ pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), Failu
                 }
             }
             // Waiting can't fix these errors. Others may come from a node that is restarting.
-            Err(failure) if matches!(failure.exit, AUTH | USAGE) => return Err(failure.clone()),
-            Err(failure) => {
+            Err(error) if matches!(error.exit, AUTH | USAGE) => return Err(error.clone()),
+            Err(error) => {
                 healthy_since = None;
-                if !has_reported_failure {
+                if !has_reported_error {
                     output::note(&format!(
                         "Still waiting after this {}",
-                        failure.to_string().trim_end()
+                        error.to_string().trim_end()
                     ));
-                    has_reported_failure = true;
+                    has_reported_error = true;
                 }
             }
         }
@@ -105,7 +107,7 @@ pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), Failu
         if Instant::now() + WAIT_INTERVAL > deadline {
             let status = result?;
             print(global, &status)?;
-            return Err(Failure::unknown(format!(
+            return Err(CommandError::unknown(format!(
                 "the cluster is not healthy after {timeout:?}"
             )));
         }
@@ -137,32 +139,36 @@ fn faulty_responder(status: &ClusterStatus) -> Option<&MemberStatus> {
 }
 
 /// Returns the reason why the cluster refuses changes, or `None` if it accepts them.
-fn change_refusal(status: &ClusterStatus) -> Option<Failure> {
+fn change_refusal(status: &ClusterStatus) -> Option<CommandError> {
     if status.quorum && !status.removed {
         return None;
     }
 
     let has_faulty_member = status.members.iter().any(is_faulty);
-    let failure = if status.removed {
-        Failure::unavailable("the responding node was removed from the cluster")
+    let error = if status.removed {
+        CommandError::unavailable("the responding node was removed from the cluster")
             .hint("use another node: --address HOST:PORT")
     } else if let Some(member) = faulty_responder(status) {
         let problem = sanitize(&member.problem);
-        Failure::unavailable(format!(
+        CommandError::unavailable(format!(
             "the responding node refuses changes, because {problem}"
         ))
         .hint("repair its disk. The other nodes may still accept changes: --address HOST:PORT")
     } else if status.is_electing {
-        Failure::unavailable("the cluster refuses changes while it elects a leader")
+        CommandError::unavailable("the cluster refuses changes while it elects a leader")
             .hint("this takes some seconds; `gwctl cluster wait` waits for it")
     } else if has_faulty_member {
-        Failure::unavailable("the cluster refuses changes: too few of its members can store them")
-            .hint(quorum_hint(status, "repair or start"))
+        CommandError::unavailable(
+            "the cluster refuses changes: too few of its members can store them",
+        )
+        .hint(quorum_hint(status, "repair or start"))
     } else {
-        Failure::unavailable("the cluster refuses changes: too few of its voters reach each other")
-            .hint(quorum_hint(status, "start or reconnect"))
+        CommandError::unavailable(
+            "the cluster refuses changes: too few of its voters reach each other",
+        )
+        .hint(quorum_hint(status, "start or reconnect"))
     };
-    Some(failure)
+    Some(error)
 }
 
 /// Says how to restore the quorum. `action` is the verb for the missing voters.
@@ -190,7 +196,7 @@ fn quorum_hint(status: &ClusterStatus, action: &str) -> String {
     format!("{action} {needed} of these voters: {names}")
 }
 
-fn print(global: &Global, status: &ClusterStatus) -> Result<(), Failure> {
+fn print(global: &Global, status: &ClusterStatus) -> Result<(), CommandError> {
     output::print(global.output, status, format_status)
 }
 
@@ -291,17 +297,17 @@ fn format_problems(status: &ClusterStatus) -> String {
 
 /// Fetches the status from a member. A removed or faulty node is skipped, unless there is no other
 /// address.
-pub(crate) async fn fetch(client: &Client) -> Result<ClusterStatus, Failure> {
+pub(crate) async fn fetch(client: &Client) -> Result<ClusterStatus, CommandError> {
     let mut status = client.call(&GetCluster {}).await?;
     while status.removed {
         let has_other_address = client.addresses.skip_current();
         if !has_other_address {
             break;
         }
-        status = client.call(&GetCluster {}).await.map_err(|mut failure| {
+        status = client.call(&GetCluster {}).await.map_err(|mut error| {
             let note = "a node has responded, but it was removed from the cluster";
-            failure.lines.push(note.to_owned());
-            failure
+            error.lines.push(note.to_owned());
+            error
         })?;
     }
 

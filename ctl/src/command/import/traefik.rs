@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use super::display_name;
-use crate::{error::Failure, input};
+use crate::{error::CommandError, input};
 
 /// Returns the name and text of each file, of the YAML and TOML files in each folder, and of each
 /// `.env` next to them.
 pub(super) fn read<'a>(
     arguments: impl Iterator<Item = &'a String>,
-) -> Result<Vec<(String, String)>, Failure> {
+) -> Result<Vec<(String, String)>, CommandError> {
     let mut paths = Vec::new();
     for path in arguments.map(Path::new) {
         if path.is_dir() {
@@ -62,7 +62,7 @@ mod tests {
         let arguments = [folder.path().display().to_string()];
         assert!(read(arguments.iter()).is_ok_and(|files| files.len() == 1));
         symlink("missing", folder.path().join("gone.yml")).unwrap();
-        assert!(read(arguments.iter()).is_err_and(|failure| failure.text.contains("gone.yml")));
+        assert!(read(arguments.iter()).is_err_and(|error| error.text.contains("gone.yml")));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use tokio::{net::TcpListener, sync::mpsc};
 use crate::{
     client::random_hex,
     command::browser::{self, text_response},
-    error::Failure,
+    error::CommandError,
     output,
 };
 
@@ -38,13 +38,13 @@ struct Callback {
 pub(super) async fn authorize(
     provider: &LoginProvider,
     opens_browser: bool,
-) -> Result<LoginRequest, Failure> {
+) -> Result<LoginRequest, CommandError> {
     let Some(endpoint) = provider.authorization_url.as_deref() else {
         let text = format!(
             "the node can't reach the identity provider {}",
             provider.name
         );
-        return Err(Failure::unavailable(text).hint(
+        return Err(CommandError::unavailable(text).hint(
             "see the node's log, and check that the provider's discovery document has an \
              authorization_endpoint. Existing tokens and the local socket still work",
         ));
@@ -101,10 +101,10 @@ fn challenge(verifier: &str) -> String {
 
 /// Adds the parameters to the provider's URL. Other schemes than HTTP and HTTPS are refused,
 /// because the desktop would start the program for that scheme.
-fn login_url(endpoint: &str, parameters: &[(&str, &str)]) -> Result<String, Failure> {
+fn login_url(endpoint: &str, parameters: &[(&str, &str)]) -> Result<String, CommandError> {
     let is_web = endpoint.starts_with("https://") || endpoint.starts_with("http://");
     if !is_web || !endpoint.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(Failure::refused(format!(
+        return Err(CommandError::refused(format!(
             "the provider's login page is no HTTP(S) URL: {endpoint:?}"
         ))
         .hint("check `authorization_endpoint` in the provider's discovery document"));
@@ -123,8 +123,8 @@ async fn wait_for_code(
     listener: TcpListener,
     state: String,
     has_browser: bool,
-) -> Result<Callback, Failure> {
-    let (sender, mut results) = mpsc::unbounded_channel::<Result<Callback, Failure>>();
+) -> Result<Callback, CommandError> {
+    let (sender, mut results) = mpsc::unbounded_channel::<Result<Callback, CommandError>>();
     // Delivers the result in a URL. Returns false if the URL does not end this login.
     let submit_callback = move |url: &str| match read_callback(url, &state) {
         Some(result) => sender.send(result).is_ok(),
@@ -154,15 +154,15 @@ async fn wait_for_code(
     tokio::select! {
         Some(result) = results.recv() => result,
         _ = tokio::time::timeout(LOGIN_TIMEOUT, Box::pin(serving)) => {
-            let failure = Failure::unknown("the login was not finished in time");
-            Err(failure.hint("run `gwctl login` again"))
+            let error = CommandError::unknown("the login was not finished in time");
+            Err(error.hint("run `gwctl login` again"))
         }
     }
 }
 
 /// Returns the code or the provider's error in a callback URL (RFC 6749, section 4.1.2). Returns
 /// `None` if the URL does not belong to the login with this `state`.
-fn read_callback(url: &str, state: &str) -> Option<Result<Callback, Failure>> {
+fn read_callback(url: &str, state: &str) -> Option<Result<Callback, CommandError>> {
     let without_fragment = url.split('#').next()?;
     let (path, query) = without_fragment.split_once('?')?;
     if !path.ends_with("/callback") {
@@ -179,11 +179,11 @@ fn read_callback(url: &str, state: &str) -> Option<Result<Callback, Failure>> {
         (Some(received), _) if received != state => None,
         // Some providers omit the state in errors. That is safe, because an error logs nobody in.
         (_, Some(error)) => {
-            let failure = Failure::unauthenticated(format!(
+            let error = CommandError::unauthenticated(format!(
                 "the identity provider refused the login: {error}"
             ));
             let description = parameter("error_description").into_iter().collect();
-            Some(Err(failure.with_lines(description)))
+            Some(Err(error.with_lines(description)))
         }
         (Some(_), None) => Some(Ok(Callback {
             code: parameter("code")?,
@@ -262,12 +262,12 @@ mod tests {
         }
         assert_eq!(read("/other?code=a&state=s"), None);
 
-        let failure = read("/callback?error=access_denied&error_description=no+way")
+        let error = read("/callback?error=access_denied&error_description=no+way")
             .unwrap()
             .unwrap_err();
         assert!(
-            failure.text.ends_with("access_denied") && failure.lines == ["no way"],
-            "{failure}"
+            error.text.ends_with("access_denied") && error.lines == ["no way"],
+            "{error}"
         );
     }
 }

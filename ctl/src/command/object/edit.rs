@@ -13,7 +13,7 @@ use super::fetch_existing;
 use crate::{
     client::{Call, Client},
     command::write::{GuardOptions, WriteOptions},
-    error::{CONFLICT, Failure, TIMEOUT},
+    error::{CONFLICT, CommandError, TIMEOUT},
     global::Global,
     input::{self, parse_name},
     output::{self, command_name},
@@ -35,7 +35,7 @@ pub(crate) struct Edit {
 
 impl Edit {
     /// Runs the command.
-    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(crate) async fn run(self, global: &Global) -> Result<(), CommandError> {
         run(
             global,
             &global.client()?,
@@ -70,7 +70,7 @@ pub(super) async fn run(
     name: &str,
     write_options: &WriteOptions,
     guard_options: &GuardOptions,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let put = PutObject {
         kind,
         name: parse_name(name)?,
@@ -107,9 +107,9 @@ pub(super) async fn run(
     };
     match write.await {
         Ok(applied) => guard_options.report(global, &applied).await,
-        Err(failure) => {
+        Err(error) => {
             let set_command = format!("{} set {name}", command_name(kind));
-            Err(save_edits(failure, file, &set_command, revision))
+            Err(save_edits(error, file, &set_command, revision))
         }
     }
 }
@@ -124,9 +124,10 @@ fn editor() -> String {
 }
 
 /// Opens the text in the editor, in a file that only the user can read. Returns the edited text.
-fn run_editor(editor: &str, name: &str, text: &str) -> Result<(String, TempPath), Failure> {
-    let failed =
-        |error: std::io::Error| Failure::usage(format!("cannot edit a temporary file: {error}"));
+fn run_editor(editor: &str, name: &str, text: &str) -> Result<(String, TempPath), CommandError> {
+    let failed = |error: std::io::Error| {
+        CommandError::usage(format!("cannot edit a temporary file: {error}"))
+    };
     let mut file = tempfile::Builder::new()
         .prefix(&format!("gwctl-{name}-"))
         .suffix(".yaml")
@@ -144,31 +145,36 @@ fn run_editor(editor: &str, name: &str, text: &str) -> Result<(String, TempPath)
         .status()
         .map_err(failed)?;
     if !status.success() {
-        return Err(
-            Failure::refused(format!("the editor `{editor}` failed; nothing was changed"))
-                .hint("set $VISUAL or $EDITOR to your editor"),
-        );
+        return Err(CommandError::refused(format!(
+            "the editor `{editor}` failed; nothing was changed"
+        ))
+        .hint("set $VISUAL or $EDITOR to your editor"));
     }
     let text = input::read(&path.display().to_string())?;
     Ok((text, path))
 }
 
 /// Keeps the edited text in a file, and adds a hint on how to apply it with `set_command`.
-fn save_edits(mut failure: Failure, file: TempPath, set_command: &str, revision: u64) -> Failure {
+fn save_edits(
+    mut error: CommandError,
+    file: TempPath,
+    set_command: &str,
+    revision: u64,
+) -> CommandError {
     let path = match file.keep() {
         Ok(path) => path.display().to_string(),
-        Err(error) => {
-            failure
+        Err(unsaved) => {
+            error
                 .lines
-                .push(format!("your text could not be saved: {}", error.error));
-            return failure;
+                .push(format!("your text could not be saved: {}", unsaved.error));
+            return error;
         }
     };
 
     let apply = format!("gwctl {set_command} -f {path}");
-    let hint = match failure.exit {
+    let hint = match error.exit {
         // The text is based on an old revision.
-        CONFLICT if failure.is_collision() => format!(
+        CONFLICT if error.is_collision() => format!(
             "another user has changed the object. Your text is in {path}: add the other user's \
              change to it, then run `{apply}`"
         ),
@@ -184,7 +190,7 @@ fn save_edits(mut failure: Failure, file: TempPath, set_command: &str, revision:
             format!("your text is in {path}: correct it, then run `{apply} --if-match {revision}`")
         }
     };
-    failure.hint(hint)
+    error.hint(hint)
 }
 
 #[cfg(test)]
@@ -195,7 +201,7 @@ mod tests {
     fn the_edited_text_is_returned_and_kept_on_failure() {
         let (text, path) = run_editor("sed -i s/a/b/", "orders", "a: 1\n").unwrap();
         assert_eq!(text, "b: 1\n");
-        let kept = save_edits(Failure::refused("wrong"), path, "route set orders", 7)
+        let kept = save_edits(CommandError::refused("wrong"), path, "route set orders", 7)
             .hint
             .unwrap();
         assert!(kept.contains("--if-match 7"), "{kept}");

@@ -14,7 +14,7 @@ use super::{Listing, Spec, list_with};
 use crate::{
     client::Client,
     command::traffic::format::cell,
-    error::Failure,
+    error::CommandError,
     global::Global,
     output::{
         self,
@@ -47,7 +47,7 @@ impl List {
         self,
         global: &Global,
         client: &Client,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CommandError> {
         let mut list = ListObjects {
             q: self.filter.clone(),
             sort: self.sort,
@@ -101,7 +101,7 @@ impl List {
 /// Fails if a word of the filter names an unknown field. The node searches for such a word as plain
 /// text, which can be intended: `CN=api` may be part of an alias. So call this only if nothing
 /// matched.
-fn check_fields(kind: Kind, filter: &str) -> Result<(), Failure> {
+fn check_fields(kind: Kind, filter: &str) -> Result<(), CommandError> {
     let fields = [
         ListObjects::text_fields(kind),
         &ListObjects::NUMERIC_FIELDS[..],
@@ -116,10 +116,12 @@ fn check_fields(kind: Kind, filter: &str) -> Result<(), Failure> {
         let is_address =
             word.contains("://") || (word.contains(':') && value.parse::<u16>().is_ok());
         if is_name && !is_address && !fields.contains(&field) {
-            return Err(
-                Failure::not_found(unknown_name("field", field, fields.iter().copied()))
-                    .hint(format!("the fields are {}", fields.join(", "))),
-            );
+            return Err(CommandError::not_found(unknown_name(
+                "field",
+                field,
+                fields.iter().copied(),
+            ))
+            .hint(format!("the fields are {}", fields.join(", "))));
         }
     }
     Ok(())
@@ -176,12 +178,9 @@ mod tests {
 
     #[test]
     fn an_unknown_field_is_an_error_but_an_address_is_not() {
-        let failure = check_fields(Kind::Route, "shop polcy:keys").unwrap_err();
-        assert_eq!(
-            failure.text,
-            "there is no field polcy: did you mean policy?"
-        );
-        assert!(failure.hint.unwrap().contains("host, path, upstream"));
+        let error = check_fields(Kind::Route, "shop polcy:keys").unwrap_err();
+        assert_eq!(error.text, "there is no field polcy: did you mean policy?");
+        assert!(error.hint.unwrap().contains("host, path, upstream"));
         assert!(check_fields(Kind::Upstream, "erors>1").is_err());
 
         for filter in [

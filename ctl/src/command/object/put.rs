@@ -23,7 +23,7 @@ use super::{Spec, fetch_existing, fetch_latest, linearizable};
 use crate::{
     client::{Call, Client},
     command::write::{GuardOptions, WriteOptions},
-    error::{CONFLICT, Failure, REFUSED},
+    error::{CONFLICT, CommandError, REFUSED},
     global::Global,
     input::{self, Source, field, parse_name, shape::Shape},
     output::{self, changes::ask_for_confirmation, command_name, guide},
@@ -87,7 +87,7 @@ struct Fields {
 
 impl Fields {
     /// Applies `--remove`, `--set` and `--add`, in this order.
-    fn change<S: Spec>(&self, spec: &mut Value) -> Result<(), Failure> {
+    fn change<S: Spec>(&self, spec: &mut Value) -> Result<(), CommandError> {
         for text in &self.remove {
             let (path, value) = match field::pair(text) {
                 Ok((path, value)) => (path, Some(value)),
@@ -102,7 +102,9 @@ impl Fields {
             let (path, value) = field::pair_or_file(text)?;
             if !seen_paths.insert(path) {
                 let hint = format!("for a list, use --add {path}=VALUE for each value");
-                return Err(Failure::usage(format!("--set has the field {path} twice")).hint(hint));
+                return Err(
+                    CommandError::usage(format!("--set has the field {path} twice")).hint(hint),
+                );
             }
             field::set(spec, &S::expand_path(path), value)?;
             coerce_to_schema(S::KIND, spec);
@@ -129,22 +131,22 @@ impl Fields {
     }
 
     /// Adds a hint if a field was refused because it has the name of a file instead of its content.
-    fn suggest_file(&self, failure: Failure) -> Failure {
+    fn suggest_file(&self, error: CommandError) -> CommandError {
         for option in self.set.iter().chain(&self.add) {
             let Some((field, value)) = option.split_once('=') else {
                 continue;
             };
             let is_file_name = may_be_file_name(value)
-                && failure
+                && error
                     .violation_paths()
                     .filter(|path| path.contains(field))
                     .any(|path| holds_pem(path) || Path::new(value).is_file());
             if is_file_name {
                 let hint = format!("to read the value from a file, write {field}=@{value}");
-                return failure.hint(hint);
+                return error.hint(hint);
             }
         }
-        failure
+        error
     }
 }
 
@@ -186,7 +188,7 @@ enum Origin {
 
 impl ObjectFile {
     /// Reads a file with the fields of an object, or with the output of `get` as YAML or JSON.
-    fn read(path: &str, kind: Kind, name: &str) -> Result<Self, Failure> {
+    fn read(path: &str, kind: Kind, name: &str) -> Result<Self, CommandError> {
         let source = Source::read(path)?;
         let value = source.parse()?;
         let is_output_of_get = ["kind", "name", "spec"]
@@ -200,7 +202,7 @@ impl ObjectFile {
             });
         }
 
-        let refused = |reason: String| Failure::refused(format!("{}: {reason}", source.name));
+        let refused = |reason: String| CommandError::refused(format!("{}: {reason}", source.name));
         let object: Object =
             serde_json::from_value(value).map_err(|error| refused(error.to_string()))?;
         if object.kind != kind {
@@ -254,7 +256,7 @@ impl<S: Spec> Put<S> {
         global: &Global,
         client: &Client,
         mode: Mode,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CommandError> {
         let name = parse_name(&self.name)?;
         let name = name.as_str();
         let file = match &self.file {
@@ -272,8 +274,10 @@ impl<S: Spec> Put<S> {
         // Apply the options to a scratch value, only to learn whether any concerns the upstream.
         let changes_upstream = self.spec.change_upstream(&json!({}), &mut json!({}))?;
         if changes_upstream && self.if_match.is_some() {
-            return Err(Failure::usage("--if-match can't be combined with --to")
-                .hint("use --upstream NAME"));
+            return Err(
+                CommandError::usage("--if-match can't be combined with --to")
+                    .hint("use --upstream NAME"),
+            );
         }
 
         let writer = Writer {
@@ -304,7 +308,7 @@ struct Writer<'a, S: Spec> {
 impl<S: Spec> Writer<'_, S> {
     /// Builds the request, sends it, and reports the result. After a collision with a concurrent
     /// change, it starts again if that is safe.
-    async fn write(&self) -> Result<(), Failure> {
+    async fn write(&self) -> Result<(), CommandError> {
         let mut attempts = 1;
         loop {
             let PreparedWrite { call, document } = if self.changes_upstream {
@@ -325,16 +329,16 @@ impl<S: Spec> Writer<'_, S> {
                     let guard = &self.options.guard_options;
                     return guard.report(self.global, &applied).await;
                 }
-                Err(failure) if attempts < ATTEMPTS_MAX && self.may_retry(&failure) => {
+                Err(error) if attempts < ATTEMPTS_MAX && self.may_retry(&error) => {
                     attempts += 1;
                 }
-                Err(failure) => return Err(self.explain(failure, &document)),
+                Err(error) => return Err(self.explain(error, &document)),
             }
         }
     }
 
     /// Returns the request that changes only this object.
-    async fn prepare_object(&self) -> Result<PreparedWrite, Failure> {
+    async fn prepare_object(&self) -> Result<PreparedWrite, CommandError> {
         let (before, precondition) = self.load_base().await?;
         let spec = self.apply_options(before)?;
 
@@ -353,7 +357,7 @@ impl<S: Spec> Writer<'_, S> {
     }
 
     /// Returns the fields to which the options apply, and the precondition for writing them.
-    async fn load_base(&self) -> Result<(Option<Value>, Precondition), Failure> {
+    async fn load_base(&self) -> Result<(Option<Value>, Precondition), CommandError> {
         let if_match = self.options.if_match;
         if self.mode == Mode::Add {
             let spec = self.file.as_ref().map(|file| file.spec.clone());
@@ -377,7 +381,7 @@ impl<S: Spec> Writer<'_, S> {
     }
 
     /// Returns the request that changes this object and the upstream of the same name together.
-    async fn prepare_with_upstream(&self) -> Result<PreparedWrite, Failure> {
+    async fn prepare_with_upstream(&self) -> Result<PreparedWrite, CommandError> {
         let name = self.name;
 
         // Fetch the revision first. If it is still current when the document is applied, both
@@ -437,7 +441,7 @@ impl<S: Spec> Writer<'_, S> {
     }
 
     /// Fetches the revision of the whole config, which each page of a list has.
-    async fn fetch_config_revision(&self) -> Result<u64, Failure> {
+    async fn fetch_config_revision(&self) -> Result<u64, CommandError> {
         let list = ListObjects {
             limit: Some(1),
             ..ListObjects::new(S::KIND)
@@ -449,7 +453,7 @@ impl<S: Spec> Writer<'_, S> {
 
     /// Fetches the object. Options that change only a part need an existing object, so that a
     /// mistyped name creates nothing.
-    async fn fetch(&self) -> Result<Option<Object>, Failure> {
+    async fn fetch(&self) -> Result<Option<Object>, CommandError> {
         let may_create =
             self.mode == Mode::Add || self.file.is_some() || self.options.spec.is_complete_object();
         if may_create {
@@ -460,7 +464,7 @@ impl<S: Spec> Writer<'_, S> {
     }
 
     /// Fails if the object was last changed at another revision than `expected`.
-    fn check_revision(&self, object: &Object, expected: Option<u64>) -> Result<(), Failure> {
+    fn check_revision(&self, object: &Object, expected: Option<u64>) -> Result<(), CommandError> {
         let actual = object.changed.0;
         if let Some(expected) = expected
             && expected != actual
@@ -471,14 +475,14 @@ impl<S: Spec> Writer<'_, S> {
                 self.name
             );
             return Err(
-                Failure::conflict(text).hint("fetch the object again and repeat your change")
+                CommandError::conflict(text).hint("fetch the object again and repeat your change")
             );
         }
         Ok(())
     }
 
     /// Returns the fields of the object after the change.
-    fn apply_options(&self, before: Option<Value>) -> Result<Value, Failure> {
+    fn apply_options(&self, before: Option<Value>) -> Result<Value, CommandError> {
         let is_new = before.is_none();
         let mut spec = before.unwrap_or_else(|| json!({}));
         self.options.spec.change(self.name, &mut spec)?;
@@ -515,7 +519,7 @@ impl<S: Spec> Writer<'_, S> {
 
     /// Asks the user if requests lose a protection that the options don't name. Returns false if
     /// the user declines.
-    async fn confirm_lost_protection(&self, document: &Value) -> Result<bool, Failure> {
+    async fn confirm_lost_protection(&self, document: &Value) -> Result<bool, CommandError> {
         let request = ApplyRequest {
             document: document.to_string(),
             prune: false,
@@ -530,8 +534,8 @@ impl<S: Spec> Writer<'_, S> {
         let planned = match self.client.send(call).await {
             Ok(planned) => planned,
             // The write itself reports an invalid object or an open change.
-            Err(failure) if matches!(failure.exit, REFUSED | CONFLICT) => return Ok(true),
-            Err(failure) => return Err(failure),
+            Err(error) if matches!(error.exit, REFUSED | CONFLICT) => return Ok(true),
+            Err(error) => return Err(error),
         };
 
         // An overlap or a bypass removes nothing, and the write warns of it.
@@ -555,12 +559,12 @@ impl<S: Spec> Writer<'_, S> {
         let hint = "to keep the values of a list, use --add FIELD=VALUE, as in --add \
                     policies=NAME; otherwise add --yes";
         ask_for_confirmation(self.global.output, &planned, "Remove this protection")
-            .map_err(|failure| failure.hint(hint))
+            .map_err(|error| error.hint(hint))
     }
 
     /// True if the write collided with a concurrent change, and the options can be applied again.
-    fn may_retry(&self, failure: &Failure) -> bool {
-        if !failure.is_collision() {
+    fn may_retry(&self, error: &CommandError) -> bool {
+        if !error.is_collision() {
             return false;
         }
         // The precondition covers the whole config, so an unrelated change may have collided.
@@ -576,25 +580,25 @@ impl<S: Spec> Writer<'_, S> {
     }
 
     /// Relates the error of a write to the options or the file that the user has given.
-    fn explain(&self, failure: Failure, document: &Value) -> Failure {
-        if failure.is_collision() && self.mode == Mode::Add && !self.changes_upstream {
+    fn explain(&self, error: CommandError, document: &Value) -> CommandError {
+        if error.is_collision() && self.mode == Mode::Add && !self.changes_upstream {
             return already_exists(S::KIND, self.name);
         }
 
-        let mut failure = self.options.fields.suggest_file(failure);
+        let mut error = self.options.fields.suggest_file(error);
         if let Some(file) = &self.file {
             let path = format!("{}.{}", S::KIND.plural(), self.name);
-            file.source.locate_object_errors(&path, &mut failure.lines);
-            return failure;
+            file.source.locate_object_errors(&path, &mut error.lines);
+            return error;
         }
         let spec = &document[S::KIND.plural()][self.name];
-        guide::explain_errors(S::KIND, self.name, spec, failure)
+        guide::explain_errors(S::KIND, self.name, spec, error)
     }
 }
 
-fn already_exists(kind: Kind, name: &str) -> Failure {
+fn already_exists(kind: Kind, name: &str) -> CommandError {
     let command = command_name(kind);
-    Failure::conflict(format!("{command} {name} already exists"))
+    CommandError::conflict(format!("{command} {name} already exists"))
         .hint(format!("`gwctl {command} set {name}` changes it"))
 }
 
@@ -662,9 +666,9 @@ mod tests {
                 remove: Vec::new(),
             };
             fields
-                .suggest_file(Failure {
+                .suggest_file(CommandError {
                     lines: vec![line.to_owned()],
-                    ..Failure::refused("invalid")
+                    ..CommandError::refused("invalid")
                 })
                 .hint
         };

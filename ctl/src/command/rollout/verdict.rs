@@ -18,7 +18,7 @@ use serde::Serialize;
 use super::format;
 use crate::{
     client::{Call, Client},
-    error::{Failure, TIMEOUT, UNAVAILABLE, check_lagging},
+    error::{CommandError, TIMEOUT, UNAVAILABLE, check_lagging},
     global::Global,
     output::{self, Format, changes, fit},
     text::{sanitize, shorten},
@@ -59,7 +59,7 @@ pub(crate) async fn report(
     global: &Global,
     applied: &WriteResult,
     needs_confirmation: bool,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let is_text = global.output == Format::Table;
     if is_text {
         changes::print_result(global.output, applied)?;
@@ -69,7 +69,9 @@ pub(crate) async fn report(
 
     let outcome = tokio::select! {
         biased;
-        Ok(()) = tokio::signal::ctrl_c() => Err(Failure::unknown("interrupted before the verdict")),
+        Ok(()) = tokio::signal::ctrl_c() => {
+            Err(CommandError::unknown("interrupted before the verdict"))
+        }
         outcome = wait(global, applied.revision) => outcome,
     };
     let document = GuardedResult {
@@ -83,12 +85,12 @@ pub(crate) async fn report(
             .unwrap_or_default()
     })?;
 
-    let guard = outcome.map_err(|failure| failure.hint(follow_hint(applied.revision)))?;
+    let guard = outcome.map_err(|error| error.hint(follow_hint(applied.revision)))?;
     if guard.verdict == Verdict::Reverted {
-        return Err(Failure::reverted(guard.message));
+        return Err(CommandError::reverted(guard.message));
     }
     if guard.reason.is_some() {
-        return Err(Failure::harmful(guard.message).hint(format!(
+        return Err(CommandError::harmful(guard.message).hint(format!(
             "repair the change, or start the old targets and run `gwctl revert {}`",
             applied.revision
         )));
@@ -115,7 +117,7 @@ enum GuardState {
 }
 
 /// Polls until there is a verdict. Waits without a limit for nodes and for a quorum.
-async fn wait(global: &Global, revision: Revision) -> Result<GuardReport, Failure> {
+async fn wait(global: &Global, revision: Revision) -> Result<GuardReport, CommandError> {
     let client = global.client()?.with_timeout(POLL_TIMEOUT);
     let mut progress = ProgressLine {
         is_terminal: std::io::stderr().is_terminal(),
@@ -137,16 +139,16 @@ async fn wait(global: &Global, revision: Revision) -> Result<GuardReport, Failur
                 };
                 progress.show(line);
             }
-            Err(failure) => {
-                if is_outage(&failure) {
+            Err(error) => {
+                if is_outage(&error) {
                     progress.show("Waiting for a node that has a quorum".to_owned());
                 } else {
                     failed_polls += 1;
                 }
                 if failed_polls == FAILED_POLLS_MAX {
-                    return Err(Failure::unknown(format!(
+                    return Err(CommandError::unknown(format!(
                         "the verdict is unknown: {}",
-                        failure.text
+                        error.text
                     )));
                 }
                 client.addresses.rotate();
@@ -157,13 +159,17 @@ async fn wait(global: &Global, revision: Revision) -> Result<GuardReport, Failur
 }
 
 /// True for errors that end when a node or the quorum is back.
-fn is_outage(failure: &Failure) -> bool {
-    matches!(failure.exit, UNAVAILABLE | TIMEOUT) && failure.code != "removed"
+fn is_outage(error: &CommandError) -> bool {
+    matches!(error.exit, UNAVAILABLE | TIMEOUT) && error.code != "removed"
 }
 
 /// Fetches the state of the guard. An isolated node would report a running guard forever, so
 /// `must_read` asks for a linearizable read of the change even then.
-async fn poll(client: &Client, revision: Revision, must_read: bool) -> Result<GuardState, Failure> {
+async fn poll(
+    client: &Client,
+    revision: Revision,
+    must_read: bool,
+) -> Result<GuardState, CommandError> {
     let open = client.call(&GetRollouts {}).await?.change;
     let running = open.filter(|change| change.revision == revision && change.guard_ms.is_some());
     if running.is_none() || must_read {
@@ -179,8 +185,8 @@ async fn poll(client: &Client, revision: Revision, must_read: bool) -> Result<Gu
         }
     }
 
-    let change =
-        running.ok_or_else(|| Failure::not_found(format!("revision {revision} has no guard")))?;
+    let change = running
+        .ok_or_else(|| CommandError::not_found(format!("revision {revision} has no guard")))?;
     Ok(GuardState::Running(change))
 }
 
@@ -243,14 +249,14 @@ mod tests {
     fn only_outages_are_waited_for_without_a_limit() {
         for (status, expected) in [(503, true), (504, true), (401, false), (404, false)] {
             assert_eq!(
-                is_outage(&Failure::from_response(status, b"")),
+                is_outage(&CommandError::from_response(status, b"")),
                 expected,
                 "{status}"
             );
         }
-        assert!(!is_outage(&Failure {
+        assert!(!is_outage(&CommandError {
             code: "removed".into(),
-            ..Failure::unavailable("")
+            ..CommandError::unavailable("")
         }));
     }
 }

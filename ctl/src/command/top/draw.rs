@@ -208,8 +208,8 @@ fn wrap_warning(text: &str, tone: Tone, width: usize) -> Vec<Line<'static>> {
 /// the room for their texts.
 fn warnings(state: &State, width: usize) -> Vec<Line<'static>> {
     let mut lines = Vec::new();
-    if let Some(failure) = &state.failure {
-        let text = format!("these statistics are stale: {}", sanitize(failure));
+    if let Some(error) = &state.error {
+        let text = format!("these statistics are stale: {}", sanitize(error));
         lines.extend(wrap_warning(&text, Tone::Alert, width));
     }
 

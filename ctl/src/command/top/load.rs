@@ -16,7 +16,7 @@ use serde::Serialize;
 use crate::{
     client::{Client, NodeNames},
     command::history::describe_change,
-    error::Failure,
+    error::CommandError,
     input::parse_name,
     output,
 };
@@ -73,7 +73,7 @@ impl Scope {
         self.view == View::Consumers || matches!(self.only, Some((View::Consumers, _)))
     }
 
-    fn traffic_query(&self, names: &NodeNames) -> Result<GetTraffic, Failure> {
+    fn traffic_query(&self, names: &NodeNames) -> Result<GetTraffic, CommandError> {
         // The view of upstreams has a row for each target.
         let by = if self.view == View::Upstreams {
             "target"
@@ -161,7 +161,7 @@ pub(super) struct Row {
 }
 
 /// Fetches the data for a request from the admin API.
-pub(super) async fn fetch(client: &Client, request: &Request) -> Result<Loaded, Failure> {
+pub(super) async fn fetch(client: &Client, request: &Request) -> Result<Loaded, CommandError> {
     let loading = async {
         match request {
             Request::Table(scope) => fetch_snapshot(client, scope).await.map(Loaded::Snapshot),
@@ -173,11 +173,14 @@ pub(super) async fn fetch(client: &Client, request: &Request) -> Result<Loaded, 
         }
     };
     let loaded = tokio::time::timeout(TIMEOUT, Box::pin(loading)).await;
-    loaded.unwrap_or_else(|_| Err(Failure::unknown("no node has answered in time")))
+    loaded.unwrap_or_else(|_| Err(CommandError::unknown("no node has answered in time")))
 }
 
 /// Fetches the data for a table.
-pub(super) async fn fetch_snapshot(client: &Client, scope: &Scope) -> Result<Snapshot, Failure> {
+pub(super) async fn fetch_snapshot(
+    client: &Client,
+    scope: &Scope,
+) -> Result<Snapshot, CommandError> {
     let names = match &scope.only {
         Some((View::Nodes, _)) => client.node_names().await,
         _ => NodeNames::default(),
@@ -199,7 +202,10 @@ pub(super) async fn fetch_snapshot(client: &Client, scope: &Scope) -> Result<Sna
 }
 
 /// Fetches the health of all targets, if the view shows it.
-async fn fetch_target_health(client: &Client, view: View) -> Result<Vec<TargetHealth>, Failure> {
+async fn fetch_target_health(
+    client: &Client,
+    view: View,
+) -> Result<Vec<TargetHealth>, CommandError> {
     if view != View::Upstreams {
         return Ok(Vec::new());
     }
@@ -210,7 +216,7 @@ async fn fetch_target_health(client: &Client, view: View) -> Result<Vec<TargetHe
     Ok(client.call(&request).await?.items)
 }
 
-async fn fetch_upstream(client: &Client, name: &str) -> Result<String, Failure> {
+async fn fetch_upstream(client: &Client, name: &str) -> Result<String, CommandError> {
     let get = GetObject {
         kind: Kind::Upstream,
         name: parse_name(name)?,
@@ -226,7 +232,7 @@ async fn fetch_upstream(client: &Client, name: &str) -> Result<String, Failure> 
 async fn fetch_last_change(
     client: &Client,
     object: Option<&(Kind, String)>,
-) -> Result<String, Failure> {
+) -> Result<String, CommandError> {
     let filter_for = |wanted: Kind| match object {
         Some((kind, name)) if *kind == wanted => parse_name(name).map(Some),
         _ => Ok(None),
@@ -249,7 +255,7 @@ async fn fetch_last_change(
     }
 }
 
-async fn fetch_change(client: &Client, revision: Revision) -> Result<String, Failure> {
+async fn fetch_change(client: &Client, revision: Revision) -> Result<String, CommandError> {
     let change = client.call(&GetChange { revision }).await?;
     // Changes of the Kubernetes controller are undone in Kubernetes, and those of keys can't be
     // undone. So they get no hint.

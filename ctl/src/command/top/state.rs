@@ -10,7 +10,7 @@ use ratatui::{termion::event::Key, widgets::TableState};
 use tokio::time::Instant;
 
 use super::load::{Loaded, Request, Row, Scope, Snapshot, View};
-use crate::error::Failure;
+use crate::error::CommandError;
 
 /// The minimum time between re-sorts, so that the rows stay readable.
 const RESORT_INTERVAL: Duration = Duration::from_secs(5);
@@ -76,7 +76,7 @@ pub(super) struct State {
     /// False until the rows of the scope have arrived.
     pub(super) has_rows: bool,
     /// The error of the last request.
-    pub(super) failure: Option<String>,
+    pub(super) error: Option<String>,
     /// The recent request rates of each row, oldest first.
     pub(super) trends: HashMap<String, VecDeque<f64>>,
     pub(super) sort: Sort,
@@ -121,20 +121,20 @@ impl State {
     }
 
     /// Stores the result of [`State::request`]. After an error, the old statistics are kept.
-    pub(super) fn show(&mut self, loaded: Result<Loaded, Failure>, now: Instant) {
+    pub(super) fn show(&mut self, loaded: Result<Loaded, CommandError>, now: Instant) {
         match (loaded, &mut self.overlay) {
             (Ok(Loaded::Snapshot(snapshot)), _) => self.show_snapshot(snapshot, now),
             (Ok(Loaded::Text(text)), Some(overlay)) => overlay.text = Some(text),
             (Ok(Loaded::Text(_)), None) => {}
-            (Err(failure), Some(overlay)) => overlay.text = Some(failure.text),
-            (Err(failure), None) => self.failure = Some(failure.text),
+            (Err(error), Some(overlay)) => overlay.text = Some(error.text),
+            (Err(error), None) => self.error = Some(error.text),
         }
     }
 
     fn show_snapshot(&mut self, snapshot: Snapshot, now: Instant) {
         let old = std::mem::replace(&mut self.snapshot, snapshot);
         self.has_rows = true;
-        self.failure = None;
+        self.error = None;
         self.record_trends();
 
         // Sort in any case. `restore_order` is stable, so it leaves new rows in this order.

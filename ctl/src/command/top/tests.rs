@@ -15,7 +15,7 @@ use super::{
     load::{Loaded, Request, Scope, Snapshot, View, combine},
     state::{Reaction, State},
 };
-use crate::error::Failure;
+use crate::error::CommandError;
 
 /// A cluster with a node that is down, an ejected target, and these requests in 10 s.
 fn snapshot(view: View, rows: &[(&str, u64, u64)]) -> Snapshot {
@@ -322,7 +322,7 @@ fn the_last_change_of_a_route_that_has_become_worse_is_the_cause() {
 fn old_and_paused_numbers_are_marked() {
     let mut state = open(View::Routes, &ROUTES);
     state.show(
-        Err(Failure::unavailable("no node can be reached")),
+        Err(CommandError::unavailable("no node can be reached")),
         Instant::now(),
     );
     type_keys(&mut state, " ");

@@ -15,7 +15,7 @@ use model::{
 
 use crate::{
     client::{Call, Client, NodeNames},
-    error::{Failure, NOT_FOUND, TIMEOUT, UNAVAILABLE},
+    error::{CommandError, NOT_FOUND, TIMEOUT, UNAVAILABLE},
     global::Global,
     output,
     text::sanitize,
@@ -47,7 +47,7 @@ pub(crate) struct Drain {
 
 impl Drain {
     /// Drains the target, and waits until it is idle.
-    pub(super) async fn begin(self, global: &Global) -> Result<(), Failure> {
+    pub(super) async fn begin(self, global: &Global) -> Result<(), CommandError> {
         let client = global.client()?;
         let name = self.upstream.clone();
         client.send(self.request(&DrainTarget { name })).await?;
@@ -74,7 +74,7 @@ impl Drain {
     }
 
     /// Ends the drain, and waits until the nodes know that.
-    pub(super) async fn end(self, global: &Global) -> Result<(), Failure> {
+    pub(super) async fn end(self, global: &Global) -> Result<(), CommandError> {
         let client = global.client()?;
         let name = self.upstream.clone();
         let result = client.send(self.request(&UndrainTarget { name })).await?;
@@ -123,7 +123,7 @@ impl Drain {
         client: &Client,
         goal: &str,
         pending: impl Fn(&TargetHealthReport, &NodeNames) -> Vec<String>,
-    ) -> Result<TargetHealthReport, Failure> {
+    ) -> Result<TargetHealthReport, CommandError> {
         let query = GetTargetHealth {
             upstream: Some(self.upstream.clone()),
             target: Some(self.target.clone()),
@@ -138,14 +138,14 @@ impl Drain {
                         reasons => reasons,
                     },
                     // The node may be restarting.
-                    Err(failure) if matches!(failure.exit, UNAVAILABLE | TIMEOUT) => {
-                        vec![failure.text]
+                    Err(error) if matches!(error.exit, UNAVAILABLE | TIMEOUT) => {
+                        vec![error.text]
                     }
                     // The upstream was deleted.
-                    Err(failure) if failure.exit == NOT_FOUND => {
+                    Err(error) if error.exit == NOT_FOUND => {
                         return Ok(TargetHealthReport::default());
                     }
-                    Err(failure) => return Err(failure),
+                    Err(error) => return Err(error),
                 };
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
@@ -157,7 +157,9 @@ impl Drain {
         let waited = duration::format(global.timeout);
         let text = format!("{} is not {goal} after {waited}", self.target);
         let hint = "the change stays. To wait longer, repeat the command with a longer --timeout";
-        Err(Failure::unknown(text).with_lines(last_reasons).hint(hint))
+        Err(CommandError::unknown(text)
+            .with_lines(last_reasons)
+            .hint(hint))
     }
 }
 

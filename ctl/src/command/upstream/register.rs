@@ -21,7 +21,7 @@ use tokio::{
 use super::drain::POLL_INTERVAL;
 use crate::{
     client::{Call, Client},
-    error::{AUTH, Failure, NOT_FOUND, TIMEOUT, UNAVAILABLE},
+    error::{AUTH, CommandError, NOT_FOUND, TIMEOUT, UNAVAILABLE},
     global::Global,
     output,
     text::sanitize,
@@ -76,9 +76,10 @@ struct StopSignals {
 }
 
 impl StopSignals {
-    fn listen() -> Result<Self, Failure> {
+    fn listen() -> Result<Self, CommandError> {
         let listen = |kind: SignalKind| {
-            signal(kind).map_err(|error| Failure::refused(format!("can't handle signals: {error}")))
+            signal(kind)
+                .map_err(|error| CommandError::refused(format!("can't handle signals: {error}")))
         };
         Ok(Self {
             terminate: listen(SignalKind::terminate())?,
@@ -98,7 +99,7 @@ impl StopSignals {
 impl Register {
     /// Keeps the target registered until a signal arrives. A second signal ends the wait for
     /// requests.
-    pub(super) async fn run(self, global: &Global) -> Result<(), Failure> {
+    pub(super) async fn run(self, global: &Global) -> Result<(), CommandError> {
         let mut stop = StopSignals::listen()?;
         let attempt_timeout =
             (self.ttl / RENEWALS_PER_TTL).clamp(ATTEMPT_TIMEOUT_MIN, ATTEMPT_TIMEOUT_MAX);
@@ -112,7 +113,7 @@ impl Register {
         tokio::select! {
             result = Box::pin(self.leased.wait_until_idle(global, &client, None)) => result,
             () = stop.requested() => {
-                Err(Failure::unknown("interrupted while the target may still have requests"))
+                Err(CommandError::unknown("interrupted while the target may still have requests"))
             }
         }
     }
@@ -122,7 +123,11 @@ impl Register {
     /// A renewal in flight is not cancelled, because it could then arrive after the deregistration.
     /// Fails at the signal if no request has reached a node, because there is nothing to
     /// deregister.
-    async fn renew_until(&self, client: &Client, stop: &mut StopSignals) -> Result<(), Failure> {
+    async fn renew_until(
+        &self,
+        client: &Client,
+        stop: &mut StopSignals,
+    ) -> Result<(), CommandError> {
         let LeasedTarget {
             upstream, target, ..
         } = &self.leased;
@@ -157,16 +162,16 @@ impl Register {
                     is_failing = false;
                     began + renewal_interval
                 }
-                Err(failure) => {
+                Err(error) => {
                     // Once registered, also retry refusals. They may come from a mistaken config
                     // change, and the target must be registered again when that is reverted.
-                    let is_retryable_refusal = has_registered && failure.exit != AUTH;
-                    if !is_temporary(&failure) && !is_retryable_refusal {
-                        return Err(failure);
+                    let is_retryable_refusal = has_registered && error.exit != AUTH;
+                    if !is_temporary(&error) && !is_retryable_refusal {
+                        return Err(error);
                     }
 
                     if !is_failing {
-                        output::note(&format!("{}\ntrying again", failure.to_string().trim_end()));
+                        output::note(&format!("{}\ntrying again", error.to_string().trim_end()));
                     }
                     is_failing = true;
                     client.addresses.rotate();
@@ -183,7 +188,7 @@ impl Register {
 
         if !may_have_arrived {
             let text = format!("{target} was not registered: no node was reached");
-            return Err(Failure::unavailable(text));
+            return Err(CommandError::unavailable(text));
         }
         Ok(())
     }
@@ -191,7 +196,7 @@ impl Register {
 
 impl LeasedTarget {
     /// Ends the lease, and waits until the target is idle.
-    pub(super) async fn deregister(self, global: &Global) -> Result<(), Failure> {
+    pub(super) async fn deregister(self, global: &Global) -> Result<(), CommandError> {
         let client = global.client()?.without_status();
         let result = client.send(self.deregistration(None)).await?;
         Box::pin(self.wait_until_idle(global, &client, Some(result))).await
@@ -204,7 +209,7 @@ impl LeasedTarget {
         global: &Global,
         client: &Client,
         mut result: Option<DeregisterResult>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CommandError> {
         let mut pending_reasons = result
             .as_ref()
             .map(|result| result.pending.clone())
@@ -219,13 +224,13 @@ impl LeasedTarget {
                         }
                         answer.pending
                     }
-                    Err(failure) if is_temporary(&failure) => {
+                    Err(error) if is_temporary(&error) => {
                         client.addresses.rotate();
-                        vec![failure.text]
+                        vec![error.text]
                     }
                     // The upstream was deleted.
-                    Err(failure) if failure.exit == NOT_FOUND => break,
-                    Err(failure) => return Err(failure),
+                    Err(error) if error.exit == NOT_FOUND => break,
+                    Err(error) => return Err(error),
                 };
                 if !pending_reasons.is_empty() {
                     sleep(POLL_INTERVAL).await;
@@ -238,8 +243,8 @@ impl LeasedTarget {
         match waited {
             Ok(outcome) => outcome?,
             Err(_) => {
-                let failure = self.timeout_failure(global.timeout, result.as_ref());
-                return Err(failure.with_lines(pending_reasons));
+                let error = self.timeout_error(global.timeout, result.as_ref());
+                return Err(error.with_lines(pending_reasons));
             }
         }
 
@@ -247,7 +252,11 @@ impl LeasedTarget {
     }
 
     /// Prints the result of the deregistration, now that nothing is pending any more.
-    fn print_idle(&self, global: &Global, mut result: DeregisterResult) -> Result<(), Failure> {
+    fn print_idle(
+        &self,
+        global: &Global,
+        mut result: DeregisterResult,
+    ) -> Result<(), CommandError> {
         result.pending.clear();
         let state = if result.was_registered {
             "is deregistered"
@@ -260,7 +269,7 @@ impl LeasedTarget {
         })
     }
 
-    fn timeout_failure(&self, limit: Duration, result: Option<&DeregisterResult>) -> Failure {
+    fn timeout_error(&self, limit: Duration, result: Option<&DeregisterResult>) -> CommandError {
         let Self {
             upstream, target, ..
         } = self;
@@ -272,7 +281,7 @@ impl LeasedTarget {
         let text = format!("{target} {state} after {}", duration::format(limit));
         let hint =
             format!("to wait longer: gwctl upstream deregister {upstream} {target} --timeout 10m");
-        Failure::unknown(text).hint(hint)
+        CommandError::unknown(text).hint(hint)
     }
 
     /// Returns the request that ends the lease. After an `earlier` success, it is a dry run that
@@ -295,11 +304,11 @@ impl LeasedTarget {
 }
 
 /// True if the request reached no node. The refusal of a node has a code.
-fn is_unreachable(failure: &Failure) -> bool {
-    failure.exit == UNAVAILABLE && failure.code.is_empty()
+fn is_unreachable(error: &CommandError) -> bool {
+    error.exit == UNAVAILABLE && error.code.is_empty()
 }
 
 /// True if the node is down or has no quorum.
-fn is_temporary(failure: &Failure) -> bool {
-    matches!(failure.exit, UNAVAILABLE | TIMEOUT)
+fn is_temporary(error: &CommandError) -> bool {
+    matches!(error.exit, UNAVAILABLE | TIMEOUT)
 }

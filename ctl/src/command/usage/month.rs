@@ -11,7 +11,7 @@ use model::{
 
 use crate::{
     client::{Client, NodeNames},
-    error::Failure,
+    error::CommandError,
     global::Global,
     output::{self, Format, csv, number::count, table::Table},
 };
@@ -60,7 +60,7 @@ impl Month {
         global: &Global,
         client: &Client,
         consumer: Option<Name>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CommandError> {
         let period = TrafficPeriod {
             since: None,
             from_s: Some(self.from_s),
@@ -92,7 +92,7 @@ impl Month {
         if gaps.is_empty() {
             Ok(())
         } else {
-            Err(Failure::found())
+            Err(CommandError::found())
         }
     }
 

@@ -5,7 +5,7 @@ use backup_keys::{Error, PublicKey};
 use base::secret::Form;
 use clap::Args;
 
-use crate::{error::Failure, input::secret};
+use crate::{error::CommandError, input::secret};
 
 /// The scrypt work factor, the same as in the `age` tool: N = 2^18 takes 1 s and 256 MiB.
 const WORK_FACTOR: u8 = 18;
@@ -25,7 +25,7 @@ pub(super) struct Encryption {
 
 impl Encryption {
     /// Returns the encryptor for the backup, or `None` if no option is given.
-    pub(super) fn encryptor(&self) -> Result<Option<Encryptor>, Failure> {
+    pub(super) fn encryptor(&self) -> Result<Option<Encryptor>, CommandError> {
         if let Some(file) = &self.passphrase_file {
             return passphrase_encryptor(file).map(Some);
         }
@@ -38,8 +38,8 @@ impl Encryption {
             .iter()
             .map(|key| key.parse())
             .collect::<Result<Vec<PublicKey>, Error>>()
-            .map_err(to_failure)?;
-        let encryptor = backup_keys::encryptor(&keys).map_err(to_failure)?;
+            .map_err(to_error)?;
+        let encryptor = backup_keys::encryptor(&keys).map_err(to_error)?;
         Ok(Some(encryptor))
     }
 
@@ -53,16 +53,16 @@ impl Encryption {
     }
 }
 
-fn passphrase_encryptor(file: &str) -> Result<Encryptor, Failure> {
+fn passphrase_encryptor(file: &str) -> Result<Encryptor, CommandError> {
     let passphrase = SecretString::from(secret(file, Form::Passphrase)?);
     let mut recipient = age::scrypt::Recipient::new(passphrase);
     recipient.set_work_factor(WORK_FACTOR);
     Encryptor::with_recipients(std::iter::once(&recipient as &dyn Recipient))
-        .map_err(|error| to_failure(Error::Refused(error.to_string())))
+        .map_err(|error| to_error(Error::Refused(error.to_string())))
 }
 
-fn to_failure(error: Error) -> Failure {
-    let usage = Failure::usage(format!("--encrypt-to: {error}"));
+fn to_error(error: Error) -> CommandError {
+    let usage = CommandError::usage(format!("--encrypt-to: {error}"));
     match error {
         Error::PrivateKey => usage.hint(
             "`age-keygen -y FILE` prints the public key; the private key is now in your shell's \
@@ -74,6 +74,6 @@ fn to_failure(error: Error) -> Failure {
         ),
         Error::Mixed => usage.hint("use keys of one kind, or write two backups"),
         Error::TooMany => usage,
-        Error::Refused(_) => Failure::refused(error.to_string()),
+        Error::Refused(_) => CommandError::refused(error.to_string()),
     }
 }
