@@ -2,7 +2,7 @@
 
 use base::regex::Regex;
 
-use crate::{Value, failure::Span, function::Function, syntax::Relation, value::Operation};
+use crate::{Value, eval_error::Span, function::Function, syntax::Relation, value::Operation};
 
 /// A node of a compiled expression. Its span is the source text that errors quote.
 #[derive(Debug)]

@@ -17,7 +17,7 @@ use crate::{
     Name, Problem, Scope, Value,
     code::{Code, ListElement, ObjectMember},
     cost::Cost,
-    failure::Span,
+    eval_error::Span,
     syntax::{Element, Form, Relation, SourceError, Tree},
 };
 

@@ -17,7 +17,7 @@ use crate::{
     Facts, Failure, Name, Value,
     code::{Code, ListElement, ObjectMember},
     cost::Cost,
-    failure::Span,
+    eval_error::Span,
     function::Function,
     json::RawText,
     syntax::Relation,

@@ -9,7 +9,7 @@ pub(crate) use lexer::find_closing_brace;
 pub(crate) use parser::parse;
 pub use regexes::find_regexes;
 
-use crate::{Problem, Value, failure::Span, value::Operation};
+use crate::{Problem, Value, eval_error::Span, value::Operation};
 
 /// An error at a position in the text.
 #[derive(Debug, Clone, PartialEq, Eq)]

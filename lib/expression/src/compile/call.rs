@@ -11,7 +11,7 @@ use super::{
 use crate::{
     Domain, LOOPS_MAX,
     code::{Code, Loop, LoopKind, RegexSearch},
-    failure::Span,
+    eval_error::Span,
     function,
     suggest::nearest,
     syntax::{Form, Tree},

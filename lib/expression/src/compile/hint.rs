@@ -1,7 +1,7 @@
 //! Hints for unknown names. Most are unquoted strings, or names with a hyphen.
 
 use super::{Compiler, Embedding};
-use crate::{Name, failure::Span, suggest::nearest};
+use crate::{Name, eval_error::Span, suggest::nearest};
 
 impl Compiler<'_> {
     /// Describes an unknown name, and suggests a similar one.

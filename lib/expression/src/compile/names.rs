@@ -4,7 +4,7 @@ use super::Compiler;
 use crate::{
     Value,
     code::Code,
-    failure::Span,
+    eval_error::Span,
     suggest::nearest,
     syntax::{Form, Relation, Tree},
     value::{Kind, Type},

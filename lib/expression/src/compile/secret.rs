@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::{Compiler, call::sole_string_literal};
 use crate::{
     code::Code,
-    failure::Span,
+    eval_error::Span,
     syntax::{Form, Tree},
 };
 

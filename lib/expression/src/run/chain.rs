@@ -6,7 +6,7 @@ use super::Run;
 use crate::{
     Failure, Value,
     code::Code,
-    failure::Span,
+    eval_error::Span,
     value::{Kind, Operation},
 };
 

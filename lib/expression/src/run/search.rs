@@ -4,7 +4,7 @@ use super::Run;
 use crate::{
     Failure, Value,
     code::{PathLiterals, RegexSearch},
-    failure::Span,
+    eval_error::Span,
 };
 
 impl Run<'_, '_> {

@@ -4,7 +4,7 @@ use super::Run;
 use crate::{
     Failure, Value,
     code::{Code, Loop, LoopKind, ObjectMember},
-    failure::Span,
+    eval_error::Span,
     json::RawText,
 };
 

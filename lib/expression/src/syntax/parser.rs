@@ -5,7 +5,7 @@ use super::{
     Element, Form, Relation, SourceError, Tree,
     lexer::{Kind, Lexer, Token},
 };
-use crate::{LEVELS_MAX, TEXT_MAX, Value, failure::Span, value::Operation};
+use crate::{LEVELS_MAX, TEXT_MAX, Value, eval_error::Span, value::Operation};
 
 /// Parses an expression.
 pub(crate) fn parse(text: &str) -> Result<Tree, SourceError> {
