@@ -6,7 +6,7 @@ pub(crate) mod variables;
 
 use std::sync::LazyLock;
 
-use expression::{Domain, Facts, Failure, Name, Scope, Value};
+use expression::{Domain, EvalError, Facts, Name, Scope, Value};
 use gateway_core::support::budget::Budget;
 use http::{HeaderMap, StatusCode};
 
@@ -119,7 +119,7 @@ impl Facts for MessageFacts<'_> {
         }
     }
 
-    fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, Failure> {
+    fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, EvalError> {
         match fact(name) {
             Some(Fact::ResponseHeaders) => {
                 Ok(self.response.and_then(|(_, headers)| header(headers, key)))

@@ -1,6 +1,6 @@
 //! The cost of a run, which limits its time and memory.
 
-use crate::Failure;
+use crate::EvalError;
 
 /// The maximum cost of a run, in units of about 0.2 µs or 64 bytes.
 ///
@@ -78,8 +78,8 @@ impl<'f> Cost<'f> {
     pub(crate) fn limit<T>(
         mut limit: impl CostLimit,
         supervisor: &'f dyn Supervisor,
-        work: impl FnOnce(&mut Self) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
+        work: impl FnOnce(&mut Self) -> Result<T, EvalError>,
+    ) -> Result<T, EvalError> {
         let mut cost = Self::new(limit.units(), supervisor);
         let result = work(&mut cost);
         limit.set_left(cost.ticks.saturating_add(cost.later_ticks) / TICKS_PER_UNIT);
@@ -109,7 +109,7 @@ impl<'f> Cost<'f> {
 
     /// Charges ticks, and fails if too few remain. Call this before the work.
     #[inline]
-    pub(crate) fn spend(&mut self, ticks: u64) -> Result<(), Failure> {
+    pub(crate) fn spend(&mut self, ticks: u64) -> Result<(), EvalError> {
         match self.ticks.checked_sub(ticks) {
             Some(ticks) => {
                 self.ticks = ticks;
@@ -121,17 +121,17 @@ impl<'f> Cost<'f> {
 
     /// Checks for cancellation, and takes the next slice of the budget.
     #[cold]
-    fn spend_from_next_slice(&mut self, ticks: u64) -> Result<(), Failure> {
+    fn spend_from_next_slice(&mut self, ticks: u64) -> Result<(), EvalError> {
         let remaining = self
             .ticks
             .saturating_add(self.later_ticks)
             .checked_sub(ticks);
-        // After a failure, the budget stays empty.
+        // After an error, the budget stays empty.
         self.ticks = 0;
         self.later_ticks = 0;
-        let remaining = remaining.ok_or_else(Failure::cost)?;
+        let remaining = remaining.ok_or_else(EvalError::cost)?;
         if self.supervisor.is_some_and(Supervisor::is_cancelled) {
-            return Err(Failure::cancelled());
+            return Err(EvalError::cancelled());
         }
         self.ticks = remaining.min(TICKS_BETWEEN_CHECKS);
         self.later_ticks = remaining - self.ticks;
@@ -140,7 +140,7 @@ impl<'f> Cost<'f> {
 
     /// Charges the memory of a result: one unit per 64 bytes.
     #[inline]
-    pub(crate) fn spend_memory(&mut self, bytes: usize) -> Result<(), Failure> {
+    pub(crate) fn spend_memory(&mut self, bytes: usize) -> Result<(), EvalError> {
         // A list or string that grows is copied, so its size is reserved twice: here, and in the
         // call below.
         self.unreserved_bytes = self.unreserved_bytes.saturating_add(bytes);
@@ -150,7 +150,7 @@ impl<'f> Cost<'f> {
     /// As [`spend_memory`](Self::spend_memory), for bytes that are allocated at once and don't
     /// grow.
     #[inline]
-    pub(crate) fn spend_fixed_memory(&mut self, bytes: usize) -> Result<(), Failure> {
+    pub(crate) fn spend_fixed_memory(&mut self, bytes: usize) -> Result<(), EvalError> {
         self.spend(bytes as u64 / ALLOCATED_BYTES_PER_TICK + 1)?;
         self.unreserved_bytes = self.unreserved_bytes.saturating_add(bytes);
         if self.unreserved_bytes < BYTES_BETWEEN_CHECKS {
@@ -162,7 +162,7 @@ impl<'f> Cost<'f> {
 
     /// Reserves the counted memory with the supervisor. A refusal uses up the budget.
     #[cold]
-    fn reserve(&mut self) -> Result<(), Failure> {
+    fn reserve(&mut self) -> Result<(), EvalError> {
         let bytes = std::mem::take(&mut self.unreserved_bytes);
         let Some(supervisor) = self.supervisor else {
             return Ok(());
@@ -173,18 +173,18 @@ impl<'f> Cost<'f> {
 
         self.ticks = 0;
         self.later_ticks = 0;
-        Err(Failure::cost())
+        Err(EvalError::cost())
     }
 
     /// Charges for comparing or searching bytes: one unit per 256 bytes.
     #[inline]
-    pub(crate) fn spend_reading(&mut self, bytes: usize) -> Result<(), Failure> {
+    pub(crate) fn spend_reading(&mut self, bytes: usize) -> Result<(), EvalError> {
         self.spend(bytes as u64 / READ_BYTES_PER_TICK)
     }
 
     /// Charges for searching members or elements: one unit per 32 of them.
     #[inline]
-    pub(crate) fn spend_search(&mut self, count: usize) -> Result<(), Failure> {
+    pub(crate) fn spend_search(&mut self, count: usize) -> Result<(), EvalError> {
         self.spend(count as u64 / SEARCHED_ENTRIES_PER_TICK)
     }
 }

@@ -6,7 +6,7 @@ mod path;
 use std::collections::BTreeMap;
 
 use crate::{
-    Facts, Failure, Name, Problem, Program, Spelling, Value,
+    EvalError, Facts, Name, Problem, Program, Spelling, Value,
     cost::{Cost, CostLimit},
     template::add_names,
 };
@@ -117,7 +117,7 @@ impl Edit {
         document: &Value,
         facts: &dyn Facts,
         cost_max: impl CostLimit,
-    ) -> Result<Vec<u8>, Failure> {
+    ) -> Result<Vec<u8>, EvalError> {
         Cost::limit(cost_max, &facts, |cost| {
             self.apply_within(document, None, facts, cost)
         })
@@ -135,7 +135,7 @@ impl Edit {
         spelling: Spelling,
         facts: &dyn Facts,
         cost_max: impl CostLimit,
-    ) -> Result<Vec<u8>, Failure> {
+    ) -> Result<Vec<u8>, EvalError> {
         Cost::limit(cost_max, &facts, |cost| {
             self.apply_within(document, Some(spelling), facts, cost)
         })
@@ -147,7 +147,7 @@ impl Edit {
         spelling: Option<Spelling>,
         facts: &dyn Facts,
         cost: &mut Cost<'_>,
-    ) -> Result<Vec<u8>, Failure> {
+    ) -> Result<Vec<u8>, EvalError> {
         let mut draft = Draft::new(document);
         self.remove_lookalikes(&mut draft, spelling, cost)?;
 
@@ -179,7 +179,7 @@ impl Edit {
         draft: &mut Draft<'_>,
         spelling: Option<Spelling>,
         cost: &mut Cost<'_>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), EvalError> {
         let Some(spelling) = spelling else {
             return Ok(());
         };
@@ -232,7 +232,7 @@ mod tests {
         };
         let result = edit
             .apply(&sample.body, &sample, 20_000)
-            .map_err(|failure| failure.to_string())?;
+            .map_err(|error| error.to_string())?;
         assert!(Value::from_json(result.clone()).is_ok());
         Ok(String::from_utf8(result).unwrap())
     }

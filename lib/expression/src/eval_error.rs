@@ -2,7 +2,7 @@
 
 use crate::Name;
 
-/// The kind of a [`Failure`], for metrics.
+/// The kind of an [`EvalError`], for metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum Reason {
@@ -30,7 +30,7 @@ impl Reason {
 /// response, so that it can be logged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", .0.message)]
-pub struct Failure(Box<Detail>);
+pub struct EvalError(Box<Detail>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Detail {
@@ -51,7 +51,7 @@ pub(crate) struct Span {
 /// The maximum length of a part of an expression that is quoted, in bytes.
 const QUOTE_BYTES_MAX: usize = 60;
 
-impl Failure {
+impl EvalError {
     fn new(reason: Reason, message: String) -> Self {
         Self(Box::new(Detail {
             reason,
@@ -61,13 +61,13 @@ impl Failure {
         }))
     }
 
-    /// Returns a failure with the reason [`Reason::Invalid`]. The message must not contain values
+    /// Returns an error with the reason [`Reason::Invalid`]. The message must not contain values
     /// of the request or response.
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(Reason::Invalid, message.into())
     }
 
-    /// Returns a missing-value failure. The caller adds the span with `at`.
+    /// Returns a missing-value error. The caller adds the span with `at`.
     #[cold]
     pub(crate) fn missing() -> Self {
         Self::new(Reason::Missing, "is missing".to_owned())
@@ -95,7 +95,7 @@ impl Failure {
         )
     }
 
-    /// True if the failure aborts the whole run, even if another operand could decide the result.
+    /// True if the error aborts the whole run, even if another operand could decide the result.
     pub(crate) fn aborts_run(&self) -> bool {
         matches!(
             self.0.reason,
@@ -103,18 +103,18 @@ impl Failure {
         )
     }
 
-    /// Returns the kind of the failure.
+    /// Returns the kind of the error.
     pub fn reason(&self) -> Reason {
         self.0.reason
     }
 
-    /// Returns the scope names that may have caused the failure: the name of the missing value, or
+    /// Returns the scope names that may have caused the error: the name of the missing value, or
     /// else all names that the expression reads.
     pub fn names(&self) -> &[Name] {
         &self.0.names
     }
 
-    /// Records the names that may have caused the failure, unless already set.
+    /// Records the names that may have caused the error, unless already set.
     #[cold]
     #[must_use]
     pub fn with_names(mut self, names: &[Name]) -> Self {

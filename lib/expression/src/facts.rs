@@ -1,6 +1,6 @@
 //! The interface through which an expression reads its inputs.
 
-use crate::{Failure, Name, Value, cost::Supervisor};
+use crate::{EvalError, Name, Value, cost::Supervisor};
 
 /// Provides the values that an expression reads. A running expression asks for a value when it
 /// needs it, possibly more than once.
@@ -16,7 +16,7 @@ pub trait Facts {
     /// # Errors
     ///
     /// If the entry exists, but can't be read. Then `has(…)` and `orValue(…)` fail too.
-    fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, Failure> {
+    fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, EvalError> {
         let _ = (name, key);
         Ok(None)
     }

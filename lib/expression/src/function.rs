@@ -16,7 +16,7 @@ use std::{borrow::Cow, ops::RangeInclusive};
 pub(crate) use list::sort_by_keys;
 
 use crate::{
-    Failure, Value,
+    EvalError, Value,
     cost::Cost,
     value::{Elements, Kind, Number},
 };
@@ -41,7 +41,7 @@ enum CallStyle {
     Global,
 }
 
-type Implementation = fn(&[Value], &mut Cost<'_>) -> Result<Value, Failure>;
+type Implementation = fn(&[Value], &mut Cost<'_>) -> Result<Value, EvalError>;
 
 /// Returns a function that is called as `value.name(…)`.
 const fn method_function(
@@ -111,21 +111,21 @@ pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     all().map(|function| function.name)
 }
 
-/// Returns the failure for an argument of the wrong type.
+/// Returns the error for an argument of the wrong type.
 #[cold]
-fn wrong_type(value: &Value, needed: &str) -> Failure {
-    Failure::invalid(format!("expected {needed}, not {}", value.describe()))
+fn wrong_type(value: &Value, needed: &str) -> EvalError {
+    EvalError::invalid(format!("expected {needed}, not {}", value.describe()))
 }
 
 /// Reads an argument that must be a string.
-fn text<'v>(value: &'v Value, cost: &mut Cost<'_>) -> Result<Cow<'v, str>, Failure> {
+fn text<'v>(value: &'v Value, cost: &mut Cost<'_>) -> Result<Cow<'v, str>, EvalError> {
     value
         .read_text(cost)?
         .ok_or_else(|| wrong_type(value, "a text"))
 }
 
 /// Returns bytes, or a text as UTF-8.
-fn binary<'v>(value: &'v Value, cost: &mut Cost<'_>) -> Result<Cow<'v, [u8]>, Failure> {
+fn binary<'v>(value: &'v Value, cost: &mut Cost<'_>) -> Result<Cow<'v, [u8]>, EvalError> {
     if let Kind::Bytes(bytes) = &value.0 {
         return Ok(Cow::Borrowed(&bytes[..]));
     }
@@ -137,28 +137,28 @@ fn binary<'v>(value: &'v Value, cost: &mut Cost<'_>) -> Result<Cow<'v, [u8]>, Fa
 }
 
 /// Reads an argument that must be a number.
-fn number(value: &Value, cost: &mut Cost<'_>) -> Result<Number, Failure> {
+fn number(value: &Value, cost: &mut Cost<'_>) -> Result<Number, EvalError> {
     value
         .read_number(cost)?
         .ok_or_else(|| wrong_type(value, "a number"))
 }
 
 /// Reads an argument that must be a list.
-fn list(value: &Value) -> Result<Elements<'_>, Failure> {
+fn list(value: &Value) -> Result<Elements<'_>, EvalError> {
     value.list().ok_or_else(|| wrong_type(value, "a list"))
 }
 
 /// Reads an argument that must be an integer.
-fn to_integer(value: &Value, cost: &mut Cost<'_>) -> Result<i64, Failure> {
+fn to_integer(value: &Value, cost: &mut Cost<'_>) -> Result<i64, EvalError> {
     number(value, cost)?
         .to_int()
-        .ok_or_else(|| Failure::invalid("expected an integer"))
+        .ok_or_else(|| EvalError::invalid("expected an integer"))
 }
 
 /// Reads an index into a string or list. The index may equal the length.
-fn position(value: &Value, length: usize, cost: &mut Cost<'_>) -> Result<usize, Failure> {
+fn position(value: &Value, length: usize, cost: &mut Cost<'_>) -> Result<usize, EvalError> {
     match usize::try_from(to_integer(value, cost)?) {
         Ok(position) if position <= length => Ok(position),
-        _ => Err(Failure::invalid("a position is outside the text or list")),
+        _ => Err(EvalError::invalid("a position is outside the text or list")),
     }
 }

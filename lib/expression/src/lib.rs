@@ -51,7 +51,7 @@ pub use absence::{Absence, AbsenceEffect};
 pub use compile::function_names;
 pub use cost::CostLimit;
 pub use edit::{Edit, Step, parse as parse_path};
-pub use eval_error::{Failure, Reason};
+pub use eval_error::{EvalError, Reason};
 pub use facts::Facts;
 pub use json::{InvalidJson, write_json_text};
 pub use problem::Problem;

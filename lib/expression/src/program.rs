@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc};
 use smallvec::SmallVec;
 
 use crate::{
-    Absence, AbsenceEffect, Facts, Failure, Name, Problem, Scope, Value, absence,
+    Absence, AbsenceEffect, EvalError, Facts, Name, Problem, Scope, Value, absence,
     code::Code,
     compile::{Compiled, Embedding, compile, looks_like_unquoted_string, quoting_hint},
     cost::{Cost, CostLimit},
@@ -103,7 +103,7 @@ impl Program {
     /// # Errors
     ///
     /// If a member is missing, a value has the wrong type, or the run reaches `cost_max`.
-    pub fn run(&self, facts: &dyn Facts, cost_max: impl CostLimit) -> Result<Value, Failure> {
+    pub fn run(&self, facts: &dyn Facts, cost_max: impl CostLimit) -> Result<Value, EvalError> {
         Cost::limit(cost_max, &facts, |cost| self.run_within(facts, cost))
     }
 
@@ -112,7 +112,7 @@ impl Program {
         &self,
         facts: &dyn Facts,
         cost: &mut Cost<'_>,
-    ) -> Result<Value, Failure> {
+    ) -> Result<Value, EvalError> {
         let value = self.evaluate(facts, cost)?;
         // Callers get the content of an optional result, or null.
         let value = match value.0 {
@@ -124,7 +124,7 @@ impl Program {
         value
             .measure(cost)
             .and_then(|size| cost.spend_memory(size))
-            .map_err(|failure| self.explain(failure))?;
+            .map_err(|error| self.explain(error))?;
         Ok(value)
     }
 
@@ -138,7 +138,7 @@ impl Program {
         &self,
         facts: &dyn Facts,
         cost_max: impl CostLimit,
-    ) -> Result<Vec<u8>, Failure> {
+    ) -> Result<Vec<u8>, EvalError> {
         Cost::limit(cost_max, &facts, |cost| {
             let mut json = Vec::new();
             let mut run = Run {
@@ -148,7 +148,7 @@ impl Program {
                 variables: SmallVec::new(),
             };
             run.write(&self.0.code, &mut json)
-                .map_err(|failure| self.explain(failure))?;
+                .map_err(|error| self.explain(error))?;
             Ok(json)
         })
     }
@@ -162,15 +162,15 @@ impl Program {
         &self,
         facts: &dyn Facts,
         cost_max: impl CostLimit,
-    ) -> Result<bool, Failure> {
+    ) -> Result<bool, EvalError> {
         let value = Cost::limit(cost_max, &facts, |cost| self.evaluate(facts, cost))?;
         value.as_bool().ok_or_else(|| {
             let message = format!("the condition is {}, not true or false", value.describe());
-            self.explain(Failure::invalid(message))
+            self.explain(EvalError::invalid(message))
         })
     }
 
-    fn evaluate(&self, facts: &dyn Facts, cost: &mut Cost<'_>) -> Result<Value, Failure> {
+    fn evaluate(&self, facts: &dyn Facts, cost: &mut Cost<'_>) -> Result<Value, EvalError> {
         let mut run = Run {
             facts,
             names: &self.0.names,
@@ -178,13 +178,13 @@ impl Program {
             variables: SmallVec::new(),
         };
         run.evaluate(&self.0.code)
-            .map_err(|failure| self.explain(failure))
+            .map_err(|error| self.explain(error))
     }
 
-    /// Adds the text and the names of this expression to its failure.
+    /// Adds the text and the names of this expression to its error.
     #[cold]
-    pub(crate) fn explain(&self, failure: Failure) -> Failure {
-        failure.locate(&self.0.text).with_names(&self.0.names)
+    pub(crate) fn explain(&self, error: EvalError) -> EvalError {
+        error.locate(&self.0.text).with_names(&self.0.names)
     }
 }
 
@@ -220,7 +220,7 @@ mod tests {
             let program = Program::compile(text, &Sample::scope()).unwrap();
             program
                 .run_condition(&Sample::default(), 1_000)
-                .map_err(|failure| failure.to_string())
+                .map_err(|error| error.to_string())
         };
         assert_eq!(
             condition("request.method == 'GET' && 'admin' in caller.groups"),
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_quote_the_expression_and_not_the_values() {
+    fn errors_quote_the_expression_and_not_the_values() {
         for (text, expected) in [
             ("body.customer.name", "! `body.customer.name` is missing"),
             ("body.items[2].name", "! `body.items[2]` is missing"),
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_know_whose_value_is_wrong() {
+    fn errors_know_whose_value_is_wrong() {
         for (text, expected) in [
             ("now + body.none_such", &["body"][..]),
             ("[now, body.customer['x'].y]", &["body"]),
@@ -334,8 +334,8 @@ mod tests {
             ("body.items.map(i, i.none + now)", &["body", "now"]),
         ] {
             let program = Program::compile(text, &Sample::scope()).unwrap();
-            let failure = program.run(&Sample::default(), 1_000).unwrap_err();
-            let names: Vec<&str> = failure.names().iter().map(Name::as_str).collect();
+            let error = program.run(&Sample::default(), 1_000).unwrap_err();
+            let names: Vec<&str> = error.names().iter().map(Name::as_str).collect();
             assert_eq!(names, expected, "{text}");
         }
     }

@@ -14,7 +14,7 @@ use std::{cmp::Ordering, sync::Arc};
 use smallvec::SmallVec;
 
 use crate::{
-    Facts, Failure, Name, Value,
+    EvalError, Facts, Name, Value,
     code::{Code, ListElement, ObjectMember},
     cost::Cost,
     eval_error::Span,
@@ -53,17 +53,17 @@ enum Logical {
 impl Run<'_, '_> {
     /// Evaluates a part of an expression. The recursion is as deep as the expression, which has at
     /// most [`LEVELS_MAX`](crate::LEVELS_MAX) levels.
-    pub(crate) fn evaluate(&mut self, code: &Code) -> Result<Value, Failure> {
+    pub(crate) fn evaluate(&mut self, code: &Code) -> Result<Value, EvalError> {
         self.cost.spend(1)?;
         match code {
             Code::Constant(value) => Ok(value.clone()),
             Code::Variable(index) => Ok(self.variables[*index].clone()),
             Code::Fact(index, span) => self
                 .read_fact(*index)?
-                .ok_or_else(|| self.missing_failure(code, *span)),
+                .ok_or_else(|| self.missing_error(code, *span)),
             Code::Entry(_, _, span) => self
                 .find(code)?
-                .ok_or_else(|| self.missing_failure(code, *span)),
+                .ok_or_else(|| self.missing_error(code, *span)),
             Code::Member(parent, name, span) => {
                 // Fast path for the most common form in loops: a member of the loop variable.
                 if let Code::Variable(index) = **parent
@@ -78,14 +78,14 @@ impl Run<'_, '_> {
 
                 let parent = self.evaluate(parent)?;
                 self.member(&parent, Key::Name(name))?
-                    .ok_or_else(|| self.missing_failure(code, *span))
+                    .ok_or_else(|| self.missing_error(code, *span))
             }
             Code::Index(parts, span) => {
                 let (parent, key) = &**parts;
                 let parent = self.evaluate(parent)?;
                 let key = self.evaluate(key)?;
                 self.member(&parent, Key::Value(&key))?
-                    .ok_or_else(|| self.missing_failure(code, *span))
+                    .ok_or_else(|| self.missing_error(code, *span))
             }
             Code::Optional(member) => Ok(Value::optional(self.find(member)?)),
             Code::Has(member) => Ok(self.find(member)?.is_some().into()),
@@ -99,7 +99,7 @@ impl Run<'_, '_> {
                 let left = self.evaluate(left)?;
                 let right = self.evaluate(right)?;
                 let result = compare(*relation, &left, &right, self.cost);
-                result.map(Value::from).map_err(|failure| failure.at(*span))
+                result.map(Value::from).map_err(|error| error.at(*span))
             }
             Code::Choice(parts, span) => {
                 let (condition, if_true, if_false) = &**parts;
@@ -112,7 +112,7 @@ impl Run<'_, '_> {
             Code::Matches(search, span) => self.matches(search, *span),
             Code::Loop(repeat) => self
                 .evaluate_loop(repeat)
-                .map_err(|failure| failure.at(repeat.span)),
+                .map_err(|error| error.at(repeat.span)),
             Code::Bind(parts) => {
                 let (value, result) = &**parts;
                 let value = self.evaluate(value)?;
@@ -129,15 +129,15 @@ impl Run<'_, '_> {
         }
     }
 
-    fn negate(&mut self, operand: &Code, span: Span) -> Result<Value, Failure> {
+    fn negate(&mut self, operand: &Code, span: Span) -> Result<Value, EvalError> {
         let operand = self.evaluate(operand)?;
         let Some(number) = operand.read_number(self.cost)? else {
-            return Err(Failure::invalid("only numbers can be negative").at(span));
+            return Err(EvalError::invalid("only numbers can be negative").at(span));
         };
         number
             .negate()
             .map(Value::from)
-            .map_err(|message| Failure::invalid(message).at(span))
+            .map_err(|message| EvalError::invalid(message).at(span))
     }
 
     fn call(
@@ -145,16 +145,16 @@ impl Run<'_, '_> {
         function: &Function,
         arguments: &[Code],
         span: Span,
-    ) -> Result<Value, Failure> {
+    ) -> Result<Value, EvalError> {
         let mut values: SmallVec<[Value; 3]> = SmallVec::new();
         for argument in arguments {
             values.push(self.evaluate(argument)?);
         }
-        (function.run)(&values, self.cost).map_err(|failure| failure.at(span))
+        (function.run)(&values, self.cost).map_err(|error| error.at(span))
     }
 
     /// Evaluates code that may use one more variable.
-    fn bind(&mut self, value: Value, code: &Code) -> Result<Value, Failure> {
+    fn bind(&mut self, value: Value, code: &Code) -> Result<Value, EvalError> {
         let outer_variables = self.variables.len();
         self.variables.push(value);
         let result = self.evaluate(code);
@@ -169,50 +169,50 @@ impl Run<'_, '_> {
         optional: &Code,
         result: &Code,
         span: Span,
-    ) -> Result<Option<Value>, Failure> {
+    ) -> Result<Option<Value>, EvalError> {
         match self.evaluate(optional)?.0 {
             Kind::Optional(None) => Ok(None),
             Kind::Optional(Some(value)) => self.bind((*value).clone(), result).map(Some),
-            _ => Err(Failure::invalid("expected an optional value, such as body.?note").at(span)),
+            _ => Err(EvalError::invalid("expected an optional value, such as body.?note").at(span)),
         }
     }
 
-    fn evaluate_boolean(&mut self, code: &Code, span: Span) -> Result<bool, Failure> {
+    fn evaluate_boolean(&mut self, code: &Code, span: Span) -> Result<bool, EvalError> {
         let value = self.evaluate(code)?;
         value.as_bool().ok_or_else(|| {
-            Failure::invalid(format!("expected true or false, not {}", value.describe())).at(span)
+            EvalError::invalid(format!("expected true or false, not {}", value.describe())).at(span)
         })
     }
 
     /// Evaluates `&&` (short-circuits on false) or `||` (on true). As in all CEL implementations, a
-    /// failure is ignored if another operand decides the result.
+    /// error is ignored if another operand decides the result.
     fn short_circuit(
         &mut self,
         parts: &[Code],
         operator: Logical,
         span: Span,
-    ) -> Result<Value, Failure> {
+    ) -> Result<Value, EvalError> {
         // An operand with this value decides the result.
         let decisive = operator == Logical::Or;
-        let mut first_failure = None;
+        let mut first_error = None;
         for part in parts {
             match self.evaluate_boolean(part, span) {
                 Ok(value) if value == decisive => return Ok(decisive.into()),
                 Ok(_) => {}
                 Err(error) if error.aborts_run() => return Err(error),
-                Err(error) => first_failure = first_failure.or(Some(error)),
+                Err(error) => first_error = first_error.or(Some(error)),
             }
         }
 
-        match first_failure {
-            Some(failure) => Err(failure),
+        match first_error {
+            Some(error) => Err(error),
             None => Ok((!decisive).into()),
         }
     }
 
     /// Returns a member or element, or `None` if it is missing. Members of an optional value are
     /// optional too.
-    fn member(&mut self, parent: &Value, key: Key<'_>) -> Result<Option<Value>, Failure> {
+    fn member(&mut self, parent: &Value, key: Key<'_>) -> Result<Option<Value>, EvalError> {
         match &parent.0 {
             Kind::Optional(None) => Ok(Some(Value::optional(None))),
             Kind::Optional(Some(inner)) => Ok(Some(Value::optional(self.select(inner, key)?))),
@@ -220,9 +220,9 @@ impl Run<'_, '_> {
         }
     }
 
-    /// Returns the failure for a missing value, with the scope name that it belongs to.
+    /// Returns the error for a missing value, with the scope name that it belongs to.
     #[cold]
-    fn missing_failure(&self, code: &Code, span: Span) -> Failure {
+    fn missing_error(&self, code: &Code, span: Span) -> EvalError {
         let mut root = code;
         loop {
             root = match root {
@@ -230,15 +230,15 @@ impl Run<'_, '_> {
                 Code::Index(parts, _) => &parts.0,
                 Code::Fact(index, _) | Code::Entry(index, ..) => {
                     let name = std::slice::from_ref(&self.names[*index]);
-                    return Failure::missing().at(span).with_names(name);
+                    return EvalError::missing().at(span).with_names(name);
                 }
-                _ => return Failure::missing().at(span),
+                _ => return EvalError::missing().at(span),
             };
         }
     }
 
     /// Like [`Self::member`], for a parent that is not an optional.
-    fn select(&mut self, parent: &Value, key: Key<'_>) -> Result<Option<Value>, Failure> {
+    fn select(&mut self, parent: &Value, key: Key<'_>) -> Result<Option<Value>, EvalError> {
         let key = match key {
             Key::Name(name) => {
                 let name = RawText::plain(name.as_bytes());
@@ -274,14 +274,14 @@ impl Run<'_, '_> {
         Ok(element)
     }
 
-    fn read_fact(&mut self, index: usize) -> Result<Option<Value>, Failure> {
+    fn read_fact(&mut self, index: usize) -> Result<Option<Value>, EvalError> {
         let value = self.facts.value(&self.names[index]);
         self.charge_new_value(value)
     }
 
     /// Charges the memory of a newly allocated value, such as the request path. A value that
     /// nothing else refers to was allocated for this run.
-    fn charge_new_value(&mut self, value: Option<Value>) -> Result<Option<Value>, Failure> {
+    fn charge_new_value(&mut self, value: Option<Value>) -> Result<Option<Value>, EvalError> {
         match value.as_ref().map(|value| &value.0) {
             Some(Kind::Long(text)) if Arc::strong_count(text) == 1 => {
                 self.cost.spend_memory(text.len())?
@@ -296,14 +296,14 @@ impl Run<'_, '_> {
     }
 
     /// Returns a value, or `None` if it or any value on the way to it is missing.
-    fn find(&mut self, code: &Code) -> Result<Option<Value>, Failure> {
+    fn find(&mut self, code: &Code) -> Result<Option<Value>, EvalError> {
         self.cost.spend(1)?;
         match code {
             Code::Fact(index, _) => self.read_fact(*index),
             Code::Entry(index, key, span) => {
                 let key = self.evaluate(key)?;
                 let Some(key) = key.read_text(self.cost)? else {
-                    return Err(Failure::invalid("names must be texts").at(*span));
+                    return Err(EvalError::invalid("names must be texts").at(*span));
                 };
 
                 let name = &self.names[*index];
@@ -312,7 +312,7 @@ impl Run<'_, '_> {
                 let entry = self
                     .facts
                     .entry(name, &key)
-                    .map_err(|failure| failure.at(*span))?;
+                    .map_err(|error| error.at(*span))?;
                 self.charge_new_value(entry)
             }
             Code::Member(parent, name, _) => {
@@ -332,7 +332,7 @@ impl Run<'_, '_> {
 
     /// Selects from a parent that may be missing or an optional. Returns `None` if the parent or
     /// its member is absent.
-    fn find_in(&mut self, parent: Option<Value>, key: Key<'_>) -> Result<Option<Value>, Failure> {
+    fn find_in(&mut self, parent: Option<Value>, key: Key<'_>) -> Result<Option<Value>, EvalError> {
         match parent {
             None | Some(Value(Kind::Optional(None))) => Ok(None),
             Some(Value(Kind::Optional(Some(parent)))) => self.select(&parent, key),
@@ -340,7 +340,7 @@ impl Run<'_, '_> {
         }
     }
 
-    fn evaluate_list(&mut self, elements: &[ListElement], span: Span) -> Result<Value, Failure> {
+    fn evaluate_list(&mut self, elements: &[ListElement], span: Span) -> Result<Value, EvalError> {
         self.cost.spend_memory(size_of_val(elements))?;
         let mut values = Vec::with_capacity(elements.len());
         for element in elements {
@@ -357,18 +357,24 @@ impl Run<'_, '_> {
         code: &Code,
         is_optional: bool,
         span: Span,
-    ) -> Result<Option<Value>, Failure> {
+    ) -> Result<Option<Value>, EvalError> {
         let value = self.evaluate(code)?;
         if !is_optional {
             return Ok(Some(value));
         }
         match value.0 {
             Kind::Optional(inner) => Ok(inner.map(|value| (*value).clone())),
-            _ => Err(Failure::invalid("`?` needs an optional value, such as body.?note").at(span)),
+            _ => {
+                Err(EvalError::invalid("`?` needs an optional value, such as body.?note").at(span))
+            }
         }
     }
 
-    fn evaluate_object(&mut self, members: &[ObjectMember], span: Span) -> Result<Value, Failure> {
+    fn evaluate_object(
+        &mut self,
+        members: &[ObjectMember],
+        span: Span,
+    ) -> Result<Value, EvalError> {
         // Each member has a key and a value.
         self.cost
             .spend_memory(members.len() * 2 * size_of::<Value>())?;
@@ -378,7 +384,7 @@ impl Run<'_, '_> {
         for member in members {
             let key = self.evaluate(&member.key)?;
             if !key.is_key(self.cost)? {
-                return Err(Failure::invalid("the name of a member must be a text").at(span));
+                return Err(EvalError::invalid("the name of a member must be a text").at(span));
             }
 
             // The compiler has already compared the constant keys with each other.
@@ -390,7 +396,7 @@ impl Run<'_, '_> {
                 for other_key in constant_keys.chain(computed_keys.iter()) {
                     self.cost.spend(1)?;
                     if is_same_key(other_key, &key, self.cost)? {
-                        return Err(Failure::invalid("a member occurs twice").at(span));
+                        return Err(EvalError::invalid("a member occurs twice").at(span));
                     }
                 }
                 computed_keys.push(key.clone());
@@ -409,7 +415,7 @@ fn compare(
     left: &Value,
     right: &Value,
     cost: &mut Cost<'_>,
-) -> Result<bool, Failure> {
+) -> Result<bool, EvalError> {
     let accepts: fn(Ordering) -> bool = match relation {
         Relation::Equal => return left.equals(right, cost),
         Relation::NotEqual => return left.equals(right, cost).map(|is_equal| !is_equal),
@@ -431,13 +437,13 @@ fn compare(
                 left.describe(),
                 right.describe()
             );
-            Err(Failure::invalid(message))
+            Err(EvalError::invalid(message))
         }
     }
 }
 
 /// Returns true if a list contains a value, or an object has a member with this name.
-fn contains(collection: &Value, wanted: &Value, cost: &mut Cost<'_>) -> Result<bool, Failure> {
+fn contains(collection: &Value, wanted: &Value, cost: &mut Cost<'_>) -> Result<bool, EvalError> {
     if collection.is_object() {
         return Ok(collection.entry(wanted, cost)?.is_some());
     }
@@ -451,7 +457,7 @@ fn contains(collection: &Value, wanted: &Value, cost: &mut Cost<'_>) -> Result<b
             "`in` needs a list or an object, not {}{hint}",
             collection.describe()
         );
-        return Err(Failure::invalid(message));
+        return Err(EvalError::invalid(message));
     };
 
     for element in elements {
@@ -464,7 +470,7 @@ fn contains(collection: &Value, wanted: &Value, cost: &mut Cost<'_>) -> Result<b
 }
 
 /// True if two keys are equal, or have the same name in JSON, as `1` and `'1'` do.
-fn is_same_key(left: &Value, right: &Value, cost: &mut Cost<'_>) -> Result<bool, Failure> {
+fn is_same_key(left: &Value, right: &Value, cost: &mut Cost<'_>) -> Result<bool, EvalError> {
     let to_name = |key: &Value| Value::from(key.to_text().unwrap_or_default());
     match (left.raw_text(), right.raw_text()) {
         (Some(_), None) => left.equals(&to_name(right), cost),

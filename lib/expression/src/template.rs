@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use crate::{
-    Facts, Failure, Name, Problem, Program, Scope, TEXT_MAX, Value,
+    EvalError, Facts, Name, Problem, Program, Scope, TEXT_MAX, Value,
     compile::Embedding,
     cost::{Cost, CostLimit},
     syntax::{SourceError, find_closing_brace},
@@ -141,7 +141,7 @@ impl Template {
     /// # Errors
     ///
     /// If an expression fails, or its value is null, a list or an object.
-    pub fn render(&self, facts: &dyn Facts, cost_max: impl CostLimit) -> Result<String, Failure> {
+    pub fn render(&self, facts: &dyn Facts, cost_max: impl CostLimit) -> Result<String, EvalError> {
         self.render_escaped(facts, cost_max, String::push_str)
     }
 
@@ -155,7 +155,7 @@ impl Template {
         &self,
         facts: &dyn Facts,
         cost_max: impl CostLimit,
-    ) -> Result<String, Failure> {
+    ) -> Result<String, EvalError> {
         self.render_escaped(facts, cost_max, push_encoded)
     }
 
@@ -170,7 +170,7 @@ impl Template {
         &self,
         facts: &dyn Facts,
         cost_max: impl CostLimit,
-    ) -> Result<String, Failure> {
+    ) -> Result<String, EvalError> {
         self.render_path_with(facts, cost_max, &|_| None)
     }
 
@@ -185,7 +185,7 @@ impl Template {
         facts: &dyn Facts,
         cost_max: impl CostLimit,
         substitute: &dyn Fn(&Program) -> Option<String>,
-    ) -> Result<String, Failure> {
+    ) -> Result<String, EvalError> {
         let mut value_ranges = Vec::new();
         let mut record_range = |range, program| value_ranges.push((range, program));
         let path = self.fill(facts, cost_max, push_encoded, &mut record_range, substitute)?;
@@ -193,7 +193,7 @@ impl Template {
         for (range, program) in value_ranges {
             if is_empty_or_dot_segment(path.as_bytes(), range) {
                 let message = "an expression makes a segment of the path empty, `.` or `..`";
-                return Err(program.explain(Failure::invalid(message)));
+                return Err(program.explain(EvalError::invalid(message)));
             }
         }
         Ok(path)
@@ -210,7 +210,7 @@ impl Template {
         &self,
         facts: &dyn Facts,
         cost_max: impl CostLimit,
-    ) -> Result<Vec<String>, Failure> {
+    ) -> Result<Vec<String>, EvalError> {
         let Some(program) = self.as_program() else {
             return Ok(vec![self.render(facts, cost_max)?]);
         };
@@ -230,7 +230,7 @@ impl Template {
         facts: &dyn Facts,
         cost_max: impl CostLimit,
         push_value: fn(&mut String, &str),
-    ) -> Result<String, Failure> {
+    ) -> Result<String, EvalError> {
         self.fill(
             facts,
             cost_max,
@@ -252,7 +252,7 @@ impl Template {
         push_value: fn(&mut String, &str),
         record_range: &mut dyn FnMut(Range<usize>, &'t Program),
         substitute: &dyn Fn(&Program) -> Option<String>,
-    ) -> Result<String, Failure> {
+    ) -> Result<String, EvalError> {
         Cost::limit(cost_max, &facts, |cost| {
             let mut text = String::new();
             for part in &self.parts {
@@ -298,10 +298,10 @@ pub(crate) fn add_names(names: &mut Vec<Name>, program: &Program) {
     }
 }
 
-fn to_text(value: &Value, program: &Program) -> Result<String, Failure> {
+fn to_text(value: &Value, program: &Program) -> Result<String, EvalError> {
     value.to_text().map(String::from).ok_or_else(|| {
         let message = format!("expected a text or a number, not {}", value.describe());
-        program.explain(Failure::invalid(message).quote(program.text()))
+        program.explain(EvalError::invalid(message).quote(program.text()))
     })
 }
 
@@ -322,7 +322,7 @@ mod tests {
     fn render(text: &str) -> String {
         compile(text)
             .render(&Sample::default(), 1_000)
-            .unwrap_or_else(|failure| format!("! {failure}"))
+            .unwrap_or_else(|error| format!("! {error}"))
     }
 
     #[test]

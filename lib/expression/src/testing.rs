@@ -1,6 +1,6 @@
 //! A request and a message for unit tests.
 
-use crate::{Facts, Failure, Name, Program, Scope, Value};
+use crate::{EvalError, Facts, Name, Program, Scope, Value};
 
 /// Facts about a request of a user with an order.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ impl Facts for Sample {
         }
     }
 
-    fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, Failure> {
+    fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, EvalError> {
         Ok(match (name.as_str(), key) {
             ("request.headers", "x-team") => Some("blue".into()),
             ("request.query", "page") => Some("3".into()),
@@ -51,7 +51,7 @@ impl Facts for Sample {
     }
 }
 
-/// Evaluates an expression. Returns its value as JSON, or its failure after `! `.
+/// Evaluates an expression. Returns its value as JSON, or its error after `! `.
 pub(crate) fn evaluate(text: &str) -> String {
     let program = match Program::compile(text, &Sample::scope()) {
         Ok(program) => program,
@@ -67,6 +67,6 @@ pub(crate) fn evaluate(text: &str) -> String {
 
     match json {
         Ok(json) => String::from_utf8(json).unwrap(),
-        Err(failure) => format!("! {failure}"),
+        Err(error) => format!("! {error}"),
     }
 }

@@ -61,7 +61,8 @@ pub(crate) enum Kind {
 }
 
 // Values of this size are returned in registers. With larger ones, expressions take twice the time.
-const _: () = assert!(size_of::<Value>() == 16 && size_of::<Result<Value, crate::Failure>>() == 16);
+const _: () =
+    assert!(size_of::<Value>() == 16 && size_of::<Result<Value, crate::EvalError>>() == 16);
 
 impl Value {
     /// Returns null.

@@ -9,7 +9,7 @@ mod explain;
 use std::{collections::BTreeSet, str, sync::Arc};
 
 use base::cidr::Cidr;
-use expression::{Failure, Program, Scope};
+use expression::{EvalError, Program, Scope};
 use http::{HeaderValue, Method, header};
 use model::{Kind, Name, policy::Reference};
 use policy::{
@@ -270,7 +270,7 @@ enum Mismatch {
     /// `when` is false.
     When,
     /// `when` can't be evaluated. A `deny` rule then refuses the request.
-    Failed(Failure),
+    Failed(EvalError),
     /// Targets could interpret the request in several ways, and `when` holds for only some of them.
     /// A `deny` rule then refuses the request.
     AmbiguousHead(Ambiguous),
@@ -357,7 +357,7 @@ impl Rule {
         match exchange.access_condition(when, method) {
             Ok(Ok(true)) => None,
             Ok(Ok(false)) => Some(Mismatch::When),
-            Ok(Err(failure)) => Some(Mismatch::Failed(failure)),
+            Ok(Err(error)) => Some(Mismatch::Failed(error)),
             Err(ambiguous) if ambiguous.is_in_body() => Some(Mismatch::AmbiguousBody(ambiguous)),
             Err(ambiguous) => Some(Mismatch::AmbiguousHead(ambiguous)),
         }

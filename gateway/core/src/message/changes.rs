@@ -8,7 +8,7 @@ mod ineffective;
 
 use std::collections::BTreeMap;
 
-use expression::{Facts, Failure, Name, Scope, Template};
+use expression::{EvalError, Facts, Name, Scope, Template};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use model::{TextOrSecret, check::PROTECTED_HEADERS, route::HeaderChanges};
 use serde::de::IgnoredAny;
@@ -214,14 +214,14 @@ impl CompiledHeaders {
         for (name, text) in lists.written() {
             match text.values(name, facts, cost_per_header) {
                 Ok(values) => added.extend(values.into_iter().map(|value| (name.clone(), value))),
-                Err(failure) => {
+                Err(error) => {
                     tracing::debug!(
                         target: DIAGNOSTIC,
                         header = %name,
-                        %failure,
+                        failure = %error,
                         "an expression has failed"
                     );
-                    failures.push(failure.reason());
+                    failures.push(error.reason());
                 }
             }
         }
@@ -284,12 +284,12 @@ pub fn render_limited(
     template: &Template,
     facts: &dyn Facts,
     cost_max: u64,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<String>, EvalError> {
     let values = template.render_all(facts, cost_max)?;
     let bytes: usize = values.iter().map(String::len).sum();
     if values.len() > VALUES_MAX || bytes > VALUE_BYTES_MAX {
-        let failure = Failure::invalid("the value has more than 100 elements or 8 KiB");
-        return Err(failure.with_names(template.names()));
+        let error = EvalError::invalid("the value has more than 100 elements or 8 KiB");
+        return Err(error.with_names(template.names()));
     }
     Ok(values)
 }
@@ -383,7 +383,7 @@ impl HeaderText {
         name: &HeaderName,
         facts: &dyn Facts,
         cost_max: u64,
-    ) -> Result<Vec<HeaderValue>, Failure> {
+    ) -> Result<Vec<HeaderValue>, EvalError> {
         let template = match self {
             Self::Fixed(value) => return Ok(vec![value.clone()]),
             Self::Expressions(template) => template,
@@ -391,7 +391,7 @@ impl HeaderText {
         let texts = render_limited(template, facts, cost_max)?;
         let values: Result<Vec<_>, _> = texts.into_iter().map(HeaderValue::try_from).collect();
         values.map_err(|_| {
-            Failure::invalid(format!("the value of the header {name} is not valid"))
+            EvalError::invalid(format!("the value of the header {name} is not valid"))
                 .with_names(template.names())
         })
     }

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use expression::{COST_ON_WORKER, Failure, Reason};
+use expression::{COST_ON_WORKER, EvalError, Reason};
 use tokio::sync::Semaphore;
 
 /// The maximum number of helper threads of a worker. [`run`] uses one at a time, and [`run_turn`]
@@ -66,7 +66,7 @@ pub trait Expensive {
     fn is_cost(&self) -> bool;
 }
 
-impl Expensive for Failure {
+impl Expensive for EvalError {
     fn is_cost(&self) -> bool {
         self.reason() == Reason::Cost
     }

@@ -3,7 +3,7 @@
 //! A reading is one way in which a target may interpret a request: in `?role=user&role=admin`, some
 //! servers see the first value, and others the last. A decision holds only if all readings agree.
 
-use expression::{COST_ON_WORKER, Facts, Failure, Name, Program, Value};
+use expression::{COST_ON_WORKER, EvalError, Facts, Name, Program, Value};
 use gateway_core::message::{
     path,
     reading::{Ambiguous, Reading},
@@ -22,7 +22,7 @@ const BODY_BYTES_PER_UNIT: usize = 16;
 const BODY_BYTES_PAID_MAX: usize = 1 << 20;
 
 /// The result of an expression, or an error if it differs between readings.
-pub(crate) type UnambiguousResult<T> = Result<Result<T, Failure>, Ambiguous>;
+pub(crate) type UnambiguousResult<T> = Result<Result<T, EvalError>, Ambiguous>;
 
 /// An expression with the request that it decides about.
 pub struct Decision<'r> {
@@ -66,7 +66,7 @@ impl<'r> Decision<'r> {
         &mut self,
         facts: &dyn Facts,
         cost_max: u64,
-        run: impl Fn(&Program, &dyn Facts, u64) -> Result<T, Failure>,
+        run: impl Fn(&Program, &dyn Facts, u64) -> Result<T, EvalError>,
     ) -> UnambiguousResult<T> {
         let first = run(self.program, &self.reading_facts(facts), cost_max);
         reject_ambiguous_body(&first)?;
@@ -119,12 +119,12 @@ fn literal_prefix(text: &str) -> &str {
     regex.split(is_special).next().unwrap_or(regex)
 }
 
-fn has_failed_with<T>(result: &Result<T, Failure>, reason: expression::Reason) -> bool {
-    matches!(result, Err(failure) if failure.reason() == reason)
+fn has_failed_with<T>(result: &Result<T, EvalError>, reason: expression::Reason) -> bool {
+    matches!(result, Err(error) if error.reason() == reason)
 }
 
 /// Fails if a run has used an ambiguous member of the body.
-fn reject_ambiguous_body<T>(result: &Result<T, Failure>) -> Result<(), Ambiguous> {
+fn reject_ambiguous_body<T>(result: &Result<T, EvalError>) -> Result<(), Ambiguous> {
     if has_failed_with(result, expression::Reason::Ambiguous) {
         return Err(Ambiguous::in_body(
             "a member of the body is there twice, or in another case",
@@ -192,7 +192,7 @@ impl Exchange<'_> {
             |program, facts, cost_max| match program.run(facts, cost_max) {
                 // Such a failure refuses the request. Any other failure only means that there is no
                 // value.
-                Err(failure) if is_caused_by_body(&failure, program) => Err(failure),
+                Err(error) if is_caused_by_body(&error, program) => Err(error),
                 result => Ok(result.ok().and_then(&convert)),
             },
         );
@@ -218,9 +218,9 @@ impl Exchange<'_> {
 }
 
 /// True for a failure that a client can cause at will with its body, to escape a limit.
-fn is_caused_by_body(failure: &Failure, program: &Program) -> bool {
+fn is_caused_by_body(error: &EvalError, program: &Program) -> bool {
     let is_forcible = matches!(
-        failure.reason(),
+        error.reason(),
         expression::Reason::Ambiguous | expression::Reason::Cost
     );
     is_forcible && BodyUse::of(program.names()) != BodyUse::None
@@ -250,7 +250,7 @@ impl Facts for ExchangeFacts<'_, '_> {
         }
     }
 
-    fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, Failure> {
+    fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, EvalError> {
         self.head.entry(name, key)
     }
 
@@ -283,7 +283,7 @@ impl Facts for ReadingFacts<'_, '_> {
         Some(text.into())
     }
 
-    fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, Failure> {
+    fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, EvalError> {
         match fact(name) {
             Some(fact @ (Fact::Query | Fact::Headers | Fact::Params | Fact::Cookies)) => self
                 .decision

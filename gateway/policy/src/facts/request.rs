@@ -6,7 +6,7 @@
 use std::{borrow::Cow, net::IpAddr, str};
 
 use base::clock::Timestamp;
-use expression::{Failure, Name, Value};
+use expression::{EvalError, Name, Value};
 use gateway_core::message::{pattern::PathPattern, reading::Reading, secrets::AddedSecrets};
 use http::{
     HeaderMap, HeaderValue, Method,
@@ -121,7 +121,7 @@ impl RequestView<'_> {
     /// # Errors
     ///
     /// Fails if the value is not UTF-8.
-    pub fn entry(&self, fact: Fact, key: &str) -> Result<Option<Value>, Failure> {
+    pub fn entry(&self, fact: Fact, key: &str) -> Result<Option<Value>, EvalError> {
         if matches!(fact, Fact::Headers) && key.eq_ignore_ascii_case("host") {
             // A reading strips the port from `Host`, but links need it.
             return Ok(super::header(self.headers, "host"));
@@ -135,7 +135,7 @@ impl RequestView<'_> {
         reading: &Reading,
         fact: Fact,
         key: &str,
-    ) -> Result<Option<Value>, Failure> {
+    ) -> Result<Option<Value>, EvalError> {
         // Hiding stored secrets may need a copy, so do that only for the part that is read.
         let query = match self.query {
             Some(query) if fact == Fact::Query => Some(self.secrets.visible_query(query)),
@@ -164,7 +164,7 @@ impl RequestView<'_> {
         };
 
         let text =
-            str::from_utf8(&bytes).map_err(|_| Failure::invalid("the value is not UTF-8"))?;
+            str::from_utf8(&bytes).map_err(|_| EvalError::invalid("the value is not UTF-8"))?;
         Ok(Some(text.into()))
     }
 

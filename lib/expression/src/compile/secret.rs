@@ -1,7 +1,7 @@
 //! Compiles `secret('NAME')`.
 //!
 //! A secret must be a direct argument of a function whose result does not reveal it. So no
-//! variable, result or failure can contain a secret, and a run does not need to track values.
+//! variable, result or error can contain a secret, and a run does not need to track values.
 
 use base::secret_calls::{accepts_secret, find_names};
 use bytes::Bytes;

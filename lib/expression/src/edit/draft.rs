@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use super::Step;
 use crate::{
-    Failure, Value,
+    EvalError, Value,
     cost::Cost,
     json::{RawText, View, position, write_text},
 };
@@ -58,7 +58,7 @@ impl<'d> Draft<'d> {
     }
 
     /// Removes the members at a path.
-    pub(super) fn remove(&mut self, path: &[Step], cost: &mut Cost<'_>) -> Result<(), Failure> {
+    pub(super) fn remove(&mut self, path: &[Step], cost: &mut Cost<'_>) -> Result<(), EvalError> {
         self.0.apply(path, cost, &mut |object, name, _| {
             object.entries.retain(|entry| !entry.is_named(name));
             Ok(())
@@ -71,7 +71,7 @@ impl<'d> Draft<'d> {
         path: &[Step],
         new_name: &str,
         cost: &mut Cost<'_>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), EvalError> {
         self.0.apply(path, cost, &mut |object, name, _| {
             if name == new_name || !object.has_member(name) {
                 return Ok(());
@@ -91,7 +91,7 @@ impl<'d> Draft<'d> {
         path: &[Step],
         value: &Value,
         cost: &mut Cost<'_>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), EvalError> {
         let size = value.measure(cost)?;
         self.0.create_parents(path, cost)?;
         self.0.apply(path, cost, &mut |object, name, cost| {
@@ -116,7 +116,7 @@ impl<'d> Draft<'d> {
 
 /// A callback that edits the members with a given name in an object.
 type Change<'c, 'd> =
-    dyn FnMut(&mut Container<'d>, &str, &mut Cost<'_>) -> Result<(), Failure> + 'c;
+    dyn FnMut(&mut Container<'d>, &str, &mut Cost<'_>) -> Result<(), EvalError> + 'c;
 
 impl<'d> Part<'d> {
     /// Applies a change to each object that the path leads to. The last step is the member name.
@@ -125,7 +125,7 @@ impl<'d> Part<'d> {
         path: &[Step],
         cost: &mut Cost<'_>,
         change: &mut Change<'_, 'd>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), EvalError> {
         let Some((step, rest)) = path.split_first() else {
             return Ok(());
         };
@@ -155,7 +155,7 @@ impl<'d> Part<'d> {
     }
 
     /// Creates the objects that the path needs, except for its last step.
-    fn create_parents(&mut self, path: &[Step], cost: &mut Cost<'_>) -> Result<(), Failure> {
+    fn create_parents(&mut self, path: &[Step], cost: &mut Cost<'_>) -> Result<(), EvalError> {
         let Some((step, rest)) = path.split_first() else {
             return Ok(());
         };
@@ -166,7 +166,7 @@ impl<'d> Part<'d> {
             .filter(|container| container.is_list() == needs_list);
         let Some(container) = container else {
             let needed = if needs_list { "a list" } else { "an object" };
-            return Err(Failure::invalid(format!(
+            return Err(EvalError::invalid(format!(
                 "a value on the path to set is not {needed}"
             )));
         };
@@ -201,7 +201,7 @@ impl<'d> Part<'d> {
     }
 
     /// Splits a list or an object into its entries. Returns `None` for other values.
-    fn open(&mut self, cost: &mut Cost<'_>) -> Result<Option<&mut Container<'d>>, Failure> {
+    fn open(&mut self, cost: &mut Cost<'_>) -> Result<Option<&mut Container<'d>>, EvalError> {
         let opened = match self {
             Self::Original(view) if matches!(view.first_byte(), b'[' | b'{') => {
                 Some(Container::from_document(*view, cost)?)
@@ -246,7 +246,7 @@ impl<'d> Part<'d> {
 
 impl<'d> Container<'d> {
     /// Splits a list or an object of the original document. The entries borrow its text.
-    fn from_document(view: View<'d>, cost: &mut Cost<'_>) -> Result<Self, Failure> {
+    fn from_document(view: View<'d>, cost: &mut Cost<'_>) -> Result<Self, EvalError> {
         let start = view.first_byte();
         let document = view.document();
         let is_object = start == b'{';
@@ -287,7 +287,7 @@ impl<'d> Container<'d> {
     }
 
     /// Splits a value that an edit has set. Returns `None` if it is neither a list nor an object.
-    fn from_value(value: &Value, cost: &mut Cost<'_>) -> Result<Option<Self>, Failure> {
+    fn from_value(value: &Value, cost: &mut Cost<'_>) -> Result<Option<Self>, EvalError> {
         let (start, entries) = if let Some(elements) = value.list() {
             cost.spend_memory(elements.size() * size_of::<Entry<'_>>())?;
             let entry = |value| Entry {
@@ -336,7 +336,7 @@ impl<'d> Container<'d> {
     }
 
     /// Appends a member, indented like the first one.
-    fn add(&mut self, name: &str, value: Part<'d>, cost: &mut Cost<'_>) -> Result<(), Failure> {
+    fn add(&mut self, name: &str, value: Part<'d>, cost: &mut Cost<'_>) -> Result<(), EvalError> {
         let entry = Entry::new(name, value, self.entries.first());
         // The allocator reuses the old buffer of a short list, so that copy is free.
         let copied_entries = if self.entries.len() > SHORT_LIST_MAX {

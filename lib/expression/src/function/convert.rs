@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{Function, free_function, method_function, number, wrong_type};
 use crate::{
-    Failure, Value,
+    EvalError, Value,
     cost::Cost,
     value::{Kind, Number},
 };
@@ -29,11 +29,11 @@ const FAST_DIGITS_MAX: usize = 19;
 const SLOW_PARSE_TICKS: u64 = 1_000;
 
 #[cold]
-fn conversion_failure(expected: &str) -> Failure {
-    Failure::invalid(format!("this text is not {expected}"))
+fn conversion_error(expected: &str) -> EvalError {
+    EvalError::invalid(format!("this text is not {expected}"))
 }
 
-fn to_bool(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn to_bool(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     let value = &values[0];
     if value.as_bool().is_some() {
         return Ok(value.clone());
@@ -41,12 +41,12 @@ fn to_bool(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     match value.read_text(cost)?.as_deref() {
         Some("true" | "True" | "TRUE" | "t" | "1") => Ok(true.into()),
         Some("false" | "False" | "FALSE" | "f" | "0") => Ok(false.into()),
-        Some(_) => Err(conversion_failure("a boolean")),
+        Some(_) => Err(conversion_error("a boolean")),
         None => Err(wrong_type(value, "a text")),
     }
 }
 
-fn to_bytes(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn to_bytes(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     if let Kind::Bytes(_) = &values[0].0 {
         return Ok(values[0].clone());
     }
@@ -55,7 +55,7 @@ fn to_bytes(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     Ok(Bytes::copy_from_slice(text.as_bytes()).into())
 }
 
-fn to_double(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn to_double(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     let Some(text) = values[0].read_text(cost)? else {
         return Ok(number(&values[0], cost)?.to_double().into());
     };
@@ -66,16 +66,16 @@ fn to_double(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     }
     text.parse::<f64>()
         .map(Value::from)
-        .map_err(|_| conversion_failure("a number"))
+        .map_err(|_| conversion_error("a number"))
 }
 
-fn to_int(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn to_int(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     if let Some(text) = values[0].read_text(cost)? {
         cost.spend_memory(text.len())?;
         return text
             .parse::<i64>()
             .map(Value::from)
-            .map_err(|_| conversion_failure("an integer"));
+            .map_err(|_| conversion_error("an integer"));
     }
 
     let number = match number(&values[0], cost)? {
@@ -85,33 +85,33 @@ fn to_int(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     number
         .to_int()
         .map(Value::from)
-        .ok_or_else(|| Failure::invalid("the number is too large or too small"))
+        .ok_or_else(|| EvalError::invalid("the number is too large or too small"))
 }
 
-fn to_uint(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn to_uint(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     let value = match values[0].read_text(cost)? {
         Some(text) => {
             cost.spend_memory(text.len())?;
             text.parse()
-                .map_err(|_| conversion_failure("an unsigned integer"))?
+                .map_err(|_| conversion_error("an unsigned integer"))?
         }
         None => {
             let number = number(&values[0], cost)?;
             number
                 .to_uint()
-                .ok_or_else(|| Failure::invalid("the number is negative or too large"))?
+                .ok_or_else(|| EvalError::invalid("the number is negative or too large"))?
         }
     };
     Ok(Number::Uint(value).into())
 }
 
-fn to_string(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn to_string(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     match &values[0].0 {
         Kind::Bytes(bytes) => {
             cost.spend_memory(bytes.len())?;
             std::str::from_utf8(bytes)
                 .map(Value::from)
-                .map_err(|_| Failure::invalid("the bytes are not UTF-8"))
+                .map_err(|_| EvalError::invalid("the bytes are not UTF-8"))
         }
         Kind::Type(value_type) => Ok(value_type.name().into()),
         _ if values[0].raw_text().is_some() => Ok(values[0].clone()),
@@ -125,7 +125,7 @@ fn to_string(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     }
 }
 
-fn size(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn size(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     let value = &values[0];
     let size = if let Some(text) = value.read_text(cost)? {
         cost.spend_reading(text.len())?;

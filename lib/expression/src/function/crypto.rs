@@ -4,7 +4,7 @@ use aws_lc_rs::{constant_time::verify_slices_are_equal, digest, hmac};
 use bytes::Bytes;
 
 use super::{Function, binary, free_function};
-use crate::{Failure, Value, cost::Cost};
+use crate::{EvalError, Value, cost::Cost};
 
 pub(super) const FUNCTIONS: [Function; 7] = [
     free_function("hmac.sha1", 2..=2, |values, cost| {
@@ -35,7 +35,7 @@ const BYTES_PER_TICK: u64 = 16;
 /// The fixed cost of an HMAC with its key setup, as a number of hashes.
 const HASHES_PER_HMAC: u64 = 4;
 
-fn charge(hashes: u64, bytes: usize, cost: &mut Cost<'_>) -> Result<(), Failure> {
+fn charge(hashes: u64, bytes: usize, cost: &mut Cost<'_>) -> Result<(), EvalError> {
     cost.spend(hashes * TICKS_PER_HASH + bytes as u64 / BYTES_PER_TICK)
 }
 
@@ -43,7 +43,7 @@ fn hash(
     algorithm: &'static digest::Algorithm,
     values: &[Value],
     cost: &mut Cost<'_>,
-) -> Result<Value, Failure> {
+) -> Result<Value, EvalError> {
     let data = binary(&values[0], cost)?;
     charge(1, data.len(), cost)?;
     Ok(Bytes::copy_from_slice(digest::digest(algorithm, &data).as_ref()).into())
@@ -53,7 +53,7 @@ fn sign(
     algorithm: hmac::Algorithm,
     values: &[Value],
     cost: &mut Cost<'_>,
-) -> Result<Value, Failure> {
+) -> Result<Value, EvalError> {
     let key = binary(&values[0], cost)?;
     let data = binary(&values[1], cost)?;
     charge(HASHES_PER_HMAC, key.len() + data.len(), cost)?;
@@ -63,7 +63,7 @@ fn sign(
 }
 
 /// Compares digests, because a direct comparison would end early if the lengths differ.
-fn secure_equals(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn secure_equals(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     let a = binary(&values[0], cost)?;
     let b = binary(&values[1], cost)?;
     charge(2, a.len() + b.len(), cost)?;

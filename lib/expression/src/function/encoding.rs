@@ -4,7 +4,7 @@ use bytes::Bytes;
 use data_encoding::{BASE64, BASE64_NOPAD, BASE64URL_NOPAD, Encoding, HEXLOWER_PERMISSIVE};
 
 use super::{Function, binary, free_function, text};
-use crate::{Failure, Value, cost::Cost};
+use crate::{EvalError, Value, cost::Cost};
 
 pub(super) const FUNCTIONS: [Function; 6] = [
     free_function("base64.decode", 1..=1, |values, cost| {
@@ -27,7 +27,7 @@ pub(super) const FUNCTIONS: [Function; 6] = [
     }),
 ];
 
-fn encode(encoding: &Encoding, values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn encode(encoding: &Encoding, values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     let data = binary(&values[0], cost)?;
     cost.spend_fixed_memory(encoding.encode_len(data.len()))?;
     Ok(encoding.encode(&data).into())
@@ -39,7 +39,7 @@ fn decode_base64(
     name: &str,
     values: &[Value],
     cost: &mut Cost<'_>,
-) -> Result<Value, Failure> {
+) -> Result<Value, EvalError> {
     let padded = text(&values[0], cost)?;
     let unpadded = padded
         .strip_suffix("==")
@@ -52,11 +52,11 @@ fn decode(
     name: &str,
     encoded: &str,
     cost: &mut Cost<'_>,
-) -> Result<Value, Failure> {
+) -> Result<Value, EvalError> {
     cost.spend_fixed_memory(encoded.len())?;
     match encoding.decode(encoded.as_bytes()) {
         Ok(data) => Ok(Bytes::from(data).into()),
-        Err(_) => Err(Failure::invalid(format!("this text is not {name}"))),
+        Err(_) => Err(EvalError::invalid(format!("this text is not {name}"))),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{Function, list, method_function, number, text, wrong_type};
 use crate::{
-    Failure, Value,
+    EvalError, Value,
     cost::Cost,
     value::{Kind, Number},
 };
@@ -13,7 +13,7 @@ pub(super) const FUNCTIONS: [Function; 1] = [method_function("format", 1..=1, fo
 const PRECISION_MAX: usize = 100;
 const DEFAULT_PRECISION: usize = 6;
 
-fn format(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn format(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     let pattern = text(&values[0], cost)?;
     let mut arguments = list(&values[1])?;
     let mut result = String::new();
@@ -30,12 +30,12 @@ fn format(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 
         let precision = parse_precision(&mut rest)?;
         let Some(verb) = rest.chars().next() else {
-            return Err(Failure::invalid("the format ends with `%`"));
+            return Err(EvalError::invalid("the format ends with `%`"));
         };
         rest = &rest[verb.len_utf8()..];
 
         let Some(argument) = arguments.next() else {
-            return Err(Failure::invalid(
+            return Err(EvalError::invalid(
                 "the list has too few values for this format",
             ));
         };
@@ -51,7 +51,7 @@ fn format(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 }
 
 /// Reads the precision of `%.2f`.
-fn parse_precision(rest: &mut &str) -> Result<usize, Failure> {
+fn parse_precision(rest: &mut &str) -> Result<usize, EvalError> {
     let Some(after) = rest.strip_prefix('.') else {
         return Ok(DEFAULT_PRECISION);
     };
@@ -61,7 +61,7 @@ fn parse_precision(rest: &mut &str) -> Result<usize, Failure> {
         .ok()
         .filter(|precision| *precision <= PRECISION_MAX);
     *rest = &after[digits..];
-    precision.ok_or_else(|| Failure::invalid("the precision must be a number from 0 to 100"))
+    precision.ok_or_else(|| EvalError::invalid("the precision must be a number from 0 to 100"))
 }
 
 fn format_value(
@@ -69,7 +69,7 @@ fn format_value(
     precision: usize,
     value: &Value,
     cost: &mut Cost<'_>,
-) -> Result<String, Failure> {
+) -> Result<String, EvalError> {
     Ok(match verb {
         's' => format_as_string(value, cost)?,
         'd' => format_integer(value, cost, |magnitude| magnitude.to_string())?,
@@ -92,7 +92,7 @@ fn format_value(
             }
         }
         _ => {
-            return Err(Failure::invalid(
+            return Err(EvalError::invalid(
                 "unknown verb; use %s, %d, %f, %e, %b, %o, %x or %X",
             ));
         }
@@ -100,7 +100,7 @@ fn format_value(
 }
 
 /// Returns a string, bytes or an integer as lowercase hex digits.
-fn format_hex(value: &Value, cost: &mut Cost<'_>) -> Result<String, Failure> {
+fn format_hex(value: &Value, cost: &mut Cost<'_>) -> Result<String, EvalError> {
     if let Some(text) = value.read_text(cost)? {
         return encode_hex(text.as_bytes(), cost);
     }
@@ -115,7 +115,7 @@ fn format_integer(
     value: &Value,
     cost: &mut Cost<'_>,
     digits: fn(u64) -> String,
-) -> Result<String, Failure> {
+) -> Result<String, EvalError> {
     let number = number(value, cost)?;
     if let Number::Uint(magnitude) = number {
         return Ok(digits(magnitude));
@@ -123,7 +123,7 @@ fn format_integer(
 
     let integer = number
         .to_int()
-        .ok_or_else(|| Failure::invalid("this verb needs an integer"))?;
+        .ok_or_else(|| EvalError::invalid("this verb needs an integer"))?;
     let digits = digits(integer.unsigned_abs());
     Ok(if integer < 0 {
         format!("-{digits}")
@@ -133,7 +133,7 @@ fn format_integer(
 }
 
 /// Returns the text for `%s`. Lists and objects are written as JSON.
-fn format_as_string(value: &Value, cost: &mut Cost<'_>) -> Result<String, Failure> {
+fn format_as_string(value: &Value, cost: &mut Cost<'_>) -> Result<String, EvalError> {
     if let Some(text) = value.read_plain(cost)? {
         cost.spend_memory(text.len())?;
         return Ok(text.into_owned());
@@ -162,7 +162,7 @@ fn ticks_to_format(value: f64, precision: usize) -> u64 {
     8 + digits * limbs / 6
 }
 
-fn encode_hex(bytes: &[u8], cost: &mut Cost<'_>) -> Result<String, Failure> {
+fn encode_hex(bytes: &[u8], cost: &mut Cost<'_>) -> Result<String, EvalError> {
     cost.spend_memory(bytes.len() * 2)?;
     Ok(base::hex::encode(bytes))
 }

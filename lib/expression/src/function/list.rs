@@ -2,7 +2,7 @@
 
 use super::{Function, free_function, list, method_function, position, to_integer};
 use crate::{
-    Failure, Value,
+    EvalError, Value,
     cost::Cost,
     value::{Index, Sortable},
 };
@@ -24,12 +24,12 @@ pub(super) const FUNCTIONS: [Function; 8] = [
 ];
 
 /// Returns the elements of a list, and adds the memory of a new list to the cost.
-fn copy_elements(value: &Value, cost: &mut Cost<'_>) -> Result<Vec<Value>, Failure> {
+fn copy_elements(value: &Value, cost: &mut Cost<'_>) -> Result<Vec<Value>, EvalError> {
     cost.spend_memory(list(value)?.size() * size_of::<Value>())?;
     Ok(list(value)?.collect())
 }
 
-fn distinct(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn distinct(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     let mut unique = Index::default();
     for element in list(&values[0])? {
         cost.spend_memory(size_of::<Value>())?;
@@ -40,13 +40,13 @@ fn distinct(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     Ok(unique.into_values().into())
 }
 
-fn flatten(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn flatten(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     let levels = match values.get(1) {
         Some(levels) => to_integer(levels, cost)?,
         None => 1,
     };
     let mut levels =
-        u8::try_from(levels).map_err(|_| Failure::invalid("expected up to 255 levels"))?;
+        u8::try_from(levels).map_err(|_| EvalError::invalid("expected up to 255 levels"))?;
 
     let mut elements = copy_elements(&values[0], cost)?;
     while levels > 0 && elements.iter().any(|element| element.list().is_some()) {
@@ -69,15 +69,16 @@ fn flatten(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     Ok(elements.into())
 }
 
-fn range(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn range(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     let end = to_integer(&values[0], cost)?;
-    let size = usize::try_from(end).map_err(|_| Failure::invalid("expected a positive number"))?;
+    let size =
+        usize::try_from(end).map_err(|_| EvalError::invalid("expected a positive number"))?;
     cost.spend_memory(size.saturating_mul(size_of::<Value>()))?;
     Ok((0..end).collect())
 }
 
 /// Reverses a list or a string.
-fn reverse(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn reverse(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     if let Some(text) = values[0].read_text(cost)? {
         cost.spend_memory(text.len())?;
         return Ok(text.chars().rev().collect::<String>().into());
@@ -87,7 +88,7 @@ fn reverse(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     Ok(elements.into())
 }
 
-fn slice(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn slice(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     let elements = list(&values[0])?;
     let size = elements.size();
     cost.spend_search(size)?;
@@ -95,13 +96,15 @@ fn slice(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     let start = position(&values[1], size, cost)?;
     let end = position(&values[2], size, cost)?;
     let Some(count) = end.checked_sub(start) else {
-        return Err(Failure::invalid("the start of the slice is after its end"));
+        return Err(EvalError::invalid(
+            "the start of the slice is after its end",
+        ));
     };
     cost.spend_memory(count * size_of::<Value>())?;
     Ok(elements.skip(start).take(count).collect())
 }
 
-fn sort(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn sort(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     let pairs: Vec<_> = copy_elements(&values[0], cost)?
         .into_iter()
         .map(|element| (element.clone(), element))
@@ -113,7 +116,7 @@ fn sort(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 pub(crate) fn sort_by_keys(
     pairs: &[(Value, Value)],
     cost: &mut Cost<'_>,
-) -> Result<Value, Failure> {
+) -> Result<Value, EvalError> {
     cost.spend_memory(pairs.len() * size_of::<(Sortable<'_>, &Value)>())?;
     let mut sorted: Vec<(Sortable<'_>, &Value)> = Vec::with_capacity(pairs.len());
     let mut bytes: usize = 0;
@@ -123,7 +126,7 @@ pub(crate) fn sort_by_keys(
             .sortable(cost)?
             .filter(|key| first_key.is_none_or(|first| first.is_comparable(key)));
         let Some(key) = key else {
-            return Err(Failure::invalid(
+            return Err(EvalError::invalid(
                 "only lists of numbers, of texts or of booleans can be sorted",
             ));
         };

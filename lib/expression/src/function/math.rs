@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use super::{Function, free_function, list, method_function, number, to_integer};
 use crate::{
-    Failure, Value,
+    EvalError, Value,
     cost::Cost,
     value::{Kind, Number, Operation},
 };
@@ -66,18 +66,18 @@ pub(super) const FUNCTIONS: [Function; 19] = [
     method_function("sum", 0..=0, sum),
 ];
 
-fn absolute(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn absolute(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     let number = number(&values[0], cost)?;
     let is_negative = number.compare(Number::Int(0)) == Some(Ordering::Less);
     let number = if is_negative {
-        number.negate().map_err(Failure::invalid)?
+        number.negate().map_err(EvalError::invalid)?
     } else {
         number
     };
     Ok(number.into())
 }
 
-fn sign(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn sign(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     let number = number(&values[0], cost)?;
     let sign = match number.compare(Number::Int(0)) {
         Some(Ordering::Less) => -1,
@@ -97,12 +97,12 @@ fn classify(
     values: &[Value],
     cost: &mut Cost<'_>,
     test: fn(f64) -> bool,
-) -> Result<Value, Failure> {
+) -> Result<Value, EvalError> {
     Ok(test(number(&values[0], cost)?.to_double()).into())
 }
 
 /// Rounds a double. Integers are returned unchanged.
-fn round(values: &[Value], cost: &mut Cost<'_>, round: fn(f64) -> f64) -> Result<Value, Failure> {
+fn round(values: &[Value], cost: &mut Cost<'_>, round: fn(f64) -> f64) -> Result<Value, EvalError> {
     Ok(match number(&values[0], cost)? {
         Number::Double(value) => round(value).into(),
         number => number.into(),
@@ -113,7 +113,7 @@ fn bitwise(
     values: &[Value],
     cost: &mut Cost<'_>,
     operation: fn(u64, u64) -> u64,
-) -> Result<Value, Failure> {
+) -> Result<Value, EvalError> {
     if let (Value(Kind::Uint(a)), Value(Kind::Uint(b))) = (&values[0], &values[1]) {
         return Ok(Number::Uint(operation(*a, *b)).into());
     }
@@ -129,10 +129,10 @@ fn shift(
     values: &[Value],
     cost: &mut Cost<'_>,
     operation: fn(u64, u32) -> Option<u64>,
-) -> Result<Value, Failure> {
+) -> Result<Value, EvalError> {
     let distance = to_integer(&values[1], cost)?;
     let distance = u32::try_from(distance)
-        .map_err(|_| Failure::invalid("expected a positive number of bits"))?;
+        .map_err(|_| EvalError::invalid("expected a positive number of bits"))?;
     if let Value(Kind::Uint(value)) = &values[0] {
         return Ok(Number::Uint(operation(*value, distance).unwrap_or(0)).into());
     }
@@ -141,7 +141,7 @@ fn shift(
 }
 
 /// Returns the greatest or least of the arguments, or of the elements of a list.
-fn min_or_max(values: &[Value], wanted: Ordering, cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn min_or_max(values: &[Value], wanted: Ordering, cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     if let [argument] = values
         && let Some(elements) = argument.list()
     {
@@ -155,7 +155,7 @@ fn find_extreme(
     candidates: impl Iterator<Item = Value>,
     wanted: Ordering,
     cost: &mut Cost<'_>,
-) -> Result<Value, Failure> {
+) -> Result<Value, EvalError> {
     let mut best: Option<(Number, Value)> = None;
     for value in candidates {
         cost.spend(1)?;
@@ -169,17 +169,17 @@ fn find_extreme(
     }
 
     best.map(|(_, value)| value)
-        .ok_or_else(|| Failure::invalid("the list is empty"))
+        .ok_or_else(|| EvalError::invalid("the list is empty"))
 }
 
 /// Adds the elements of a list. The sum of an empty list is 0.
-fn sum(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn sum(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     let mut sum = Number::Int(0);
     for element in list(&values[0])? {
         cost.spend(1)?;
         sum = sum
             .calculate(Operation::Add, number(&element, cost)?)
-            .map_err(Failure::invalid)?;
+            .map_err(EvalError::invalid)?;
     }
     Ok(sum.into())
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{Function, list, method_function, text, wrong_type};
-use crate::{Failure, Value, cost::Cost, value::MemberFilter};
+use crate::{EvalError, Value, cost::Cost, value::MemberFilter};
 
 pub(super) const FUNCTIONS: [Function; 5] = [
     method_function("merge", 1..=1, merge),
@@ -17,9 +17,9 @@ pub(super) const FUNCTIONS: [Function; 5] = [
     method_function("toJson", 0..=0, to_json),
 ];
 
-fn merge(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn merge(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     let [left, right] = values else {
-        return Err(Failure::missing());
+        return Err(EvalError::missing());
     };
     if let Some(merged) = left.merge(right, cost)? {
         return Ok(merged);
@@ -29,8 +29,8 @@ fn merge(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 }
 
 /// Implements `pick` and `omit`. The names are separate arguments, or one list.
-fn filter(values: &[Value], filter: MemberFilter, cost: &mut Cost<'_>) -> Result<Value, Failure> {
-    let (receiver, names) = values.split_first().ok_or_else(Failure::missing)?;
+fn filter(values: &[Value], filter: MemberFilter, cost: &mut Cost<'_>) -> Result<Value, EvalError> {
+    let (receiver, names) = values.split_first().ok_or_else(EvalError::missing)?;
     if receiver.list().is_none() && !receiver.is_object() {
         return Err(wrong_type(receiver, "an object, or a list of objects"));
     }
@@ -48,7 +48,7 @@ fn filter(values: &[Value], filter: MemberFilter, cost: &mut Cost<'_>) -> Result
     receiver.filter_members(names.into_iter(), filter, cost)
 }
 
-fn parse_json(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn parse_json(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     let json = text(&values[0], cost)?;
     cost.spend_memory(json.len().saturating_mul(2))?;
     cost.spend_memory(Value::json_memory(json.as_bytes()))?;
@@ -60,10 +60,10 @@ fn parse_json(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     } else {
         Value::from_json(json)
     };
-    parsed.map_err(|error| Failure::invalid(format!("this text is not JSON: {error}")))
+    parsed.map_err(|error| EvalError::invalid(format!("this text is not JSON: {error}")))
 }
 
-fn to_json(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn to_json(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     let size = values[0].measure(cost)?;
     cost.spend_memory(size)?;
     Ok(String::from_utf8_lossy(&values[0].to_json()).into())

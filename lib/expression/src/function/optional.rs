@@ -1,7 +1,7 @@
 //! Optional values, as `body.?note` returns them.
 
 use super::{Function, free_function, method_function, wrong_type};
-use crate::{Failure, Value, cost::Cost, value::Kind};
+use crate::{EvalError, Value, cost::Cost, value::Kind};
 
 pub(super) const FUNCTIONS: [Function; 7] = [
     method_function("hasValue", 0..=0, |values, _| {
@@ -20,35 +20,35 @@ pub(super) const FUNCTIONS: [Function; 7] = [
 ];
 
 /// Returns the content of an optional value.
-fn optional_content(value: &Value) -> Result<Option<&Value>, Failure> {
+fn optional_content(value: &Value) -> Result<Option<&Value>, EvalError> {
     match &value.0 {
         Kind::Optional(inner) => Ok(inner.as_deref()),
         _ => Err(wrong_type(value, "an optional value, such as body.?note")),
     }
 }
 
-fn of_non_zero_value(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn of_non_zero_value(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     if is_empty(&values[0], cost)? {
         return Ok(Value::optional(None));
     }
     Ok(Value::optional(Some(values[0].clone())))
 }
 
-fn or(values: &[Value], _: &mut Cost<'_>) -> Result<Value, Failure> {
+fn or(values: &[Value], _: &mut Cost<'_>) -> Result<Value, EvalError> {
     match optional_content(&values[0])? {
         Some(_) => Ok(values[0].clone()),
         None => Ok(values[1].clone()),
     }
 }
 
-fn value(values: &[Value], _: &mut Cost<'_>) -> Result<Value, Failure> {
+fn value(values: &[Value], _: &mut Cost<'_>) -> Result<Value, EvalError> {
     optional_content(&values[0])?
         .cloned()
-        .ok_or_else(Failure::missing)
+        .ok_or_else(EvalError::missing)
 }
 
 /// Returns true for null, false, 0, and empty strings, lists and objects.
-fn is_empty(value: &Value, cost: &mut Cost<'_>) -> Result<bool, Failure> {
+fn is_empty(value: &Value, cost: &mut Cost<'_>) -> Result<bool, EvalError> {
     if let Some(number) = value.read_number(cost)? {
         return Ok(number.to_double() == 0.0);
     }

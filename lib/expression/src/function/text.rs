@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use super::{
     Function, free_function, list, method_function, position, text, to_integer, wrong_type,
 };
-use crate::{Failure, Value, cost::Cost};
+use crate::{EvalError, Value, cost::Cost};
 
 pub(super) const FUNCTIONS: [Function; 14] = [
     method_function("charAt", 1..=1, char_at),
@@ -57,7 +57,7 @@ fn search(
     values: &[Value],
     cost: &mut Cost<'_>,
     is_match: fn(&str, &str) -> bool,
-) -> Result<Value, Failure> {
+) -> Result<Value, EvalError> {
     let input = text(&values[0], cost)?;
     let part = read_search_string(&values[1], cost)?;
     cost.spend_reading(input.len())?;
@@ -69,14 +69,17 @@ fn change(
     values: &[Value],
     cost: &mut Cost<'_>,
     convert: fn(&str) -> String,
-) -> Result<Value, Failure> {
+) -> Result<Value, EvalError> {
     let input = text(&values[0], cost)?;
     cost.spend_memory(input.len())?;
     Ok(convert(&input).into())
 }
 
 /// Reads a search string, and charges for preprocessing it.
-fn read_search_string<'v>(value: &'v Value, cost: &mut Cost<'_>) -> Result<Cow<'v, str>, Failure> {
+fn read_search_string<'v>(
+    value: &'v Value,
+    cost: &mut Cost<'_>,
+) -> Result<Cow<'v, str>, EvalError> {
     let pattern = text(value, cost)?;
     cost.spend(pattern.len() as u64 / 4)?;
     Ok(pattern)
@@ -92,7 +95,7 @@ fn byte_position(text: &str, char_index: usize) -> usize {
         .map_or(text.len(), |(offset, _)| offset)
 }
 
-fn char_at(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn char_at(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     let input = text(&values[0], cost)?;
     cost.spend_reading(input.len() * SCAN_COST_FACTOR)?;
 
@@ -106,7 +109,7 @@ fn index_of(
     values: &[Value],
     cost: &mut Cost<'_>,
     occurrence: Occurrence,
-) -> Result<Value, Failure> {
+) -> Result<Value, EvalError> {
     let input = text(&values[0], cost)?;
     let part = read_search_string(&values[1], cost)?;
     cost.spend_reading(input.len() * SCAN_COST_FACTOR)?;
@@ -126,7 +129,7 @@ fn index_of(
     Ok(index.unwrap_or(-1).into())
 }
 
-fn join(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn join(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     let separator = match values.get(1) {
         Some(separator) => text(separator, cost)?,
         None => Cow::Borrowed(""),
@@ -147,7 +150,7 @@ fn join(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 }
 
 /// Reads a limit argument. A negative value means no limit.
-fn read_limit(value: Option<&Value>, cost: &mut Cost<'_>) -> Result<usize, Failure> {
+fn read_limit(value: Option<&Value>, cost: &mut Cost<'_>) -> Result<usize, EvalError> {
     let Some(value) = value else {
         return Ok(usize::MAX);
     };
@@ -155,7 +158,7 @@ fn read_limit(value: Option<&Value>, cost: &mut Cost<'_>) -> Result<usize, Failu
     Ok(usize::try_from(limit).unwrap_or(usize::MAX))
 }
 
-fn replace(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn replace(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     let input = text(&values[0], cost)?;
     let old = read_search_string(&values[1], cost)?;
     let new = text(&values[2], cost)?;
@@ -167,7 +170,7 @@ fn replace(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     Ok(input.replacen(&*old, &new, count).into())
 }
 
-fn split(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn split(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     let input = text(&values[0], cost)?;
     let separator = read_search_string(&values[1], cost)?;
     let limit = read_limit(values.get(2), cost)?;
@@ -186,7 +189,11 @@ fn split(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 }
 
 /// Splits a string into at most `limit` parts. The last part contains the rest.
-fn split_into_characters(input: &str, limit: usize, cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn split_into_characters(
+    input: &str,
+    limit: usize,
+    cost: &mut Cost<'_>,
+) -> Result<Value, EvalError> {
     let count = input.chars().count().min(limit);
     cost.spend_memory(input.len() + count * size_of::<Value>())?;
 
@@ -203,7 +210,7 @@ fn split_into_characters(input: &str, limit: usize, cost: &mut Cost<'_>) -> Resu
     Ok(parts.into())
 }
 
-fn substring(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn substring(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     let input = text(&values[0], cost)?;
     cost.spend_reading(input.len() * SCAN_COST_FACTOR)?;
 
@@ -214,7 +221,7 @@ fn substring(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
         None => length,
     };
     if start > end {
-        return Err(Failure::invalid(
+        return Err(EvalError::invalid(
             "the start of the substring is after its end",
         ));
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::Run;
 use crate::{
-    Failure, Value,
+    EvalError, Value,
     code::Code,
     eval_error::Span,
     value::{Kind, Operation},
@@ -23,13 +23,13 @@ impl Run<'_, '_> {
         first: &Code,
         rest: &[(Operation, Code)],
         span: Span,
-    ) -> Result<Value, Failure> {
+    ) -> Result<Value, EvalError> {
         let mut result = Accumulator::Value(self.evaluate(first)?);
         for (operation, code) in rest {
             let right = self.evaluate(code)?;
             result = self
                 .apply_operation(result, *operation, &right)
-                .map_err(|failure| failure.at(span))?;
+                .map_err(|error| error.at(span))?;
         }
         Ok(match result {
             Accumulator::Value(value) => value,
@@ -43,7 +43,7 @@ impl Run<'_, '_> {
         left: Accumulator,
         operation: Operation,
         right: &Value,
-    ) -> Result<Accumulator, Failure> {
+    ) -> Result<Accumulator, EvalError> {
         let left = match (left, right.read_text(self.cost)?) {
             (Accumulator::Text(mut left), Some(right)) if operation == Operation::Add => {
                 self.cost.spend_memory(right.len())?;
@@ -58,7 +58,7 @@ impl Run<'_, '_> {
             return a
                 .calculate(operation, b)
                 .map(|result| Accumulator::Value(result.into()))
-                .map_err(Failure::invalid);
+                .map_err(EvalError::invalid);
         }
         if operation == Operation::Add
             && let Some(joined) = self.concatenate(&left, right)?
@@ -69,7 +69,11 @@ impl Run<'_, '_> {
     }
 
     /// Concatenates two strings, lists or byte strings. Returns `None` for other operands.
-    fn concatenate(&mut self, left: &Value, right: &Value) -> Result<Option<Accumulator>, Failure> {
+    fn concatenate(
+        &mut self,
+        left: &Value,
+        right: &Value,
+    ) -> Result<Option<Accumulator>, EvalError> {
         if let (Some(a), Some(b)) = (left.read_text(self.cost)?, right.read_text(self.cost)?) {
             self.cost.spend_memory(a.len() + b.len())?;
             return Ok(Some(Accumulator::Text([&*a, &*b].concat())));
@@ -88,8 +92,8 @@ impl Run<'_, '_> {
     }
 }
 
-/// Returns the failure for operands whose types don't fit the operation.
-fn operand_mismatch(left: &Value, operation: Operation, right: &Value) -> Failure {
+/// Returns the error for operands whose types don't fit the operation.
+fn operand_mismatch(left: &Value, operation: Operation, right: &Value) -> EvalError {
     let verb = match operation {
         Operation::Add => "added",
         Operation::Subtract => "subtracted",
@@ -107,5 +111,5 @@ fn operand_mismatch(left: &Value, operation: Operation, right: &Value) -> Failur
         left.describe(),
         right.describe()
     );
-    Failure::invalid(message)
+    EvalError::invalid(message)
 }

@@ -2,13 +2,13 @@
 
 use super::Run;
 use crate::{
-    Failure, Value,
+    EvalError, Value,
     code::{Loop, LoopKind},
     function::sort_by_keys,
     value::{Elements, Index, Members},
 };
 
-/// The cost of a failure that `all` or `exists` puts aside. It takes more time than a value.
+/// The cost of an error that `all` or `exists` puts aside. It takes more time than a value.
 const DEFERRED_FAILURE_TICKS: u64 = 4;
 
 /// The items of a loop: the values of its one or two variables.
@@ -37,7 +37,7 @@ impl Iterator for Items<'_> {
     }
 }
 
-fn items(collection: &Value, has_pairs: bool) -> Result<Items<'_>, Failure> {
+fn items(collection: &Value, has_pairs: bool) -> Result<Items<'_>, EvalError> {
     if let Some(elements) = collection.list() {
         return Ok(if has_pairs {
             Items::Numbered(0, elements)
@@ -48,7 +48,7 @@ fn items(collection: &Value, has_pairs: bool) -> Result<Items<'_>, Failure> {
     match collection.object_members() {
         Some(members) if has_pairs => Ok(Items::Members(members)),
         Some(members) => Ok(Items::Keys(members)),
-        None => Err(Failure::invalid(format!(
+        None => Err(EvalError::invalid(format!(
             "expected a list or an object, not {}",
             collection.describe()
         ))),
@@ -64,13 +64,13 @@ struct Results {
     names: Index,
     /// The number of true results.
     true_count: usize,
-    /// The first failure in `all` or `exists`. It is ignored if an element decides the result.
-    failure: Option<Failure>,
+    /// The first error in `all` or `exists`. It is ignored if an element decides the result.
+    error: Option<EvalError>,
 }
 
 /// Handles one element of a loop. Returning a boolean ends the loop with that result.
 type ElementHandler<'e, 'r, 'f> =
-    dyn FnMut(&mut Run<'r, 'f>, Value) -> Result<Option<bool>, Failure> + 'e;
+    dyn FnMut(&mut Run<'r, 'f>, Value) -> Result<Option<bool>, EvalError> + 'e;
 
 impl<'r, 'f> Run<'r, 'f> {
     /// Calls `each` with the first variable's value for every element that passes the loop's
@@ -79,7 +79,7 @@ impl<'r, 'f> Run<'r, 'f> {
         &mut self,
         repeat: &Loop,
         each: &mut ElementHandler<'_, 'r, 'f>,
-    ) -> Result<Option<bool>, Failure> {
+    ) -> Result<Option<bool>, EvalError> {
         let collection = self.evaluate(&repeat.over)?;
         collection.check_all_members(self.cost)?;
 
@@ -107,7 +107,7 @@ impl<'r, 'f> Run<'r, 'f> {
             result = match is_wanted {
                 Ok(true) => each(self, element),
                 Ok(false) => continue,
-                Err(failure) => Err(failure),
+                Err(error) => Err(error),
             };
             if !matches!(result, Ok(None)) {
                 break;
@@ -118,7 +118,7 @@ impl<'r, 'f> Run<'r, 'f> {
         result
     }
 
-    pub(super) fn evaluate_loop(&mut self, repeat: &Loop) -> Result<Value, Failure> {
+    pub(super) fn evaluate_loop(&mut self, repeat: &Loop) -> Result<Value, EvalError> {
         let mut results = Results::default();
         let early_result = self.iterate(repeat, &mut |run, element| {
             run.step(repeat, element, &mut results)
@@ -126,8 +126,8 @@ impl<'r, 'f> Run<'r, 'f> {
         if let Some(result) = early_result {
             return Ok(result.into());
         }
-        if let Some(failure) = results.failure {
-            return Err(failure);
+        if let Some(error) = results.error {
+            return Err(error);
         }
 
         Ok(match repeat.kind {
@@ -146,7 +146,7 @@ impl<'r, 'f> Run<'r, 'f> {
         repeat: &Loop,
         element: Value,
         results: &mut Results,
-    ) -> Result<Option<bool>, Failure> {
+    ) -> Result<Option<bool>, EvalError> {
         let code = &repeat.result;
         match repeat.kind {
             LoopKind::All | LoopKind::Exists => {
@@ -155,10 +155,10 @@ impl<'r, 'f> Run<'r, 'f> {
                 match self.evaluate_boolean(code, repeat.span) {
                     Ok(value) if value == decisive => return Ok(Some(decisive)),
                     Ok(_) => {}
-                    Err(failure) if failure.aborts_run() => return Err(failure),
-                    Err(failure) => {
+                    Err(error) if error.aborts_run() => return Err(error),
+                    Err(error) => {
                         self.cost.spend(DEFERRED_FAILURE_TICKS)?;
-                        results.failure.get_or_insert(failure);
+                        results.error.get_or_insert(error);
                     }
                 }
             }
@@ -196,9 +196,9 @@ impl<'r, 'f> Run<'r, 'f> {
     }
 
     /// Adds the members of one result of `transformMapEntry`.
-    fn add_entries(&mut self, value: &Value, results: &mut Results) -> Result<(), Failure> {
+    fn add_entries(&mut self, value: &Value, results: &mut Results) -> Result<(), EvalError> {
         let Some(members) = value.object_members() else {
-            return Err(Failure::invalid(
+            return Err(EvalError::invalid(
                 "the result of `transformMapEntry` must be an object",
             ));
         };
@@ -207,7 +207,7 @@ impl<'r, 'f> Run<'r, 'f> {
             .spend_memory(members.size() * 2 * size_of::<Value>())?;
         for (key, value) in members {
             if results.names.find(&key, self.cost)?.is_some() {
-                return Err(Failure::invalid("a member occurs twice"));
+                return Err(EvalError::invalid("a member occurs twice"));
             }
             results.names.add(key.clone(), self.cost)?;
             results.members.push((key, value));

@@ -2,16 +2,16 @@
 
 use super::Run;
 use crate::{
-    Failure, Value,
+    EvalError, Value,
     code::{PathLiterals, RegexSearch},
     eval_error::Span,
 };
 
 impl Run<'_, '_> {
-    pub(super) fn matches(&mut self, search: &RegexSearch, span: Span) -> Result<Value, Failure> {
+    pub(super) fn matches(&mut self, search: &RegexSearch, span: Span) -> Result<Value, EvalError> {
         let value = self.evaluate(&search.input)?;
         let Some(text) = value.read_text(self.cost)? else {
-            return Err(Failure::invalid("only texts can match a regular expression").at(span));
+            return Err(EvalError::invalid("only texts can match a regular expression").at(span));
         };
 
         if self.is_regex_match(search, &text)? {
@@ -22,7 +22,7 @@ impl Run<'_, '_> {
         Ok(is_loose_match.into())
     }
 
-    fn is_regex_match(&mut self, search: &RegexSearch, text: &str) -> Result<bool, Failure> {
+    fn is_regex_match(&mut self, search: &RegexSearch, text: &str) -> Result<bool, EvalError> {
         let ticks = (text.len() as u64).saturating_mul(search.ticks_for_16_bytes) / 16;
         self.cost.spend(ticks)?;
         Ok(search.regex.is_match(text))
@@ -34,7 +34,7 @@ impl Run<'_, '_> {
         &mut self,
         search: &RegexSearch,
         path: &str,
-    ) -> Result<bool, Failure> {
+    ) -> Result<bool, EvalError> {
         let Some(literals) = &search.path_literals else {
             return Ok(false);
         };
@@ -59,7 +59,7 @@ impl Run<'_, '_> {
         &mut self,
         path: &str,
         literals: &PathLiterals,
-    ) -> Result<Option<String>, Failure> {
+    ) -> Result<Option<String>, EvalError> {
         if !literals.has_capitals && !path.bytes().any(|byte| byte.is_ascii_uppercase()) {
             return Ok(None);
         }

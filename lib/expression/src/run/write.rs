@@ -2,7 +2,7 @@
 
 use super::Run;
 use crate::{
-    Failure, Value,
+    EvalError, Value,
     code::{Code, Loop, LoopKind, ObjectMember},
     eval_error::Span,
     json::RawText,
@@ -10,7 +10,7 @@ use crate::{
 
 impl Run<'_, '_> {
     /// Appends the value of a part of an expression as JSON.
-    pub(crate) fn write(&mut self, code: &Code, json: &mut Vec<u8>) -> Result<(), Failure> {
+    pub(crate) fn write(&mut self, code: &Code, json: &mut Vec<u8>) -> Result<(), EvalError> {
         match code {
             Code::Object(members, span) if has_constant_keys(members) => {
                 self.write_object(members, *span, json)
@@ -29,7 +29,7 @@ impl Run<'_, '_> {
         members: &[ObjectMember],
         span: Span,
         json: &mut Vec<u8>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), EvalError> {
         self.cost.spend(1)?;
 
         json.push(b'{');
@@ -63,7 +63,7 @@ impl Run<'_, '_> {
     }
 
     /// Appends the results of a `map` loop as a list.
-    fn write_map(&mut self, repeat: &Loop, json: &mut Vec<u8>) -> Result<(), Failure> {
+    fn write_map(&mut self, repeat: &Loop, json: &mut Vec<u8>) -> Result<(), EvalError> {
         self.cost.spend(1)?;
 
         json.push(b'[');
@@ -76,12 +76,12 @@ impl Run<'_, '_> {
             run.write(&repeat.result, json)?;
             Ok(None)
         });
-        result.map_err(|failure| failure.at(repeat.span))?;
+        result.map_err(|error| error.at(repeat.span))?;
         json.push(b']');
         Ok(())
     }
 
-    fn write_value(&mut self, value: &Value, json: &mut Vec<u8>) -> Result<(), Failure> {
+    fn write_value(&mut self, value: &Value, json: &mut Vec<u8>) -> Result<(), EvalError> {
         if let Some(view) = value.view() {
             let raw = view.raw();
             self.cost.spend_memory(raw.len())?;

@@ -1,7 +1,7 @@
 //! Builds objects by filtering and merging members.
 
 use super::{Index, Value};
-use crate::{Failure, cost::Cost};
+use crate::{EvalError, cost::Cost};
 
 /// The memory of a member of an object.
 const MEMBER_BYTES: usize = 2 * size_of::<Value>();
@@ -23,7 +23,7 @@ impl Value {
         names: impl Iterator<Item = Self>,
         filter: MemberFilter,
         cost: &mut Cost<'_>,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, EvalError> {
         let mut index = Index::default();
         for name in names {
             index.add(name, cost)?;
@@ -45,7 +45,7 @@ impl Value {
         names: &Index,
         filter: MemberFilter,
         cost: &mut Cost<'_>,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, EvalError> {
         let Some(members) = self.object_members() else {
             return Ok(self.clone());
         };
@@ -82,7 +82,11 @@ impl Value {
 
     /// Returns an object with the members of both objects. Members of `other` replace members with
     /// the same name, keeping their position. Returns `None` unless both values are objects.
-    pub(crate) fn merge(&self, other: &Self, cost: &mut Cost<'_>) -> Result<Option<Self>, Failure> {
+    pub(crate) fn merge(
+        &self,
+        other: &Self,
+        cost: &mut Cost<'_>,
+    ) -> Result<Option<Self>, EvalError> {
         let Some(members) = self.object_members() else {
             return Ok(None);
         };

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use super::{Kind, Number, Value};
-use crate::{Failure, cost::Cost, json::RawText};
+use crate::{EvalError, cost::Cost, json::RawText};
 
 /// The cost of comparing a pair of elements, and a pair of members, without their content.
 const ELEMENT_TICKS: u64 = 2;
@@ -19,7 +19,7 @@ impl PartialEq for Value {
 
 impl Value {
     /// Returns true for equal values. Values of different types are never equal.
-    pub(crate) fn equals(&self, other: &Self, cost: &mut Cost<'_>) -> Result<bool, Failure> {
+    pub(crate) fn equals(&self, other: &Self, cost: &mut Cost<'_>) -> Result<bool, EvalError> {
         if let (Some(a), Some(b)) = (self.view(), other.view())
             && a.is_same(b)
         {
@@ -69,7 +69,7 @@ impl Value {
         })
     }
 
-    fn has_equal_members(&self, other: &Self, cost: &mut Cost<'_>) -> Result<bool, Failure> {
+    fn has_equal_members(&self, other: &Self, cost: &mut Cost<'_>) -> Result<bool, EvalError> {
         let Some(members) = self.object_members() else {
             return Ok(false);
         };
@@ -106,7 +106,7 @@ impl Value {
     }
 
     /// Returns the member of an object with this key, which is a string, number or boolean.
-    pub(crate) fn entry(&self, key: &Self, cost: &mut Cost<'_>) -> Result<Option<Self>, Failure> {
+    pub(crate) fn entry(&self, key: &Self, cost: &mut Cost<'_>) -> Result<Option<Self>, EvalError> {
         if let Some(name) = key.raw_text() {
             if key.is_strict_name() || self.has_strict_members() {
                 self.check_spellings(name, cost)?;
@@ -130,7 +130,7 @@ impl Value {
     }
 
     /// Reads a value for ordering. Returns `None` if its type has no order.
-    pub(crate) fn sortable(&self, cost: &mut Cost<'_>) -> Result<Option<Sortable<'_>>, Failure> {
+    pub(crate) fn sortable(&self, cost: &mut Cost<'_>) -> Result<Option<Sortable<'_>>, EvalError> {
         if let Some(number) = self.read_number(cost)? {
             return Ok(Some(Sortable::Number(number)));
         }

@@ -8,7 +8,7 @@ use std::{
 use smallvec::SmallVec;
 
 use super::Value;
-use crate::{Failure, cost::Cost};
+use crate::{EvalError, cost::Cost};
 
 /// A list of values with a hash index, for fast lookup of equal values.
 #[derive(Default)]
@@ -32,7 +32,7 @@ impl Index {
         &self,
         value: &Value,
         cost: &mut Cost<'_>,
-    ) -> Result<Option<usize>, Failure> {
+    ) -> Result<Option<usize>, EvalError> {
         if self.values.len() <= LINEAR_SEARCH_MAX {
             for (position, candidate) in self.values.iter().enumerate() {
                 cost.spend(1)?;
@@ -57,7 +57,7 @@ impl Index {
     }
 
     /// Adds a value at the end.
-    pub(crate) fn add(&mut self, value: Value, cost: &mut Cost<'_>) -> Result<(), Failure> {
+    pub(crate) fn add(&mut self, value: Value, cost: &mut Cost<'_>) -> Result<(), EvalError> {
         cost.spend(APPEND_TICKS)?;
         self.values.push(value);
 
@@ -86,7 +86,7 @@ impl Index {
     }
 
     /// Hashes a value. Equal values have equal hashes.
-    fn hash(&self, value: &Value, cost: &mut Cost<'_>) -> Result<u64, Failure> {
+    fn hash(&self, value: &Value, cost: &mut Cost<'_>) -> Result<u64, EvalError> {
         cost.spend(HASH_TICKS)?;
         if let Some(text) = value.read_text(cost)? {
             cost.spend_reading(text.len())?;

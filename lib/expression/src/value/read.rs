@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 
 use super::{Kind, Number, Value};
-use crate::{Failure, cost::Cost, json::RawText};
+use crate::{EvalError, cost::Cost, json::RawText};
 
 /// The longest number that takes no more time than other steps of a run, in bytes.
 const SHORT_NUMBER_BYTES_MAX: usize = 19;
@@ -26,7 +26,7 @@ impl Value {
     }
 
     /// Returns a string, or `None` for other types.
-    pub(crate) fn read_text(&self, cost: &mut Cost<'_>) -> Result<Option<Cow<'_, str>>, Failure> {
+    pub(crate) fn read_text(&self, cost: &mut Cost<'_>) -> Result<Option<Cow<'_, str>>, EvalError> {
         if let Some(raw) = self.view().and_then(|view| view.raw_text()) {
             if raw.has_escapes() {
                 cost.spend(raw.size() as u64 / DECODED_BYTES_PER_TICK)?;
@@ -39,7 +39,7 @@ impl Value {
 
     /// Returns a number, or `None` for other types.
     #[inline]
-    pub(crate) fn read_number(&self, cost: &mut Cost<'_>) -> Result<Option<Number>, Failure> {
+    pub(crate) fn read_number(&self, cost: &mut Cost<'_>) -> Result<Option<Number>, EvalError> {
         if let Some(view) = self.view() {
             if !view.is_number() {
                 return Ok(None);
@@ -53,7 +53,10 @@ impl Value {
     }
 
     /// Formats a string, number or boolean, as [`to_text`](Self::to_text) does.
-    pub(crate) fn read_plain(&self, cost: &mut Cost<'_>) -> Result<Option<Cow<'_, str>>, Failure> {
+    pub(crate) fn read_plain(
+        &self,
+        cost: &mut Cost<'_>,
+    ) -> Result<Option<Cow<'_, str>>, EvalError> {
         if let Some(text) = self.read_text(cost)? {
             return Ok(Some(text));
         }
@@ -67,7 +70,7 @@ impl Value {
     }
 
     /// Returns true for values that can be the key of a member.
-    pub(crate) fn is_key(&self, cost: &mut Cost<'_>) -> Result<bool, Failure> {
+    pub(crate) fn is_key(&self, cost: &mut Cost<'_>) -> Result<bool, EvalError> {
         if self.raw_text().is_some() || self.as_bool().is_some() {
             return Ok(true);
         }

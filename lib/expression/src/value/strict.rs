@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::{Kind, Value};
 use crate::{
-    Failure, InvalidJson,
+    EvalError, InvalidJson,
     cost::Cost,
     json::{Document, RawText, View},
     spelling::folded,
@@ -49,9 +49,9 @@ impl Value {
         &self,
         other: &Self,
         cost: &mut Cost<'_>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), EvalError> {
         match (self.read_text(cost)?, other.read_text(cost)?) {
-            (Some(a), Some(b)) if is_same_name(&a, &b, cost)? => Err(Failure::ambiguous()),
+            (Some(a), Some(b)) if is_same_name(&a, &b, cost)? => Err(EvalError::ambiguous()),
             _ => Ok(()),
         }
     }
@@ -71,7 +71,7 @@ impl Value {
         &self,
         name: RawText<'_>,
         cost: &mut Cost<'_>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), EvalError> {
         if self.has_strict_members() {
             self.check_spellings(name, cost)
         } else {
@@ -84,7 +84,7 @@ impl Value {
         &self,
         name: RawText<'_>,
         cost: &mut Cost<'_>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), EvalError> {
         cost.spend(2 + name.size() as u64 / 4)?;
         let Some(members) = self.object_members() else {
             return Ok(());
@@ -99,7 +99,7 @@ impl Value {
             };
             if is_same_name(&actual, &wanted, cost)? {
                 if is_found || actual != wanted {
-                    return Err(Failure::ambiguous());
+                    return Err(EvalError::ambiguous());
                 }
                 is_found = true;
             }
@@ -108,7 +108,7 @@ impl Value {
     }
 
     /// Fails if two members of a strict object have the same name, regardless of case.
-    pub(crate) fn check_all_members(&self, cost: &mut Cost<'_>) -> Result<(), Failure> {
+    pub(crate) fn check_all_members(&self, cost: &mut Cost<'_>) -> Result<(), EvalError> {
         let Some(members) = self.object_members() else {
             return Ok(());
         };
@@ -130,14 +130,14 @@ impl Value {
             cost.spend(8 + ticks as u64)?;
             cost.spend_memory(size_of::<String>() + name.len())?;
             if !names.insert(folded(&name).collect::<String>()) {
-                return Err(Failure::ambiguous());
+                return Err(EvalError::ambiguous());
             }
         }
         Ok(())
     }
 
     /// Checks a strict object before its members are paired with the members of `other`.
-    pub(super) fn check_against(&self, other: &Self, cost: &mut Cost<'_>) -> Result<(), Failure> {
+    pub(super) fn check_against(&self, other: &Self, cost: &mut Cost<'_>) -> Result<(), EvalError> {
         if !self.has_strict_members() {
             return Ok(());
         }
@@ -152,7 +152,7 @@ impl Value {
 }
 
 /// True if two names differ at most in case. Charges for each letter that they have in common.
-fn is_same_name(a: &str, b: &str, cost: &mut Cost<'_>) -> Result<bool, Failure> {
+fn is_same_name(a: &str, b: &str, cost: &mut Cost<'_>) -> Result<bool, EvalError> {
     let mut others = folded(b);
     for letter in folded(a) {
         if others.next() != Some(letter) {
@@ -180,7 +180,7 @@ mod tests {
         program
             .run(&Body(body), 10_000)
             .map(drop)
-            .map_err(|failure| failure.reason())
+            .map_err(|error| error.reason())
     }
 
     fn strict(json: &'static str) -> Value {

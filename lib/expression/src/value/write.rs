@@ -2,7 +2,7 @@
 
 use super::{Kind, Number, Value, number::DIGITS_MAX};
 use crate::{
-    Failure,
+    EvalError,
     cost::Cost,
     json::{View, text_size, write_text},
 };
@@ -64,7 +64,7 @@ impl Value {
 
     /// Returns an upper bound for the value's size as JSON, without writing it. A value can
     /// reference the same large part many times.
-    pub(crate) fn measure(&self, cost: &mut Cost<'_>) -> Result<usize, Failure> {
+    pub(crate) fn measure(&self, cost: &mut Cost<'_>) -> Result<usize, EvalError> {
         cost.spend(1)?;
         Ok(match &self.0 {
             Kind::Null | Kind::Optional(None) => "null".len(),

@@ -7,7 +7,7 @@
 
 use expression::{Facts, Name, Program, Scope, Value};
 
-/// Stands for any failure, when the expression is compiled or when it runs.
+/// Stands for any error, when the expression is compiled or when it runs.
 const FAILS: &str = "fails";
 
 struct Body(Value);
@@ -87,7 +87,7 @@ fn operators_have_the_usual_precedence() {
 }
 
 #[test]
-fn a_decided_condition_ignores_failures_on_both_sides() {
+fn a_decided_condition_ignores_errors_on_both_sides() {
     check(&[
         ("false && 1 / 0 > 0", "false"),
         ("1 / 0 > 0 && false", "false"),
@@ -207,7 +207,7 @@ fn has_asks_for_a_member() {
 }
 
 #[test]
-fn loops_ignore_failures_if_another_element_decides() {
+fn loops_ignore_errors_if_another_element_decides() {
     check(&[
         ("[0, 2].exists(n, 4 / n == 2)", "true"),
         ("[0, 3].exists(n, 4 / n == 2)", FAILS),

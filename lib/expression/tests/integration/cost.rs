@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use expression::{
-    COST_ON_HELPER, COST_ON_WORKER, Edit, Facts, Failure, Name, Program, Reason, Scope, Value,
+    COST_ON_HELPER, COST_ON_WORKER, Edit, EvalError, Facts, Name, Program, Reason, Scope, Value,
 };
 
 struct Message(Value);
@@ -13,7 +13,7 @@ impl Facts for Message {
         (name.as_str() == "body").then(|| self.0.clone())
     }
 
-    fn entry(&self, _: &Name, _: &str) -> Result<Option<Value>, Failure> {
+    fn entry(&self, _: &Name, _: &str) -> Result<Option<Value>, EvalError> {
         Ok(Some("a".into()))
     }
 
@@ -41,7 +41,7 @@ fn body(x: &str, y: &str) -> Message {
 /// Returns true if the run stops when it does `text` a thousand times on a worker thread.
 fn is_stopped(text: &str, message: &Message) -> bool {
     let program = compile(&format!("lists.range(1000).all(i, [{text}].size() == 1)"));
-    matches!(program.run(message, COST_ON_WORKER), Err(failure) if failure.reason() == Reason::Cost)
+    matches!(program.run(message, COST_ON_WORKER), Err(error) if error.reason() == Reason::Cost)
 }
 
 #[test]
@@ -154,16 +154,16 @@ fn objects_with_many_members_are_merged_and_picked_in_one_pass() {
 }
 
 #[test]
-fn a_failure_by_cost_is_not_hidden_by_other_failures() {
+fn an_error_by_cost_is_not_hidden_by_other_errors() {
     let expensive = "lists.range(9000).all(i, lists.range(9).all(j, j < 9))";
     for text in [
         format!("body.none == 1 || !{expensive}"),
         format!("[1].exists(i, body.none == i || !{expensive})"),
     ] {
-        let failure = compile(&text)
+        let error = compile(&text)
             .run(&body("1", "1"), COST_ON_WORKER)
             .unwrap_err();
-        assert_eq!(failure.reason(), Reason::Cost, "{text}");
+        assert_eq!(error.reason(), Reason::Cost, "{text}");
     }
 }
 
@@ -193,12 +193,12 @@ fn a_long_run_ends_soon_after_it_is_cancelled() {
 
     let mut edit = Edit::default();
     edit.set("a", program).unwrap();
-    let failure = edit.apply(
+    let error = edit.apply(
         &Value::from_json("{}").unwrap(),
         &DisconnectingClient(Cell::default()),
         COST_ON_HELPER,
     );
-    assert_eq!(failure.unwrap_err().reason(), Reason::Cancelled);
+    assert_eq!(error.unwrap_err().reason(), Reason::Cancelled);
 }
 
 /// A body, and the memory that a run has left.

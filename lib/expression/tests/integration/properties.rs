@@ -1,6 +1,6 @@
 //! Properties of expressions and edits for random inputs.
 
-use expression::{COST_ON_HELPER, Edit, Facts, Failure, Name, Program, Scope, Template, Value};
+use expression::{COST_ON_HELPER, Edit, EvalError, Facts, Name, Program, Scope, Template, Value};
 use proptest::{collection::vec, prelude::*, sample::select};
 
 struct Message(Value);
@@ -10,7 +10,7 @@ impl Facts for Message {
         (name.as_str() == "body").then(|| self.0.clone())
     }
 
-    fn entry(&self, _: &Name, key: &str) -> Result<Option<Value>, Failure> {
+    fn entry(&self, _: &Name, key: &str) -> Result<Option<Value>, EvalError> {
         Ok((key.len() < 3).then(|| key.into()))
     }
 }

@@ -62,7 +62,7 @@ fn every_example_of_a_function_gives_the_result_on_the_page() {
             .unwrap_or_else(|problems| panic!("{example}: {problems:?}"));
         let json = program
             .run_json(&facts, COST_ON_WORKER)
-            .unwrap_or_else(|failure| panic!("{example}: {failure}"));
+            .unwrap_or_else(|error| panic!("{example}: {error}"));
         assert_eq!(String::from_utf8(json).unwrap(), result, "{example}");
     }
 }

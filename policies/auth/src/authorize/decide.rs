@@ -1,6 +1,6 @@
 //! Applies the rules to a request.
 
-use expression::Failure;
+use expression::EvalError;
 use policy::{BodyUse, Exchange, message::reading::Ambiguous};
 
 use super::{Authorize, IfUndecidable, Mismatch, Rule};
@@ -22,7 +22,7 @@ pub(super) enum Denial<'p> {
     /// A rule of `allow` matches, except for these scopes.
     Scopes(usize, &'p [Box<str>]),
     /// No rule of `allow` matches. Has the first rule whose `when` has failed.
-    NotAllowed(Option<(usize, Failure)>),
+    NotAllowed(Option<(usize, EvalError)>),
     /// The request has too many method overrides to check them all.
     TooManyMethods,
 }
@@ -63,7 +63,7 @@ impl Authorize {
 
         // For the refusal: the first rule that only lacks scopes, and the first whose `when` fails.
         let mut missing_scopes = None;
-        let mut first_failure = None;
+        let mut first_error = None;
         for (index, rule) in allow.iter().enumerate() {
             let has_scopes = rule.matches_scopes(exchange);
             if !has_scopes && missing_scopes.is_some() {
@@ -72,15 +72,13 @@ impl Authorize {
             match rule.compare(exchange, method, IfUndecidable::Differs)? {
                 None if has_scopes => return Ok(()),
                 None => missing_scopes = Some(Denial::Scopes(index, &rule.scopes)),
-                Some(Mismatch::Failed(failure)) => {
-                    first_failure = first_failure.or(Some((index, failure)))
-                }
+                Some(Mismatch::Failed(error)) => first_error = first_error.or(Some((index, error))),
                 Some(_) => {}
             }
         }
 
         Err(Objection::Denied(
-            missing_scopes.unwrap_or(Denial::NotAllowed(first_failure)),
+            missing_scopes.unwrap_or(Denial::NotAllowed(first_error)),
         ))
     }
 }

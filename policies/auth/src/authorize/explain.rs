@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use expression::Failure;
+use expression::EvalError;
 use model::credential;
 use policy::Exchange;
 
@@ -112,7 +112,7 @@ impl Mismatch {
             Self::AmbiguousBody(ambiguous) | Self::AmbiguousHead(ambiguous) => {
                 ambiguous.to_string()
             }
-            Self::Failed(failure) => format!("`when` has failed: {}", without_literals(failure)),
+            Self::Failed(error) => format!("`when` has failed: {}", without_literals(error)),
             Self::When => "`when` is false".to_owned(),
         }
     }
@@ -123,11 +123,11 @@ impl fmt::Display for Denial<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Deny(index, None) => write!(f, "`deny[{index}]` matches"),
-            Self::Deny(index, Some(Mismatch::Failed(failure))) => {
+            Self::Deny(index, Some(Mismatch::Failed(error))) => {
                 write!(
                     f,
                     "`deny[{index}].when` has failed: {}",
-                    without_literals(failure)
+                    without_literals(error)
                 )
             }
             Self::Deny(index, Some(Mismatch::Addresses)) => {
@@ -142,11 +142,11 @@ impl fmt::Display for Denial<'_> {
             ),
             Self::Scopes(index, _) => write!(f, "the token lacks a scope of `allow[{index}]`"),
             Self::NotAllowed(None) => f.write_str("no rule of `allow` matches"),
-            Self::NotAllowed(Some((index, failure))) => {
-                let failure = without_literals(failure);
+            Self::NotAllowed(Some((index, error))) => {
+                let error = without_literals(error);
                 write!(
                     f,
-                    "no rule of `allow` matches, and `allow[{index}].when` has failed: {failure}"
+                    "no rule of `allow` matches, and `allow[{index}].when` has failed: {error}"
                 )
             }
             Self::TooManyMethods => f.write_str("the request has too many method overrides"),
@@ -154,10 +154,10 @@ impl fmt::Display for Denial<'_> {
     }
 }
 
-/// Formats a failure without the literals of its expression, which viewers must not see.
-fn without_literals(failure: &Failure) -> String {
-    let text = failure.to_string();
-    // A failure quotes a part of the expression in backticks, followed by the reason.
+/// Formats an error without the literals of its expression, which viewers must not see.
+fn without_literals(error: &EvalError) -> String {
+    let text = error.to_string();
+    // An error quotes a part of the expression in backticks, followed by the reason.
     let Some((quote, reason)) = text.rsplit_once('`') else {
         return text;
     };

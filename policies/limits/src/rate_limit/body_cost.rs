@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, LazyLock, Once};
 
-use expression::{COST_ON_WORKER, Facts, Failure, Name, Program, Scope, Value};
+use expression::{COST_ON_WORKER, EvalError, Facts, Name, Program, Scope, Value};
 use model::Code;
 use policy::{
     Exchange, OneOrList, Reason, Refusal, Violations,
@@ -108,7 +108,7 @@ impl BodyCost {
             usage: usage.to_value(),
         };
         let result = self.value.run(&facts, COST_ON_WORKER);
-        if let Err(failure) = &result
+        if let Err(error) = &result
             && !usage.is_empty()
         {
             self.warning.call_once(|| {
@@ -116,7 +116,7 @@ impl BodyCost {
                 let members = usage.names().join(", ");
                 tracing::warn!(
                     field,
-                    %failure,
+                    failure = %error,
                     members,
                     "a cost can't be calculated from the usage of a response, so the reservation \
                      stays; check the expression"
@@ -146,7 +146,7 @@ impl Facts for UsageFacts<'_> {
         }
     }
 
-    fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, Failure> {
+    fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, EvalError> {
         self.head.entry(name, key)
     }
 

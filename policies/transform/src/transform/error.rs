@@ -1,6 +1,6 @@
 //! The errors of a mapping.
 
-use expression::{Failure, InvalidJson};
+use expression::{EvalError, InvalidJson};
 use formats::{Fault, FormError, InvalidXml};
 use policy::{helper::Expensive, message::reading::Ambiguous, support::Shortage};
 
@@ -28,7 +28,7 @@ pub(super) enum MappingError {
     #[error("the body needs too much memory, or becomes too large in another format")]
     LargeResult,
     #[error("{0}")]
-    Expression(Failure),
+    Expression(EvalError),
     #[error("{0}")]
     Ambiguous(Ambiguous),
     #[error("the expressions take too long for this body")]
@@ -41,12 +41,12 @@ impl Expensive for MappingError {
     }
 }
 
-impl From<Failure> for MappingError {
-    fn from(failure: Failure) -> Self {
-        if failure.is_cost() {
+impl From<EvalError> for MappingError {
+    fn from(error: EvalError) -> Self {
+        if error.is_cost() {
             Self::TooMuchWork
         } else {
-            Self::Expression(failure)
+            Self::Expression(error)
         }
     }
 }

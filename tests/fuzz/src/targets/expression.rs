@@ -2,7 +2,7 @@
 //! and an expression.
 
 use expression::{
-    COST_ON_HELPER, COST_ON_WORKER, Edit, Facts, Failure, Name, Program, Scope, Template, Value,
+    COST_ON_HELPER, COST_ON_WORKER, Edit, EvalError, Facts, Name, Program, Scope, Template, Value,
 };
 
 struct Message(Value);
@@ -16,7 +16,7 @@ impl Facts for Message {
         }
     }
 
-    fn entry(&self, _: &Name, key: &str) -> Result<Option<Value>, Failure> {
+    fn entry(&self, _: &Name, key: &str) -> Result<Option<Value>, EvalError> {
         Ok((key.len() < 3).then(|| key.into()))
     }
 }

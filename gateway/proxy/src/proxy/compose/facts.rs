@@ -2,7 +2,7 @@
 
 use std::{cell::OnceCell, sync::Arc};
 
-use expression::{Facts, Failure, Name, Reason, Value};
+use expression::{EvalError, Facts, Name, Reason, Value};
 use gateway_core::support::memory::Memory;
 use policy::{
     facts::{RequestView, header},
@@ -45,10 +45,10 @@ pub(super) struct Item<'r> {
 }
 
 impl StepFacts<'_> {
-    /// Converts an expression failure to a step failure.
-    pub(super) fn explain(&self, failure: &Failure) -> StepFailure {
-        let is_missing = failure.reason() == Reason::Missing;
-        self.failure(failure.names(), failure.to_string(), is_missing)
+    /// Converts an expression error to a step failure.
+    pub(super) fn explain(&self, error: &EvalError) -> StepFailure {
+        let is_missing = error.reason() == Reason::Missing;
+        self.failure(error.names(), error.to_string(), is_missing)
     }
 
     /// Returns the step failure for an invalid result of an expression that reads these variables.
@@ -91,7 +91,7 @@ impl Facts for StepFacts<'_> {
         }
     }
 
-    fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, Failure> {
+    fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, EvalError> {
         match source(&self.composition.sources, name) {
             Source::Request(fact) => self.request.view.entry(fact, key),
             Source::StepHeaders(step) => Ok(self.values[step]

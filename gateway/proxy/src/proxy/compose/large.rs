@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use expression::{COST_ON_WORKER, Facts, Failure, InvalidJson, Name, Program, Value};
+use expression::{COST_ON_WORKER, EvalError, Facts, InvalidJson, Name, Program, Value};
 use gateway_core::{
     message::{
         decoding::{BodyEncoding, DecodeError},
@@ -142,9 +142,9 @@ pub(super) async fn run(
         // On a helper thread, serialise the value, so that the worker need not free its parts.
         let json = value.to_json();
         if !facts.reserve(Value::json_memory(&json)) {
-            return Err(Failure::invalid("the result needs too much memory"));
+            return Err(EvalError::invalid("the result needs too much memory"));
         }
-        Value::from_json(json).map_err(|error| Failure::invalid(error.message))
+        Value::from_json(json).map_err(|error| EvalError::invalid(error.message))
     })
     .await
 }
@@ -167,13 +167,13 @@ async fn run_with<T: Send + 'static>(
     program: &Program,
     facts: &StepFacts<'_>,
     cpu_budget: &CpuBudget,
-    evaluate: fn(&Program, &dyn Facts, u64) -> Result<T, Failure>,
+    evaluate: fn(&Program, &dyn Facts, u64) -> Result<T, EvalError>,
 ) -> Result<T, StepFailure> {
     cpu_budget.yield_if_due().await;
     let cost_max = cpu_budget.body_cost_max;
     if let Some(result) = helper::try_here(cost_max, |cost_max| evaluate(program, facts, cost_max))
     {
-        return result.map_err(|failure| facts.explain(&failure));
+        return result.map_err(|error| facts.explain(&error));
     }
 
     let snapshot = Snapshot::new(program, facts);
@@ -196,7 +196,7 @@ async fn run_with<T: Send + 'static>(
     // The errors, from the outside in: a shutdown, a lack of memory, and the expression's own.
     let completed = running.await.ok_or_else(shutdown_failure)?;
     let result = completed?;
-    result.map_err(|failure| facts.explain(&failure))
+    result.map_err(|error| facts.explain(&error))
 }
 
 /// Serialises a value as JSON.
@@ -287,7 +287,7 @@ impl Facts for HelperFacts<'_> {
         value.clone()
     }
 
-    fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, Failure> {
+    fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, EvalError> {
         let step_headers = self
             .snapshot
             .headers

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use super::{Draft, Entry, Part};
 use crate::{
-    Failure, Spelling, Step,
+    EvalError, Spelling, Step,
     cost::{Cost, search_ticks},
     json::decode,
 };
@@ -26,7 +26,7 @@ impl Draft<'_> {
         names: &[Box<str>],
         spelling: Spelling,
         cost: &mut Cost<'_>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), EvalError> {
         let is_exact = true;
         EditedNames { names, spelling }.clean(&mut self.0, path, is_exact, cost)
     }
@@ -40,7 +40,7 @@ impl EditedNames<'_> {
         path: &[Step],
         is_exact: bool,
         cost: &mut Cost<'_>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), EvalError> {
         cost.spend(1)?;
         let Some(container) = part.open(cost)? else {
             return Ok(());
