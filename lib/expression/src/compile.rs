@@ -14,7 +14,7 @@ pub use call::function_names;
 pub(crate) use hint::{looks_like_unquoted_string, quoting_hint};
 
 use crate::{
-    Name, Problem, Scope, Value,
+    Diagnostic, Name, Scope, Value,
     code::{Code, ListElement, ObjectMember},
     cost::Cost,
     eval_error::Span,
@@ -36,7 +36,7 @@ pub(crate) struct Compiled {
     pub(crate) code: Code,
     /// The names that the code reads.
     pub(crate) names: Vec<Name>,
-    pub(crate) warnings: Vec<Problem>,
+    pub(crate) warnings: Vec<Diagnostic>,
 }
 
 /// Compiles the syntax tree of `text`.
@@ -86,7 +86,7 @@ struct Compiler<'c> {
     /// The number of enclosing loops.
     loop_depth: usize,
     errors: Vec<SourceError>,
-    warnings: Vec<Problem>,
+    warnings: Vec<Diagnostic>,
 }
 
 impl<'c> Compiler<'c> {
@@ -100,7 +100,7 @@ impl<'c> Compiler<'c> {
     /// Records a warning about valid code. Constants can be credentials, so `message` quotes none.
     fn report_warning(&mut self, span: Span, message: impl Into<String>) {
         let warning = SourceError::new(span.start.into(), message);
-        self.warnings.push(warning.into_problem(self.text));
+        self.warnings.push(warning.into_diagnostic(self.text));
     }
 
     /// True for a loop variable, or the first part of a name in the scope.

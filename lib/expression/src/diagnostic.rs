@@ -3,7 +3,7 @@
 /// An error or a warning in an expression, a template or a path.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("column {column}: {message}")]
-pub struct Problem {
+pub struct Diagnostic {
     /// The column of the error: the number of characters before it, plus one.
     pub column: usize,
     /// The error, and how to fix it.

@@ -6,7 +6,7 @@ mod path;
 use std::collections::BTreeMap;
 
 use crate::{
-    EvalError, Facts, Name, Problem, Program, Spelling, Value,
+    Diagnostic, EvalError, Facts, Name, Program, Spelling, Value,
     cost::{Cost, CostLimit},
     template::add_names,
 };
@@ -37,7 +37,7 @@ impl Edit {
     /// # Errors
     ///
     /// If the path is malformed or ends with `[]`.
-    pub fn remove(&mut self, path: &str) -> Result<(), Problem> {
+    pub fn remove(&mut self, path: &str) -> Result<(), Diagnostic> {
         let path = parse_member_path(path)?;
         self.record_edited_name(&path);
         self.removed.push(path);
@@ -51,7 +51,7 @@ impl Edit {
     ///
     /// If the path is malformed or ends with `[]`, or the new name is a path. A name with special
     /// characters is written as `['e.mail']`.
-    pub fn rename(&mut self, path: &str, name: &str) -> Result<(), Problem> {
+    pub fn rename(&mut self, path: &str, name: &str) -> Result<(), Diagnostic> {
         let path = parse_member_path(path)?;
         match &*parse(name)? {
             [Step::Member(name)] => {
@@ -66,9 +66,9 @@ impl Edit {
             }
             [.., Step::Member(last)] => {
                 let message = format!("write only the new name of the member: {last}");
-                Err(Problem { column: 1, message })
+                Err(Diagnostic { column: 1, message })
             }
-            _ => Err(Problem {
+            _ => Err(Diagnostic {
                 column: 1,
                 message: "the new name must be the name of a member".to_owned(),
             }),
@@ -82,7 +82,7 @@ impl Edit {
     /// # Errors
     ///
     /// If the path is malformed or ends with `[]`.
-    pub fn set(&mut self, path: &str, value: Program) -> Result<(), Problem> {
+    pub fn set(&mut self, path: &str, value: Program) -> Result<(), Diagnostic> {
         add_names(&mut self.names, &value);
         let path = parse_member_path(path)?;
         self.record_edited_name(&path);
@@ -191,11 +191,11 @@ impl Edit {
 }
 
 /// Parses a path that ends with the name of a member.
-fn parse_member_path(path: &str) -> Result<Vec<Step>, Problem> {
+fn parse_member_path(path: &str) -> Result<Vec<Step>, Diagnostic> {
     let steps = parse(path)?;
     if steps.last() == Some(&Step::Each) {
         let message = "the path must end with the name of a member, as items[].price";
-        return Err(Problem {
+        return Err(Diagnostic {
             // The column of the final `[]`.
             column: path.chars().count() - 1,
             message: message.to_owned(),
@@ -359,11 +359,11 @@ mod tests {
         assert!(edit("1", &["a=1"]).is_err());
         assert_eq!(Edit::default().remove("a.b[]").unwrap_err().column, 4);
 
-        let problem = Edit::default()
+        let diagnostic = Edit::default()
             .rename("customer.mail", "customer.email")
             .unwrap_err();
         assert_eq!(
-            problem.message,
+            diagnostic.message,
             "write only the new name of the member: email"
         );
         assert_eq!(

@@ -50,7 +50,7 @@ mod value;
 pub use absence::{Absence, AbsenceEffect};
 pub use compile::function_names;
 pub use cost::CostLimit;
-pub use diagnostic::Problem;
+pub use diagnostic::Diagnostic;
 pub use edit::{Edit, Step, parse as parse_path};
 pub use eval_error::{EvalError, Reason};
 pub use facts::Facts;

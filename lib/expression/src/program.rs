@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc};
 use smallvec::SmallVec;
 
 use crate::{
-    Absence, AbsenceEffect, EvalError, Facts, Name, Problem, Scope, Value, absence,
+    Absence, AbsenceEffect, Diagnostic, EvalError, Facts, Name, Scope, Value, absence,
     code::Code,
     compile::{Compiled, Embedding, compile, looks_like_unquoted_string, quoting_hint},
     cost::{Cost, CostLimit},
@@ -33,7 +33,7 @@ impl Program {
     /// # Errors
     ///
     /// All errors that were found, at least one, in the order of their columns.
-    pub fn compile(text: &str, scope: &Scope) -> Result<Self, Vec<Problem>> {
+    pub fn compile(text: &str, scope: &Scope) -> Result<Self, Vec<Diagnostic>> {
         Self::compile_at(Embedding::Field, text, scope)
     }
 
@@ -42,18 +42,18 @@ impl Program {
         embedding: Embedding,
         text: &str,
         scope: &Scope,
-    ) -> Result<Self, Vec<Problem>> {
+    ) -> Result<Self, Vec<Diagnostic>> {
         let tree = parse(text).map_err(|error| {
             let error = match embedding {
                 Embedding::Field => add_syntax_hint(error, text, scope),
                 Embedding::Braces => error,
             };
-            vec![error.into_problem(text)]
+            vec![error.into_diagnostic(text)]
         })?;
         let compiled = compile(&tree, text, embedding, scope).map_err(|errors| {
             errors
                 .into_iter()
-                .map(|error| error.into_problem(text))
+                .map(|error| error.into_diagnostic(text))
                 .collect::<Vec<_>>()
         })?;
 
@@ -61,7 +61,7 @@ impl Program {
     }
 
     /// Returns the parts of the expression that are valid, but probably don't work as intended.
-    pub fn warnings(&self) -> &[Problem] {
+    pub fn warnings(&self) -> &[Diagnostic] {
         &self.0.warnings
     }
 
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn problems_name_the_column_and_the_nearest_name() {
+    fn diagnostics_name_the_column_and_the_nearest_name() {
         for (text, expected) in [
             (
                 "bdy.id",
@@ -462,8 +462,11 @@ mod tests {
             ),
             ("{'a': 1", "expected `,`, not the end"),
         ] {
-            let problems = Program::compile(text, &Sample::scope()).unwrap_err();
-            let messages: Vec<&str> = problems.iter().map(|problem| &*problem.message).collect();
+            let diagnostics = Program::compile(text, &Sample::scope()).unwrap_err();
+            let messages: Vec<&str> = diagnostics
+                .iter()
+                .map(|diagnostic| &*diagnostic.message)
+                .collect();
             assert_eq!(messages, [expected], "{text}");
         }
     }

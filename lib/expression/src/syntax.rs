@@ -9,7 +9,7 @@ pub(crate) use lexer::find_closing_brace;
 pub(crate) use parser::parse;
 pub use regexes::find_regexes;
 
-use crate::{Problem, Value, eval_error::Span, value::Operation};
+use crate::{Diagnostic, Value, eval_error::Span, value::Operation};
 
 /// An error at a position in the text.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,12 +28,12 @@ impl SourceError {
     }
 
     /// Returns the error with its column in this text.
-    pub(crate) fn into_problem(self, text: &str) -> Problem {
+    pub(crate) fn into_diagnostic(self, text: &str) -> Diagnostic {
         let before = text
             .char_indices()
             .take_while(|(offset, _)| *offset < self.offset)
             .count();
-        Problem {
+        Diagnostic {
             column: before + 1,
             message: self.message,
         }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use crate::{
-    EvalError, Facts, Name, Problem, Program, Scope, TEXT_MAX, Value,
+    Diagnostic, EvalError, Facts, Name, Program, Scope, TEXT_MAX, Value,
     compile::Embedding,
     cost::{Cost, CostLimit},
     syntax::{SourceError, find_closing_brace},
@@ -15,7 +15,7 @@ use crate::{
 pub struct Template {
     parts: Vec<Part>,
     names: Vec<Name>,
-    warnings: Box<[Problem]>,
+    warnings: Box<[Diagnostic]>,
 }
 
 #[derive(Debug, Clone)]
@@ -30,9 +30,9 @@ impl Template {
     /// # Errors
     ///
     /// All errors that were found, at least one. Columns count from the start of the template.
-    pub fn compile(text: &str, scope: &Scope) -> Result<Self, Vec<Problem>> {
+    pub fn compile(text: &str, scope: &Scope) -> Result<Self, Vec<Diagnostic>> {
         let error_at =
-            |offset, message: &str| vec![SourceError::new(offset, message).into_problem(text)];
+            |offset, message: &str| vec![SourceError::new(offset, message).into_diagnostic(text)];
         if text.len() > TEXT_MAX {
             return Err(error_at(
                 0,
@@ -42,7 +42,7 @@ impl Template {
 
         let mut parts = Vec::new();
         let mut names = Vec::new();
-        let mut problems = Vec::new();
+        let mut diagnostics = Vec::new();
         let mut warnings = Vec::new();
         let mut literal = String::new();
         let mut offset = 0;
@@ -70,9 +70,9 @@ impl Template {
                 parts.push(Part::Literal(std::mem::take(&mut literal).into()));
             }
             // The columns of an expression count from its own start.
-            let in_template = |problem: &Problem| Problem {
-                column: text[..offset].chars().count() + problem.column,
-                message: problem.message.clone(),
+            let in_template = |diagnostic: &Diagnostic| Diagnostic {
+                column: text[..offset].chars().count() + diagnostic.column,
+                message: diagnostic.message.clone(),
             };
             match Program::compile_at(Embedding::Braces, &text[offset..offset + length], scope) {
                 Ok(program) => {
@@ -80,13 +80,13 @@ impl Template {
                     warnings.extend(program.warnings().iter().map(in_template));
                     parts.push(Part::Value(program));
                 }
-                Err(errors) => problems.extend(errors.iter().map(in_template)),
+                Err(errors) => diagnostics.extend(errors.iter().map(in_template)),
             }
             offset += length + 1;
         }
 
-        if !problems.is_empty() {
-            return Err(problems);
+        if !diagnostics.is_empty() {
+            return Err(diagnostics);
         }
         literal.push_str(&text[offset..]);
         if !literal.is_empty() {
@@ -100,7 +100,7 @@ impl Template {
     }
 
     /// Returns the [warnings](Program::warnings) of all expressions.
-    pub fn warnings(&self) -> &[Problem] {
+    pub fn warnings(&self) -> &[Diagnostic] {
         &self.warnings
     }
 
@@ -339,30 +339,30 @@ mod tests {
     }
 
     #[test]
-    fn problems_have_the_column_in_the_whole_text() {
-        let problem =
+    fn diagnostics_have_the_column_in_the_whole_text() {
+        let diagnostic =
             |text: &str| Template::compile(text, &Sample::scope()).unwrap_err()[0].to_string();
         assert_eq!(
-            problem("é{1}/{bdy}"),
+            diagnostic("é{1}/{bdy}"),
             "column 7: unknown name `bdy`; did you mean `body`?"
         );
         assert_eq!(
-            problem("a}"),
+            diagnostic("a}"),
             "column 2: no expression begins before this brace; write `}}` for a brace"
         );
-        assert!(problem("a{body.id").contains("has no closing brace"));
-        assert!(problem("{}").contains("empty"));
+        assert!(diagnostic("a{body.id").contains("has no closing brace"));
+        assert!(diagnostic("{}").contains("empty"));
 
         let known = "known here: request, body, caller, now";
         assert_eq!(
-            problem("{id}"),
+            diagnostic("{id}"),
             format!(
                 "column 2: unknown name `id`; for a variable of the path, write \
                  request.params.id; {known}"
             )
         );
         assert_eq!(
-            problem("{item.id}"),
+            diagnostic("{item.id}"),
             format!("column 2: unknown name `item`; {known}")
         );
     }

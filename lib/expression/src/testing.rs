@@ -55,9 +55,9 @@ impl Facts for Sample {
 pub(crate) fn evaluate(text: &str) -> String {
     let program = match Program::compile(text, &Sample::scope()) {
         Ok(program) => program,
-        Err(problems) => {
-            let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
-            return format!("! {}", problems.join("; "));
+        Err(diagnostics) => {
+            let diagnostics: Vec<String> = diagnostics.iter().map(ToString::to_string).collect();
+            return format!("! {}", diagnostics.join("; "));
         }
     };
     let sample = Sample::default();

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 
-use expression::{Problem, Value};
+use expression::{Diagnostic, Value};
 
 use crate::{
     TooLarge,
@@ -37,7 +37,7 @@ impl Form {
     /// # Errors
     ///
     /// If the name is malformed. A name with special characters is written as `['e.mail']`.
-    pub fn list(&mut self, name: &str) -> Result<(), Problem> {
+    pub fn list(&mut self, name: &str) -> Result<(), Diagnostic> {
         self.shape.at_path_mut(name)?.is_list = true;
         Ok(())
     }
@@ -47,7 +47,7 @@ impl Form {
     /// # Errors
     ///
     /// If the name is malformed, or the field is a boolean already.
-    pub fn number(&mut self, name: &str) -> Result<(), Problem> {
+    pub fn number(&mut self, name: &str) -> Result<(), Diagnostic> {
         self.shape.set_scalar(name, Scalar::Number)
     }
 
@@ -56,7 +56,7 @@ impl Form {
     /// # Errors
     ///
     /// If the name is malformed, or the field is a number already.
-    pub fn boolean(&mut self, name: &str) -> Result<(), Problem> {
+    pub fn boolean(&mut self, name: &str) -> Result<(), Diagnostic> {
         self.shape.set_scalar(name, Scalar::Boolean)
     }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
-use expression::{Problem, Step, parse_path, write_json_text};
+use expression::{Diagnostic, Step, parse_path, write_json_text};
 
 /// The configured type of a value and of the values within it.
 #[derive(Debug, Clone, Default)]
@@ -32,7 +32,7 @@ impl Shape {
 
     /// Returns the mutable shape at a path such as `items.price`, which is equivalent to
     /// `items[].price`.
-    pub(crate) fn at_path_mut(&mut self, path: &str) -> Result<&mut Self, Problem> {
+    pub(crate) fn at_path_mut(&mut self, path: &str) -> Result<&mut Self, Diagnostic> {
         let mut shape = self;
         for step in parse_path(path)? {
             if let Step::Member(name) = step {
@@ -43,11 +43,11 @@ impl Shape {
     }
 
     /// Sets the type of the value at a path.
-    pub(crate) fn set_scalar(&mut self, path: &str, scalar: Scalar) -> Result<(), Problem> {
+    pub(crate) fn set_scalar(&mut self, path: &str, scalar: Scalar) -> Result<(), Diagnostic> {
         let shape = self.at_path_mut(path)?;
         if shape.scalar != Scalar::Text && shape.scalar != scalar {
             let message = "the value can't be both a number and a boolean".to_owned();
-            return Err(Problem { column: 1, message });
+            return Err(Diagnostic { column: 1, message });
         }
         shape.scalar = scalar;
         Ok(())

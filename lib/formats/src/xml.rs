@@ -8,7 +8,7 @@ mod read;
 mod soap;
 mod write;
 
-use expression::Problem;
+use expression::Diagnostic;
 
 pub use charset::declared_encoding;
 pub use invalid::{InvalidXml, TextPosition};
@@ -73,9 +73,9 @@ impl Xml {
     /// # Errors
     ///
     /// If the name is empty.
-    pub fn new(root: &str) -> Result<Self, Problem> {
+    pub fn new(root: &str) -> Result<Self, Diagnostic> {
         if root.is_empty() {
-            return Err(Problem {
+            return Err(Diagnostic {
                 column: 1,
                 message: "the root element needs a name".to_owned(),
             });
@@ -92,8 +92,8 @@ impl Xml {
     /// # Errors
     ///
     /// If the prefix is malformed or reserved, or the namespace has another prefix already.
-    pub fn namespace(&mut self, prefix: &str, namespace: &str) -> Result<(), Problem> {
-        let error = |message: String| Err(Problem { column: 1, message });
+    pub fn namespace(&mut self, prefix: &str, namespace: &str) -> Result<(), Diagnostic> {
+        let error = |message: String| Err(Diagnostic { column: 1, message });
         if namespace.is_empty() {
             return error("the namespace is empty".to_owned());
         }
@@ -130,7 +130,7 @@ impl Xml {
     /// # Errors
     ///
     /// If the path is malformed.
-    pub fn list(&mut self, path: &str) -> Result<(), Problem> {
+    pub fn list(&mut self, path: &str) -> Result<(), Diagnostic> {
         self.shape.at_path_mut(path)?.is_list = true;
         Ok(())
     }
@@ -141,7 +141,7 @@ impl Xml {
     /// # Errors
     ///
     /// If the path is malformed, or the value is a boolean already.
-    pub fn number(&mut self, path: &str) -> Result<(), Problem> {
+    pub fn number(&mut self, path: &str) -> Result<(), Diagnostic> {
         self.shape.set_scalar(path, Scalar::Number)
     }
 
@@ -150,7 +150,7 @@ impl Xml {
     /// # Errors
     ///
     /// If the path is malformed, or the value is a number already.
-    pub fn boolean(&mut self, path: &str) -> Result<(), Problem> {
+    pub fn boolean(&mut self, path: &str) -> Result<(), Diagnostic> {
         self.shape.set_scalar(path, Scalar::Boolean)
     }
 

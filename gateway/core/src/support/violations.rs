@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use expression::{Problem, Program, Scope, Template};
+use expression::{Diagnostic, Program, Scope, Template};
 use model::{Violation, check::VIOLATIONS_MAX};
 
 tokio::task_local! {
@@ -52,12 +52,12 @@ impl Violations {
     pub(crate) fn report<T>(
         &mut self,
         path: &str,
-        result: Result<T, Vec<Problem>>,
-        warnings: fn(&T) -> &[Problem],
+        result: Result<T, Vec<Diagnostic>>,
+        warnings: fn(&T) -> &[Diagnostic],
     ) -> Option<T> {
-        let locate = |problem: &Problem| Violation {
+        let locate = |diagnostic: &Diagnostic| Violation {
             path: path.to_owned(),
-            message: problem.to_string(),
+            message: diagnostic.to_string(),
         };
         match &result {
             Ok(compiled) => {
@@ -65,7 +65,7 @@ impl Violations {
                 // Nobody collects warnings while a config is compiled for serving.
                 let _ = WARNINGS.try_with(|all| all.borrow_mut().extend(found));
             }
-            Err(problems) => self.extend(problems.iter().map(locate).collect()),
+            Err(diagnostics) => self.extend(diagnostics.iter().map(locate).collect()),
         }
         result.ok()
     }

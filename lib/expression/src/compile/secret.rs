@@ -78,7 +78,7 @@ mod tests {
         Sample::scope().secrets(|name| (name == "s").then(|| b"hush".to_vec()))
     }
 
-    fn problem(text: &str) -> String {
+    fn diagnostic(text: &str) -> String {
         Program::compile(text, &scope())
             .unwrap_err()
             .remove(0)
@@ -117,11 +117,11 @@ mod tests {
             "[1].map(hmac, hmac.sha256(secret('s'), 'a'))[0]",
             "{'a': secret('s')}",
         ] {
-            let problems = Program::compile(text, &scope()).unwrap_err();
+            let diagnostics = Program::compile(text, &scope()).unwrap_err();
             assert!(
-                problems
+                diagnostics
                     .iter()
-                    .any(|problem| problem.message.starts_with("a secret can only")),
+                    .any(|diagnostic| diagnostic.message.starts_with("a secret can only")),
                 "{text}"
             );
         }
@@ -142,11 +142,11 @@ mod tests {
             "secret//\n('s')",
         ] {
             assert!(
-                problem(&format!("secureEquals({call}, 'a')")).starts_with("write secret("),
+                diagnostic(&format!("secureEquals({call}, 'a')")).starts_with("write secret("),
                 "{call}"
             );
         }
-        assert!(problem("secureEquals(secret('t'), 'a')").starts_with("there is no secret t"));
+        assert!(diagnostic("secureEquals(secret('t'), 'a')").starts_with("there is no secret t"));
         assert!(
             evaluate("secureEquals(secret('s'), 'a')").contains("this field can't use secrets")
         );

@@ -1,6 +1,6 @@
 //! Paths such as `customer.mail` and `items[].price`.
 
-use crate::{JSON_LEVELS_MAX, Problem};
+use crate::{Diagnostic, JSON_LEVELS_MAX};
 
 /// A step of a path from a value to a part of it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,10 +16,10 @@ pub enum Step {
 /// # Errors
 ///
 /// If the path is malformed, empty, or has too many levels.
-pub fn parse(path: &str) -> Result<Vec<Step>, Problem> {
+pub fn parse(path: &str) -> Result<Vec<Step>, Diagnostic> {
     let error_at = |rest: &str, message: &str| {
         let column = path[..path.len() - rest.len()].chars().count() + 1;
-        Err(Problem {
+        Err(Diagnostic {
             column,
             message: message.to_owned(),
         })

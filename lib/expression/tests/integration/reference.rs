@@ -59,7 +59,7 @@ fn every_example_of_a_function_gives_the_result_on_the_page() {
         let example = code(example).unwrap();
         let result = code(result).unwrap();
         let program = Program::compile(example, &scope)
-            .unwrap_or_else(|problems| panic!("{example}: {problems:?}"));
+            .unwrap_or_else(|diagnostics| panic!("{example}: {diagnostics:?}"));
         let json = program
             .run_json(&facts, COST_ON_WORKER)
             .unwrap_or_else(|error| panic!("{example}: {error}"));

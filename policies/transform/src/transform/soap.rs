@@ -1,6 +1,6 @@
 //! SOAP requests, and the errors of SOAP services.
 
-use expression::Problem;
+use expression::Diagnostic;
 use formats::SoapVersion;
 use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use model::Code;
@@ -21,7 +21,7 @@ pub(crate) struct SoapRequest {
 }
 
 impl SoapRequest {
-    pub(crate) fn new(version: SoapVersion, action: &str) -> Result<Self, Problem> {
+    pub(crate) fn new(version: SoapVersion, action: &str) -> Result<Self, Diagnostic> {
         let is_valid = action
             .bytes()
             .all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\\'));
@@ -57,9 +57,9 @@ impl SoapRequest {
     }
 }
 
-fn invalid_action() -> Problem {
+fn invalid_action() -> Diagnostic {
     let message = "must be a URI, without spaces and quotes".to_owned();
-    Problem { column: 1, message }
+    Diagnostic { column: 1, message }
 }
 
 /// Converts a SOAP fault to the client's error response. The reason is revealed if the fault blames

@@ -9,7 +9,7 @@ use std::{
 };
 
 use base::hex;
-use expression::{COST_ON_WORKER, Domain, Facts, Name, Problem, Program, Scope, Value};
+use expression::{COST_ON_WORKER, Diagnostic, Domain, Facts, Name, Program, Scope, Value};
 use model::route::AccessLog;
 
 use super::{
@@ -65,7 +65,7 @@ impl Condition {
         text: &str,
         policy_fields: &[LogField],
         cost_max: u64,
-    ) -> Result<Self, Vec<Problem>> {
+    ) -> Result<Self, Vec<Diagnostic>> {
         let mut scope = Scope::new();
         for field in Field::ALL {
             let domain = match field {

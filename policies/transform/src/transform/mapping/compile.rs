@@ -1,6 +1,6 @@
 //! Compiles the config of a mapping.
 
-use expression::{Edit, Name, Problem, Program, Scope};
+use expression::{Diagnostic, Edit, Name, Program, Scope};
 use policy::{
     Dependence, FieldNames, Violations,
     facts::FactSet,
@@ -123,9 +123,9 @@ fn compile_field(
 
 fn compile_edit(spec: EditSpec, scope: &Scope, path: &str, violations: &mut Violations) -> Edit {
     let mut edit = Edit::default();
-    let mut report = |path: String, edited: Result<(), Problem>| {
-        if let Err(problem) = edited {
-            violations.add(path, problem.to_string());
+    let mut report = |path: String, edited: Result<(), Diagnostic>| {
+        if let Err(diagnostic) = edited {
+            violations.add(path, diagnostic.to_string());
         }
     };
     for (index, member) in spec.remove.iter().enumerate() {
@@ -136,7 +136,7 @@ fn compile_edit(spec: EditSpec, scope: &Scope, path: &str, violations: &mut Viol
         match name.rsplit_once('.') {
             Some((_, last)) => {
                 let message = format!("write only the new last name: {last}");
-                report(path, Err(Problem { column: 1, message }));
+                report(path, Err(Diagnostic { column: 1, message }));
             }
             None => report(path, edit.rename(member, name)),
         }
@@ -145,9 +145,9 @@ fn compile_edit(spec: EditSpec, scope: &Scope, path: &str, violations: &mut Viol
     for (member, text) in &spec.set {
         let path = format!("{path}.set.{member}");
         if let Some(program) = violations.compile_program(&path, text, scope)
-            && let Err(problem) = edit.set(member, program)
+            && let Err(diagnostic) = edit.set(member, program)
         {
-            violations.add(path, problem.to_string());
+            violations.add(path, diagnostic.to_string());
         }
     }
     edit
