@@ -5,7 +5,7 @@
 
 use crate::{
     Name,
-    code::{Code, ListElement, Loop, LoopKind, ObjectMember},
+    compiled_expr::{Code, ListElement, Loop, LoopKind, ObjectMember},
     syntax::Relation,
     value::Operation,
 };

@@ -15,7 +15,7 @@ pub(crate) use hint::{looks_like_unquoted_string, quoting_hint};
 
 use crate::{
     Diagnostic, Name, Scope, Value,
-    code::{Code, ListElement, ObjectMember},
+    compiled_expr::{Code, ListElement, ObjectMember},
     cost::Cost,
     eval_error::Span,
     syntax::{Element, Form, Relation, SourceError, Tree},

@@ -26,8 +26,8 @@
 //! This crate has no clock and does no IO.
 
 mod absence;
-mod code;
 mod compile;
+mod compiled_expr;
 mod cost;
 mod diagnostic;
 mod edit;

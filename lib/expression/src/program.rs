@@ -6,8 +6,8 @@ use smallvec::SmallVec;
 
 use crate::{
     Absence, AbsenceEffect, Diagnostic, EvalError, Facts, Name, Scope, Value, absence,
-    code::Code,
     compile::{Compiled, Embedding, compile, looks_like_unquoted_string, quoting_hint},
+    compiled_expr::Code,
     cost::{Cost, CostLimit},
     requirement::{self, MemberTest},
     run::Run,

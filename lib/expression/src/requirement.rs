@@ -1,6 +1,6 @@
 //! Finds the comparisons without which a condition can't be true.
 
-use crate::{code::Code, syntax::Relation};
+use crate::{compiled_expr::Code, syntax::Relation};
 
 /// A comparison of a name's member with constants, such as `claims.team == 'red'`.
 #[derive(Debug, Clone, Copy)]

@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 
 use crate::{
     EvalError, Facts, Name, Value,
-    code::{Code, ListElement, ObjectMember},
+    compiled_expr::{Code, ListElement, ObjectMember},
     cost::Cost,
     eval_error::Span,
     function::Function,

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     Domain, LOOPS_MAX,
-    code::{Code, Loop, LoopKind, RegexSearch},
+    compiled_expr::{Code, Loop, LoopKind, RegexSearch},
     eval_error::Span,
     function,
     suggest::nearest,

@@ -6,7 +6,7 @@ use super::{
     Compiler,
     domain::{LOWER_CASE, Test},
 };
-use crate::{Domain, Value, code::Code, eval_error::Span, syntax::Relation};
+use crate::{Domain, Value, compiled_expr::Code, eval_error::Span, syntax::Relation};
 
 impl Compiler<'_> {
     /// Checks `code` if it is a comparison. Its operands have been checked already.

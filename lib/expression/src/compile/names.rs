@@ -3,7 +3,7 @@
 use super::Compiler;
 use crate::{
     Value,
-    code::Code,
+    compiled_expr::Code,
     eval_error::Span,
     suggest::nearest,
     syntax::{Form, Relation, Tree},

@@ -4,7 +4,7 @@
 use base::regex::{Extent, steps_per_byte};
 use regex_syntax::hir::{Hir, HirKind};
 
-use crate::code::PathLiterals;
+use crate::compiled_expr::PathLiterals;
 
 /// Up to this number of choices, the automaton of a regular expression is small.
 const FEW_CHOICES: u64 = 8;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::{Compiler, call::sole_string_literal};
 use crate::{
-    code::Code,
+    compiled_expr::Code,
     eval_error::Span,
     syntax::{Form, Tree},
 };

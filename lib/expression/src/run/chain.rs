@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::Run;
 use crate::{
     EvalError, Value,
-    code::Code,
+    compiled_expr::Code,
     eval_error::Span,
     value::{Kind, Operation},
 };

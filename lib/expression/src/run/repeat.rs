@@ -3,7 +3,7 @@
 use super::Run;
 use crate::{
     EvalError, Value,
-    code::{Loop, LoopKind},
+    compiled_expr::{Loop, LoopKind},
     function::sort_by_keys,
     value::{Elements, Index, Members},
 };

@@ -3,7 +3,7 @@
 use super::Run;
 use crate::{
     EvalError, Value,
-    code::{PathLiterals, RegexSearch},
+    compiled_expr::{PathLiterals, RegexSearch},
     eval_error::Span,
 };
 

@@ -3,7 +3,7 @@
 use super::Run;
 use crate::{
     EvalError, Value,
-    code::{Code, Loop, LoopKind, ObjectMember},
+    compiled_expr::{Code, Loop, LoopKind, ObjectMember},
     eval_error::Span,
     json::RawText,
 };
