@@ -1,11 +1,12 @@
 //! Static analysis that finds expressions that would fail on an absent value.
 //!
-//! The analysis walks the code like an interpreter, but computes only the [`Presence`] of each
-//! value. Code behind a *presence test*, such as `has(a.b)`, is assumed to handle absent values.
+//! The analysis walks the expression like an interpreter, but computes only the [`Presence`] of
+//! each value. An expression behind a *presence test*, such as `has(a.b)`, is assumed to handle
+//! absent values.
 
 use crate::{
     Name,
-    compiled_expr::{Code, ListElement, Loop, LoopKind, ObjectMember},
+    compiled_expr::{CompiledExpr, ListElement, Loop, LoopKind, ObjectMember},
     syntax::Relation,
     value::Operation,
 };
@@ -55,9 +56,9 @@ enum Presence {
 /// The expression fails.
 struct WouldFail;
 
-/// Returns the effect on the code if the values of these names are absent.
+/// Returns the effect on the expression if the values of these names are absent.
 pub(crate) fn effect(
-    code: &Code,
+    expr: &CompiledExpr,
     names: &[Name],
     absence: &dyn Fn(&Name) -> Option<Absence>,
 ) -> AbsenceEffect {
@@ -68,7 +69,7 @@ pub(crate) fn effect(
         tests_presence: false,
         is_guarded: false,
     };
-    let presence = analysis.analyze(code);
+    let presence = analysis.analyze(expr);
     AbsenceEffect {
         fails: presence.is_err(),
         is_null: matches!(presence, Ok(Presence::Null | Presence::EmptyOptional)),
@@ -84,36 +85,38 @@ struct AbsenceAnalysis<'c> {
     variables: Vec<Presence>,
     /// True if an earlier part has tested for the presence of a value.
     tests_presence: bool,
-    /// True in code that is guarded by such a test, and so is assumed to handle absent values.
+    /// True in an expression that is guarded by such a test, and so is assumed to handle absent
+    /// values.
     is_guarded: bool,
 }
 
 impl AbsenceAnalysis<'_> {
-    /// Returns the presence of the code's value, and records presence tests in `tests_presence`.
-    fn analyze(&mut self, code: &Code) -> Result<Presence, WouldFail> {
-        Ok(match code {
-            Code::Constant(_) => Presence::Value,
-            Code::Fact(index, _) => match self.absence(*index) {
+    /// Returns the presence of the expression's value, and records presence tests in
+    /// `tests_presence`.
+    fn analyze(&mut self, expr: &CompiledExpr) -> Result<Presence, WouldFail> {
+        Ok(match expr {
+            CompiledExpr::Constant(_) => Presence::Value,
+            CompiledExpr::Fact(index, _) => match self.absence(*index) {
                 None => Presence::Value,
                 Some(Absence::Null) => Presence::Null,
                 Some(Absence::NullElements) => Presence::NullElements,
                 Some(Absence::Missing) => return Err(WouldFail),
             },
-            Code::Entry(index, key, _) => {
+            CompiledExpr::Entry(index, key, _) => {
                 self.analyze(key)?;
                 if self.absence(*index).is_some() {
                     return Err(WouldFail);
                 }
                 Presence::Value
             }
-            Code::Variable(index) if !self.is_guarded => self.variables[*index],
-            Code::Variable(_) => Presence::Value,
-            Code::Member(parent, ..) => match self.analyze(parent)? {
+            CompiledExpr::Variable(index) if !self.is_guarded => self.variables[*index],
+            CompiledExpr::Variable(_) => Presence::Value,
+            CompiledExpr::Member(parent, ..) => match self.analyze(parent)? {
                 Presence::Null => return Err(WouldFail),
                 Presence::EmptyOptional => Presence::EmptyOptional,
                 _ => Presence::Value,
             },
-            Code::Index(parts, _) => {
+            CompiledExpr::Index(parts, _) => {
                 let (parent, key) = &**parts;
                 self.analyze(key)?;
                 match self.analyze(parent)? {
@@ -122,7 +125,7 @@ impl AbsenceAnalysis<'_> {
                     presence => presence,
                 }
             }
-            Code::Optional(member) => {
+            CompiledExpr::Optional(member) => {
                 let is_missing = self.check_presence_test(member)?;
                 if is_missing {
                     Presence::EmptyOptional
@@ -130,19 +133,23 @@ impl AbsenceAnalysis<'_> {
                     Presence::Value
                 }
             }
-            Code::Has(member) => {
+            CompiledExpr::Has(member) => {
                 self.tests_presence |= self.check_presence_test(member)?;
                 Presence::Value
             }
-            Code::Not(operand, _) | Code::Negative(operand, _) => self.check_non_null(operand)?,
-            Code::Matches(search, _) => self.check_non_null(&search.input)?,
-            Code::All(parts, _) | Code::Any(parts, _) => self.check_logical(parts)?,
-            Code::Chain(first, rest, _) => self.check_chain(first, rest)?,
-            Code::Compare(relation, operands, _) => {
+            CompiledExpr::Not(operand, _) | CompiledExpr::Negative(operand, _) => {
+                self.check_non_null(operand)?
+            }
+            CompiledExpr::Matches(search, _) => self.check_non_null(&search.input)?,
+            CompiledExpr::All(parts, _) | CompiledExpr::Any(parts, _) => {
+                self.check_logical(parts)?
+            }
+            CompiledExpr::Chain(first, rest, _) => self.check_chain(first, rest)?,
+            CompiledExpr::Compare(relation, operands, _) => {
                 let (left, right) = &**operands;
                 self.check_comparison(*relation, left, right)?
             }
-            Code::Choice(parts, _) => {
+            CompiledExpr::Choice(parts, _) => {
                 let (condition, if_true, if_false) = &**parts;
                 let tests_presence = self.check_condition(condition)?;
                 let if_true = self.check_guarded(tests_presence, if_true)?;
@@ -154,16 +161,18 @@ impl AbsenceAnalysis<'_> {
                     if_true
                 }
             }
-            Code::List(elements, _) => self.check_list(elements)?,
-            Code::Object(members, _) => self.check_object(members)?,
-            Code::Call(function, arguments, _) => self.check_call(function.name, arguments)?,
-            Code::Loop(repeat) => self.check_loop(repeat)?,
-            Code::Bind(parts) => {
+            CompiledExpr::List(elements, _) => self.check_list(elements)?,
+            CompiledExpr::Object(members, _) => self.check_object(members)?,
+            CompiledExpr::Call(function, arguments, _) => {
+                self.check_call(function.name, arguments)?
+            }
+            CompiledExpr::Loop(repeat) => self.check_loop(repeat)?,
+            CompiledExpr::Bind(parts) => {
                 let (value, result) = &**parts;
                 let presence = self.analyze(value)?;
                 self.check_with_variables(&[presence], |analysis| analysis.analyze(result))?
             }
-            Code::BindOptional(parts, ..) => {
+            CompiledExpr::BindOptional(parts, ..) => {
                 let (optional, result) = &**parts;
                 let presence = self.analyze(optional)?;
                 self.check_with_variables(&[Presence::Value], |analysis| analysis.analyze(result))?;
@@ -190,7 +199,11 @@ impl AbsenceAnalysis<'_> {
         Ok(Presence::Value)
     }
 
-    fn check_call(&mut self, function: &str, arguments: &[Code]) -> Result<Presence, WouldFail> {
+    fn check_call(
+        &mut self,
+        function: &str,
+        arguments: &[CompiledExpr],
+    ) -> Result<Presence, WouldFail> {
         for (index, argument) in arguments.iter().enumerate() {
             let is_null = self.analyze(argument)? == Presence::Null;
             // Only the receiver or first argument is checked, except in `merge`.
@@ -206,7 +219,8 @@ impl AbsenceAnalysis<'_> {
         Ok(Presence::Value)
     }
 
-    /// Returns how the name at this index is absent. In guarded code, every name counts as present.
+    /// Returns how the name at this index is absent. In a guarded expression, every name counts as
+    /// present.
     fn absence(&self, index: usize) -> Option<Absence> {
         if self.is_guarded {
             None
@@ -215,9 +229,9 @@ impl AbsenceAnalysis<'_> {
         }
     }
 
-    /// Checks code whose value must not be null.
-    fn check_non_null(&mut self, code: &Code) -> Result<Presence, WouldFail> {
-        if self.analyze(code)? == Presence::Null {
+    /// Checks an expression whose value must not be null.
+    fn check_non_null(&mut self, expr: &CompiledExpr) -> Result<Presence, WouldFail> {
+        if self.analyze(expr)? == Presence::Null {
             Err(WouldFail)
         } else {
             Ok(Presence::Value)
@@ -225,15 +239,17 @@ impl AbsenceAnalysis<'_> {
     }
 
     /// Checks the operand of `has` or `.?`. Returns true if the operand is missing.
-    fn check_presence_test(&mut self, member: &Code) -> Result<bool, WouldFail> {
+    fn check_presence_test(&mut self, member: &CompiledExpr) -> Result<bool, WouldFail> {
         match member {
-            Code::Fact(index, _) => Ok(self.absence(*index).is_some()),
-            Code::Entry(index, key, _) => {
+            CompiledExpr::Fact(index, _) => Ok(self.absence(*index).is_some()),
+            CompiledExpr::Entry(index, key, _) => {
                 self.analyze(key)?;
                 Ok(self.absence(*index).is_some())
             }
-            Code::Member(parent, ..) | Code::Optional(parent) => self.check_presence_test(parent),
-            Code::Index(parts, _) => {
+            CompiledExpr::Member(parent, ..) | CompiledExpr::Optional(parent) => {
+                self.check_presence_test(parent)
+            }
+            CompiledExpr::Index(parts, _) => {
                 let (parent, key) = &**parts;
                 self.analyze(key)?;
                 self.check_presence_test(parent)
@@ -243,7 +259,7 @@ impl AbsenceAnalysis<'_> {
     }
 
     /// Checks a condition. Returns true if it tests for the presence of a value.
-    fn check_condition(&mut self, condition: &Code) -> Result<bool, WouldFail> {
+    fn check_condition(&mut self, condition: &CompiledExpr) -> Result<bool, WouldFail> {
         // Clear the flag to see the tests of this condition alone, and merge it back afterwards.
         let tested_before = std::mem::take(&mut self.tests_presence);
         let checked = self.check_non_null(condition);
@@ -252,18 +268,22 @@ impl AbsenceAnalysis<'_> {
         checked.map(|_| tests_presence)
     }
 
-    /// Checks code that is guarded by a condition, which may be a presence test.
-    fn check_guarded(&mut self, tests_presence: bool, code: &Code) -> Result<Presence, WouldFail> {
+    /// Checks an expression that is guarded by a condition, which may be a presence test.
+    fn check_guarded(
+        &mut self,
+        tests_presence: bool,
+        expr: &CompiledExpr,
+    ) -> Result<Presence, WouldFail> {
         let was_guarded = self.is_guarded;
         self.is_guarded |= tests_presence;
-        let presence = self.analyze(code);
+        let presence = self.analyze(expr);
         self.is_guarded = was_guarded;
         presence
     }
 
     /// Checks the operands of `&&` or `||`. A failing operand is ignored if another one decides the
     /// result, so their order does not matter.
-    fn check_logical(&mut self, parts: &[Code]) -> Result<Presence, WouldFail> {
+    fn check_logical(&mut self, parts: &[CompiledExpr]) -> Result<Presence, WouldFail> {
         let mut tests_presence = false;
         let mut fails = false;
         for part in parts {
@@ -283,12 +303,12 @@ impl AbsenceAnalysis<'_> {
     /// of lists keeps their null elements.
     fn check_chain(
         &mut self,
-        first: &Code,
-        rest: &[(Operation, Code)],
+        first: &CompiledExpr,
+        rest: &[(Operation, CompiledExpr)],
     ) -> Result<Presence, WouldFail> {
         let mut result = self.analyze(first)?;
-        for (_, code) in rest {
-            let presence = self.analyze(code)?;
+        for (_, expr) in rest {
+            let presence = self.analyze(expr)?;
             if result == Presence::Null || presence == Presence::Null {
                 return Err(WouldFail);
             }
@@ -302,15 +322,15 @@ impl AbsenceAnalysis<'_> {
     fn check_comparison(
         &mut self,
         relation: Relation,
-        left: &Code,
-        right: &Code,
+        left: &CompiledExpr,
+        right: &CompiledExpr,
     ) -> Result<Presence, WouldFail> {
         let left_presence = self.analyze(left)?;
         let right_presence = self.analyze(right)?;
         let is_left_null = left_presence == Presence::Null;
         let is_right_null = right_presence == Presence::Null;
         let is_null_literal =
-            |code: &Code| matches!(code, Code::Constant(value) if value.is_null());
+            |expr: &CompiledExpr| matches!(expr, CompiledExpr::Constant(value) if value.is_null());
 
         match relation {
             // `a == null` and `a != null` are presence tests.
@@ -358,7 +378,8 @@ impl AbsenceAnalysis<'_> {
         })
     }
 
-    /// Checks the code that a loop runs for each element. Returns the presence of the loop's value.
+    /// Checks the expression that a loop runs for each element. Returns the presence of the loop's
+    /// value.
     fn check_loop_result(
         &mut self,
         repeat: &Loop,
@@ -386,8 +407,8 @@ impl AbsenceAnalysis<'_> {
         }
     }
 
-    /// Checks code that may use these additional variables. Presence tests on these variables imply
-    /// nothing about other values.
+    /// Checks an expression that may use these additional variables. Presence tests on these
+    /// variables imply nothing about other values.
     fn check_with_variables(
         &mut self,
         variables: &[Presence],

@@ -15,7 +15,7 @@ pub(crate) use hint::{looks_like_unquoted_string, quoting_hint};
 
 use crate::{
     Diagnostic, Name, Scope, Value,
-    compiled_expr::{Code, ListElement, ObjectMember},
+    compiled_expr::{CompiledExpr, ListElement, ObjectMember},
     cost::Cost,
     eval_error::Span,
     syntax::{Element, Form, Relation, SourceError, Tree},
@@ -33,8 +33,8 @@ pub(crate) enum Embedding {
 /// A compiled syntax tree.
 pub(crate) struct Compiled {
     pub(crate) text: Box<str>,
-    pub(crate) code: Code,
-    /// The names that the code reads.
+    pub(crate) expr: CompiledExpr,
+    /// The names that the expression reads.
     pub(crate) names: Vec<Name>,
     pub(crate) warnings: Vec<Diagnostic>,
 }
@@ -57,11 +57,11 @@ pub(crate) fn compile(
         errors: Vec::new(),
         warnings: Vec::new(),
     };
-    let code = compiler.compile_tree(tree);
+    let expr = compiler.compile_tree(tree);
     if compiler.errors.is_empty() {
         return Ok(Compiled {
             text: text.into(),
-            code,
+            expr,
             names: compiler.names,
             warnings: compiler.warnings,
         });
@@ -90,14 +90,15 @@ struct Compiler<'c> {
 }
 
 impl<'c> Compiler<'c> {
-    /// Records an error. The returned code is never run.
-    fn report_error(&mut self, span: Span, message: impl Into<String>) -> Code {
+    /// Records an error. The returned expression is never run.
+    fn report_error(&mut self, span: Span, message: impl Into<String>) -> CompiledExpr {
         self.errors
             .push(SourceError::new(span.start.into(), message));
-        Code::Constant(Value::null())
+        CompiledExpr::Constant(Value::null())
     }
 
-    /// Records a warning about valid code. Constants can be credentials, so `message` quotes none.
+    /// Records a warning about a valid expression. Constants can be credentials, so `message`
+    /// quotes none.
     fn report_warning(&mut self, span: Span, message: impl Into<String>) {
         let warning = SourceError::new(span.start.into(), message);
         self.warnings.push(warning.into_diagnostic(self.text));
@@ -108,24 +109,24 @@ impl<'c> Compiler<'c> {
         self.variables.contains(&root) || self.scope.names().iter().any(|name| name.root() == root)
     }
 
-    fn compile_boxed(&mut self, tree: &'c Tree) -> Box<Code> {
+    fn compile_boxed(&mut self, tree: &'c Tree) -> Box<CompiledExpr> {
         Box::new(self.compile_tree(tree))
     }
 
-    fn compile_all(&mut self, trees: &'c [Tree]) -> Box<[Code]> {
+    fn compile_all(&mut self, trees: &'c [Tree]) -> Box<[CompiledExpr]> {
         trees.iter().map(|tree| self.compile_tree(tree)).collect()
     }
 
-    fn compile_tree(&mut self, tree: &'c Tree) -> Code {
-        let code = self.compile_form(tree);
-        self.check_comparison(&code);
-        code
+    fn compile_tree(&mut self, tree: &'c Tree) -> CompiledExpr {
+        let expr = self.compile_form(tree);
+        self.check_comparison(&expr);
+        expr
     }
 
-    fn compile_form(&mut self, tree: &'c Tree) -> Code {
+    fn compile_form(&mut self, tree: &'c Tree) -> CompiledExpr {
         let span = tree.span;
         match &tree.form {
-            Form::Literal(value) => Code::Constant(value.clone()),
+            Form::Literal(value) => CompiledExpr::Constant(value.clone()),
             Form::Name(_) | Form::Member { .. } | Form::Index { .. } => {
                 self.compile_selection(tree)
             }
@@ -136,24 +137,24 @@ impl<'c> Compiler<'c> {
             } => self.compile_call(target.as_deref(), name, arguments, span),
             Form::List(elements) => self.compile_list(elements, span),
             Form::Object(members) => self.compile_object(members, span),
-            Form::Not(operand) => Code::Not(self.compile_boxed(operand), span),
-            Form::Negative(operand) => Code::Negative(self.compile_boxed(operand), span),
-            Form::All(parts) => Code::All(self.compile_all(parts), span),
-            Form::Any(parts) => Code::Any(self.compile_all(parts), span),
+            Form::Not(operand) => CompiledExpr::Not(self.compile_boxed(operand), span),
+            Form::Negative(operand) => CompiledExpr::Negative(self.compile_boxed(operand), span),
+            Form::All(parts) => CompiledExpr::All(self.compile_all(parts), span),
+            Form::Any(parts) => CompiledExpr::Any(self.compile_all(parts), span),
             Form::Chain(first, rest) => {
                 let first = self.compile_boxed(first);
                 let rest = rest
                     .iter()
                     .map(|(operation, tree)| (*operation, self.compile_tree(tree)))
                     .collect();
-                Code::Chain(first, rest, span)
+                CompiledExpr::Chain(first, rest, span)
             }
             Form::Compare(relation, operands) => {
                 let [left, right] = &**operands;
                 if *relation == Relation::In {
                     return self.compile_in(left, right, span);
                 }
-                Code::Compare(
+                CompiledExpr::Compare(
                     *relation,
                     Box::new((self.compile_tree(left), self.compile_tree(right))),
                     span,
@@ -161,7 +162,7 @@ impl<'c> Compiler<'c> {
             }
             Form::Choice(parts) => {
                 let [condition, yes, no] = &**parts;
-                Code::Choice(
+                CompiledExpr::Choice(
                     Box::new((
                         self.compile_tree(condition),
                         self.compile_tree(yes),
@@ -174,7 +175,7 @@ impl<'c> Compiler<'c> {
     }
 
     /// Compiles a list. A list of constants becomes a constant, so that runs don't build it again.
-    fn compile_list(&mut self, elements: &'c [Element], span: Span) -> Code {
+    fn compile_list(&mut self, elements: &'c [Element], span: Span) -> CompiledExpr {
         let elements: Vec<ListElement> = elements
             .iter()
             .map(|element| ListElement {
@@ -184,21 +185,21 @@ impl<'c> Compiler<'c> {
             .collect();
 
         let constants = elements.iter().map(|element| match &element.value {
-            Code::Constant(value) if !element.is_optional => Some(value.clone()),
+            CompiledExpr::Constant(value) if !element.is_optional => Some(value.clone()),
             _ => None,
         });
         match constants.collect::<Option<Vec<Value>>>() {
-            Some(constants) => Code::Constant(constants.into()),
-            None => Code::List(elements.into(), span),
+            Some(constants) => CompiledExpr::Constant(constants.into()),
+            None => CompiledExpr::List(elements.into(), span),
         }
     }
 
-    fn compile_object(&mut self, members: &'c [(Tree, Element)], span: Span) -> Code {
+    fn compile_object(&mut self, members: &'c [(Tree, Element)], span: Span) -> CompiledExpr {
         let mut keys: Vec<Value> = Vec::new();
         let mut compiled = Vec::with_capacity(members.len());
         for (key, element) in members {
-            let code = self.compile_key(key);
-            if let Code::Constant(key_value) = &code {
+            let expr = self.compile_key(key);
+            if let CompiledExpr::Constant(key_value) = &expr {
                 if keys.contains(key_value) {
                     let name = key_value.to_text().unwrap_or_default().into_owned();
                     self.report_error(key.span, format!("the member `{name}` occurs twice"));
@@ -206,7 +207,7 @@ impl<'c> Compiler<'c> {
                 keys.push(key_value.clone());
             }
             compiled.push(ObjectMember {
-                key: code,
+                key: expr,
                 value: self.compile_tree(&element.value),
                 is_optional: element.is_optional,
             });
@@ -215,32 +216,34 @@ impl<'c> Compiler<'c> {
         let constants = compiled
             .iter()
             .map(|member| match (&member.key, &member.value) {
-                (Code::Constant(key), Code::Constant(value)) if !member.is_optional => {
+                (CompiledExpr::Constant(key), CompiledExpr::Constant(value))
+                    if !member.is_optional =>
+                {
                     Some((key.clone(), value.clone()))
                 }
                 _ => None,
             });
         match constants.collect::<Option<Vec<_>>>() {
-            Some(constants) => Code::Constant(Value::from_members(constants)),
-            None => Code::Object(compiled.into(), span),
+            Some(constants) => CompiledExpr::Constant(Value::from_members(constants)),
+            None => CompiledExpr::Object(compiled.into(), span),
         }
     }
 
     /// Compiles a member key. Users often forget its quotes.
-    fn compile_key(&mut self, tree: &'c Tree) -> Code {
+    fn compile_key(&mut self, tree: &'c Tree) -> CompiledExpr {
         if let Form::Name(name) = &tree.form
             && !self.is_defined(name)
         {
             return self.report_error(tree.span, format!("names of members need quotes: '{name}'"));
         }
 
-        let code = self.compile_tree(tree);
-        if let Code::Constant(value) = &code
+        let expr = self.compile_tree(tree);
+        if let CompiledExpr::Constant(value) = &expr
             && value.is_key(&mut Cost::unlimited()) != Ok(true)
         {
             let message = "the name of a member must be a text, an integer or a boolean";
             return self.report_error(tree.span, message);
         }
-        code
+        expr
     }
 }

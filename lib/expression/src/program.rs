@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use crate::{
     Absence, AbsenceEffect, Diagnostic, EvalError, Facts, Name, Scope, Value, absence,
     compile::{Compiled, Embedding, compile, looks_like_unquoted_string, quoting_hint},
-    compiled_expr::Code,
+    compiled_expr::CompiledExpr,
     cost::{Cost, CostLimit},
     requirement::{self, MemberTest},
     run::Run,
@@ -78,7 +78,7 @@ impl Program {
 
     /// Returns the value of an expression that is a constant, such as `'app-1'`.
     pub fn as_constant(&self) -> Option<&Value> {
-        if let Code::Constant(value) = &self.0.code {
+        if let CompiledExpr::Constant(value) = &self.0.expr {
             Some(value)
         } else {
             None
@@ -88,13 +88,13 @@ impl Program {
     /// Returns the effect on the expression if the values of these names are absent, as far as
     /// static analysis can tell.
     pub fn absence_effect(&self, absence: &dyn Fn(&Name) -> Option<Absence>) -> AbsenceEffect {
-        absence::effect(&self.0.code, &self.0.names, absence)
+        absence::effect(&self.0.expr, &self.0.names, absence)
     }
 
     /// True if the condition can only be true together with a comparison that `accepts` approves.
     /// The analysis follows `&&` and `||`, and returns false if in doubt.
     pub fn requires(&self, accepts: fn(MemberTest<'_>) -> bool) -> bool {
-        requirement::requires(&self.0.code, accepts)
+        requirement::requires(&self.0.expr, accepts)
     }
 
     /// Evaluates the expression. `cost_max` limits the time and memory of the run, and the size of
@@ -147,7 +147,7 @@ impl Program {
                 cost,
                 variables: SmallVec::new(),
             };
-            run.write(&self.0.code, &mut json)
+            run.write(&self.0.expr, &mut json)
                 .map_err(|error| self.explain(error))?;
             Ok(json)
         })
@@ -177,7 +177,7 @@ impl Program {
             cost,
             variables: SmallVec::new(),
         };
-        run.evaluate(&self.0.code)
+        run.evaluate(&self.0.expr)
             .map_err(|error| self.explain(error))
     }
 

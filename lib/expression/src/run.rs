@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 
 use crate::{
     EvalError, Facts, Name, Value,
-    compiled_expr::{Code, ListElement, ObjectMember},
+    compiled_expr::{CompiledExpr, ListElement, ObjectMember},
     cost::Cost,
     eval_error::Span,
     function::Function,
@@ -53,20 +53,20 @@ enum Logical {
 impl Run<'_, '_> {
     /// Evaluates a part of an expression. The recursion is as deep as the expression, which has at
     /// most [`LEVELS_MAX`](crate::LEVELS_MAX) levels.
-    pub(crate) fn evaluate(&mut self, code: &Code) -> Result<Value, EvalError> {
+    pub(crate) fn evaluate(&mut self, expr: &CompiledExpr) -> Result<Value, EvalError> {
         self.cost.spend(1)?;
-        match code {
-            Code::Constant(value) => Ok(value.clone()),
-            Code::Variable(index) => Ok(self.variables[*index].clone()),
-            Code::Fact(index, span) => self
+        match expr {
+            CompiledExpr::Constant(value) => Ok(value.clone()),
+            CompiledExpr::Variable(index) => Ok(self.variables[*index].clone()),
+            CompiledExpr::Fact(index, span) => self
                 .read_fact(*index)?
-                .ok_or_else(|| self.missing_error(code, *span)),
-            Code::Entry(_, _, span) => self
-                .find(code)?
-                .ok_or_else(|| self.missing_error(code, *span)),
-            Code::Member(parent, name, span) => {
+                .ok_or_else(|| self.missing_error(expr, *span)),
+            CompiledExpr::Entry(_, _, span) => self
+                .find(expr)?
+                .ok_or_else(|| self.missing_error(expr, *span)),
+            CompiledExpr::Member(parent, name, span) => {
                 // Fast path for the most common form in loops: a member of the loop variable.
-                if let Code::Variable(index) = **parent
+                if let CompiledExpr::Variable(index) = **parent
                     && !self.variables[index].has_strict_members()
                 {
                     let search = self.variables[index].find(RawText::plain(name.as_bytes()));
@@ -78,47 +78,49 @@ impl Run<'_, '_> {
 
                 let parent = self.evaluate(parent)?;
                 self.member(&parent, Key::Name(name))?
-                    .ok_or_else(|| self.missing_error(code, *span))
+                    .ok_or_else(|| self.missing_error(expr, *span))
             }
-            Code::Index(parts, span) => {
+            CompiledExpr::Index(parts, span) => {
                 let (parent, key) = &**parts;
                 let parent = self.evaluate(parent)?;
                 let key = self.evaluate(key)?;
                 self.member(&parent, Key::Value(&key))?
-                    .ok_or_else(|| self.missing_error(code, *span))
+                    .ok_or_else(|| self.missing_error(expr, *span))
             }
-            Code::Optional(member) => Ok(Value::optional(self.find(member)?)),
-            Code::Has(member) => Ok(self.find(member)?.is_some().into()),
-            Code::Not(operand, span) => Ok((!self.evaluate_boolean(operand, *span)?).into()),
-            Code::Negative(operand, span) => self.negate(operand, *span),
-            Code::All(parts, span) => self.short_circuit(parts, Logical::And, *span),
-            Code::Any(parts, span) => self.short_circuit(parts, Logical::Or, *span),
-            Code::Chain(first, rest, span) => self.evaluate_chain(first, rest, *span),
-            Code::Compare(relation, operands, span) => {
+            CompiledExpr::Optional(member) => Ok(Value::optional(self.find(member)?)),
+            CompiledExpr::Has(member) => Ok(self.find(member)?.is_some().into()),
+            CompiledExpr::Not(operand, span) => {
+                Ok((!self.evaluate_boolean(operand, *span)?).into())
+            }
+            CompiledExpr::Negative(operand, span) => self.negate(operand, *span),
+            CompiledExpr::All(parts, span) => self.short_circuit(parts, Logical::And, *span),
+            CompiledExpr::Any(parts, span) => self.short_circuit(parts, Logical::Or, *span),
+            CompiledExpr::Chain(first, rest, span) => self.evaluate_chain(first, rest, *span),
+            CompiledExpr::Compare(relation, operands, span) => {
                 let (left, right) = &**operands;
                 let left = self.evaluate(left)?;
                 let right = self.evaluate(right)?;
                 let result = compare(*relation, &left, &right, self.cost);
                 result.map(Value::from).map_err(|error| error.at(*span))
             }
-            Code::Choice(parts, span) => {
+            CompiledExpr::Choice(parts, span) => {
                 let (condition, if_true, if_false) = &**parts;
                 let is_true = self.evaluate_boolean(condition, *span)?;
                 self.evaluate(if is_true { if_true } else { if_false })
             }
-            Code::List(elements, span) => self.evaluate_list(elements, *span),
-            Code::Object(members, span) => self.evaluate_object(members, *span),
-            Code::Call(function, arguments, span) => self.call(function, arguments, *span),
-            Code::Matches(search, span) => self.matches(search, *span),
-            Code::Loop(repeat) => self
+            CompiledExpr::List(elements, span) => self.evaluate_list(elements, *span),
+            CompiledExpr::Object(members, span) => self.evaluate_object(members, *span),
+            CompiledExpr::Call(function, arguments, span) => self.call(function, arguments, *span),
+            CompiledExpr::Matches(search, span) => self.matches(search, *span),
+            CompiledExpr::Loop(repeat) => self
                 .evaluate_loop(repeat)
                 .map_err(|error| error.at(repeat.span)),
-            Code::Bind(parts) => {
+            CompiledExpr::Bind(parts) => {
                 let (value, result) = &**parts;
                 let value = self.evaluate(value)?;
                 self.bind(value, result)
             }
-            Code::BindOptional(parts, is_flat, span) => {
+            CompiledExpr::BindOptional(parts, is_flat, span) => {
                 let (optional, result) = &**parts;
                 match self.bind_optional(optional, result, *span)? {
                     // In the flat form, the result is already an optional.
@@ -129,7 +131,7 @@ impl Run<'_, '_> {
         }
     }
 
-    fn negate(&mut self, operand: &Code, span: Span) -> Result<Value, EvalError> {
+    fn negate(&mut self, operand: &CompiledExpr, span: Span) -> Result<Value, EvalError> {
         let operand = self.evaluate(operand)?;
         let Some(number) = operand.read_number(self.cost)? else {
             return Err(EvalError::invalid("only numbers can be negative").at(span));
@@ -143,7 +145,7 @@ impl Run<'_, '_> {
     fn call(
         &mut self,
         function: &Function,
-        arguments: &[Code],
+        arguments: &[CompiledExpr],
         span: Span,
     ) -> Result<Value, EvalError> {
         let mut values: SmallVec<[Value; 3]> = SmallVec::new();
@@ -153,11 +155,11 @@ impl Run<'_, '_> {
         (function.run)(&values, self.cost).map_err(|error| error.at(span))
     }
 
-    /// Evaluates code that may use one more variable.
-    fn bind(&mut self, value: Value, code: &Code) -> Result<Value, EvalError> {
+    /// Evaluates an expression that may use one more variable.
+    fn bind(&mut self, value: Value, expr: &CompiledExpr) -> Result<Value, EvalError> {
         let outer_variables = self.variables.len();
         self.variables.push(value);
-        let result = self.evaluate(code);
+        let result = self.evaluate(expr);
         self.variables.truncate(outer_variables);
         result
     }
@@ -166,8 +168,8 @@ impl Run<'_, '_> {
     /// empty.
     fn bind_optional(
         &mut self,
-        optional: &Code,
-        result: &Code,
+        optional: &CompiledExpr,
+        result: &CompiledExpr,
         span: Span,
     ) -> Result<Option<Value>, EvalError> {
         match self.evaluate(optional)?.0 {
@@ -177,8 +179,8 @@ impl Run<'_, '_> {
         }
     }
 
-    fn evaluate_boolean(&mut self, code: &Code, span: Span) -> Result<bool, EvalError> {
-        let value = self.evaluate(code)?;
+    fn evaluate_boolean(&mut self, expr: &CompiledExpr, span: Span) -> Result<bool, EvalError> {
+        let value = self.evaluate(expr)?;
         value.as_bool().ok_or_else(|| {
             EvalError::invalid(format!("expected true or false, not {}", value.describe())).at(span)
         })
@@ -188,7 +190,7 @@ impl Run<'_, '_> {
     /// error is ignored if another operand decides the result.
     fn short_circuit(
         &mut self,
-        parts: &[Code],
+        parts: &[CompiledExpr],
         operator: Logical,
         span: Span,
     ) -> Result<Value, EvalError> {
@@ -222,13 +224,13 @@ impl Run<'_, '_> {
 
     /// Returns the error for a missing value, with the scope name that it belongs to.
     #[cold]
-    fn missing_error(&self, code: &Code, span: Span) -> EvalError {
-        let mut root = code;
+    fn missing_error(&self, expr: &CompiledExpr, span: Span) -> EvalError {
+        let mut root = expr;
         loop {
             root = match root {
-                Code::Member(parent, ..) | Code::Optional(parent) => parent,
-                Code::Index(parts, _) => &parts.0,
-                Code::Fact(index, _) | Code::Entry(index, ..) => {
+                CompiledExpr::Member(parent, ..) | CompiledExpr::Optional(parent) => parent,
+                CompiledExpr::Index(parts, _) => &parts.0,
+                CompiledExpr::Fact(index, _) | CompiledExpr::Entry(index, ..) => {
                     let name = std::slice::from_ref(&self.names[*index]);
                     return EvalError::missing().at(span).with_names(name);
                 }
@@ -296,11 +298,11 @@ impl Run<'_, '_> {
     }
 
     /// Returns a value, or `None` if it or any value on the way to it is missing.
-    fn find(&mut self, code: &Code) -> Result<Option<Value>, EvalError> {
+    fn find(&mut self, expr: &CompiledExpr) -> Result<Option<Value>, EvalError> {
         self.cost.spend(1)?;
-        match code {
-            Code::Fact(index, _) => self.read_fact(*index),
-            Code::Entry(index, key, span) => {
+        match expr {
+            CompiledExpr::Fact(index, _) => self.read_fact(*index),
+            CompiledExpr::Entry(index, key, span) => {
                 let key = self.evaluate(key)?;
                 let Some(key) = key.read_text(self.cost)? else {
                     return Err(EvalError::invalid("names must be texts").at(*span));
@@ -315,18 +317,18 @@ impl Run<'_, '_> {
                     .map_err(|error| error.at(*span))?;
                 self.charge_new_value(entry)
             }
-            Code::Member(parent, name, _) => {
+            CompiledExpr::Member(parent, name, _) => {
                 let parent = self.find(parent)?;
                 self.find_in(parent, Key::Name(name))
             }
-            Code::Index(parts, _) => {
+            CompiledExpr::Index(parts, _) => {
                 let (parent, key) = &**parts;
                 let parent = self.find(parent)?;
                 let key = self.evaluate(key)?;
                 self.find_in(parent, Key::Value(&key))
             }
-            Code::Optional(member) => self.find(member),
-            _ => self.evaluate(code).map(Some),
+            CompiledExpr::Optional(member) => self.find(member),
+            _ => self.evaluate(expr).map(Some),
         }
     }
 
@@ -354,11 +356,11 @@ impl Run<'_, '_> {
     /// Evaluates an element or member. Returns `None` if it is optional and has no value.
     fn evaluate_element(
         &mut self,
-        code: &Code,
+        expr: &CompiledExpr,
         is_optional: bool,
         span: Span,
     ) -> Result<Option<Value>, EvalError> {
-        let value = self.evaluate(code)?;
+        let value = self.evaluate(expr)?;
         if !is_optional {
             return Ok(Some(value));
         }
@@ -388,9 +390,9 @@ impl Run<'_, '_> {
             }
 
             // The compiler has already compared the constant keys with each other.
-            if !matches!(member.key, Code::Constant(_)) {
+            if !matches!(member.key, CompiledExpr::Constant(_)) {
                 let constant_keys = members.iter().filter_map(|other| match &other.key {
-                    Code::Constant(key) => Some(key),
+                    CompiledExpr::Constant(key) => Some(key),
                     _ => None,
                 });
                 for other_key in constant_keys.chain(computed_keys.iter()) {

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     Domain, LOOPS_MAX,
-    compiled_expr::{Code, Loop, LoopKind, RegexSearch},
+    compiled_expr::{CompiledExpr, Loop, LoopKind, RegexSearch},
     eval_error::Span,
     function,
     suggest::nearest,
@@ -96,7 +96,7 @@ impl<'c> Compiler<'c> {
         name: &'c str,
         arguments: &'c [Tree],
         span: Span,
-    ) -> Code {
+    ) -> CompiledExpr {
         let Some(target) = target else {
             return if name == "has" {
                 self.compile_has(arguments, span)
@@ -126,7 +126,7 @@ impl<'c> Compiler<'c> {
         }
     }
 
-    fn compile_function(&mut self, name: &str, arguments: &'c [Tree], span: Span) -> Code {
+    fn compile_function(&mut self, name: &str, arguments: &'c [Tree], span: Span) -> CompiledExpr {
         if name == "matches"
             && let [target, pattern] = arguments
         {
@@ -136,10 +136,10 @@ impl<'c> Compiler<'c> {
             return self.report_misplaced_secret(span);
         }
 
-        let codes = self.compile_arguments(name, arguments);
+        let exprs = self.compile_arguments(name, arguments);
         if let Some(function) = function::global(name) {
             self.check_count(name, arguments.len(), &function.argument_counts, span);
-            return Code::Call(function, codes, span);
+            return CompiledExpr::Call(function, exprs, span);
         }
 
         let message = if function::method(name).is_some() || LoopMacro::find(name).is_some() {
@@ -156,12 +156,12 @@ impl<'c> Compiler<'c> {
         name: &str,
         arguments: &'c [Tree],
         span: Span,
-    ) -> Code {
-        let mut codes = vec![self.compile_tree(target)];
-        codes.extend(arguments.iter().map(|tree| self.compile_tree(tree)));
+    ) -> CompiledExpr {
+        let mut exprs = vec![self.compile_tree(target)];
+        exprs.extend(arguments.iter().map(|tree| self.compile_tree(tree)));
         if let Some(function) = function::method(name) {
             self.check_count(name, arguments.len(), &function.argument_counts, span);
-            return Code::Call(function, codes.into(), span);
+            return CompiledExpr::Call(function, exprs.into(), span);
         }
 
         let message = if function::global(name).is_some() {
@@ -197,20 +197,25 @@ impl<'c> Compiler<'c> {
     }
 
     /// Compiles `has(a.b)`.
-    fn compile_has(&mut self, arguments: &'c [Tree], span: Span) -> Code {
+    fn compile_has(&mut self, arguments: &'c [Tree], span: Span) -> CompiledExpr {
         if let [tree] = arguments
             && matches!(
                 tree.form,
                 Form::Member { .. } | Form::Index { .. } | Form::Name(_)
             )
         {
-            return Code::Has(self.compile_boxed(tree));
+            return CompiledExpr::Has(self.compile_boxed(tree));
         }
         self.report_error(span, "`has` needs a member, such as has(body.note)")
     }
 
     /// Compiles `text.matches('regex')`. The regex must be a literal, so it is compiled only once.
-    fn compile_matches(&mut self, target: &'c Tree, arguments: &'c [Tree], span: Span) -> Code {
+    fn compile_matches(
+        &mut self,
+        target: &'c Tree,
+        arguments: &'c [Tree],
+        span: Span,
+    ) -> CompiledExpr {
         let input = self.compile_tree(target);
         let Some(pattern) = sole_string_literal(arguments) else {
             return self.report_error(
@@ -219,7 +224,7 @@ impl<'c> Compiler<'c> {
             );
         };
 
-        let is_ascii = matches!(&input, Code::Fact(index, _)
+        let is_ascii = matches!(&input, CompiledExpr::Fact(index, _)
             if ASCII_NAMES.contains(&self.names[*index].as_str()));
         if !is_ascii && depends_on_ascii(&pattern) {
             self.report_warning(span, ASCII_WARNING);
@@ -233,17 +238,17 @@ impl<'c> Compiler<'c> {
                     regex,
                     ticks_for_16_bytes: ticks_for_16_bytes(&pattern),
                 };
-                Code::Matches(Box::new(search), span)
+                CompiledExpr::Matches(Box::new(search), span)
             }
             Err(error) => self.report_error(span, error.to_string()),
         }
     }
 
     /// True for a path, also after a change of its case.
-    fn is_path(&self, code: &Code) -> bool {
-        match code {
-            Code::Fact(index, _) => self.names[*index].domain == Domain::Path,
-            Code::Call(function, arguments, _) => {
+    fn is_path(&self, expr: &CompiledExpr) -> bool {
+        match expr {
+            CompiledExpr::Fact(index, _) => self.names[*index].domain == Domain::Path,
+            CompiledExpr::Call(function, arguments, _) => {
                 matches!(function.name, "lowerAscii" | "upperAscii")
                     && arguments.first().is_some_and(|inner| self.is_path(inner))
             }
@@ -262,13 +267,13 @@ impl<'c> Compiler<'c> {
         }
     }
 
-    /// Compiles code that may use these additional variables.
-    fn compile_with_variables(&mut self, variables: &[&'c str], tree: &'c Tree) -> Code {
+    /// Compiles an expression that may use these additional variables.
+    fn compile_with_variables(&mut self, variables: &[&'c str], tree: &'c Tree) -> CompiledExpr {
         let outer_variables = self.variables.len();
         self.variables.extend(variables);
-        let code = self.compile_tree(tree);
+        let expr = self.compile_tree(tree);
         self.variables.truncate(outer_variables);
-        code
+        expr
     }
 
     /// Compiles a loop: its variables, an optional condition, and the result for each element.
@@ -278,12 +283,12 @@ impl<'c> Compiler<'c> {
         loop_macro: &LoopMacro,
         arguments: &'c [Tree],
         span: Span,
-    ) -> Code {
+    ) -> CompiledExpr {
         let allowed = &loop_macro.argument_counts;
         self.check_count(loop_macro.name, arguments.len(), allowed, span);
         let over = self.compile_tree(target);
         if !allowed.contains(&arguments.len()) {
-            // The error is recorded, so this code is never run.
+            // The error is recorded, so this expression is never run.
             return over;
         }
 
@@ -295,7 +300,7 @@ impl<'c> Compiler<'c> {
         }
 
         let element_variable = self.variables.len() + names.len() - 1;
-        if let Code::Constant(list) = &over {
+        if let CompiledExpr::Constant(list) = &over {
             self.constant_lists.insert(element_variable, list.clone());
         }
         self.loop_depth += 1;
@@ -310,7 +315,7 @@ impl<'c> Compiler<'c> {
         self.loop_depth -= 1;
         self.constant_lists.remove(&element_variable);
 
-        Code::Loop(Box::new(Loop {
+        CompiledExpr::Loop(Box::new(Loop {
             kind: loop_macro.kind,
             over,
             has_pairs,
@@ -321,12 +326,12 @@ impl<'c> Compiler<'c> {
     }
 
     /// Compiles `cel.bind(name, value, result)`.
-    fn compile_bind(&mut self, arguments: &'c [Tree], span: Span) -> Code {
+    fn compile_bind(&mut self, arguments: &'c [Tree], span: Span) -> CompiledExpr {
         let [name, value, result] = arguments else {
             return self.report_error(span, "write cel.bind(NAME, VALUE, RESULT)");
         };
         let name = self.variable_name(name);
-        Code::Bind(Box::new((
+        CompiledExpr::Bind(Box::new((
             self.compile_tree(value),
             self.compile_with_variables(&[name], result),
         )))
@@ -339,7 +344,7 @@ impl<'c> Compiler<'c> {
         macro_name: &str,
         arguments: &'c [Tree],
         span: Span,
-    ) -> Code {
+    ) -> CompiledExpr {
         let [name, result] = arguments else {
             return self.report_error(span, format!("write VALUE.{macro_name}(NAME, RESULT)"));
         };
@@ -349,7 +354,7 @@ impl<'c> Compiler<'c> {
             self.compile_with_variables(&[name], result),
         );
         let is_result_optional = macro_name == "optFlatMap";
-        Code::BindOptional(Box::new(parts), is_result_optional, span)
+        CompiledExpr::BindOptional(Box::new(parts), is_result_optional, span)
     }
 }
 

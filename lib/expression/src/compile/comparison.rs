@@ -6,13 +6,13 @@ use super::{
     Compiler,
     domain::{LOWER_CASE, Test},
 };
-use crate::{Domain, Value, compiled_expr::Code, eval_error::Span, syntax::Relation};
+use crate::{Domain, Value, compiled_expr::CompiledExpr, eval_error::Span, syntax::Relation};
 
 impl Compiler<'_> {
-    /// Checks `code` if it is a comparison. Its operands have been checked already.
-    pub(super) fn check_comparison(&mut self, code: &Code) {
-        match code {
-            Code::Compare(relation, operands, span) => {
+    /// Checks `expr` if it is a comparison. Its operands have been checked already.
+    pub(super) fn check_comparison(&mut self, expr: &CompiledExpr) {
+        match expr {
+            CompiledExpr::Compare(relation, operands, span) => {
                 let (left, right) = &**operands;
                 let test = match relation {
                     Relation::In => return self.check_in(left, right, *span),
@@ -22,7 +22,7 @@ impl Compiler<'_> {
                 self.check_operands(left, test, right, *span);
                 self.check_operands(right, test, left, *span);
             }
-            Code::Call(function, arguments, span) => {
+            CompiledExpr::Call(function, arguments, span) => {
                 let test = match function.name {
                     "startsWith" => Test::StartsWith,
                     "endsWith" => Test::EndsWith,
@@ -33,7 +33,7 @@ impl Compiler<'_> {
                     self.check_operands(value, test, part, *span);
                 }
             }
-            Code::Matches(search, span) => {
+            CompiledExpr::Matches(search, span) => {
                 if let Ok(tree) = base::regex::parse(search.regex.as_str())
                     && let Some(reason) = self.regex_mismatch(&search.input, Test::Contains, &tree)
                 {
@@ -56,14 +56,20 @@ impl Compiler<'_> {
         }
     }
 
-    fn check_operands(&mut self, value: &Code, test: Test, other: &Code, span: Span) {
-        if let Code::Constant(constant) = other
+    fn check_operands(
+        &mut self,
+        value: &CompiledExpr,
+        test: Test,
+        other: &CompiledExpr,
+        span: Span,
+    ) {
+        if let CompiledExpr::Constant(constant) = other
             && let Some(reason) = self.mismatch(value, test, constant)
         {
             self.report_warning(span, format!("the constant never matches: {reason}"));
         }
 
-        if let Code::Variable(index) = other
+        if let CompiledExpr::Variable(index) = other
             && let Some(list) = self.constant_lists.get(index)
         {
             let elements = list.list().into_iter().flatten();
@@ -74,21 +80,21 @@ impl Compiler<'_> {
         }
     }
 
-    fn check_in(&mut self, value: &Code, collection: &Code, span: Span) {
+    fn check_in(&mut self, value: &CompiledExpr, collection: &CompiledExpr, span: Span) {
         self.check_operands(collection, Test::HasElement, value, span);
 
         let mismatch = |constant: &Value| self.mismatch(value, Test::Equals, constant);
         let mut reasons = Vec::new();
         match collection {
-            Code::Constant(constants) => {
+            CompiledExpr::Constant(constants) => {
                 let elements = constants.list().into_iter().flatten();
                 reasons.extend(elements.map(|element| mismatch(&element)));
                 let members = constants.object_members().into_iter().flatten();
                 reasons.extend(members.map(|(key, _)| mismatch(&key)));
             }
-            Code::List(elements, _) => {
+            CompiledExpr::List(elements, _) => {
                 reasons.extend(elements.iter().map(|element| match &element.value {
-                    Code::Constant(constant) => mismatch(constant),
+                    CompiledExpr::Constant(constant) => mismatch(constant),
                     _ => None,
                 }));
             }
@@ -108,9 +114,9 @@ impl Compiler<'_> {
     }
 
     /// Says why `value` never passes the test. Returns `None` if in doubt.
-    fn mismatch(&self, value: &Code, test: Test, constant: &Value) -> Option<String> {
+    fn mismatch(&self, value: &CompiledExpr, test: Test, constant: &Value) -> Option<String> {
         match value {
-            Code::Fact(index, _) | Code::Entry(index, ..) => {
+            CompiledExpr::Fact(index, _) | CompiledExpr::Entry(index, ..) => {
                 let name = &self.names[*index];
                 let may_be_list = name.domain == Domain::Header
                     && name
@@ -121,14 +127,20 @@ impl Compiler<'_> {
                 }
                 name.domain.mismatch(test, constant)
             }
-            Code::Optional(_) => Some("the value is optional; add orValue()".to_owned()),
-            Code::Call(function, arguments, _) => match (function.name, &**arguments) {
+            CompiledExpr::Optional(_) => Some("the value is optional; add orValue()".to_owned()),
+            CompiledExpr::Call(function, arguments, _) => match (function.name, &**arguments) {
                 ("size" | "int" | "uint" | "double", _) => Domain::Number.mismatch(test, constant),
                 ("string" | "trim", _) => Domain::Text.mismatch(test, constant),
                 ("lowerAscii" | "upperAscii", [inner]) => {
                     self.case_mismatch(function.name, inner, test, constant)
                 }
-                ("orValue", [Code::Optional(inner), Code::Constant(default)]) => {
+                (
+                    "orValue",
+                    [
+                        CompiledExpr::Optional(inner),
+                        CompiledExpr::Constant(default),
+                    ],
+                ) => {
                     let may_default_pass = match (default.as_text(), constant.as_text()) {
                         (Some(default), Some(constant)) => test.passes(&default, &constant),
                         _ => test != Test::Equals || default == constant,
@@ -146,7 +158,7 @@ impl Compiler<'_> {
 
     /// Like [`Self::mismatch`], for the literals of a regex, except optional ones. `test` applies
     /// to a literal at the beginning of `tree`.
-    fn regex_mismatch(&self, value: &Code, mut test: Test, tree: &Hir) -> Option<String> {
+    fn regex_mismatch(&self, value: &CompiledExpr, mut test: Test, tree: &Hir) -> Option<String> {
         match tree.kind() {
             HirKind::Literal(literal) => {
                 let text = std::str::from_utf8(&literal.0).ok()?;
@@ -180,7 +192,7 @@ impl Compiler<'_> {
     fn case_mismatch(
         &self,
         function: &str,
-        inner: &Code,
+        inner: &CompiledExpr,
         test: Test,
         constant: &Value,
     ) -> Option<String> {
@@ -193,7 +205,7 @@ impl Compiler<'_> {
             "lowerAscii" if text != lower => Some(LOWER_CASE.to_owned()),
             "upperAscii" if text != upper => Some("the value is always in upper case".to_owned()),
             // The default of `orValue` can have mixed case.
-            _ if matches!(inner, Code::Call(..)) => None,
+            _ if matches!(inner, CompiledExpr::Call(..)) => None,
             _ => self.mismatch(inner, test, &upper.into()).and(self.mismatch(
                 inner,
                 test,

@@ -3,7 +3,7 @@
 use super::Compiler;
 use crate::{
     Value,
-    compiled_expr::Code,
+    compiled_expr::CompiledExpr,
     eval_error::Span,
     suggest::nearest,
     syntax::{Form, Relation, Tree},
@@ -12,7 +12,7 @@ use crate::{
 
 /// The result of resolving a name or member.
 enum Resolution {
-    Value(Code),
+    Value(CompiledExpr),
     /// A name such as `request.headers`, whose entries are fetched one at a time. Holds its index
     /// in the scope.
     Lookup(usize),
@@ -22,30 +22,35 @@ enum Resolution {
 
 impl<'c> Compiler<'c> {
     /// Compiles a name, a member or an index.
-    pub(super) fn compile_selection(&mut self, tree: &'c Tree) -> Code {
+    pub(super) fn compile_selection(&mut self, tree: &'c Tree) -> CompiledExpr {
         let resolution = self.resolve(tree);
         self.value_of(resolution, tree.span)
     }
 
     /// Compiles `key in collection`.
-    pub(super) fn compile_in(&mut self, key: &'c Tree, collection: &'c Tree, span: Span) -> Code {
+    pub(super) fn compile_in(
+        &mut self,
+        key: &'c Tree,
+        collection: &'c Tree,
+        span: Span,
+    ) -> CompiledExpr {
         match self.resolve(collection) {
             Resolution::Lookup(index) => {
                 let key = self.compile_boxed(key);
-                Code::Has(Box::new(self.compile_entry(index, key, collection.span)))
+                CompiledExpr::Has(Box::new(self.compile_entry(index, key, collection.span)))
             }
             resolution => {
                 let collection = self.value_of(resolution, collection.span);
                 let key = self.compile_tree(key);
                 self.record_member(&collection, &key);
-                Code::Compare(Relation::In, Box::new((key, collection)), span)
+                CompiledExpr::Compare(Relation::In, Box::new((key, collection)), span)
             }
         }
     }
 
-    fn value_of(&mut self, resolution: Resolution, span: Span) -> Code {
+    fn value_of(&mut self, resolution: Resolution, span: Span) -> CompiledExpr {
         match resolution {
-            Resolution::Value(code) => code,
+            Resolution::Value(expr) => expr,
             Resolution::Lookup(index) => {
                 let name = self.scope.names()[index].as_str();
                 self.report_error(
@@ -95,20 +100,20 @@ impl<'c> Compiler<'c> {
         is_optional: bool,
         span: Span,
     ) -> Resolution {
-        let code = match parent {
+        let expr = match parent {
             Resolution::Value(parent) => {
-                self.record_member(&parent, &Code::Constant(name.into()));
-                Code::Member(Box::new(parent), name.into(), span)
+                self.record_member(&parent, &CompiledExpr::Constant(name.into()));
+                CompiledExpr::Member(Box::new(parent), name.into(), span)
             }
             Resolution::Lookup(index) => {
-                let key = Box::new(Code::Constant(name.into()));
+                let key = Box::new(CompiledExpr::Constant(name.into()));
                 self.compile_entry(index, key, span)
             }
             Resolution::Group(group) => {
                 return self.member_of_group(&group, name, is_optional, span);
             }
         };
-        wrap_if_optional(code, is_optional)
+        wrap_if_optional(expr, is_optional)
     }
 
     /// Resolves `parent[key]`.
@@ -123,7 +128,7 @@ impl<'c> Compiler<'c> {
             Resolution::Value(parent) => {
                 let key = self.compile_tree(key);
                 self.record_member(&parent, &key);
-                wrap_if_optional(index_code(parent, key, span), is_optional)
+                wrap_if_optional(index_expr(parent, key, span), is_optional)
             }
             Resolution::Lookup(index) => {
                 let key = self.compile_boxed(key);
@@ -141,11 +146,11 @@ impl<'c> Compiler<'c> {
         }
     }
 
-    /// Returns the code that reads an entry of the lookup with this index in the scope.
-    fn compile_entry(&mut self, index: usize, key: Box<Code>, span: Span) -> Code {
+    /// Returns the expression that reads an entry of the lookup with this index in the scope.
+    fn compile_entry(&mut self, index: usize, key: Box<CompiledExpr>, span: Span) -> CompiledExpr {
         let name = self.record_name(index, Some(&key));
         self.check_header_name(name, span);
-        Code::Entry(name, key, span)
+        CompiledExpr::Entry(name, key, span)
     }
 
     /// Resolves a name without dots. Inner variables hide outer variables and names of the scope.
@@ -155,13 +160,13 @@ impl<'c> Compiler<'c> {
             .iter()
             .rposition(|variable| *variable == name);
         if let Some(index) = variable {
-            return Resolution::Value(Code::Variable(index));
+            return Resolution::Value(CompiledExpr::Variable(index));
         }
         if let Some(resolution) = self.resolve_name(name, span) {
             return resolution;
         }
         if let Some(named_type) = Type::from_name(name) {
-            return Resolution::Value(Code::Constant(Value(Kind::Type(named_type))));
+            return Resolution::Value(CompiledExpr::Constant(Value(Kind::Type(named_type))));
         }
 
         let message = self.unknown_name(name, span);
@@ -177,7 +182,7 @@ impl<'c> Compiler<'c> {
     ) -> Resolution {
         let full_name = format!("{group}.{name}");
         match self.resolve_name(&full_name, span) {
-            Some(Resolution::Value(code)) => return wrap_if_optional(code, is_optional),
+            Some(Resolution::Value(expr)) => return wrap_if_optional(expr, is_optional),
             Some(resolution) => return resolution,
             None => {}
         }
@@ -200,7 +205,7 @@ impl<'c> Compiler<'c> {
                 return Some(Resolution::Lookup(name.index()));
             }
             let index = self.record_name(name.index(), None);
-            return Some(Resolution::Value(Code::Fact(index, span)));
+            return Some(Resolution::Value(CompiledExpr::Fact(index, span)));
         }
 
         let is_group = names
@@ -224,9 +229,9 @@ impl<'c> Compiler<'c> {
 
     /// Records that the expression reads a name of the scope, or its entry `key`. Returns the index
     /// of the name in the program.
-    fn record_name(&mut self, index: usize, key: Option<&Code>) -> usize {
+    fn record_name(&mut self, index: usize, key: Option<&CompiledExpr>) -> usize {
         let mut name = self.scope.names()[index].clone();
-        if let Some(Code::Constant(key)) = key {
+        if let Some(CompiledExpr::Constant(key)) = key {
             name.key = key.as_text().map(Box::from);
         }
 
@@ -242,11 +247,11 @@ impl<'c> Compiler<'c> {
     }
 
     /// Records that the expression reads the member `key`, if `parent` is a name of the scope.
-    fn record_member(&mut self, parent: &Code, key: &Code) {
-        if let Code::Optional(parent) = parent {
+    fn record_member(&mut self, parent: &CompiledExpr, key: &CompiledExpr) {
+        if let CompiledExpr::Optional(parent) = parent {
             self.record_member(parent, key);
-        } else if let Code::Fact(index, _) = parent
-            && let Code::Constant(key) = key
+        } else if let CompiledExpr::Fact(index, _) = parent
+            && let CompiledExpr::Constant(key) = key
             && let Some(member) = key.as_text()
         {
             self.names[*index].members.insert(Box::from(member));
@@ -260,20 +265,20 @@ fn group_member<'n>(name: &'n str, group: &str) -> Option<&'n str> {
     rest.split('.').next()
 }
 
-/// Returns the code for `parent[key]`. `a['b']` compiles like `a.b`.
-fn index_code(parent: Code, key: Code, span: Span) -> Code {
-    if let Code::Constant(value) = &key
+/// Returns the expression for `parent[key]`. `a['b']` compiles like `a.b`.
+fn index_expr(parent: CompiledExpr, key: CompiledExpr, span: Span) -> CompiledExpr {
+    if let CompiledExpr::Constant(value) = &key
         && let Some(name) = value.as_text()
     {
-        return Code::Member(Box::new(parent), name.into(), span);
+        return CompiledExpr::Member(Box::new(parent), name.into(), span);
     }
-    Code::Index(Box::new((parent, key)), span)
+    CompiledExpr::Index(Box::new((parent, key)), span)
 }
 
-fn wrap_if_optional(code: Code, is_optional: bool) -> Resolution {
+fn wrap_if_optional(expr: CompiledExpr, is_optional: bool) -> Resolution {
     Resolution::Value(if is_optional {
-        Code::Optional(Box::new(code))
+        CompiledExpr::Optional(Box::new(expr))
     } else {
-        code
+        expr
     })
 }

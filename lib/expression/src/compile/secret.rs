@@ -8,36 +8,40 @@ use bytes::Bytes;
 
 use super::{Compiler, call::sole_string_literal};
 use crate::{
-    compiled_expr::Code,
+    compiled_expr::CompiledExpr,
     eval_error::Span,
     syntax::{Form, Tree},
 };
 
 impl<'c> Compiler<'c> {
     /// Compiles the arguments of a function that is called as `function(…)`.
-    pub(super) fn compile_arguments(&mut self, function: &str, trees: &'c [Tree]) -> Box<[Code]> {
-        let mut codes = Vec::with_capacity(trees.len());
+    pub(super) fn compile_arguments(
+        &mut self,
+        function: &str,
+        trees: &'c [Tree],
+    ) -> Box<[CompiledExpr]> {
+        let mut exprs = Vec::with_capacity(trees.len());
         for (position, tree) in trees.iter().enumerate() {
-            let code = match &tree.form {
+            let expr = match &tree.form {
                 Form::Call {
                     target: None,
                     name,
                     arguments,
                 } if name == "secret" && accepts_secret(function, position) => {
                     match self.secret_value(arguments) {
-                        Ok(value) => Code::Constant(Bytes::from(value).into()),
+                        Ok(value) => CompiledExpr::Constant(Bytes::from(value).into()),
                         Err(message) => self.report_error(tree.span, message),
                     }
                 }
                 _ => self.compile_tree(tree),
             };
-            codes.push(code);
+            exprs.push(expr);
         }
-        codes.into()
+        exprs.into()
     }
 
     /// Reports a secret in any other place.
-    pub(super) fn report_misplaced_secret(&mut self, span: Span) -> Code {
+    pub(super) fn report_misplaced_secret(&mut self, span: Span) -> CompiledExpr {
         self.report_error(
             span,
             "a secret can only be the key of `hmac.*`, or an argument of `secureEquals`",

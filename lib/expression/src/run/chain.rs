@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::Run;
 use crate::{
     EvalError, Value,
-    compiled_expr::Code,
+    compiled_expr::CompiledExpr,
     eval_error::Span,
     value::{Kind, Operation},
 };
@@ -20,13 +20,13 @@ enum Accumulator {
 impl Run<'_, '_> {
     pub(super) fn evaluate_chain(
         &mut self,
-        first: &Code,
-        rest: &[(Operation, Code)],
+        first: &CompiledExpr,
+        rest: &[(Operation, CompiledExpr)],
         span: Span,
     ) -> Result<Value, EvalError> {
         let mut result = Accumulator::Value(self.evaluate(first)?);
-        for (operation, code) in rest {
-            let right = self.evaluate(code)?;
+        for (operation, expr) in rest {
+            let right = self.evaluate(expr)?;
             result = self
                 .apply_operation(result, *operation, &right)
                 .map_err(|error| error.at(span))?;

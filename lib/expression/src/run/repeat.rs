@@ -147,12 +147,12 @@ impl<'r, 'f> Run<'r, 'f> {
         element: Value,
         results: &mut Results,
     ) -> Result<Option<bool>, EvalError> {
-        let code = &repeat.result;
+        let expr = &repeat.result;
         match repeat.kind {
             LoopKind::All | LoopKind::Exists => {
                 // `exists` ends at the first true, and `all` at the first false.
                 let decisive = repeat.kind == LoopKind::Exists;
-                match self.evaluate_boolean(code, repeat.span) {
+                match self.evaluate_boolean(expr, repeat.span) {
                     Ok(value) if value == decisive => return Ok(Some(decisive)),
                     Ok(_) => {}
                     Err(error) if error.aborts_run() => return Err(error),
@@ -163,23 +163,23 @@ impl<'r, 'f> Run<'r, 'f> {
                 }
             }
             LoopKind::ExistsOne => {
-                if self.evaluate_boolean(code, repeat.span)? {
+                if self.evaluate_boolean(expr, repeat.span)? {
                     results.true_count += 1;
                 }
             }
             LoopKind::Filter => {
-                if self.evaluate_boolean(code, repeat.span)? {
+                if self.evaluate_boolean(expr, repeat.span)? {
                     self.cost.spend_memory(size_of::<Value>())?;
                     results.values.push(element);
                 }
             }
             LoopKind::Map => {
                 self.cost.spend_memory(size_of::<Value>())?;
-                results.values.push(self.evaluate(code)?);
+                results.values.push(self.evaluate(expr)?);
             }
             LoopKind::Values | LoopKind::SortBy => {
                 self.cost.spend_memory(2 * size_of::<Value>())?;
-                let value = self.evaluate(code)?;
+                let value = self.evaluate(expr)?;
                 if repeat.kind == LoopKind::SortBy {
                     // The result is the sort key.
                     results.members.push((value, element));
@@ -188,7 +188,7 @@ impl<'r, 'f> Run<'r, 'f> {
                 }
             }
             LoopKind::Entries => {
-                let value = self.evaluate(code)?;
+                let value = self.evaluate(expr)?;
                 self.add_entries(&value, results)?;
             }
         }

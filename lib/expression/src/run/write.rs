@@ -3,21 +3,27 @@
 use super::Run;
 use crate::{
     EvalError, Value,
-    compiled_expr::{Code, Loop, LoopKind, ObjectMember},
+    compiled_expr::{CompiledExpr, Loop, LoopKind, ObjectMember},
     eval_error::Span,
     json::RawText,
 };
 
 impl Run<'_, '_> {
     /// Appends the value of a part of an expression as JSON.
-    pub(crate) fn write(&mut self, code: &Code, json: &mut Vec<u8>) -> Result<(), EvalError> {
-        match code {
-            Code::Object(members, span) if has_constant_keys(members) => {
+    pub(crate) fn write(
+        &mut self,
+        expr: &CompiledExpr,
+        json: &mut Vec<u8>,
+    ) -> Result<(), EvalError> {
+        match expr {
+            CompiledExpr::Object(members, span) if has_constant_keys(members) => {
                 self.write_object(members, *span, json)
             }
-            Code::Loop(repeat) if repeat.kind == LoopKind::Map => self.write_map(repeat, json),
+            CompiledExpr::Loop(repeat) if repeat.kind == LoopKind::Map => {
+                self.write_map(repeat, json)
+            }
             _ => {
-                let value = self.evaluate(code)?;
+                let value = self.evaluate(expr)?;
                 self.write_value(&value, json)
             }
         }
@@ -39,7 +45,7 @@ impl Run<'_, '_> {
             if !is_first {
                 json.push(b',');
             }
-            if let Code::Constant(key) = &member.key {
+            if let CompiledExpr::Constant(key) = &member.key {
                 let size = key.raw_text().map_or(0, RawText::size);
                 // With its quotes, a colon and a comma.
                 self.cost.spend_memory(size + 4)?;
@@ -99,5 +105,5 @@ impl Run<'_, '_> {
 fn has_constant_keys(members: &[ObjectMember]) -> bool {
     members
         .iter()
-        .all(|member| matches!(member.key, Code::Constant(_)))
+        .all(|member| matches!(member.key, CompiledExpr::Constant(_)))
 }
