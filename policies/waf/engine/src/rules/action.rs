@@ -2,8 +2,8 @@
 
 use super::{
     effect::Effect,
+    error::Problem,
     names::Names,
-    problem::Problem,
     rule::{Decision, Phase},
     template::Template,
     transform::Transform,

@@ -5,7 +5,7 @@ use std::{
     io::{self, Read},
 };
 
-use super::problem::Problem;
+use super::error::Problem;
 
 /// The maximum size of an archive, unpacked.
 pub const UNPACKED_BYTES_MAX: u64 = 16 * 1024 * 1024;

@@ -4,7 +4,7 @@
 use std::cell::Cell;
 
 use super::{
-    problem::Problem,
+    error::Problem,
     target::{NamePattern, Selector, Target},
 };
 

@@ -3,8 +3,8 @@
 use std::{ops::RangeInclusive, sync::Arc};
 
 use super::{
+    error::Problem,
     names::{Names, TxId},
-    problem::Problem,
     rule::Rule,
     target::{Target, parse_targets},
     template::Template,

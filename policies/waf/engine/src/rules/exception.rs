@@ -2,8 +2,8 @@
 
 use super::{
     effect::RuleFilter,
+    error::Problem,
     names::Names,
-    problem::Problem,
     rule::Rule,
     target::{List, Selector, Source, Target},
 };

@@ -13,8 +13,8 @@ use super::{
     budget::{Budget, PHRASE_BYTE_COST},
     bytes::{ByteSet, bits},
     condition::Condition,
+    error::Problem,
     literals::Literals,
-    problem::Problem,
 };
 use crate::work::{WorkMeter, Yielded};
 

@@ -3,7 +3,7 @@
 
 use ahash::AHashMap;
 
-use super::problem::Problem;
+use super::error::Problem;
 
 /// The maximum number of regular expressions that select names, as in `ARGS:/^a.b/`.
 const REGEXES_MAX: usize = 2_000;

@@ -8,10 +8,10 @@ use super::{
     archive::Files,
     budget::{Budget, PHRASE_BYTE_COST},
     bytes::ByteSet,
+    error::Problem,
     names::Names,
     pattern::Pattern,
     phrases::Phrases,
-    problem::Problem,
     template::Template,
 };
 use crate::{

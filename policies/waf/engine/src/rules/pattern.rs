@@ -5,7 +5,7 @@ use std::iter::Peekable;
 
 use regex_syntax::hir::Hir;
 
-use super::problem::Problem;
+use super::error::Problem;
 
 /// The maximum nesting depth of a regular expression. Compiling takes up to 14 KiB of stack for
 /// each level. The Core Rule Set 4 needs about 40.

@@ -2,7 +2,7 @@
 
 use std::ops::{ControlFlow, Range};
 
-use super::{literals::Literals, problem::Problem};
+use super::{error::Problem, literals::Literals};
 use crate::work::{WorkMeter, Yielded};
 
 #[derive(Debug)]

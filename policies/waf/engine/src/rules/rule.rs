@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::{
     effect::Effect,
+    error::{Problem, SourceLocation},
     operator::Operator,
-    problem::{Problem, SourceLocation},
     target::{Source, Target},
     template::Template,
     transform::{Transform, TransformSet},

@@ -20,7 +20,7 @@ use self::{
     scan::{Goal, Scan, is_known_mismatch},
 };
 pub(super) use self::{groups::Groups, table::DfaCache};
-use super::problem::Problem;
+use super::error::Problem;
 use crate::work::{WorkMeter, Yielded};
 
 /// The maximum memory for the NFA of one regular expression, in bytes.

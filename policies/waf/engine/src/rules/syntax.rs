@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     budget::Budget,
-    problem::{Problem, SourceLocation},
+    error::{Problem, SourceLocation},
 };
 
 /// The maximum length of a directive, with its continued lines. Parsing a regular expression takes

@@ -1,9 +1,9 @@
 //! The parts of a request that rules inspect: `ARGS|!ARGS:comment|&REQUEST_HEADERS:Host`.
 
 use super::{
+    error::Problem,
     names::{Names, TxId},
     pattern::{Pattern, is_word},
-    problem::Problem,
 };
 use crate::work::WorkMeter;
 

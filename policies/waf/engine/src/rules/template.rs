@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::{names::Names, problem::Problem, target::Target};
+use super::{error::Problem, names::Names, target::Target};
 
 #[derive(Debug, Clone)]
 pub(super) enum Part {

@@ -11,7 +11,7 @@ mod text;
 use std::ops::Range;
 
 pub(super) use self::set::TransformSet;
-use super::{bytes::ByteSet, problem::Problem};
+use super::{bytes::ByteSet, error::Problem};
 use crate::conversion::{self, Convert, slice};
 
 const SPACES: ByteSet = ByteSet::from_const(b" \t\n\x0b\x0c\r");
