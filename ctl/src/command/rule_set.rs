@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use model::Kind;
-use waf_engine::rules::{Files, Phase, Problem, Program, RuleSet, Settings};
+use waf_engine::rules::{Files, Phase, Program, RuleError, RuleSet, Settings};
 
 use crate::{command::files, error::CommandError, global::Global, output};
 
@@ -97,7 +97,7 @@ fn add_archive(path: &str, files: &mut BTreeMap<String, String>) -> Result<(), C
     let archive =
         std::fs::read(path).map_err(|error| CommandError::usage(format!("{path}: {error}")))?;
     let unpacked = Files::from_archive(&archive)
-        .map_err(|problem| CommandError::usage(format!("{path}: {}", problem.message)))?;
+        .map_err(|error| CommandError::usage(format!("{path}: {}", error.message)))?;
 
     for (name, text) in unpacked.iter() {
         let text = String::from_utf8(text.to_vec())
@@ -115,8 +115,10 @@ fn is_rule_file(name: &str) -> bool {
     is_custom_file || Files::name_of(name).is_some()
 }
 
-/// Disables all unsupported rules, and returns a problem for each.
-fn disable_unsupported(texts: &mut BTreeMap<String, String>) -> Result<Vec<Problem>, CommandError> {
+/// Disables all unsupported rules, and returns an error for each.
+fn disable_unsupported(
+    texts: &mut BTreeMap<String, String>,
+) -> Result<Vec<RuleError>, CommandError> {
     let mut files = Files::default();
     for (name, text) in &*texts {
         files.insert(name.clone(), text.clone());
@@ -130,15 +132,15 @@ fn disable_unsupported(texts: &mut BTreeMap<String, String>) -> Result<Vec<Probl
     };
     let program = RuleSet::parse(&files)
         .and_then(|rules| Program::compile(&rules, &settings))
-        .map_err(|problems| {
-            let problems: Vec<String> = problems.iter().map(Problem::to_string).collect();
-            CommandError::refused(problems.join("\n"))
+        .map_err(|errors| {
+            let errors: Vec<String> = errors.iter().map(RuleError::to_string).collect();
+            CommandError::refused(errors.join("\n"))
         })?;
 
     let ids: Vec<String> = program
         .skipped()
         .iter()
-        .filter_map(|problem| problem.rule)
+        .filter_map(|error| error.rule)
         .map(|id| id.to_string())
         .collect();
     if !ids.is_empty() {

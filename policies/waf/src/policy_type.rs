@@ -61,9 +61,9 @@ impl PolicyType for Waf {
                 };
                 match programs::get_or_compile(&set.spec, options) {
                     Ok(program) => Engine::Rules(program),
-                    Err(problems) => {
-                        for problem in problems {
-                            violations.add("rules", format!("{rules}: {problem}"));
+                    Err(errors) => {
+                        for error in errors {
+                            violations.add("rules", format!("{rules}: {error}"));
                         }
                         return Err(violations.into_vec());
                     }
@@ -89,10 +89,10 @@ impl PolicyType for Waf {
     fn check_object(kind: Kind, name: &Name, config: &Config, violations: &mut Violations) {
         if kind == Kind::RuleSet
             && let Some(set) = config.rule_sets.get(name)
-            && let Err(problems) = programs::check(&set.spec)
+            && let Err(errors) = programs::check(&set.spec)
         {
-            for problem in problems {
-                violations.add(format!("rule_sets.{name}"), problem);
+            for error in errors {
+                violations.add(format!("rule_sets.{name}"), error);
             }
         }
     }

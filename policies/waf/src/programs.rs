@@ -8,12 +8,12 @@ use std::{
 use model::FileSet;
 use parking_lot::Mutex;
 use policy::support::unpack;
-use waf_engine::rules::{Files, Phase, Problem, Program, RuleSet, Scratch, Settings};
+use waf_engine::rules::{Files, Phase, Program, RuleError, RuleSet, Scratch, Settings};
 
 /// The highest paranoia level, which enables all rules.
 pub(super) const PARANOIA_MAX: u8 = 4;
 /// The maximum number of errors that are reported for a rule set.
-const PROBLEMS_MAX: usize = 20;
+const ERRORS_MAX: usize = 20;
 
 /// How a policy uses a rule set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,7 +68,7 @@ pub(super) fn check(set: &FileSet) -> Result<(), Vec<String>> {
 }
 
 fn compile(set: &FileSet, options: RuleSetOptions) -> Result<Program, Vec<String>> {
-    let unpacked = unpack(set).map_err(|problem| vec![problem.to_string()])?;
+    let unpacked = unpack(set).map_err(|error| vec![error.to_string()])?;
     let mut files = Files::default();
     for (name, text) in unpacked {
         files.insert(name, text);
@@ -85,18 +85,18 @@ fn compile(set: &FileSet, options: RuleSetOptions) -> Result<Program, Vec<String
     };
     RuleSet::parse(&files)
         .and_then(|rules| Program::compile(&rules, &settings))
-        .map_err(|problems| format_problems(&problems))
+        .map_err(|errors| format_errors(&errors))
 }
 
-/// Returns the messages of the first problems, and a count of the remaining problems.
-fn format_problems(problems: &[Problem]) -> Vec<String> {
-    let mut messages: Vec<String> = problems
+/// Returns the messages of the first errors, and a count of the remaining errors.
+fn format_errors(errors: &[RuleError]) -> Vec<String> {
+    let mut messages: Vec<String> = errors
         .iter()
-        .take(PROBLEMS_MAX)
-        .map(Problem::to_string)
+        .take(ERRORS_MAX)
+        .map(RuleError::to_string)
         .collect();
-    if problems.len() > PROBLEMS_MAX {
-        messages.push(format!("{} more errors", problems.len() - PROBLEMS_MAX));
+    if errors.len() > ERRORS_MAX {
+        messages.push(format!("{} more errors", errors.len() - ERRORS_MAX));
     }
     messages
 }

@@ -80,7 +80,7 @@ impl ExceptionSpec {
             (None, Some(tag)) => Exception::for_tag(tag, self.target.as_deref()),
             _ => return Err("needs either rules or a tag".to_owned()),
         };
-        let exception = exception.map_err(|problem| problem.message)?;
+        let exception = exception.map_err(|error| error.message)?;
         if !has_rule_set {
             exception
                 .check_built_in()

@@ -67,7 +67,7 @@ mod values;
 mod variables;
 
 pub use archive::{Files, UNPACKED_BYTES_MAX};
-pub use error::{Problem, SourceLocation};
+pub use error::{RuleError, SourceLocation};
 pub use exception::{BuiltInExceptionError, Exception};
 pub(crate) use finding::format_target;
 pub use finding::{FINDINGS_MAX, Finding, VALUE_MAX};

@@ -2,7 +2,7 @@
 
 use super::{
     effect::Effect,
-    error::Problem,
+    error::RuleError,
     names::Names,
     rule::{Decision, Phase},
     template::Template,
@@ -34,18 +34,18 @@ pub(super) struct Actions {
     pub resets_transforms: bool,
     pub transforms: Vec<Transform>,
     pub effects: Vec<Effect>,
-    /// The problem with the first action that is not supported.
-    pub unsupported: Option<Problem>,
+    /// The error of the first action that is not supported.
+    pub unsupported: Option<RuleError>,
 }
 
 impl Actions {
     /// Parses a list of actions. An action that is not supported is recorded in `unsupported`.
-    pub(super) fn parse(text: &str, names: &mut Names) -> Result<Self, Problem> {
+    pub(super) fn parse(text: &str, names: &mut Names) -> Result<Self, RuleError> {
         let mut actions = Self::default();
         for (name, value) in split_actions(text)? {
             match actions.add(&name, &value, names) {
-                Err(problem) if problem.is_unsupported => {
-                    actions.unsupported.get_or_insert(problem);
+                Err(error) if error.is_unsupported => {
+                    actions.unsupported.get_or_insert(error);
                 }
                 result => result?,
             }
@@ -53,12 +53,12 @@ impl Actions {
         Ok(actions)
     }
 
-    fn add(&mut self, name: &str, value: &str, names: &mut Names) -> Result<(), Problem> {
+    fn add(&mut self, name: &str, value: &str, names: &mut Names) -> Result<(), RuleError> {
         match name.to_ascii_lowercase().as_str() {
             "id" => {
                 let id = value.parse().ok().filter(|id| *id > 0);
                 self.id = id.ok_or_else(|| {
-                    Problem::new(format!("the id {value:?} must be a number from 1 on"))
+                    RuleError::new(format!("the id {value:?} must be a number from 1 on"))
                 })?;
             }
             "phase" => self.phase = Some(parse_phase(value)?),
@@ -73,7 +73,7 @@ impl Actions {
             "skipafter" => self.skip_after = Some(value.to_owned()),
             "skip" => {
                 let count = value.parse().map_err(|_| {
-                    Problem::new(format!("skip needs a number of rules, and not {value:?}"))
+                    RuleError::new(format!("skip needs a number of rules, and not {value:?}"))
                 })?;
                 self.skip = Some(count);
             }
@@ -85,7 +85,7 @@ impl Actions {
                 self.transforms.clear();
             }
             "t" if self.transforms.len() == TRANSFORMS_MAX => {
-                return Err(Problem::new(format!(
+                return Err(RuleError::new(format!(
                     "a rule may have at most {TRANSFORMS_MAX} transformations"
                 )));
             }
@@ -96,7 +96,7 @@ impl Actions {
             "accuracy" | "auditlog" | "logdata" | "maturity" | "noauditlog" | "rev"
             | "severity" | "status" | "ver" => {}
             _ => {
-                return Err(Problem::unsupported(&format!(
+                return Err(RuleError::unsupported(&format!(
                     "the action {name} is not supported"
                 )));
             }
@@ -105,7 +105,7 @@ impl Actions {
     }
 }
 
-fn parse_phase(text: &str) -> Result<Phase, Problem> {
+fn parse_phase(text: &str) -> Result<Phase, RuleError> {
     Ok(match text {
         "1" => Phase::Head,
         "2" | "request" => Phase::Body,
@@ -113,7 +113,7 @@ fn parse_phase(text: &str) -> Result<Phase, Problem> {
         "4" | "response" => Phase::ResponseBody,
         "5" | "logging" => Phase::End,
         _ => {
-            return Err(Problem::new(format!(
+            return Err(RuleError::new(format!(
                 "the phase {text:?} must be a number from 1 to 5"
             )));
         }
@@ -121,7 +121,7 @@ fn parse_phase(text: &str) -> Result<Phase, Problem> {
 }
 
 /// Returns the name and the value of each action. Splits at commas, except within single quotes.
-fn split_actions(text: &str) -> Result<Vec<(String, String)>, Problem> {
+fn split_actions(text: &str) -> Result<Vec<(String, String)>, RuleError> {
     let mut actions = Vec::new();
     let mut rest = text.trim();
     while !rest.is_empty() {
@@ -136,7 +136,7 @@ fn split_actions(text: &str) -> Result<Vec<(String, String)>, Problem> {
 
         if let Some(quoted) = value.strip_prefix('\'') {
             let Some((value, after)) = split_at_closing_quote(quoted) else {
-                return Err(Problem::new(format!(
+                return Err(RuleError::new(format!(
                     "the value of the action {name} has no closing quote"
                 )));
             };

@@ -5,7 +5,7 @@ use std::{
     io::{self, Read},
 };
 
-use super::error::Problem;
+use super::error::RuleError;
 
 /// The maximum size of an archive, unpacked.
 pub const UNPACKED_BYTES_MAX: u64 = 16 * 1024 * 1024;
@@ -22,7 +22,7 @@ impl Files {
     /// # Errors
     ///
     /// If the archive is malformed, or is larger than [`UNPACKED_BYTES_MAX`].
-    pub fn from_archive(archive: &[u8]) -> Result<Self, Problem> {
+    pub fn from_archive(archive: &[u8]) -> Result<Self, RuleError> {
         let unpacked = decompress(archive)?;
 
         let mut files = Self::default();
@@ -42,7 +42,7 @@ impl Files {
         // Only the files in `rules` and `plugins` have a directory in their names.
         let has_rules = files.0.keys().any(|name| name.contains('/'));
         if !has_rules {
-            return Err(Problem::new(
+            return Err(RuleError::new(
                 "the archive has no rules/*.conf and no plugins/*.conf; use a release of CRS or \
                  of a plugin",
             ));
@@ -100,21 +100,21 @@ impl Files {
 }
 
 /// Decompresses an archive, up to [`UNPACKED_BYTES_MAX`].
-fn decompress(archive: &[u8]) -> Result<Vec<u8>, Problem> {
+fn decompress(archive: &[u8]) -> Result<Vec<u8>, RuleError> {
     let mut unpacked = Vec::new();
     // One byte beyond the limit shows that the limit is exceeded.
     let mut reader = flate2::read::MultiGzDecoder::new(archive).take(UNPACKED_BYTES_MAX + 1);
     reader.read_to_end(&mut unpacked).map_err(corrupt_archive)?;
     if unpacked.len() as u64 > UNPACKED_BYTES_MAX {
-        return Err(Problem::new(
+        return Err(RuleError::new(
             "the archive has more than 16 MiB when unpacked; leave out files that are no rules",
         ));
     }
     Ok(unpacked)
 }
 
-fn corrupt_archive(error: io::Error) -> Problem {
-    Problem::new(format!(
+fn corrupt_archive(error: io::Error) -> RuleError {
+    RuleError::new(format!(
         "the file is no complete .tar.gz archive ({error}); download it again"
     ))
 }

@@ -4,7 +4,7 @@
 use std::cell::Cell;
 
 use super::{
-    error::Problem,
+    error::RuleError,
     target::{NamePattern, Selector, Target},
 };
 
@@ -33,20 +33,20 @@ impl Budget {
     ///
     /// # Errors
     /// If the budget is used up, now or by an earlier call.
-    pub(super) fn spend(&self, cost: usize) -> Result<(), Problem> {
+    pub(super) fn spend(&self, cost: usize) -> Result<(), RuleError> {
         let left = self.0.get().and_then(|left| left.checked_sub(cost));
         self.0.set(left);
         self.check()
     }
 
     /// Fails if the budget is used up.
-    pub(super) fn check(&self) -> Result<(), Problem> {
+    pub(super) fn check(&self) -> Result<(), RuleError> {
         if self.0.get().is_some() {
             return Ok(());
         }
         let message = "the rule set needs too much memory or time to compile; remove rules or \
                        phrases, or simplify the largest regular expressions";
-        Err(Problem::new(message))
+        Err(RuleError::new(message))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{ops::RangeInclusive, sync::Arc};
 
 use super::{
-    error::Problem,
+    error::RuleError,
     names::{Names, TxId},
     rule::Rule,
     target::{Target, parse_targets},
@@ -53,7 +53,7 @@ impl VariableName {
 
 impl Change {
     /// Parses the text after `=`.
-    fn parse(value: &str, names: &mut Names) -> Result<Self, Problem> {
+    fn parse(value: &str, names: &mut Names) -> Result<Self, RuleError> {
         if let Some(amount) = value.strip_prefix('+') {
             Template::parse(amount, names).map(Self::Add)
         } else if let Some(amount) = value.strip_prefix('-') {
@@ -80,11 +80,11 @@ pub(super) enum RuleFilter {
 
 impl RuleFilter {
     /// Parses `942100 942200-942299`, with commas or spaces.
-    pub(super) fn parse_ids(text: &str) -> Result<Self, Problem> {
+    pub(super) fn parse_ids(text: &str) -> Result<Self, RuleError> {
         let mut ranges = Vec::new();
         for part in text.split([' ', ',']).filter(|part| !part.is_empty()) {
             let Some(range) = Self::parse_range(part) else {
-                return Err(Problem::new(format!(
+                return Err(RuleError::new(format!(
                     "{part:?} is no id of a rule, and no range such as 942100-942199"
                 )));
             };
@@ -130,7 +130,7 @@ impl Effect {
     }
 
     /// Parses `setvar:'tx.score=+5'`.
-    pub(super) fn parse_variable(text: &str, names: &mut Names) -> Result<Self, Problem> {
+    pub(super) fn parse_variable(text: &str, names: &mut Names) -> Result<Self, RuleError> {
         let is_unset = text.starts_with('!');
         let text = text.strip_prefix('!').unwrap_or(text);
         // A variable without a value is set to 1, as in ModSecurity.
@@ -138,7 +138,7 @@ impl Effect {
         let is_tx = |(collection, _): &(&str, &str)| collection.eq_ignore_ascii_case("tx");
         let Some((_, name)) = name.split_once(['.', ':']).filter(is_tx) else {
             let reason = "setvar can only set variables of TX, which last for one request";
-            return Err(Problem::unsupported(&format!("{reason}, and not {name}")));
+            return Err(RuleError::unsupported(&format!("{reason}, and not {name}")));
         };
 
         let template = Template::parse(name, names)?;
@@ -159,7 +159,7 @@ impl Effect {
         filter: RuleFilter,
         target: &str,
         names: &mut Names,
-    ) -> Result<Self, Problem> {
+    ) -> Result<Self, RuleError> {
         // `XML` stands for both the texts and the attributes of a document.
         let target = if target == "XML" {
             "XML:/*|XML://@*"
@@ -174,7 +174,7 @@ impl Effect {
 
     /// Parses `ctl:ruleRemoveById=942100`. Returns `None` for settings that the gateway doesn't
     /// need.
-    pub(super) fn parse_control(text: &str, names: &mut Names) -> Result<Option<Self>, Problem> {
+    pub(super) fn parse_control(text: &str, names: &mut Names) -> Result<Option<Self>, RuleError> {
         let (name, value) = text.split_once('=').unwrap_or((text, ""));
         // An exclusion has the form `942100;ARGS:comment`.
         let (filter, target) = value.split_once(';').unwrap_or((value, ""));
@@ -200,7 +200,7 @@ impl Effect {
             | "forcerequestbodyvariable"
             | "requestbodyaccess"
             | "responsebodyaccess" => Ok(None),
-            _ => Err(Problem::unsupported(&format!(
+            _ => Err(RuleError::unsupported(&format!(
                 "ctl:{name} is not supported"
             ))),
         }

@@ -19,8 +19,8 @@ impl fmt::Display for SourceLocation {
 
 /// An error in a rule set, with its location if known.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Problem {
-    /// `None` if the problem is not in one line.
+pub struct RuleError {
+    /// `None` if the error is not in one line.
     pub location: Option<SourceLocation>,
     /// The id of the rule, if it can be left out.
     pub rule: Option<u32>,
@@ -30,7 +30,7 @@ pub struct Problem {
     pub is_unsupported: bool,
 }
 
-impl Problem {
+impl RuleError {
     pub(super) fn new(message: impl Into<String>) -> Self {
         Self {
             location: None,
@@ -40,7 +40,7 @@ impl Problem {
         }
     }
 
-    /// Returns the problem of a rule that is not supported, with advice after the reason.
+    /// Returns the error of a rule that is not supported, with advice after the reason.
     pub(super) fn unsupported(reason: &str) -> Self {
         let message = format!("{reason}; remove the rule, or import with --skip-unsupported");
         Self {
@@ -57,7 +57,7 @@ impl Problem {
     }
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for RuleError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.location {
             Some(location) => write!(f, "{location}: {}", self.message),
@@ -66,4 +66,4 @@ impl fmt::Display for Problem {
     }
 }
 
-impl std::error::Error for Problem {}
+impl std::error::Error for RuleError {}

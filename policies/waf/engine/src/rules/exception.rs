@@ -2,7 +2,7 @@
 
 use super::{
     effect::RuleFilter,
-    error::Problem,
+    error::RuleError,
     names::Names,
     rule::Rule,
     target::{List, Selector, Source, Target},
@@ -50,7 +50,7 @@ impl Exception {
     /// # Errors
     ///
     /// If the target does not name a request value.
-    pub fn for_rules(ids: &[u32], target: Option<&str>) -> Result<Self, Problem> {
+    pub fn for_rules(ids: &[u32], target: Option<&str>) -> Result<Self, RuleError> {
         let ranges = ids.iter().map(|id| *id..=*id).collect();
         Self::new(RuleFilter::Ids(ranges), target)
     }
@@ -60,11 +60,11 @@ impl Exception {
     /// # Errors
     ///
     /// If the target does not name a request value.
-    pub fn for_tag(tag: &str, target: Option<&str>) -> Result<Self, Problem> {
+    pub fn for_tag(tag: &str, target: Option<&str>) -> Result<Self, RuleError> {
         Self::new(RuleFilter::Tag(tag.to_owned()), target)
     }
 
-    fn new(rules: RuleFilter, target: Option<&str>) -> Result<Self, Problem> {
+    fn new(rules: RuleFilter, target: Option<&str>) -> Result<Self, RuleError> {
         let has_array_names = target.is_some_and(|target| target.contains("array_"));
         Ok(Self {
             rules,
@@ -73,7 +73,7 @@ impl Exception {
         })
     }
 
-    fn parse_target(target: &str) -> Result<Target, Problem> {
+    fn parse_target(target: &str) -> Result<Target, RuleError> {
         let mut names = Names::default();
         names.regex_bytes_max = REGEX_BYTES_MAX;
 
@@ -88,8 +88,8 @@ impl Exception {
             }
             // Errors in the regular expression are passed on. The messages for unsupported targets
             // give advice about rule files, so they are replaced.
-            Err(problem) if !problem.is_unsupported => Err(problem),
-            _ => Err(Problem::new(format!(
+            Err(error) if !error.is_unsupported => Err(error),
+            _ => Err(RuleError::new(format!(
                 "{target:?} is no value of a request; write a target such as ARGS:comment or \
                  REQUEST_COOKIES:/^pref_/"
             ))),

@@ -13,7 +13,7 @@ use super::{
     budget::{Budget, PHRASE_BYTE_COST},
     bytes::{ByteSet, bits},
     condition::Condition,
-    error::Problem,
+    error::RuleError,
     literals::Literals,
 };
 use crate::work::{WorkMeter, Yielded};
@@ -203,7 +203,7 @@ impl<'a> LiteralInterner<'a> {
 }
 
 impl Filter {
-    pub(super) fn new(conditions: &[Condition], budget: &Budget) -> Result<Self, Problem> {
+    pub(super) fn new(conditions: &[Condition], budget: &Budget) -> Result<Self, RuleError> {
         let mut interner = LiteralInterner::default();
         let checks = conditions
             .iter()
@@ -235,8 +235,9 @@ impl Filter {
 
         let literal_bytes: usize = interner.literals.iter().map(|literal| literal.len()).sum();
         budget.spend(literal_bytes * PHRASE_BYTE_COST)?;
-        let searcher = Literals::new(&interner.literals)
-            .map_err(|error| Problem::new(format!("the rule set has too many phrases: {error}")))?;
+        let searcher = Literals::new(&interner.literals).map_err(|error| {
+            RuleError::new(format!("the rule set has too many phrases: {error}"))
+        })?;
 
         Ok(Self {
             searcher,

@@ -3,7 +3,7 @@
 
 use ahash::AHashMap;
 
-use super::error::Problem;
+use super::error::RuleError;
 
 /// The maximum number of regular expressions that select names, as in `ARGS:/^a.b/`.
 const REGEXES_MAX: usize = 2_000;
@@ -71,10 +71,10 @@ impl Names {
     }
 
     /// Counts a regular expression that selects names. Fails if there are too many.
-    pub(super) fn count_regex(&mut self) -> Result<(), Problem> {
+    pub(super) fn count_regex(&mut self) -> Result<(), RuleError> {
         self.regex_count += 1;
         if self.regex_count > REGEXES_MAX {
-            return Err(Problem::new(format!(
+            return Err(RuleError::new(format!(
                 "at most {REGEXES_MAX} targets may have a regular expression"
             )));
         }

@@ -8,7 +8,7 @@ use super::{
     archive::Files,
     budget::{Budget, PHRASE_BYTE_COST},
     bytes::ByteSet,
-    error::Problem,
+    error::RuleError,
     names::Names,
     pattern::Pattern,
     phrases::Phrases,
@@ -90,7 +90,7 @@ impl Operator {
         files: &Files,
         names: &mut Names,
         budget: &Budget,
-    ) -> Result<Self, Problem> {
+    ) -> Result<Self, RuleError> {
         let Some(text) = text.strip_prefix('@') else {
             return Ok(Self::Regex(Arc::new(Pattern::parse(text)?)));
         };
@@ -138,7 +138,7 @@ impl Operator {
             // No byte is outside this set.
             "nomatch" => Self::OnlyBytes(ByteSet::ALL),
             _ => {
-                return Err(Problem::unsupported(&format!(
+                return Err(RuleError::unsupported(&format!(
                     "the operator @{name} is not supported"
                 )));
             }
@@ -260,14 +260,14 @@ fn read_phrase_files(
     folder: &str,
     files: &Files,
     budget: &Budget,
-) -> Result<Phrases, Problem> {
+) -> Result<Phrases, RuleError> {
     budget.spend(PHRASES_COST)?;
 
     let mut lines = Vec::new();
     for name in file_names.split_ascii_whitespace() {
         let path = format!("{folder}{name}");
         let Some(file) = files.get(&path) else {
-            return Err(Problem::new(format!(
+            return Err(RuleError::new(format!(
                 "the file {path} is missing; add it to the archive"
             )));
         };
@@ -303,11 +303,11 @@ fn find_invalid_escape(value: &[u8]) -> Option<usize> {
 }
 
 /// Parses `9,10,32-126`.
-fn parse_bytes(text: &str) -> Result<ByteSet, Problem> {
+fn parse_bytes(text: &str) -> Result<ByteSet, RuleError> {
     let mut set = ByteSet::EMPTY;
     for part in text.split(',') {
         let Some(range) = parse_byte_range(part) else {
-            return Err(Problem::new(format!(
+            return Err(RuleError::new(format!(
                 "{part:?} is no range of bytes; write a list such as 9,10,32-126"
             )));
         };
@@ -331,9 +331,9 @@ pub(super) struct Network {
 }
 
 impl Network {
-    fn parse(text: &str) -> Result<Self, Problem> {
+    fn parse(text: &str) -> Result<Self, RuleError> {
         let invalid = || {
-            Problem::new(format!(
+            RuleError::new(format!(
                 "{text:?} is no address; write a list such as 10.0.0.0/8,::1"
             ))
         };

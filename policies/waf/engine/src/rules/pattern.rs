@@ -5,7 +5,7 @@ use std::iter::Peekable;
 
 use regex_syntax::hir::Hir;
 
-use super::error::Problem;
+use super::error::RuleError;
 
 /// The maximum nesting depth of a regular expression. Compiling takes up to 14 KiB of stack for
 /// each level. The Core Rule Set 4 needs about 40.
@@ -30,7 +30,7 @@ pub(super) struct Pattern {
 
 impl Pattern {
     /// Translates a regular expression of PCRE.
-    pub(super) fn parse(text: &str) -> Result<Self, Problem> {
+    pub(super) fn parse(text: &str) -> Result<Self, RuleError> {
         let mut pattern = Self {
             text: translate(text)?,
             shortest: 0,
@@ -41,7 +41,7 @@ impl Pattern {
     }
 
     /// Returns the syntax tree. It is not cached, since it is far larger than the pattern.
-    pub(super) fn tree(&self) -> Result<Hir, Problem> {
+    pub(super) fn tree(&self) -> Result<Hir, RuleError> {
         let mut parser = regex_syntax::ParserBuilder::new()
             .nest_limit(REGEX_LEVELS_MAX)
             .utf8(false)
@@ -56,28 +56,30 @@ impl Pattern {
                 .last()
                 .unwrap_or_default()
                 .trim_start_matches("error: ");
-            Problem::new(format!("the regular expression is wrong: {reason}"))
+            RuleError::new(format!("the regular expression is wrong: {reason}"))
         })
     }
 
     /// Returns a regex for matching compile-time constants.
-    pub(super) fn for_values(&self) -> Result<regex::bytes::Regex, Problem> {
+    pub(super) fn for_values(&self) -> Result<regex::bytes::Regex, RuleError> {
         self.build_regex(Case::Sensitive, VALUE_REGEX_BYTES_MAX)
     }
 
     /// Returns a case-insensitive regex for matching names.
-    pub(super) fn for_names(&self, bytes_max: usize) -> Result<regex::bytes::Regex, Problem> {
+    pub(super) fn for_names(&self, bytes_max: usize) -> Result<regex::bytes::Regex, RuleError> {
         self.build_regex(Case::Insensitive, bytes_max)
     }
 
-    fn build_regex(&self, case: Case, bytes_max: usize) -> Result<regex::bytes::Regex, Problem> {
+    fn build_regex(&self, case: Case, bytes_max: usize) -> Result<regex::bytes::Regex, RuleError> {
         regex::bytes::RegexBuilder::new(&self.text)
             .size_limit(bytes_max)
             .unicode(false)
             .dot_matches_new_line(true)
             .case_insensitive(case == Case::Insensitive)
             .build()
-            .map_err(|error| Problem::new(format!("the regular expression is too large: {error}")))
+            .map_err(|error| {
+                RuleError::new(format!("the regular expression is too large: {error}"))
+            })
     }
 }
 
@@ -86,9 +88,9 @@ pub(super) fn is_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_'
 }
 
-fn unsupported(feature: &str) -> Problem {
+fn unsupported(feature: &str) -> RuleError {
     let reason = "because such searches can take very long";
-    Problem::unsupported(&format!(
+    RuleError::unsupported(&format!(
         "{feature} in regular expressions is not supported, {reason}"
     ))
 }
@@ -96,7 +98,7 @@ fn unsupported(feature: &str) -> Problem {
 type Bytes<'a> = Peekable<std::str::Bytes<'a>>;
 
 /// Rewrites a PCRE pattern in the syntax of `regex`. For example, `\h{x}` becomes `[ \t]\{x\}`.
-fn translate(text: &str) -> Result<String, Problem> {
+fn translate(text: &str) -> Result<String, RuleError> {
     // The extra quarter leaves space for added escapes.
     let mut output = String::with_capacity(text.len() + text.len() / 4);
     let mut bytes = text.bytes().peekable();
@@ -150,7 +152,7 @@ fn repetition_bounds_len(bytes: &Bytes<'_>) -> Option<usize> {
 }
 
 /// Fails if the group after `(` needs backtracking.
-fn check_group(bytes: &Bytes<'_>) -> Result<(), Problem> {
+fn check_group(bytes: &Bytes<'_>) -> Result<(), RuleError> {
     let start: Vec<u8> = bytes.clone().take(3).collect();
     match start.as_slice() {
         [b'?', b'=' | b'!', ..] | [b'?', b'<', b'=' | b'!'] => {
@@ -165,7 +167,7 @@ fn check_group(bytes: &Bytes<'_>) -> Result<(), Problem> {
 }
 
 /// Reads the digits of `\x5c` or `\x{e2}`.
-fn read_hexadecimal(bytes: &mut Bytes<'_>) -> Result<u8, Problem> {
+fn read_hexadecimal(bytes: &mut Bytes<'_>) -> Result<u8, RuleError> {
     let in_braces = bytes.next_if_eq(&b'{').is_some();
     let mut number = 0_u32;
     let mut digit_count = 0;
@@ -178,18 +180,22 @@ fn read_hexadecimal(bytes: &mut Bytes<'_>) -> Result<u8, Problem> {
     }
 
     if in_braces && bytes.next_if_eq(&b'}').is_none() {
-        return Err(Problem::new("`\\x{` in a regular expression lacks its `}`"));
+        return Err(RuleError::new(
+            "`\\x{` in a regular expression lacks its `}`",
+        ));
     }
     u8::try_from(number).map_err(|_| {
-        Problem::new("`\\x{…}` in a regular expression must be a byte, since rules search in bytes")
+        RuleError::new(
+            "`\\x{…}` in a regular expression must be a byte, since rules search in bytes",
+        )
     })
 }
 
 /// Translates the escape sequence after a backslash.
-fn translate_escape(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Problem> {
+fn translate_escape(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), RuleError> {
     let byte = bytes
         .next()
-        .ok_or_else(|| Problem::new("the regular expression ends with a backslash"))?;
+        .ok_or_else(|| RuleError::new("the regular expression ends with a backslash"))?;
     match byte {
         b'x' => output.push_str(&format!("\\x{:02x}", read_hexadecimal(bytes)?)),
         b'0' => output.push_str("\\x00"),
@@ -225,7 +231,7 @@ fn posix_class_len(bytes: &Bytes<'_>) -> Option<usize> {
 }
 
 /// Translates a class. In PCRE, `[` and `&&` are literal characters in it.
-fn translate_class(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Problem> {
+fn translate_class(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), RuleError> {
     output.push('[');
     if bytes.next_if_eq(&b'^').is_some() {
         output.push('^');
@@ -236,7 +242,7 @@ fn translate_class(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Pro
     loop {
         let byte = bytes
             .next()
-            .ok_or_else(|| Problem::new("a class in the regular expression lacks its `]`"))?;
+            .ok_or_else(|| RuleError::new("a class in the regular expression lacks its `]`"))?;
         // A shorthand class such as `\d` can't begin a range.
         let mut is_shorthand =
             byte == b'\\' && bytes.peek().is_some_and(|next| b"dDsSwWhv".contains(next));

@@ -2,7 +2,7 @@
 
 use std::ops::{ControlFlow, Range};
 
-use super::{error::Problem, literals::Literals};
+use super::{error::RuleError, literals::Literals};
 use crate::work::{WorkMeter, Yielded};
 
 #[derive(Debug)]
@@ -13,7 +13,7 @@ pub(super) struct Phrases {
 
 impl Phrases {
     /// Parses space-separated phrases. `|41 42|` stands for bytes in hexadecimal.
-    pub(super) fn parse(text: &str) -> Result<Self, Problem> {
+    pub(super) fn parse(text: &str) -> Result<Self, RuleError> {
         let mut phrases = Vec::new();
         let mut phrase = Vec::new();
         for (index, part) in text.split('|').enumerate() {
@@ -34,7 +34,7 @@ impl Phrases {
     }
 
     /// Makes a list from the lines of a file. Lines that begin with `#` are comments.
-    pub(super) fn from_lines(lines: &[&[u8]]) -> Result<Self, Problem> {
+    pub(super) fn from_lines(lines: &[&[u8]]) -> Result<Self, RuleError> {
         let phrases = lines
             .iter()
             .map(|line| line.trim_ascii())
@@ -44,10 +44,10 @@ impl Phrases {
         Self::new(phrases)
     }
 
-    fn new(mut phrases: Vec<Vec<u8>>) -> Result<Self, Problem> {
+    fn new(mut phrases: Vec<Vec<u8>>) -> Result<Self, RuleError> {
         phrases.retain(|phrase| !phrase.is_empty());
         let searcher = Literals::new(&phrases)
-            .map_err(|error| Problem::new(format!("the phrases are too long: {error}")))?;
+            .map_err(|error| RuleError::new(format!("the phrases are too long: {error}")))?;
         Ok(Self { phrases, searcher })
     }
 
@@ -87,9 +87,9 @@ impl Phrases {
 }
 
 /// Parses `41 42`.
-fn parse_hexadecimal(text: &str) -> Result<Vec<u8>, Problem> {
+fn parse_hexadecimal(text: &str) -> Result<Vec<u8>, RuleError> {
     text.split_ascii_whitespace()
         .map(|byte| u8::from_str_radix(byte, 16))
         .collect::<Result<Vec<u8>, _>>()
-        .map_err(|_| Problem::new(format!("|{text}| must have bytes such as |41 42|")))
+        .map_err(|_| RuleError::new(format!("|{text}| must have bytes such as |41 42|")))
 }

@@ -17,7 +17,7 @@ use super::{
     condition::Condition,
     constants::Constants,
     effect::Effect,
-    error::Problem,
+    error::RuleError,
     filter::{CONDITIONS_MAX, Filter},
     names::{Names, TxId},
     operator::{Operator, parse_integer},
@@ -110,7 +110,7 @@ pub struct Program {
     pub(super) filter: Filter,
     /// For each value list, the prefilter conditions and transformations that apply.
     pub(super) readers: Vec<Readers>,
-    skipped: Vec<Problem>,
+    skipped: Vec<RuleError>,
 }
 
 /// A rule, with its regexes.
@@ -131,11 +131,11 @@ impl Program {
     /// # Errors
     ///
     /// All rules that are in use but not supported, unless [`Settings::skips_unsupported`] is set.
-    pub fn compile(rules: &RuleSet, settings: &Settings) -> Result<Self, Vec<Problem>> {
+    pub fn compile(rules: &RuleSet, settings: &Settings) -> Result<Self, Vec<RuleError>> {
         let mut compiler = Compiler {
             constants: Constants::new(rules.names.clone(), &settings.pinned_variables()),
             steps: Vec::new(),
-            problems: Vec::new(),
+            errors: Vec::new(),
             skipped: Vec::new(),
             settings,
             regex_count: 0,
@@ -157,7 +157,7 @@ impl Program {
     }
 
     /// Returns the rules that were left out because they are not supported.
-    pub fn skipped(&self) -> &[Problem] {
+    pub fn skipped(&self) -> &[RuleError] {
         &self.skipped
     }
 
@@ -184,9 +184,9 @@ struct Compiler<'a> {
     constants: Constants,
     steps: Vec<Step>,
     /// Errors that fail the compilation.
-    problems: Vec<Problem>,
+    errors: Vec<RuleError>,
     /// Unsupported rules that were left out.
-    skipped: Vec<Problem>,
+    skipped: Vec<RuleError>,
     settings: &'a Settings,
     /// The number of regexes so far.
     regex_count: usize,
@@ -283,8 +283,8 @@ impl Compiler<'_> {
                 .constant()
                 .map(String::from_utf8_lossy)
                 .unwrap_or_default();
-            let problem = Problem::new(format!("rule {} refuses each request: {message}", rule.id));
-            self.problems.push(problem.at(&rule.location));
+            let error = RuleError::new(format!("rule {} refuses each request: {message}", rule.id));
+            self.errors.push(error.at(&rule.location));
             return Match::Never;
         }
         if is_always && rule.links.is_empty() {
@@ -360,20 +360,20 @@ impl Compiler<'_> {
         }
     }
 
-    /// Adds a step, or records a problem and returns `false`.
+    /// Adds a step, or records an error and returns `false`.
     fn add_step(&mut self, mut rule: Rule) -> bool {
-        if let Some(problem) = rule.links.iter().find_map(|link| link.unsupported.clone()) {
-            let message = format!("rule {}: {}", rule.id, problem.message);
-            let problem = Problem {
+        if let Some(error) = rule.links.iter().find_map(|link| link.unsupported.clone()) {
+            let message = format!("rule {}: {}", rule.id, error.message);
+            let error = RuleError {
                 rule: Some(rule.id),
                 message,
-                ..problem
+                ..error
             }
             .at(&rule.location);
             if self.settings.skips_unsupported {
-                self.skipped.push(problem);
+                self.skipped.push(error);
             } else {
-                self.problems.push(problem);
+                self.errors.push(error);
             }
             return false;
         }
@@ -389,8 +389,8 @@ impl Compiler<'_> {
         for link in &rule.links {
             match self.compile_regex(link, needs_groups) {
                 Ok(regex) => regexes.push(regex),
-                Err(problem) => {
-                    self.problems.push(problem.at(&rule.location));
+                Err(error) => {
+                    self.errors.push(error.at(&rule.location));
                     return false;
                 }
             }
@@ -406,7 +406,11 @@ impl Compiler<'_> {
     }
 
     /// Compiles the regex of a link, if it has one.
-    fn compile_regex(&mut self, link: &Link, needs_groups: bool) -> Result<Option<Regex>, Problem> {
+    fn compile_regex(
+        &mut self,
+        link: &Link,
+        needs_groups: bool,
+    ) -> Result<Option<Regex>, RuleError> {
         let Operator::Regex(pattern) = &link.operator else {
             return Ok(None);
         };
@@ -446,10 +450,13 @@ impl Compiler<'_> {
         conditions
     }
 
-    /// Builds the prefilter, and returns the program or all recorded problems.
-    fn finish(mut self, phases: [Range<usize>; Phase::ALL.len()]) -> Result<Program, Vec<Problem>> {
-        if let Err(problem) = self.constants.budget.check() {
-            return Err(vec![problem]);
+    /// Builds the prefilter, and returns the program or all recorded errors.
+    fn finish(
+        mut self,
+        phases: [Range<usize>; Phase::ALL.len()],
+    ) -> Result<Program, Vec<RuleError>> {
+        if let Err(error) = self.constants.budget.check() {
+            return Err(vec![error]);
         }
 
         let condition_budget = Budget::default();
@@ -458,12 +465,12 @@ impl Compiler<'_> {
             .steps
             .iter()
             .filter_map(|step| Some((step.rule.links.first()?, step.condition_index?)));
-        let readers = Readers::for_lists(filtered_links, &condition_budget)
-            .map_err(|problem| vec![problem])?;
+        let readers =
+            Readers::for_lists(filtered_links, &condition_budget).map_err(|error| vec![error])?;
         let filter =
-            Filter::new(&conditions, &self.constants.budget).map_err(|problem| vec![problem])?;
-        if !self.problems.is_empty() {
-            return Err(self.problems);
+            Filter::new(&conditions, &self.constants.budget).map_err(|error| vec![error])?;
+        if !self.errors.is_empty() {
+            return Err(self.errors);
         }
 
         let (names, initial) = self.constants.into_initial();

@@ -7,7 +7,7 @@ use super::{
     budget::Budget,
     bytes::ByteSet,
     condition::Condition,
-    error::Problem,
+    error::RuleError,
     filter::ConditionSet,
     rule::Link,
     target::{List, Selector},
@@ -66,7 +66,7 @@ impl Readers {
     pub(super) fn for_lists<'a>(
         links: impl Iterator<Item = (&'a Link, usize)>,
         budget: &Budget,
-    ) -> Result<Vec<Self>, Problem> {
+    ) -> Result<Vec<Self>, RuleError> {
         let mut readers: Vec<Vec<Reader<'a>>> = (0..List::COUNT).map(|_| Vec::new()).collect();
         for (link, condition) in links {
             // With `multiMatch`, a rule reads the value after each prefix of its transformations.
@@ -109,7 +109,7 @@ impl Readers {
             .collect()
     }
 
-    fn new(readers: &[Reader<'_>], budget: &Budget) -> Result<Self, Problem> {
+    fn new(readers: &[Reader<'_>], budget: &Budget) -> Result<Self, RuleError> {
         let mut names: Vec<&[u8]> = readers.iter().filter_map(|reader| reader.name).collect();
         names.sort_unstable();
         names.dedup();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     effect::Effect,
-    error::{Problem, SourceLocation},
+    error::{RuleError, SourceLocation},
     operator::Operator,
     target::{Source, Target},
     template::Template,
@@ -76,7 +76,7 @@ pub(super) struct Link {
     /// Applied for each matching value.
     pub effects: Vec<Effect>,
     /// The first unsupported feature in this link.
-    pub unsupported: Option<Problem>,
+    pub unsupported: Option<RuleError>,
 }
 
 impl Rule {

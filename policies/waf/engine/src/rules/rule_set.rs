@@ -10,7 +10,7 @@ use super::{
     archive::Files,
     budget::{Budget, targets_cost},
     effect::RuleFilter,
-    error::{Problem, SourceLocation},
+    error::{RuleError, SourceLocation},
     names::Names,
     operator::Operator,
     rule::{Decision, Link, Phase, Rule},
@@ -93,16 +93,16 @@ impl RuleSet {
     ///
     /// All errors in the files, each with its file and line. Unsupported rules are not errors yet,
     /// since the config may disable them.
-    pub fn parse(files: &Files) -> Result<Self, Vec<Problem>> {
+    pub fn parse(files: &Files) -> Result<Self, Vec<RuleError>> {
         let mut parser = Parser::default();
-        let mut problems = Vec::new();
+        let mut errors = Vec::new();
         for (name, text) in files.rule_files() {
             parser.folder = match name.rsplit_once('/') {
                 Some((folder, _)) => format!("{folder}/"),
                 None => String::new(),
             };
             let Ok(text) = std::str::from_utf8(text) else {
-                problems.push(Problem::new(format!(
+                errors.push(RuleError::new(format!(
                     "the file {name} must be text in UTF-8"
                 )));
                 continue;
@@ -110,41 +110,41 @@ impl RuleSet {
 
             let directives = match directives(name, text, &parser.budget) {
                 Ok(directives) => directives,
-                Err(errors) => {
-                    problems.extend(errors);
+                Err(syntax_errors) => {
+                    errors.extend(syntax_errors);
                     Vec::new()
                 }
             };
             for directive in directives {
                 let location = directive.location.clone();
-                if let Err(problem) = parser.add_directive(directive, files) {
-                    problems.push(problem.at(&location));
+                if let Err(error) = parser.add_directive(directive, files) {
+                    errors.push(error.at(&location));
                 }
-                if let Err(problem) = parser.budget.check() {
-                    return Err(vec![problem.at(&location)]);
+                if let Err(error) = parser.budget.check() {
+                    return Err(vec![error.at(&location)]);
                 }
             }
 
-            // If `directives` has exhausted the budget, its error is already in `problems`.
+            // If `directives` has exhausted the budget, its error is already in `errors`.
             if parser.budget.check().is_err() {
-                return Err(problems);
+                return Err(errors);
             }
             if let Some(rule) = parser.chain.take() {
-                let problem = Problem::new("the rule ends with `chain`, but no rule follows");
-                problems.push(problem.at(&rule.location));
+                let error = RuleError::new("the rule ends with `chain`, but no rule follows");
+                errors.push(error.at(&rule.location));
             }
         }
 
-        if problems.is_empty() {
-            parser.finish().map_err(|problem| vec![problem])
+        if errors.is_empty() {
+            parser.finish().map_err(|error| vec![error])
         } else {
-            Err(problems)
+            Err(errors)
         }
     }
 }
 
 impl Parser {
-    fn add_directive(&mut self, directive: Directive, files: &Files) -> Result<(), Problem> {
+    fn add_directive(&mut self, directive: Directive, files: &Files) -> Result<(), RuleError> {
         let Directive {
             location,
             name,
@@ -191,7 +191,7 @@ impl Parser {
                 self.add_target_update(rules, next_argument())?;
             }
             "include" => {
-                return Err(Problem::new(
+                return Err(RuleError::new(
                     "Include is not needed; add the file to the folder rules",
                 ));
             }
@@ -199,14 +199,14 @@ impl Parser {
             | "secruleremovebymsg"
             | "secrulescript"
             | "secruleupdatetargetbymsg" => {
-                return Err(Problem::new(format!(
+                return Err(RuleError::new(format!(
                     "the directive {name} is not supported; remove it"
                 )));
             }
             // ModSecurity engine settings, which the gateway ignores.
             name if name.starts_with("sec") => {}
             _ => {
-                return Err(Problem::new(format!(
+                return Err(RuleError::new(format!(
                     "{name} is no directive of rules; remove it"
                 )));
             }
@@ -214,7 +214,7 @@ impl Parser {
         Ok(())
     }
 
-    fn add_target_update(&mut self, rules: RuleFilter, targets: &str) -> Result<(), Problem> {
+    fn add_target_update(&mut self, rules: RuleFilter, targets: &str) -> Result<(), RuleError> {
         let TargetList { targets, excluded } = parse_targets(targets, &mut self.names)?;
         self.updates.push(TargetUpdate {
             rules,
@@ -230,7 +230,7 @@ impl Parser {
         targets: &str,
         operator: &str,
         files: &Files,
-    ) -> Result<Link, Problem> {
+    ) -> Result<Link, RuleError> {
         let is_negated = operator.starts_with('!');
         let operator = operator.strip_prefix('!').unwrap_or(operator);
         let mut link = Link {
@@ -244,13 +244,13 @@ impl Parser {
                 link.excluded = excluded;
                 Operator::parse(operator, &self.folder, files, &mut self.names, &self.budget)
             }
-            Err(problem) => Err(problem),
+            Err(error) => Err(error),
         };
         match parsed {
             Ok(operator) => link.operator = operator,
             // This becomes an error only if the compiler finds that the rule is in use.
-            Err(problem) if problem.is_unsupported => link.unsupported = Some(problem),
-            Err(problem) => return Err(problem),
+            Err(error) if error.is_unsupported => link.unsupported = Some(error),
+            Err(error) => return Err(error),
         }
         Ok(link)
     }
@@ -261,7 +261,7 @@ impl Parser {
         location: SourceLocation,
         mut link: Link,
         actions: Actions,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), RuleError> {
         let is_first_link = self.chain.is_none();
         let phase = match &self.chain {
             Some(rule) => rule.phase,
@@ -300,7 +300,7 @@ impl Parser {
         });
         // Without an `id` action, the id is 0.
         if is_first_link && rule.id == 0 {
-            return Err(Problem::new("the rule needs an id, such as id:100"));
+            return Err(RuleError::new("the rule needs an id, such as id:100"));
         }
         if is_first_link && let Some(count) = actions.skip {
             self.begin_skip(&mut rule, count);
@@ -342,7 +342,7 @@ impl Parser {
     }
 
     /// Applies rule removals and updates, regardless of the order of their directives.
-    fn finish(mut self) -> Result<RuleSet, Problem> {
+    fn finish(mut self) -> Result<RuleSet, RuleError> {
         let filters = self
             .removed
             .iter()

@@ -20,7 +20,7 @@ use self::{
     scan::{Goal, Scan, is_known_mismatch},
 };
 pub(super) use self::{groups::Groups, table::DfaCache};
-use super::error::Problem;
+use super::error::RuleError;
 use crate::work::{WorkMeter, Yielded};
 
 /// The maximum memory for the NFA of one regular expression, in bytes.
@@ -73,10 +73,10 @@ pub(super) enum Search {
 
 impl Regex {
     /// Compiles a pattern. `index` must differ between the regexes that share a [`DfaCache`].
-    pub(super) fn new(pattern: &Hir, detail: Detail, index: usize) -> Result<Self, Problem> {
+    pub(super) fn new(pattern: &Hir, detail: Detail, index: usize) -> Result<Self, RuleError> {
         let looks = pattern.properties().look_set();
         if looks.contains_word_unicode() || looks.contains_anchor_crlf() {
-            return Err(Problem::new(
+            return Err(RuleError::new(
                 "the flags `u` and `R` don't exist in PCRE; remove them",
             ));
         }
@@ -193,12 +193,12 @@ impl Regex {
     }
 }
 
-fn compile(pattern: &Hir, config: thompson::Config) -> Result<NFA, Problem> {
+fn compile(pattern: &Hir, config: thompson::Config) -> Result<NFA, RuleError> {
     thompson::Compiler::new()
         .configure(config.utf8(false).nfa_size_limit(Some(NFA_BYTES_MAX)))
         .build_from_hir(pattern)
         .map_err(|error| {
-            Problem::new(format!(
+            RuleError::new(format!(
                 "the regular expression is too large ({error}); split it"
             ))
         })

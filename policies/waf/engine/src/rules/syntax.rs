@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     budget::Budget,
-    error::{Problem, SourceLocation},
+    error::{RuleError, SourceLocation},
 };
 
 /// The maximum length of a directive, with its continued lines. Parsing a regular expression takes
@@ -31,10 +31,10 @@ pub(super) fn directives(
     file: &str,
     text: &str,
     budget: &Budget,
-) -> Result<Vec<Directive>, Vec<Problem>> {
+) -> Result<Vec<Directive>, Vec<RuleError>> {
     let file: Arc<str> = file.into();
     let mut directives = Vec::new();
-    let mut problems = Vec::new();
+    let mut errors = Vec::new();
     let mut lines = (1..).zip(text.lines());
     while let Some((line, first_line)) = lines.next() {
         if first_line.trim_start().starts_with('#') || first_line.trim_start().is_empty() {
@@ -55,7 +55,7 @@ pub(super) fn directives(
         };
         budget
             .spend(DIRECTIVE_COST + joined.len() * BYTE_COST)
-            .map_err(|problem| vec![problem.at(&location)])?;
+            .map_err(|error| vec![error.at(&location)])?;
         match split_words(&joined) {
             Ok(words) => {
                 let mut words = words.into_iter();
@@ -67,21 +67,21 @@ pub(super) fn directives(
                     });
                 }
             }
-            Err(problem) => problems.push(problem.at(&location)),
+            Err(error) => errors.push(error.at(&location)),
         }
     }
 
-    if problems.is_empty() {
+    if errors.is_empty() {
         Ok(directives)
     } else {
-        Err(problems)
+        Err(errors)
     }
 }
 
 /// Splits a line at spaces. A quoted word may contain spaces and backslash-escaped quotes.
-fn split_words(text: &str) -> Result<Vec<String>, Problem> {
+fn split_words(text: &str) -> Result<Vec<String>, RuleError> {
     if text.len() > DIRECTIVE_BYTES_MAX {
-        return Err(Problem::new(
+        return Err(RuleError::new(
             "the directive is longer than 128 KiB; split it into several rules",
         ));
     }
@@ -102,7 +102,7 @@ fn split_words(text: &str) -> Result<Vec<String>, Problem> {
 }
 
 /// Reads a word that begins with `quote`. Returns it without quotes, and the text after it.
-fn read_quoted(text: &str, quote: char) -> Result<(String, &str), Problem> {
+fn read_quoted(text: &str, quote: char) -> Result<(String, &str), RuleError> {
     let mut word = String::new();
     let mut characters = text.strip_prefix(quote).unwrap_or(text).chars();
     while let Some(character) = characters.next() {
@@ -118,7 +118,7 @@ fn read_quoted(text: &str, quote: char) -> Result<(String, &str), Problem> {
     }
 
     let excerpt: String = text.chars().take(EXCERPT_CHARS).collect();
-    Err(Problem::new(format!(
+    Err(RuleError::new(format!(
         "the text that begins with {excerpt} has no closing quote"
     )))
 }

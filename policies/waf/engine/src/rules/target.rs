@@ -1,7 +1,7 @@
 //! The parts of a request that rules inspect: `ARGS|!ARGS:comment|&REQUEST_HEADERS:Host`.
 
 use super::{
-    error::Problem,
+    error::RuleError,
     names::{Names, TxId},
     pattern::{Pattern, is_word},
 };
@@ -157,7 +157,7 @@ pub(super) enum Selector {
 
 impl Selector {
     /// Parses the text after the colon of a target.
-    fn parse(text: &str, source: Source, names: &mut Names) -> Result<Self, Problem> {
+    fn parse(text: &str, source: Source, names: &mut Names) -> Result<Self, RuleError> {
         let text = text.trim_matches('\'');
         let pattern = text
             .strip_prefix('/')
@@ -181,7 +181,7 @@ pub(super) struct Target {
 
 impl Target {
     /// Parses `ARGS`, `&ARGS:name` or `ARGS:/pattern/`.
-    pub(super) fn parse(text: &str, names: &mut Names) -> Result<Self, Problem> {
+    pub(super) fn parse(text: &str, names: &mut Names) -> Result<Self, RuleError> {
         let is_count = text.starts_with('&');
         let text = text.strip_prefix('&').unwrap_or(text);
 
@@ -205,7 +205,7 @@ impl Target {
                 is_count,
             });
         }
-        Err(Problem::unsupported(&format!(
+        Err(RuleError::unsupported(&format!(
             "the variable {text} is not supported"
         )))
     }
@@ -296,7 +296,7 @@ pub(super) struct TargetList {
 }
 
 /// Parses a list of targets. They are separated by `|` or `,`, except within quotes and patterns.
-pub(super) fn parse_targets(text: &str, names: &mut Names) -> Result<TargetList, Problem> {
+pub(super) fn parse_targets(text: &str, names: &mut Names) -> Result<TargetList, RuleError> {
     let mut targets = Vec::new();
     let mut excluded = Vec::new();
     let mut rest = text;
@@ -356,7 +356,7 @@ pub(super) enum NamePattern {
 }
 
 impl NamePattern {
-    fn parse(text: &str, names: &mut Names) -> Result<Self, Problem> {
+    fn parse(text: &str, names: &mut Names) -> Result<Self, RuleError> {
         // Patterns such as `^word` and `word.*` need no regex.
         let trimmed = text.strip_suffix(".*").unwrap_or(text);
         let is_prefix = trimmed.starts_with('^');

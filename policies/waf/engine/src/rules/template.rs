@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::{error::Problem, names::Names, target::Target};
+use super::{error::RuleError, names::Names, target::Target};
 
 #[derive(Debug, Clone)]
 pub(super) enum Part {
@@ -16,7 +16,7 @@ pub(super) enum Part {
 pub(super) struct Template(Vec<Part>);
 
 impl Template {
-    pub(super) fn parse(text: &str, names: &mut Names) -> Result<Self, Problem> {
+    pub(super) fn parse(text: &str, names: &mut Names) -> Result<Self, RuleError> {
         let mut parts = Vec::new();
         let mut rest = text;
         while let Some((before, from_name)) = rest.split_once("%{")

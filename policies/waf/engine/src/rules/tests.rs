@@ -11,7 +11,7 @@ mod values;
 
 use std::sync::Arc;
 
-use super::{Files, Finding, Inspection, Phase, Problem, Program, RuleSet, Scratch, Settings};
+use super::{Files, Finding, Inspection, Phase, Program, RuleError, RuleSet, Scratch, Settings};
 use crate::{
     Progress,
     request::{Body, Field, Fields, File, Request, Syntax},
@@ -64,7 +64,7 @@ fn rule_set(rules: &str) -> RuleSet {
     RuleSet::parse(&files).unwrap()
 }
 
-fn compile(rules: &str) -> Result<Program, Vec<Problem>> {
+fn compile(rules: &str) -> Result<Program, Vec<RuleError>> {
     Program::compile(&rule_set(rules), &Settings::new(1))
 }
 

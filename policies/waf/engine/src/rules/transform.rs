@@ -11,7 +11,7 @@ mod text;
 use std::ops::Range;
 
 pub(super) use self::set::TransformSet;
-use super::{bytes::ByteSet, error::Problem};
+use super::{bytes::ByteSet, error::RuleError};
 use crate::conversion::{self, Convert, slice};
 
 const SPACES: ByteSet = ByteSet::from_const(b" \t\n\x0b\x0c\r");
@@ -97,9 +97,9 @@ transforms! {
 }
 
 impl Transform {
-    pub(super) fn parse(name: &str) -> Result<Self, Problem> {
+    pub(super) fn parse(name: &str) -> Result<Self, RuleError> {
         Self::find(&name.to_ascii_lowercase()).ok_or_else(|| {
-            Problem::unsupported(&format!("the transformation t:{name} is not supported"))
+            RuleError::unsupported(&format!("the transformation t:{name} is not supported"))
         })
     }
 

@@ -64,12 +64,10 @@ fn rules_that_multiply_their_size_are_refused() {
         files.insert("large.data", "a".repeat(1 << 20));
         let compiled =
             RuleSet::parse(&files).and_then(|rules| Program::compile(&rules, &Settings::new(1)));
-        let problems = compiled.map(drop).err().unwrap_or_default();
+        let errors = compiled.map(drop).err().unwrap_or_default();
         assert!(
-            problems
-                .iter()
-                .any(|problem| problem.message.contains(cause)),
-            "{text:.80}: {problems:?}"
+            errors.iter().any(|error| error.message.contains(cause)),
+            "{text:.80}: {errors:?}"
         );
     }
 }

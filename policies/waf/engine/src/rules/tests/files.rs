@@ -6,16 +6,16 @@ use proptest::proptest;
 
 use super::*;
 
-fn problems(rules: &str) -> Vec<String> {
+fn errors(rules: &str) -> Vec<String> {
     let mut files = Files::default();
     files.insert("rules/own.conf", rules);
-    let problems = match RuleSet::parse(&files) {
+    let errors = match RuleSet::parse(&files) {
         Ok(rules) => Program::compile(&rules, &Settings::new(1))
             .err()
             .unwrap_or_default(),
-        Err(problems) => problems,
+        Err(errors) => errors,
     };
-    problems.iter().map(Problem::to_string).collect()
+    errors.iter().map(RuleError::to_string).collect()
 }
 
 #[test]
@@ -29,7 +29,7 @@ fn directives_have_several_lines_and_quotes() {
 }
 
 #[test]
-fn problems_name_their_line() {
+fn errors_name_their_line() {
     for (rules, expected) in [
         (
             "SecRule ARGS \"@rx a\" \"id:1\"\n\nSecRule ARGS \"a",
@@ -101,7 +101,7 @@ fn problems_name_their_line() {
             "rules/own.conf:1: rule 1: setvar can only set",
         ),
     ] {
-        let found = problems(rules);
+        let found = errors(rules);
         assert!(
             found.len() == 1 && found[0].starts_with(expected),
             "{found:?}"
@@ -216,8 +216,8 @@ proptest! {
         other: String,
         bytes: Vec<u8>,
     ) {
-        problems(&text);
-        problems(&other);
+        errors(&text);
+        errors(&other);
         let _ = Files::from_archive(&bytes);
     }
 }
