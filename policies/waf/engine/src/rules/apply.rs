@@ -9,7 +9,7 @@ use super::{
     operator::parse_integer,
     rule::Decision,
     run::{Match, Origin, Run},
-    target::{Selector, Source, Target},
+    target::{RuleTarget, Selector, Source},
     template::Template,
     texts::Texts,
     variables::Content,
@@ -176,7 +176,7 @@ impl Run<'_> {
     }
 
     /// Appends the first value of a target.
-    fn append(&mut self, target: &Target, output: &mut Vec<u8>) {
+    fn append(&mut self, target: &RuleTarget, output: &mut Vec<u8>) {
         let texts = &mut self.state.texts;
         match (target.source, &target.selector) {
             (Source::Request(lists), _) => {

@@ -5,7 +5,7 @@ use std::cell::Cell;
 
 use super::{
     error::RuleError,
-    target::{NamePattern, Selector, Target},
+    target::{NamePattern, RuleTarget, Selector},
 };
 
 /// The budget of each stage: reading, compiling, and finding conditions.
@@ -51,8 +51,8 @@ impl Budget {
 }
 
 /// Returns the cost of a copy of these targets.
-pub(super) fn targets_cost(targets: &[Target]) -> usize {
-    let name_bytes = |target: &Target| match &target.selector {
+pub(super) fn targets_cost(targets: &[RuleTarget]) -> usize {
+    let name_bytes = |target: &RuleTarget| match &target.selector {
         Selector::All | Selector::Tx(_) => 0,
         Selector::Name(name) => name.len(),
         Selector::Pattern(pattern) => match &**pattern {

@@ -12,7 +12,7 @@ use super::{
     operator::{Operator, parse_integer},
     rule::Link,
     run::{Origin, Run, State},
-    target::{List, Selector, Source, Target, lists_of},
+    target::{List, RuleTarget, Selector, Source, lists_of},
     texts::{Span, TextId, Texts, ValueContent},
     variables::Content,
 };
@@ -48,7 +48,7 @@ pub(super) struct Derived {
 
 impl Derived {
     /// Counts a value, and stores it unless only the number is needed.
-    fn add(&mut self, target: &Target, store: impl FnOnce() -> Option<Candidate>) {
+    fn add(&mut self, target: &RuleTarget, store: impl FnOnce() -> Option<Candidate>) {
         self.count += 1;
         if !target.is_count {
             self.candidates.extend(store());
@@ -60,7 +60,7 @@ impl Run<'_> {
     /// Returns a value of the request if the target selects it.
     pub(super) fn candidate(
         &mut self,
-        target: &Target,
+        target: &RuleTarget,
         list: List,
         index: usize,
     ) -> Option<Candidate> {
@@ -99,7 +99,7 @@ impl Run<'_> {
     pub(super) fn derive<'d>(
         &mut self,
         link: &Link,
-        target: &Target,
+        target: &RuleTarget,
         parameter: &[u8],
         derived: &'d mut Derived,
     ) -> Result<&'d [Candidate], Yielded> {
@@ -134,7 +134,7 @@ impl Run<'_> {
     /// Counts the request values that a target such as `&ARGS` selects.
     fn count_values(
         &mut self,
-        target: &Target,
+        target: &RuleTarget,
         lists: &[List],
         derived: &mut Derived,
     ) -> Result<(), Yielded> {
@@ -163,7 +163,7 @@ impl Run<'_> {
     /// adds their names instead of their values.
     fn add_matches(
         &mut self,
-        target: &Target,
+        target: &RuleTarget,
         includes_all: bool,
         uses_names: bool,
         derived: &mut Derived,
@@ -201,7 +201,7 @@ impl Run<'_> {
     }
 
     /// Adds the variables whose names a pattern selects.
-    fn add_variables(&mut self, target: &Target, derived: &mut Derived) -> Result<(), Yielded> {
+    fn add_variables(&mut self, target: &RuleTarget, derived: &mut Derived) -> Result<(), Yielded> {
         let State {
             texts, variables, ..
         } = &mut *self.state;
@@ -226,7 +226,7 @@ impl Run<'_> {
     fn store_count(
         &mut self,
         link: &Link,
-        target: &Target,
+        target: &RuleTarget,
         parameter: &[u8],
         count: usize,
     ) -> Option<Candidate> {
@@ -301,7 +301,7 @@ impl Run<'_> {
 
 /// Stores a `TX` variable as a candidate. Returns `None` if it has no value.
 fn store_variable(
-    target: &Target,
+    target: &RuleTarget,
     name: &[u8],
     content: Content,
     origin: Origin,

@@ -13,7 +13,7 @@ use super::{
     names::{CAPTURES, Names, TxId},
     operator::{Operator, parse_integer},
     rule::{Link, Rule},
-    target::{Selector, Source, Target},
+    target::{RuleTarget, Selector, Source},
 };
 
 /// The maximum length of a value computed at compile time. Rules can double a value again and
@@ -50,7 +50,7 @@ pub(super) struct Constants {
     /// The rules that `ctl` actions remove for every request.
     removed: Vec<RuleFilter>,
     /// The targets that `ctl` actions hide from rules for every request.
-    excluded: Vec<(RuleFilter, Vec<Target>)>,
+    excluded: Vec<(RuleFilter, Vec<RuleTarget>)>,
 }
 
 impl Constants {
@@ -107,7 +107,7 @@ impl Constants {
     }
 
     /// Returns what is known about a target. Only single TX variables can be known.
-    fn get(&self, target: &Target) -> &TxValue {
+    fn get(&self, target: &RuleTarget) -> &TxValue {
         match (&target.selector, target.source) {
             (Selector::Tx(id), Source::Tx) => {
                 self.current.get(id.index()).unwrap_or(&TxValue::Unknown)
@@ -150,7 +150,7 @@ impl Constants {
     }
 
     /// Returns the expansion of a macro, or `None` if it depends on the request.
-    fn expand(&self, target: &Target) -> Option<Vec<u8>> {
+    fn expand(&self, target: &RuleTarget) -> Option<Vec<u8>> {
         if target.is_count {
             return None;
         }
@@ -166,7 +166,7 @@ impl Constants {
 
     /// Replaces macros whose values are known.
     pub(super) fn fold(&self, link: &mut Link) {
-        let expand = |target: &Target| self.expand(target);
+        let expand = |target: &RuleTarget| self.expand(target);
         if let Some(parameter) = link.operator.parameter_mut() {
             parameter.fold(expand);
         }

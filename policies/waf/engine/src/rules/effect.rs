@@ -6,7 +6,7 @@ use super::{
     error::RuleError,
     names::{Names, TxId},
     rule::Rule,
-    target::{Target, parse_targets},
+    target::{RuleTarget, parse_targets},
     template::Template,
 };
 
@@ -20,7 +20,7 @@ pub(super) enum Effect {
     /// The rules are not run for this request.
     Remove(RuleFilter),
     /// The rules ignore the targets for this request.
-    Exclude(RuleFilter, Arc<[Target]>),
+    Exclude(RuleFilter, Arc<[RuleTarget]>),
     /// Detection only: the request is not blocked.
     OnlyDetect,
     /// No further rules are run.

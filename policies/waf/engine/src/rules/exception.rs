@@ -5,7 +5,7 @@ use super::{
     error::RuleError,
     names::Names,
     rule::Rule,
-    target::{List, Selector, Source, Target},
+    target::{List, RuleTarget, Selector, Source},
 };
 use crate::{
     built_in::{self, RULES, VARIABLES},
@@ -37,7 +37,7 @@ pub enum BuiltInExceptionError {
 pub struct Exception {
     rules: RuleFilter,
     /// `None` for the whole request.
-    target: Option<Target>,
+    target: Option<RuleTarget>,
     /// True if the target may name an element of a JSON array as `array_0`.
     has_array_names: bool,
 }
@@ -73,7 +73,7 @@ impl Exception {
         })
     }
 
-    fn parse_target(target: &str) -> Result<Target, RuleError> {
+    fn parse_target(target: &str) -> Result<RuleTarget, RuleError> {
         let mut names = Names::default();
         names.regex_bytes_max = REGEX_BYTES_MAX;
 
@@ -82,7 +82,7 @@ impl Exception {
             .strip_suffix(':')
             .filter(|variable| !variable.contains(':'));
         let pattern = unnamed.map(|variable| format!("{variable}:/^$/"));
-        match Target::parse(pattern.as_deref().unwrap_or(target), &mut names) {
+        match RuleTarget::parse(pattern.as_deref().unwrap_or(target), &mut names) {
             Ok(parsed) if !parsed.is_count && matches!(parsed.source, Source::Request(_)) => {
                 Ok(parsed)
             }
@@ -155,7 +155,7 @@ impl Exception {
     }
 
     /// True if this excludes a count, as `REQUEST_HEADERS:host` does `&REQUEST_HEADERS:Host`.
-    pub(super) fn excludes_count(&self, counted: &Target, work: &mut WorkMeter) -> bool {
+    pub(super) fn excludes_count(&self, counted: &RuleTarget, work: &mut WorkMeter) -> bool {
         let name = if let Selector::Name(name) = &counted.selector {
             name.as_slice()
         } else {

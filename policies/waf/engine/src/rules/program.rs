@@ -25,7 +25,7 @@ use super::{
     rule::{Decision, Link, Phase, Rule},
     rule_set::{Item, RuleSet},
     search::{Detail, NFA_BYTES_MAX, Regex},
-    target::{Source, Target},
+    target::{RuleTarget, Source},
 };
 
 /// The rule of the OWASP Core Rule Set (CRS) that restricts request methods.
@@ -503,6 +503,6 @@ fn is_score(name: &[u8]) -> bool {
 /// before the rules run.
 fn can_prefilter(link: &Link) -> bool {
     let reads_request_values =
-        |target: &Target| !target.is_count && matches!(target.source, Source::Request(_));
+        |target: &RuleTarget| !target.is_count && matches!(target.source, Source::Request(_));
     !link.is_negated && !link.targets.is_empty() && link.targets.iter().all(reads_request_values)
 }

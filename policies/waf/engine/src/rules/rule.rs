@@ -6,7 +6,7 @@ use super::{
     effect::Effect,
     error::{RuleError, SourceLocation},
     operator::Operator,
-    target::{Source, Target},
+    target::{RuleTarget, Source},
     template::Template,
     transform::{Transform, TransformSet},
 };
@@ -64,8 +64,8 @@ pub(super) struct Rule {
 /// One condition of a rule. The default always matches, as the only link of a `SecAction` does.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Link {
-    pub targets: Vec<Target>,
-    pub excluded: Vec<Target>,
+    pub targets: Vec<RuleTarget>,
+    pub excluded: Vec<RuleTarget>,
     pub operator: Operator,
     pub is_negated: bool,
     pub transforms: Vec<Transform>,
@@ -92,7 +92,7 @@ impl Rule {
             .links
             .iter()
             .any(|link| link.compares_groups() || link.copies_groups());
-        in_links || self.message.targets().any(Target::reads_groups)
+        in_links || self.message.targets().any(RuleTarget::reads_groups)
     }
 
     /// True if the rule may read groups that an earlier rule has captured.
@@ -120,7 +120,10 @@ impl Link {
             .parameter()
             .into_iter()
             .flat_map(Template::targets);
-        self.targets.iter().chain(macros).any(Target::reads_groups)
+        self.targets
+            .iter()
+            .chain(macros)
+            .any(RuleTarget::reads_groups)
     }
 
     /// True if an effect reads a capture group.
@@ -129,6 +132,6 @@ impl Link {
             .iter()
             .flat_map(Effect::templates)
             .flat_map(Template::targets)
-            .any(Target::reads_groups)
+            .any(RuleTarget::reads_groups)
     }
 }

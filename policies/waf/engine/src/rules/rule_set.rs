@@ -15,7 +15,7 @@ use super::{
     operator::Operator,
     rule::{Decision, Link, Phase, Rule},
     syntax::{Directive, directives},
-    target::{Target, TargetList, parse_targets},
+    target::{RuleTarget, TargetList, parse_targets},
     transform::TransformSet,
 };
 
@@ -48,9 +48,9 @@ struct Skip {
 struct TargetUpdate {
     rules: RuleFilter,
     /// Added to the first link of each rule.
-    targets: Vec<Target>,
+    targets: Vec<RuleTarget>,
     /// Excluded from all links.
-    excluded: Vec<Target>,
+    excluded: Vec<RuleTarget>,
 }
 
 impl TargetUpdate {

@@ -22,7 +22,7 @@ use super::{
     scratch::Scratch,
     search::{FirstMatch, Groups, Search},
     survey::Survey,
-    target::{List, Source, Target},
+    target::{List, RuleTarget, Source},
     texts::{Mark, Span, TextId, Texts},
     values::Values,
     variables::{Content, Variables},
@@ -271,7 +271,7 @@ impl Run<'_> {
     fn compare_target(
         &mut self,
         comparison: &Comparison<'_>,
-        target: &Target,
+        target: &RuleTarget,
     ) -> Result<(), Yielded> {
         if !target.is_count
             && let Source::Request(lists) = target.source
@@ -299,7 +299,7 @@ impl Run<'_> {
     fn compare_derived(
         &mut self,
         comparison: &Comparison<'_>,
-        target: &Target,
+        target: &RuleTarget,
         derived: &mut Derived,
     ) -> Result<(), Yielded> {
         let candidates = self.derive(comparison.link, target, &comparison.parameter, derived)?;
@@ -315,7 +315,7 @@ impl Run<'_> {
     fn compare_list(
         &mut self,
         comparison: &Comparison<'_>,
-        target: &Target,
+        target: &RuleTarget,
         list: List,
     ) -> Result<(), Yielded> {
         let values = self.state.values.range(list);
@@ -342,7 +342,7 @@ impl Run<'_> {
     fn compare_value(
         &mut self,
         comparison: &Comparison<'_>,
-        target: &Target,
+        target: &RuleTarget,
         list: List,
         index: usize,
     ) -> Result<(), Yielded> {

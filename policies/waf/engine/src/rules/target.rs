@@ -172,14 +172,14 @@ impl Selector {
 
 /// A rule variable with a selector. A leading `&` selects the number of values instead.
 #[derive(Debug, Clone)]
-pub(super) struct Target {
+pub(super) struct RuleTarget {
     pub variable: &'static str,
     pub source: Source,
     pub selector: Selector,
     pub is_count: bool,
 }
 
-impl Target {
+impl RuleTarget {
     /// Parses `ARGS`, `&ARGS:name` or `ARGS:/pattern/`.
     pub(super) fn parse(text: &str, names: &mut Names) -> Result<Self, RuleError> {
         let is_count = text.starts_with('&');
@@ -290,9 +290,9 @@ fn with_array_names(name: &[u8]) -> Vec<u8> {
 /// A list such as `ARGS|!ARGS:comment`.
 #[derive(Debug)]
 pub(super) struct TargetList {
-    pub targets: Vec<Target>,
+    pub targets: Vec<RuleTarget>,
     /// The targets that begin with `!`.
-    pub excluded: Vec<Target>,
+    pub excluded: Vec<RuleTarget>,
 }
 
 /// Parses a list of targets. They are separated by `|` or `,`, except within quotes and patterns.
@@ -305,8 +305,8 @@ pub(super) fn parse_targets(text: &str, names: &mut Names) -> Result<TargetList,
         let target = rest.get(..end).unwrap_or_default().trim();
         rest = rest.get(end + 1..).unwrap_or_default();
         match target.strip_prefix('!') {
-            Some(target) => excluded.push(Target::parse(target, names)?),
-            None => targets.push(Target::parse(target, names)?),
+            Some(target) => excluded.push(RuleTarget::parse(target, names)?),
+            None => targets.push(RuleTarget::parse(target, names)?),
         }
     }
     Ok(TargetList { targets, excluded })

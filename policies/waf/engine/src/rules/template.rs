@@ -2,13 +2,13 @@
 
 use std::borrow::Cow;
 
-use super::{error::RuleError, names::Names, target::Target};
+use super::{error::RuleError, names::Names, target::RuleTarget};
 
 #[derive(Debug, Clone)]
 pub(super) enum Part {
     Text(Vec<u8>),
     /// The first value of a target.
-    Value(Box<Target>),
+    Value(Box<RuleTarget>),
 }
 
 /// A string with macros.
@@ -23,7 +23,7 @@ impl Template {
             && let Some((name, after)) = from_name.split_once('}')
         {
             // A macro writes `tx.score` for the target `TX:score`.
-            let target = Target::parse(&name.replacen('.', ":", 1), names)?;
+            let target = RuleTarget::parse(&name.replacen('.', ":", 1), names)?;
             parts.push(Part::Text(before.into()));
             parts.push(Part::Value(Box::new(target)));
             rest = after;
@@ -67,7 +67,7 @@ impl Template {
     }
 
     /// Returns the targets of the macros.
-    pub(super) fn targets(&self) -> impl Iterator<Item = &Target> {
+    pub(super) fn targets(&self) -> impl Iterator<Item = &RuleTarget> {
         self.0.iter().filter_map(|part| match part {
             Part::Value(target) => Some(&**target),
             Part::Text(_) => None,
@@ -75,7 +75,7 @@ impl Template {
     }
 
     /// Replaces macros whose values are known with literals.
-    pub(super) fn fold(&mut self, expand: impl Fn(&Target) -> Option<Vec<u8>>) {
+    pub(super) fn fold(&mut self, expand: impl Fn(&RuleTarget) -> Option<Vec<u8>>) {
         for part in &mut self.0 {
             if let Part::Value(target) = part
                 && let Some(value) = expand(target)
@@ -87,7 +87,7 @@ impl Template {
     }
 
     /// Returns the text. `add` appends the value of a target.
-    pub(super) fn render(&self, mut add: impl FnMut(&Target, &mut Vec<u8>)) -> Cow<'_, [u8]> {
+    pub(super) fn render(&self, mut add: impl FnMut(&RuleTarget, &mut Vec<u8>)) -> Cow<'_, [u8]> {
         if let Some(text) = self.constant() {
             return Cow::Borrowed(text);
         }

@@ -14,7 +14,7 @@ use crate::{
         pattern::Pattern,
         rule::{Decision, Link, Rule},
         rule_set::Item,
-        target::{List, Selector, Source, Target},
+        target::{List, RuleTarget, Selector, Source},
         template::Template,
         texts::Texts,
         values::Values,
@@ -252,7 +252,7 @@ impl<'a> Oracle<'a> {
             .any(|target| target.excludes(list, name, &mut crate::work::WorkMeter::unlimited()))
     }
 
-    fn values(&self, target: &Target) -> Vec<Value> {
+    fn values(&self, target: &RuleTarget) -> Vec<Value> {
         let label = |name: &[u8]| {
             let separator: &[u8] = if name.is_empty() { b"" } else { b":" };
             [target.variable.as_bytes(), separator, name].concat()
@@ -324,7 +324,7 @@ impl<'a> Oracle<'a> {
     }
 
     fn render(&self, template: &Template) -> Vec<u8> {
-        let add = |target: &Target, output: &mut Vec<u8>| {
+        let add = |target: &RuleTarget, output: &mut Vec<u8>| {
             output.extend(
                 self.values(target)
                     .first()
