@@ -12,7 +12,7 @@ use crate::{
     key::{GATEWAY_GROUP, ObjectKey, ResourceKind},
     listener::Listener,
     spec::{Reference, RouteSpec},
-    status::Fault,
+    status::ConditionError,
 };
 
 /// The maximum number of `hosts` of a route.
@@ -23,7 +23,7 @@ pub(crate) struct Parent {
     /// The `parentRef` for the status.
     pub(crate) reference: Value,
     /// The indexes of the listeners to which the route is attached, or why there are none.
-    pub(crate) listeners: Result<Vec<usize>, Fault>,
+    pub(crate) listeners: Result<Vec<usize>, ConditionError>,
 }
 
 /// Attaches a route to each Gateway in its `parentRefs`. Ignores other controllers' parents.
@@ -66,10 +66,10 @@ fn attach(
     selected: Vec<usize>,
     route: &ObjectKey,
     spec: &RouteSpec,
-) -> Result<Vec<usize>, Fault> {
+) -> Result<Vec<usize>, ConditionError> {
     if selected.is_empty() {
         let message = "no listener has this sectionName and port";
-        return Err(Fault::new("NoMatchingParent", message));
+        return Err(ConditionError::new("NoMatchingParent", message));
     }
 
     let mut accepting = Vec::new();
@@ -80,7 +80,7 @@ fn attach(
     }
     if accepting.is_empty() {
         let message = "no listener allows routes of this kind from this namespace";
-        return Err(Fault::new("NotAllowedByListeners", message));
+        return Err(ConditionError::new("NotAllowedByListeners", message));
     }
 
     accepting.retain(|&index| {
@@ -88,7 +88,7 @@ fn attach(
     });
     if accepting.is_empty() {
         let message = "no listener has a hostname of the route";
-        return Err(Fault::new("NoMatchingListenerHostname", message));
+        return Err(ConditionError::new("NoMatchingListenerHostname", message));
     }
     Ok(accepting)
 }

@@ -15,7 +15,7 @@ use crate::{
     objects::Body,
     rule::References,
     spec::{Reference, ServicePort},
-    status::Fault,
+    status::ConditionError,
     tls_policy,
 };
 
@@ -33,7 +33,7 @@ pub(crate) struct Resolver<'r, 'c> {
     /// The upstreams and policies that the current rule needs.
     pub(crate) drafts: Vec<Draft>,
     /// The first reference of any rule that could not be resolved.
-    pub(crate) unresolved: Option<Fault>,
+    pub(crate) unresolved: Option<ConditionError>,
     /// The BackendTLSPolicies of the route's Services.
     pub(crate) tls_policies: BTreeSet<ObjectKey>,
 }
@@ -45,12 +45,12 @@ impl References for Resolver<'_, '_> {
         } else {
             self.find_gwctl_object(backend, Kind::Upstream)
         };
-        self.record_fault(result)
+        self.record_error(result)
     }
 
     fn policy(&mut self, reference: &Reference) -> Option<Name> {
         let result = self.find_gwctl_object(reference, Kind::Policy);
-        self.record_fault(result)
+        self.record_error(result)
     }
 
     fn cors(&mut self, policy: Value) -> Name {
@@ -66,12 +66,12 @@ impl References for Resolver<'_, '_> {
 }
 
 impl Resolver<'_, '_> {
-    /// Returns the name of a resolved reference. Remembers the first fault for the status.
-    fn record_fault(&mut self, result: Result<Name, Fault>) -> Option<Name> {
+    /// Returns the name of a resolved reference. Remembers the first error for the status.
+    fn record_error(&mut self, result: Result<Name, ConditionError>) -> Option<Name> {
         match result {
             Ok(name) => Some(name),
-            Err(fault) => {
-                self.unresolved.get_or_insert(fault);
+            Err(error) => {
+                self.unresolved.get_or_insert(error);
                 None
             }
         }
@@ -95,7 +95,7 @@ impl Resolver<'_, '_> {
 
     /// Returns the upstream or policy that a reference names, if `gateway_api.uses` of the registry
     /// allows it.
-    fn find_gwctl_object(&self, reference: &Reference, kind: Kind) -> Result<Name, Fault> {
+    fn find_gwctl_object(&self, reference: &Reference, kind: Kind) -> Result<Name, ConditionError> {
         let uses = &self.context.settings.uses;
         let name = &reference.name;
         let (expected_kind, allowed) = if kind == Kind::Policy {
@@ -110,7 +110,7 @@ impl Resolver<'_, '_> {
                 "{name} has an unsupported group or kind: use a Service, or {expected_kind} of \
                  {PHALANX_GROUP}"
             );
-            return Err(Fault::new("InvalidKind", message));
+            return Err(ConditionError::new("InvalidKind", message));
         }
 
         let Some(name) = allowed
@@ -118,10 +118,13 @@ impl Resolver<'_, '_> {
             .find(|allowed| allowed.as_str() == name && !allowed.belongs_to_controller())
         else {
             let message = format!("the {kind} {name} is not in gateway_api.uses of the registry");
-            return Err(Fault::new("RefNotPermitted", message));
+            return Err(ConditionError::new("RefNotPermitted", message));
         };
         if !self.context.checker.exists(kind, name) {
-            return Err(Fault::new(NOT_FOUND, format!("there is no {kind} {name}")));
+            return Err(ConditionError::new(
+                NOT_FOUND,
+                format!("there is no {kind} {name}"),
+            ));
         }
         Ok(name.clone())
     }
@@ -131,7 +134,7 @@ impl Resolver<'_, '_> {
         &mut self,
         backend: &Reference,
         settings: &Value,
-    ) -> Result<Name, Fault> {
+    ) -> Result<Name, ConditionError> {
         let key = backend.key(ResourceKind::Service, self.route);
         let route = self.route;
         let name = self.upstream_name(&key, backend.port.unwrap_or_default(), settings);
@@ -161,7 +164,7 @@ impl Resolver<'_, '_> {
         key: &ObjectKey,
         port: Option<u16>,
         settings: &Value,
-    ) -> Result<Value, Fault> {
+    ) -> Result<Value, ConditionError> {
         let port = find_port(self.context, key, port)?;
         let mut target = json!({
             "registry": self.context.registry,
@@ -201,7 +204,7 @@ impl Resolver<'_, '_> {
         upstream: &mut Value,
         service: &ObjectKey,
         port: &ServicePort,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ConditionError> {
         let policies = tls_policy::for_service(self.context, service);
         self.tls_policies
             .extend(policies.iter().map(|&(key, _)| key.clone()));
@@ -214,10 +217,10 @@ impl Resolver<'_, '_> {
         };
         // A policy for this port takes precedence over one for the whole Service.
         if let Some(policy) = policy_for_port(Some(&port.name)).or(policy_for_port(None)) {
-            let invalid = |fault: Fault| {
-                Fault::new(
+            let invalid = |error: ConditionError| {
+                ConditionError::new(
                     "InvalidBackendTLSPolicy",
-                    format!("{policy}: {}", fault.message),
+                    format!("{policy}: {}", error.message),
                 )
             };
             upstream["tls"] = tls_policy::settings(self.context, policy).map_err(invalid)?;
@@ -225,7 +228,7 @@ impl Resolver<'_, '_> {
             let message = format!(
                 "{service} has the appProtocol kubernetes.io/wss, so it needs a BackendTLSPolicy"
             );
-            return Err(Fault::new("UnsupportedProtocol", message));
+            return Err(ConditionError::new("UnsupportedProtocol", message));
         }
 
         if port.app_protocol == "kubernetes.io/h2c" {
@@ -240,24 +243,25 @@ fn find_port<'c>(
     context: &mut Context<'c>,
     key: &ObjectKey,
     number: Option<u16>,
-) -> Result<&'c ServicePort, Fault> {
+) -> Result<&'c ServicePort, ConditionError> {
     let Some(Body::Service(service)) = context.get(key).map(|object| &object.body) else {
-        return Err(Fault::new(NOT_FOUND, format!("there is no {key}")));
+        return Err(ConditionError::new(NOT_FOUND, format!("there is no {key}")));
     };
     // Such a Service could name any host that the nodes can reach (CVE-2021-25740).
     if service.kind == "ExternalName" {
-        return Err(Fault::new(
+        return Err(ConditionError::new(
             "InvalidKind",
             format!("{key} has the type ExternalName: use an upstream from gwctl"),
         ));
     }
 
-    let number = number
-        .ok_or_else(|| Fault::new(NOT_FOUND, format!("the reference to {key} needs a port")))?;
+    let number = number.ok_or_else(|| {
+        ConditionError::new(NOT_FOUND, format!("the reference to {key} needs a port"))
+    })?;
     service
         .ports
         .iter()
         .filter(|port| port.protocol.as_deref().unwrap_or("TCP") == "TCP")
         .find(|port| port.port == number)
-        .ok_or_else(|| Fault::new(NOT_FOUND, format!("{key} has no TCP port {number}")))
+        .ok_or_else(|| ConditionError::new(NOT_FOUND, format!("{key} has no TCP port {number}")))
 }

@@ -13,7 +13,7 @@ use crate::{
     listener::Listener,
     objects::Body,
     spec::Reference,
-    status::Fault,
+    status::ConditionError,
 };
 
 /// A Secret with more hosts becomes several certificates, so that none exceeds the size of an
@@ -54,7 +54,7 @@ pub(crate) fn translate(context: &mut Context<'_>, listeners: &mut [Listener]) -
             context.unless_gap(|context| resolve_all(context, listener, &mut certificates));
         let Some(secrets) = resolved else {
             let message = "the controller can't list its Secrets or their grants";
-            listener.certificate_fault = Some(Fault::new(INVALID, message));
+            listener.certificate_error = Some(ConditionError::new(INVALID, message));
             listener.has_certificate = context
                 .gaps
                 .https_listeners
@@ -86,7 +86,7 @@ pub(crate) fn translate(context: &mut Context<'_>, listeners: &mut [Listener]) -
 }
 
 /// Returns the usable Secrets of a listener, and adds them to `certificates`. The first reference
-/// that fails becomes the listener's `certificate_fault`.
+/// that fails becomes the listener's `certificate_error`.
 fn resolve_all(
     context: &mut Context<'_>,
     listener: &mut Listener,
@@ -94,15 +94,16 @@ fn resolve_all(
 ) -> Vec<ObjectKey> {
     let references = &listener.spec.tls.certificate_refs;
     if references.is_empty() {
-        listener.certificate_fault = Some(Fault::new(INVALID, "tls.certificateRefs is empty"));
+        listener.certificate_error =
+            Some(ConditionError::new(INVALID, "tls.certificateRefs is empty"));
     }
 
     let mut secrets = Vec::new();
     for reference in references {
         match resolve(context, &listener.gateway, reference, certificates) {
             Ok(secret) => secrets.push(secret),
-            Err(fault) => {
-                listener.certificate_fault.get_or_insert(fault);
+            Err(error) => {
+                listener.certificate_error.get_or_insert(error);
             }
         }
     }
@@ -183,9 +184,9 @@ fn resolve(
     gateway: &ObjectKey,
     reference: &Reference,
     certificates: &mut BTreeMap<ObjectKey, Certificate>,
-) -> Result<ObjectKey, Fault> {
+) -> Result<ObjectKey, ConditionError> {
     if !reference.is_to(CORE_GROUP, "Secret") {
-        return Err(Fault::new(
+        return Err(ConditionError::new(
             INVALID,
             format!("the certificate {} must be a Secret", reference.name),
         ));
@@ -198,7 +199,7 @@ fn resolve(
     }
 
     let Some(Body::Secret { chain, key }) = context.get(&secret).map(|object| &object.body) else {
-        return Err(Fault::new(
+        return Err(ConditionError::new(
             INVALID,
             format!("there is no {secret} of the type kubernetes.io/tls"),
         ));
@@ -212,7 +213,7 @@ fn resolve(
     };
     context
         .check(&secret, &[draft])
-        .map_err(|message| Fault::new(INVALID, message))?;
+        .map_err(|message| ConditionError::new(INVALID, message))?;
 
     let names = dns_names(chain).unwrap_or_default();
     certificates.insert(

@@ -14,7 +14,7 @@ use crate::{
     key::{CORE_GROUP, ObjectKey, ResourceKind},
     names,
     objects::{Body, Object, Objects},
-    status::Fault,
+    status::ConditionError,
 };
 
 /// Looks up objects from gwctl, and checks generated objects.
@@ -130,7 +130,11 @@ impl<'c> Context<'c> {
     }
 
     /// Fails if a reference to a Service or Secret leaves its namespace without a ReferenceGrant.
-    pub(crate) fn check_grant(&mut self, from: &ObjectKey, to: &ObjectKey) -> Result<(), Fault> {
+    pub(crate) fn check_grant(
+        &mut self,
+        from: &ObjectKey,
+        to: &ObjectKey,
+    ) -> Result<(), ConditionError> {
         if from.namespace == to.namespace {
             return Ok(());
         }
@@ -143,7 +147,7 @@ impl<'c> Context<'c> {
             }
         }
 
-        Err(Fault::new(
+        Err(ConditionError::new(
             "RefNotPermitted",
             format!("no ReferenceGrant allows {from} to use {to}"),
         ))

@@ -15,7 +15,7 @@ use crate::{
     listener::Listener,
     objects::{Body, Object, Version},
     spec::{GatewaySpec, has_entries},
-    status::{Fault, Status, condition},
+    status::{ConditionError, Status, condition},
 };
 
 /// The namespace with which a list has the objects of all namespaces.
@@ -74,7 +74,7 @@ pub(crate) struct Gateways {
 pub(crate) struct Gateway {
     version: Version,
     /// Why the whole Gateway is not accepted.
-    refusal: Option<Fault>,
+    refusal: Option<ConditionError>,
     /// Lists ignored fields that are not relevant to security. Empty if there are none.
     warning: String,
     /// Indexes into [`Gateways::listeners`].
@@ -90,16 +90,16 @@ impl Gateways {
         };
 
         // Has an entry for each class of this controller, which is `None` if the class is accepted.
-        let mut class_faults = BTreeMap::new();
+        let mut class_errors = BTreeMap::new();
         for (key, object) in context.list(ResourceKind::GatewayClass, ALL_NAMESPACES) {
             let Body::Class(spec) = &object.body else {
                 continue;
             };
             if spec.controller_name == context.settings.controller {
-                let fault = parameters_fault(&spec.parameters_ref);
-                let status = class_status(&object.version, fault.as_ref());
+                let error = parameters_error(&spec.parameters_ref);
+                let status = class_status(&object.version, error.as_ref());
                 gateways.classes.push((key.clone(), status));
-                class_faults.insert(&key.name, fault);
+                class_errors.insert(&key.name, error);
             }
         }
 
@@ -107,19 +107,19 @@ impl Gateways {
             let Body::Gateway(spec) = &object.body else {
                 continue;
             };
-            let Some(class_fault) = class_faults.get(&spec.gateway_class_name) else {
+            let Some(class_error) = class_errors.get(&spec.gateway_class_name) else {
                 continue;
             };
 
-            let refusal = class_fault
+            let refusal = class_error
                 .clone()
                 .or_else(|| gateways.find_refusal(object, spec));
             let start = gateways.listeners.len();
             for listener_spec in &spec.listeners {
                 let mut listener = Listener::new(key, spec, listener_spec, context.settings.ports);
-                if let Some(fault) = &refusal {
+                if let Some(error) = &refusal {
                     listener.node_listener = None;
-                    listener.refusal = Some(Fault::new("Invalid", &fault.message));
+                    listener.refusal = Some(ConditionError::new("Invalid", &error.message));
                 }
                 gateways.listeners.push(listener);
             }
@@ -139,9 +139,9 @@ impl Gateways {
     }
 
     /// Returns why a whole Gateway can't be accepted, or `None` if it can.
-    fn find_refusal(&self, object: &Object, spec: &GatewaySpec) -> Option<Fault> {
+    fn find_refusal(&self, object: &Object, spec: &GatewaySpec) -> Option<ConditionError> {
         if let Some(error) = &object.error {
-            return Some(Fault::new("Invalid", error));
+            return Some(ConditionError::new("Invalid", error));
         }
 
         // A Gateway that asks for a private address must not be served at a public one.
@@ -154,7 +154,7 @@ impl Gateways {
             let message = format!(
                 "all Gateways share the addresses of the nodes, and {address} is not among them"
             );
-            return Some(Fault::new(UNSUPPORTED_ADDRESS, message));
+            return Some(ConditionError::new(UNSUPPORTED_ADDRESS, message));
         }
 
         // Such annotations and labels select an internal load balancer, or restrict its clients.
@@ -171,10 +171,10 @@ impl Gateways {
                  it. For an internal load balancer, install a second Helm release with its own \
                  gatewayApi.className and gatewayApi.controller"
             );
-            return Some(Fault::new("Invalid", message));
+            return Some(ConditionError::new("Invalid", message));
         }
 
-        parameters_fault(&spec.infrastructure["parametersRef"])
+        parameters_error(&spec.infrastructure["parametersRef"])
     }
 
     /// True if a Gateway is refused because the nodes lack its address.
@@ -196,7 +196,7 @@ impl Gateways {
             if let Some(owner) = owners.get(&claim) {
                 let message = format!("{owner} already has a listener with this port and hostname");
                 listener.node_listener = None;
-                listener.refusal = Some(Fault::new("HostnameConflict", message));
+                listener.refusal = Some(ConditionError::new("HostnameConflict", message));
             } else {
                 owners.insert(claim, listener.gateway.clone());
             }
@@ -209,20 +209,22 @@ impl Gateways {
         let outages: Vec<String> = listeners
             .iter()
             .filter_map(Listener::outage)
-            .map(|fault| fault.message)
+            .map(|error| error.message)
             .collect();
         let message = outages.join("; ");
         let accepted = match &gateway.refusal {
             None if !outages.is_empty() => {
                 let is_accepted = listeners.iter().any(|listener| listener.refusal.is_none());
-                Fault::new("ListenersNotValid", &message).condition("Accepted", is_accepted)
+                ConditionError::new("ListenersNotValid", &message)
+                    .condition("Accepted", is_accepted)
             }
-            // Not a failure: `Fault` only carries the reason and the warning here.
-            None => Fault::new("Accepted", &gateway.warning).condition("Accepted", true),
+            // Not a failure: `ConditionError` only carries the reason and the warning here.
+            None => ConditionError::new("Accepted", &gateway.warning).condition("Accepted", true),
             refusal => condition("Accepted", refusal.as_ref()),
         };
         // The Gateway counts as programmed while any listener serves routes.
-        let outage = (outages.len() == listeners.len()).then(|| Fault::new("Invalid", message));
+        let outage =
+            (outages.len() == listeners.len()).then(|| ConditionError::new("Invalid", message));
 
         let addresses = self.addresses.iter().take(ADDRESSES_MAX).map(|address| {
             let kind = if address.parse::<IpAddr>().is_ok() {
@@ -247,10 +249,10 @@ impl Gateways {
     }
 }
 
-fn class_status(version: &Version, fault: Option<&Fault>) -> Status {
+fn class_status(version: &Version, error: Option<&ConditionError>) -> Status {
     let features = FEATURES.map(|name| json!({"name": name}));
     let status = json!({
-        "conditions": [condition("Accepted", fault)],
+        "conditions": [condition("Accepted", error)],
         "supportedFeatures": features,
     });
     Status::new(version, status)
@@ -269,12 +271,12 @@ fn ignored_fields(spec: &GatewaySpec) -> String {
     warnings.join("; ")
 }
 
-/// Returns a fault if `parametersRef` is set.
-fn parameters_fault(reference: &Value) -> Option<Fault> {
+/// Returns an error if `parametersRef` is set.
+fn parameters_error(reference: &Value) -> Option<ConditionError> {
     if reference.is_null() {
         return None;
     }
-    Some(Fault::new(
+    Some(ConditionError::new(
         "InvalidParameters",
         "parametersRef is not supported: remove it",
     ))

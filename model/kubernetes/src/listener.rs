@@ -9,7 +9,7 @@ use crate::{
     key::{GATEWAY_GROUP, ObjectKey, ResourceKind},
     objects::Body,
     spec::{GatewaySpec, ListenerSpec, Reference, has_entries},
-    status::{Fault, condition},
+    status::{ConditionError, condition},
 };
 
 /// A listener of a Gateway. It opens no port: its requests arrive at a [`NodeListener`], which all
@@ -24,11 +24,11 @@ pub(crate) struct Listener {
     /// has no claim to its hostname, for example after a conflict.
     pub(crate) node_listener: Option<NodeListener>,
     /// Why the listener is not accepted.
-    pub(crate) refusal: Option<Fault>,
+    pub(crate) refusal: Option<ConditionError>,
     /// Set if `allowedRoutes` names a kind that the listener does not support.
-    pub(crate) kinds_fault: Option<Fault>,
+    pub(crate) kinds_error: Option<ConditionError>,
     /// Why one of the listener's certificates can't be used.
-    pub(crate) certificate_fault: Option<Fault>,
+    pub(crate) certificate_error: Option<ConditionError>,
     /// True if at least one of the listener's certificates can be used.
     pub(crate) has_certificate: bool,
 }
@@ -55,22 +55,22 @@ impl Listener {
             kinds: kinds.collect(),
             node_listener: served_by.as_ref().ok().copied(),
             refusal: served_by.err().or_else(|| unsupported_tls(gateway, spec)),
-            kinds_fault: find_unsupported_kind(requested, supported),
-            certificate_fault: None,
+            kinds_error: find_unsupported_kind(requested, supported),
+            certificate_error: None,
             has_certificate: false,
         }
     }
 
     /// Returns why the listener serves no routes, or `None` if it serves them.
-    pub(crate) fn outage(&self) -> Option<Fault> {
-        let fault = match &self.refusal {
+    pub(crate) fn outage(&self) -> Option<ConditionError> {
+        let error = match &self.refusal {
             Some(refusal) => refusal,
             None if self.has_certificate => return None,
-            None => self.certificate_fault.as_ref()?,
+            None => self.certificate_error.as_ref()?,
         };
-        Some(Fault::new(
+        Some(ConditionError::new(
             "Invalid",
-            format!("listener {}: {}", self.spec.name, fault.message),
+            format!("listener {}: {}", self.spec.name, error.message),
         ))
     }
 
@@ -95,15 +95,15 @@ impl Listener {
     pub(crate) fn status(&self, attached_routes: usize) -> Value {
         // Unlike the other conditions, `Conflicted` is true for a failure.
         let conflicted = match &self.refusal {
-            Some(fault) if fault.reason == "HostnameConflict" => {
-                fault.condition("Conflicted", true)
+            Some(error) if error.reason == "HostnameConflict" => {
+                error.condition("Conflicted", true)
             }
-            _ => Fault::new("NoConflicts", "").condition("Conflicted", false),
+            _ => ConditionError::new("NoConflicts", "").condition("Conflicted", false),
         };
         let unresolved = self
-            .certificate_fault
+            .certificate_error
             .as_ref()
-            .or(self.kinds_fault.as_ref());
+            .or(self.kinds_error.as_ref());
         let conditions = [
             condition("Accepted", self.refusal.as_ref()),
             condition("ResolvedRefs", unresolved),
@@ -139,18 +139,21 @@ fn names_kind(entry: &Reference, kind: ResourceKind) -> bool {
     entry.is_to(GATEWAY_GROUP, kind.kind())
 }
 
-/// Returns a fault for the first requested kind that is not supported.
-fn find_unsupported_kind(requested: &[Reference], supported: &[ResourceKind]) -> Option<Fault> {
+/// Returns an error for the first requested kind that is not supported.
+fn find_unsupported_kind(
+    requested: &[Reference],
+    supported: &[ResourceKind],
+) -> Option<ConditionError> {
     let entry = requested
         .iter()
         .find(|entry| !supported.iter().any(|kind| names_kind(entry, *kind)))?;
     let kind = entry.kind.as_deref().unwrap_or_default();
     let message = format!("the kind {kind} is not supported on this listener");
-    Some(Fault::new("InvalidRouteKinds", message))
+    Some(ConditionError::new("InvalidRouteKinds", message))
 }
 
-/// Returns a fault if a listener requests TLS restrictions that the nodes would not enforce.
-fn unsupported_tls(gateway: &GatewaySpec, spec: &ListenerSpec) -> Option<Fault> {
+/// Returns an error if a listener requests TLS restrictions that the nodes would not enforce.
+fn unsupported_tls(gateway: &GatewaySpec, spec: &ListenerSpec) -> Option<ConditionError> {
     let validates_clients =
         !gateway.tls["frontend"].is_null() || !spec.tls.frontend_validation.is_null();
     let message = if spec.protocol == "HTTPS" && validates_clients {
@@ -162,7 +165,7 @@ fn unsupported_tls(gateway: &GatewaySpec, spec: &ListenerSpec) -> Option<Fault> 
     } else {
         return None;
     };
-    Some(Fault::new("UnsupportedValue", message))
+    Some(ConditionError::new("UnsupportedValue", message))
 }
 
 fn is_passthrough(spec: &ListenerSpec) -> bool {
@@ -170,14 +173,14 @@ fn is_passthrough(spec: &ListenerSpec) -> bool {
 }
 
 /// Returns the listener of the nodes at which the requests of a Gateway's listener arrive.
-fn node_listener(spec: &ListenerSpec, ports: GatewayPorts) -> Result<NodeListener, Fault> {
+fn node_listener(spec: &ListenerSpec, ports: GatewayPorts) -> Result<NodeListener, ConditionError> {
     let protocol = spec.protocol.as_str();
     let (listener, port) = match protocol {
         "HTTP" => (NodeListener::Proxy, ports.proxy),
         "HTTPS" if !is_passthrough(spec) => (NodeListener::ProxyTls, ports.proxy_tls),
         "TLS" if is_passthrough(spec) => (NodeListener::ProxyTls, ports.proxy_tls),
         "HTTPS" | "TLS" => {
-            return Err(Fault::new(
+            return Err(ConditionError::new(
                 "UnsupportedValue",
                 "tls.mode must be Terminate for HTTPS, and Passthrough for TLS",
             ));
@@ -185,7 +188,7 @@ fn node_listener(spec: &ListenerSpec, ports: GatewayPorts) -> Result<NodeListene
         _ => {
             let message =
                 format!("the protocol {protocol} is not supported: use HTTP, HTTPS or TLS");
-            return Err(Fault::new("UnsupportedProtocol", message));
+            return Err(ConditionError::new("UnsupportedProtocol", message));
         }
     };
 
@@ -193,10 +196,10 @@ fn node_listener(spec: &ListenerSpec, ports: GatewayPorts) -> Result<NodeListene
         let message = format!(
             "the port for {protocol} must be {port}, as in gateway_api.ports of the registry"
         );
-        return Err(Fault::new("PortUnavailable", message));
+        return Err(ConditionError::new("PortUnavailable", message));
     }
     if !spec.hostname.is_empty() && !hostname::is_valid(&spec.hostname) {
-        return Err(Fault::new(
+        return Err(ConditionError::new(
             "UnsupportedValue",
             format!("{:?} is not a DNS name or a wildcard", spec.hostname),
         ));

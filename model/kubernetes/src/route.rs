@@ -24,7 +24,7 @@ use crate::{
     objects::Body,
     regex_budget::RegexBudget,
     rule::{self, Action, Fragment},
-    status::{Fault, PARENTS, Status, condition},
+    status::{ConditionError, PARENTS, Status, condition},
 };
 
 /// The reason in the status of a route with invalid rules.
@@ -41,15 +41,15 @@ pub(crate) struct TranslatedRoute {
     pub(crate) tls_policies: BTreeSet<ObjectKey>,
 }
 
-/// The faults of a route that are the same for all of its parents.
+/// The errors of a route that are the same for all of its parents.
 #[derive(Default)]
-struct Faults {
+struct ConditionErrors {
     /// Set if no rule is valid.
-    refusal: Option<Fault>,
+    refusal: Option<ConditionError>,
     /// Set if only some rules are valid, or if a part of a rule has no effect.
-    partial: Option<Fault>,
+    partial: Option<ConditionError>,
     /// The first reference to a backend or policy that could not be resolved.
-    unresolved: Option<Fault>,
+    unresolved: Option<ConditionError>,
 }
 
 /// The requests that a rule gets, and the rule's origin.
@@ -80,13 +80,13 @@ pub(crate) fn translate(
         .flat_map(|parent| parent.listeners.iter().flatten().copied())
         .collect();
 
-    let faults = if let Some(error) = &object.error {
-        Faults {
-            refusal: Some(Fault::new(UNSUPPORTED, error)),
-            ..Faults::default()
+    let condition_errors = if let Some(error) = &object.error {
+        ConditionErrors {
+            refusal: Some(ConditionError::new(UNSUPPORTED, error)),
+            ..ConditionErrors::default()
         }
     } else if parents.is_empty() {
-        Faults::default()
+        ConditionErrors::default()
     } else {
         // The default of the CRD: one rule for all requests, without a backend.
         let default_rules = match key.kind {
@@ -97,14 +97,14 @@ pub(crate) fn translate(
         let rules = spec.rules.as_ref().unwrap_or(&default_rules);
         route.add_rules(context, key, object.created_s, rules, placement.as_ref())
     };
-    if faults.refusal.is_some() {
+    if condition_errors.refusal.is_some() {
         route.listeners.clear();
     }
 
     let entries = parents.iter().map(|parent| {
         (
             parent.reference.clone(),
-            faults.conditions(parent, &gateways.listeners),
+            condition_errors.conditions(parent, &gateways.listeners),
         )
     });
     route.status = Arc::new(Status::shared(
@@ -125,7 +125,7 @@ impl TranslatedRoute {
         created_s: u64,
         rules: &[Value],
         placement: Option<&Placement>,
-    ) -> Faults {
+    ) -> ConditionErrors {
         let gaps = context.gaps;
         let mut budget = RegexBudget::new(key, &gaps.served);
         let mut resolver = Resolver {
@@ -178,9 +178,9 @@ impl TranslatedRoute {
         }
 
         self.tls_policies = resolver.tls_policies;
-        Faults {
+        ConditionErrors {
             unresolved: resolver.unresolved,
-            ..Faults::from_rules(rules.len(), &errors, warnings)
+            ..ConditionErrors::from_rules(rules.len(), &errors, warnings)
         }
     }
 
@@ -376,7 +376,7 @@ fn refers_to(route: &Route, kind: Kind, name: &Name) -> bool {
 }
 
 /// Returns the outage of the last listener of a parent, or `None` if any listener serves routes.
-fn total_outage(parent: &Parent, listeners: &[Listener]) -> Option<Fault> {
+fn total_outage(parent: &Parent, listeners: &[Listener]) -> Option<ConditionError> {
     let mut outage = None;
     for &index in parent.listeners.iter().flatten() {
         outage = Some(listeners[index].outage()?);
@@ -384,30 +384,31 @@ fn total_outage(parent: &Parent, listeners: &[Listener]) -> Option<Fault> {
     outage
 }
 
-impl Faults {
+impl ConditionErrors {
     /// Summarizes the rules of a route. `errors` has one message for each invalid rule.
     fn from_rules(rule_count: usize, errors: &[String], mut warnings: Vec<String>) -> Self {
-        let mut faults = Self::default();
+        let mut condition_errors = Self::default();
         if rule_count == 0 {
-            faults.refusal = Some(Fault::new(UNSUPPORTED, "the route has no rules"));
+            condition_errors.refusal =
+                Some(ConditionError::new(UNSUPPORTED, "the route has no rules"));
         } else if errors.len() == rule_count {
-            faults.refusal = Some(Fault::new(UNSUPPORTED, errors.join(". ")));
+            condition_errors.refusal = Some(ConditionError::new(UNSUPPORTED, errors.join(". ")));
         } else if !errors.is_empty() {
             // The Gateway API requires the message to begin with "Dropped Rule".
             warnings.insert(0, format!("Dropped {}", errors.join(". ")));
         }
 
         if !warnings.is_empty() {
-            faults.partial = Some(Fault::new(UNSUPPORTED, warnings.join(". ")));
+            condition_errors.partial = Some(ConditionError::new(UNSUPPORTED, warnings.join(". ")));
         }
-        faults
+        condition_errors
     }
 
     /// Returns the conditions for one parent in the route's status.
     fn conditions(&self, parent: &Parent, listeners: &[Listener]) -> Vec<Value> {
         let refusal = parent.listeners.as_ref().err().or(self.refusal.as_ref());
         let outage = match refusal {
-            Some(refusal) => Some(Fault::new("Invalid", &refusal.message)),
+            Some(refusal) => Some(ConditionError::new("Invalid", &refusal.message)),
             None => total_outage(parent, listeners),
         };
 

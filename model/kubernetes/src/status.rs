@@ -24,12 +24,12 @@ const PENDING_MESSAGE: &str = "not all nodes serve this generation yet. Possible
 
 /// The reason and the message of a condition, usually a condition that reports a failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Fault {
+pub(crate) struct ConditionError {
     pub(crate) reason: &'static str,
     pub(crate) message: String,
 }
 
-impl Fault {
+impl ConditionError {
     pub(crate) fn new(reason: &'static str, message: impl Into<String>) -> Self {
         Self {
             reason,
@@ -45,12 +45,12 @@ impl Fault {
     }
 }
 
-/// Returns a condition that is true unless there is a fault.
-pub(crate) fn condition(kind: &'static str, fault: Option<&Fault>) -> Value {
-    match fault {
-        Some(fault) => fault.condition(kind, false),
+/// Returns a condition that is true unless there is an error.
+pub(crate) fn condition(kind: &'static str, error: Option<&ConditionError>) -> Value {
+    match error {
+        Some(error) => error.condition(kind, false),
         // By convention, the reason of a successful condition repeats its type.
-        None => Fault::new(kind, "").condition(kind, true),
+        None => ConditionError::new(kind, "").condition(kind, true),
     }
 }
 
@@ -119,7 +119,8 @@ impl Status {
 
     /// Adds a warning about lost requests to each parent of a route.
     pub(crate) fn add_lost_requests(&mut self, message: &str) {
-        let condition = Fault::new("RoutePriority", message).condition(LOST_REQUESTS, true);
+        let condition =
+            ConditionError::new("RoutePriority", message).condition(LOST_REQUESTS, true);
         for parent in self.wanted.as_array_mut().into_iter().flatten() {
             if let Some(conditions) = parent["conditions"].as_array_mut() {
                 conditions.push(condition.clone());
@@ -263,7 +264,7 @@ impl Stamp<'_> {
     fn complete(&self, wanted: &Value, old: &Value) -> Value {
         let mut new = wanted.clone();
         if new["type"] == "Programmed" && new["status"] == "True" && !self.is_served {
-            new = Fault::new("Pending", PENDING_MESSAGE).condition("Programmed", false);
+            new = ConditionError::new("Pending", PENDING_MESSAGE).condition("Programmed", false);
         }
 
         let since = match old["lastTransitionTime"].as_str() {

@@ -8,7 +8,7 @@ use crate::{
     key::{CORE_GROUP, ObjectKey, ResourceKind},
     objects::{Body, Object, Version},
     spec::{Reference, TlsPolicySpec, has_entries},
-    status::{Fault, condition},
+    status::{ConditionError, condition},
 };
 
 const INVALID_CA: &str = "InvalidCACertificateRef";
@@ -34,20 +34,26 @@ pub(crate) fn for_service<'c>(
 }
 
 /// Returns the checked `tls` of an upstream, or why the policy is invalid.
-pub(crate) fn settings(context: &mut Context<'_>, key: &ObjectKey) -> Result<Value, Fault> {
+pub(crate) fn settings(
+    context: &mut Context<'_>,
+    key: &ObjectKey,
+) -> Result<Value, ConditionError> {
     let validation = match context.get(key) {
         Some(Object {
             body: Body::TlsPolicy(spec),
             ..
         }) if has_entries(&spec.options) => {
-            return Err(Fault::new("Invalid", "options is not supported: remove it"));
+            return Err(ConditionError::new(
+                "Invalid",
+                "options is not supported: remove it",
+            ));
         }
         Some(Object {
             error: None,
             body: Body::TlsPolicy(spec),
             ..
         }) => &spec.validation,
-        _ => return Err(Fault::new("Invalid", "the spec is unreadable")),
+        _ => return Err(ConditionError::new("Invalid", "the spec is unreadable")),
     };
 
     let references = validation.ca_certificate_refs.iter();
@@ -59,7 +65,7 @@ pub(crate) fn settings(context: &mut Context<'_>, key: &ObjectKey) -> Result<Val
     // to 8 MiB.
     let bytes_max = Kind::Upstream.bytes_max();
     if authorities.iter().map(|pem| pem.len()).sum::<usize>() > bytes_max {
-        return Err(Fault::new(
+        return Err(ConditionError::new(
             INVALID_CA,
             format!("the CAs have more than {bytes_max} bytes: remove some"),
         ));
@@ -72,12 +78,12 @@ pub(crate) fn settings(context: &mut Context<'_>, key: &ObjectKey) -> Result<Val
     let mut tls = json!({"sni": validation.hostname, "names": Value::from_iter(names)});
 
     // The settings are checked without and with the CAs, because the status must name the cause.
-    check(context, key, &tls).map_err(|message| Fault::new("Invalid", message))?;
+    check(context, key, &tls).map_err(|message| ConditionError::new("Invalid", message))?;
     if !authorities.is_empty() {
         tls["ca"] = authorities.join("\n").into();
-        check(context, key, &tls).map_err(|message| Fault::new(INVALID_CA, message))?;
+        check(context, key, &tls).map_err(|message| ConditionError::new(INVALID_CA, message))?;
     } else if validation.well_known_ca_certificates != "System" {
-        return Err(Fault::new(
+        return Err(ConditionError::new(
             "Invalid",
             "set caCertificateRefs, or wellKnownCACertificates: System",
         ));
@@ -101,9 +107,9 @@ fn read_ca<'c>(
     context: &mut Context<'c>,
     policy: &ObjectKey,
     reference: &Reference,
-) -> Result<&'c str, Fault> {
+) -> Result<&'c str, ConditionError> {
     if !reference.is_to(CORE_GROUP, "ConfigMap") {
-        return Err(Fault::new(
+        return Err(ConditionError::new(
             "InvalidKind",
             format!("the CA {} must be a ConfigMap", reference.name),
         ));
@@ -111,7 +117,7 @@ fn read_ca<'c>(
     let key = ObjectKey::from_parts(ResourceKind::ConfigMap, &policy.namespace, &reference.name);
     match context.get(&key).map(|object| &object.body) {
         Some(Body::CaCertificates(pem)) => Ok(pem),
-        _ => Err(Fault::new(
+        _ => Err(ConditionError::new(
             INVALID_CA,
             format!("there is no {key} with the key ca.crt"),
         )),
@@ -131,11 +137,11 @@ pub(crate) fn conditions(context: &mut Context<'_>, key: &ObjectKey) -> (Version
 
     let (refusal, unresolved) = match settings(context, key) {
         Ok(_) => (None, None),
-        Err(fault) if fault.reason == "Invalid" => (Some(fault), None),
-        // All other faults concern a reference to a CA, which affects both conditions.
-        Err(fault) => (
-            Some(Fault::new("NoValidCACertificate", &fault.message)),
-            Some(fault),
+        Err(error) if error.reason == "Invalid" => (Some(error), None),
+        // All other errors concern a reference to a CA, which affects both conditions.
+        Err(error) => (
+            Some(ConditionError::new("NoValidCACertificate", &error.message)),
+            Some(error),
         ),
     };
     let refusal = conflict(context, key, spec).or(refusal);
@@ -146,8 +152,12 @@ pub(crate) fn conditions(context: &mut Context<'_>, key: &ObjectKey) -> (Version
     (version.clone(), conditions)
 }
 
-/// Returns a fault if an older policy shares a target with this policy.
-fn conflict(context: &mut Context<'_>, key: &ObjectKey, spec: &TlsPolicySpec) -> Option<Fault> {
+/// Returns an error if an older policy shares a target with this policy.
+fn conflict(
+    context: &mut Context<'_>,
+    key: &ObjectKey,
+    spec: &TlsPolicySpec,
+) -> Option<ConditionError> {
     for target in &spec.target_refs {
         if !target.is_to(CORE_GROUP, "Service") {
             continue;
@@ -161,7 +171,7 @@ fn conflict(context: &mut Context<'_>, key: &ObjectKey, spec: &TlsPolicySpec) ->
             && oldest != key
         {
             let message = format!("{oldest} already applies to {service}");
-            return Some(Fault::new("Conflicted", message));
+            return Some(ConditionError::new("Conflicted", message));
         }
     }
     None

@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::{
     context::{Checked, Generated},
     key::{ObjectKey, ResourceKind},
-    status::Fault,
+    status::ConditionError,
 };
 
 /// The collections that can't be listed, and the generated objects that are served.
@@ -97,14 +97,18 @@ impl Gaps {
     }
 
     /// Returns the served document of an upstream, if this route already uses it.
-    pub(crate) fn served_upstream(&self, route: &ObjectKey, name: &Name) -> Result<Value, Fault> {
+    pub(crate) fn served_upstream(
+        &self,
+        route: &ObjectKey,
+        name: &Name,
+    ) -> Result<Value, ConditionError> {
         let message = "the controller can't list the objects for a new backend: see gwctl doctor";
         self.by_source
             .get(route)
             .filter(|objects| objects.contains(&(Kind::Upstream, name.clone())))
             .and_then(|_| self.served.get(Kind::Upstream, name))
             .and_then(|stored| serde_json::from_slice(&stored.doc).ok())
-            .ok_or_else(|| Fault::new("Pending", message))
+            .ok_or_else(|| ConditionError::new("Pending", message))
     }
 
     /// Returns the served objects of the routes that are in a gap.
