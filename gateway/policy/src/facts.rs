@@ -7,7 +7,7 @@ pub(crate) mod variables;
 use std::sync::LazyLock;
 
 use expression::{Domain, EvalError, Facts, Name, Scope, Value};
-use gateway_core::support::budget::Budget;
+use gateway_core::support::budget::ComputationBudget;
 use http::{HeaderMap, StatusCode};
 
 use self::variables::{FACTS, Fact, fact};
@@ -93,7 +93,7 @@ pub struct MessageFacts<'r> {
     /// The body that is being changed.
     pub body: Option<&'r Value>,
     /// Set on a helper thread.
-    pub budget: Option<&'r Budget>,
+    pub budget: Option<&'r ComputationBudget>,
 }
 
 impl<'r> MessageFacts<'r> {
@@ -134,7 +134,7 @@ impl Facts for MessageFacts<'_> {
     }
 
     fn is_cancelled(&self) -> bool {
-        self.budget.is_some_and(Budget::is_cancelled)
+        self.budget.is_some_and(ComputationBudget::is_cancelled)
     }
 
     fn reserve(&self, bytes: usize) -> bool {

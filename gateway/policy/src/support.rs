@@ -2,7 +2,7 @@
 
 pub use gateway_core::{
     support::{
-        budget::{Budget, Shortage},
+        budget::{ComputationBudget, Shortage},
         limits::Limits,
         packed::{UnpackError, unpack},
         rate_limits::RateLimits,

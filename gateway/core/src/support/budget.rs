@@ -23,7 +23,7 @@ pub enum Shortage {
 
 /// Limits the memory of a computation, and charges it to the shared body budget until dropped.
 #[derive(Debug)]
-pub struct Budget {
+pub struct ComputationBudget {
     memory: Arc<Memory>,
     reserved: RefCell<Permit>,
     bytes_max: usize,
@@ -31,7 +31,7 @@ pub struct Budget {
     waiter: Waiter,
 }
 
-impl Budget {
+impl ComputationBudget {
     /// Creates a budget of `bytes_max` bytes of `memory`, for the computation that `waiter` awaits.
     pub fn new(memory: Arc<Memory>, bytes_max: usize, waiter: &Waiter) -> Self {
         let reserved = RefCell::new(memory.reserve(None));
@@ -108,7 +108,7 @@ mod tests {
         let memory = Memory::new(100);
         let shared = memory.clone();
         let computing = helper::run_for(move |waiter| {
-            let budget = Budget::new(shared.clone(), 60, waiter);
+            let budget = ComputationBudget::new(shared.clone(), 60, waiter);
             drop(budget.reserve_for_stage(60).unwrap());
             assert_eq!(
                 (budget.reserve(40), budget.shortage(), shared.used_bytes()),

@@ -13,7 +13,7 @@ use policy::{
         changed_body::ContentKind,
         decoding::{BodyEncoding, DecodeError},
     },
-    support::Budget,
+    support::ComputationBudget,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -317,7 +317,7 @@ impl Converter {
         encoding: &BodyEncoding,
         body: Bytes,
         bytes_max: usize,
-        budget: Option<&Budget>,
+        budget: Option<&ComputationBudget>,
     ) -> Result<ParsedBody, MappingError> {
         let decoded = match format {
             Format::Xml | Format::Soap => encoding.decode_xml(body, bytes_max),
@@ -366,7 +366,7 @@ impl Converter {
         json: Vec<u8>,
         original: Option<&ParsedBody>,
         bytes_max: usize,
-        budget: Option<&Budget>,
+        budget: Option<&ComputationBudget>,
     ) -> Result<Vec<u8>, MappingError> {
         if format == Format::Json {
             return Ok(json);

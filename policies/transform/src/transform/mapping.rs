@@ -22,7 +22,7 @@ use policy::{
         decoding::BodyEncoding,
         reading,
     },
-    support::Budget,
+    support::ComputationBudget,
 };
 
 use super::{
@@ -307,7 +307,7 @@ impl Mapping {
         waiter: &Waiter,
     ) -> Result<Changes, MappingError> {
         let memory_max = self.bytes_max.max(BUDGET_BYTES_MIN) * MEMORY_PER_BYTE;
-        let budget = Budget::new(memory, memory_max, waiter);
+        let budget = ComputationBudget::new(memory, memory_max, waiter);
         let facts = MessageFacts {
             budget: Some(&budget),
             ..facts
@@ -452,7 +452,7 @@ impl Mapping {
     fn parse_body(
         &self,
         input: &InputBody,
-        budget: Option<&Budget>,
+        budget: Option<&ComputationBudget>,
     ) -> Result<Option<ParsedBody>, MappingError> {
         let Some(body) = input.body.clone() else {
             return Ok(None);

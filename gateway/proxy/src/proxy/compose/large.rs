@@ -17,7 +17,7 @@ use gateway_core::{
         reason::Reason,
     },
     support::{
-        budget::{Budget, Shortage},
+        budget::{ComputationBudget, Shortage},
         helper,
     },
 };
@@ -181,7 +181,7 @@ async fn run_with<T: Send + 'static>(
     let memory = facts.memory.clone();
     let bytes_max = facts.composition.bytes_max.max(BUDGET_BYTES_MIN) * MEMORY_PER_BYTE;
     let running = helper::run_for(move |waiter| {
-        let budget = Budget::new(memory, bytes_max, waiter);
+        let budget = ComputationBudget::new(memory, bytes_max, waiter);
         let facts = HelperFacts {
             snapshot: &snapshot,
             budget: &budget,
@@ -277,7 +277,7 @@ impl Snapshot {
 /// A copy of facts for a run on a helper thread.
 struct HelperFacts<'r> {
     snapshot: &'r Snapshot,
-    budget: &'r Budget,
+    budget: &'r ComputationBudget,
 }
 
 impl Facts for HelperFacts<'_> {
