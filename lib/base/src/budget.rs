@@ -21,10 +21,10 @@ const LITTLE_DIVISOR: usize = 128;
 /// Limits a resource in total and for each client [network](address::network). Threads can share it
 /// without a lock.
 #[derive(Debug)]
-pub struct Budget {
+pub struct ResourceBudget {
     max: usize,
     max_per_network: usize,
-    /// See [`Budget::with_reserve`].
+    /// See [`ResourceBudget::with_reserve`].
     reserve: usize,
     used: AtomicUsize,
     used_by_network: Box<[AtomicUsize]>,
@@ -32,10 +32,10 @@ pub struct Budget {
     hasher: RandomState,
 }
 
-/// A share of a [`Budget`], which is released on drop.
+/// A share of a [`ResourceBudget`], which is released on drop.
 #[derive(Debug)]
 pub struct Permit {
-    budget: Arc<Budget>,
+    budget: Arc<ResourceBudget>,
     amount: usize,
     /// The index of the counter for the client's network.
     network: Option<u16>,
@@ -71,7 +71,7 @@ impl Counter<'_> {
     }
 }
 
-impl Budget {
+impl ResourceBudget {
     /// Creates a budget of `max` units. The clients of one network get at most `max_per_network`.
     pub fn new(max: usize, max_per_network: usize) -> Arc<Self> {
         Self::with_reserve(max, max_per_network, 0)
@@ -232,7 +232,7 @@ mod tests {
 
     #[test]
     fn dropped_permits_return_their_units() {
-        let budget = Budget::new(10, 1);
+        let budget = ResourceBudget::new(10, 1);
         let mut one = budget.empty_permit(None);
         let mut two = budget.empty_permit(None);
         assert!(one.grow(6) && !two.grow(5) && two.grow(4) && !one.grow(1));
@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     fn a_rejected_client_keeps_the_share_of_its_network() {
-        let budget = Budget::new(2, 1);
+        let budget = ResourceBudget::new(2, 1);
         let client = Some(IpAddr::from([192, 0, 2, 1]));
         let all = budget.try_acquire(None, 2);
         assert!(all.is_some() && budget.try_acquire(client, 1).is_none());
@@ -254,7 +254,7 @@ mod tests {
 
     #[test]
     fn networks_that_take_all_they_can_leave_the_reserve_to_others() {
-        let budget = Budget::with_reserve(8_000, 8_000, 1_000);
+        let budget = ResourceBudget::with_reserve(8_000, 8_000, 1_000);
         let mut permits = Vec::new();
         for network in 0..20 {
             let mut permit = budget.empty_permit(Some(IpAddr::from([192, 0, 2, network])));
@@ -270,7 +270,7 @@ mod tests {
 
     #[test]
     fn unauthenticated_clients_get_half_and_large_permits_leave_room_for_small_ones() {
-        let budget = Budget::with_reserve(1_600, 1, 400);
+        let budget = ResourceBudget::with_reserve(1_600, 1, 400);
         let mut large = budget.unauthenticated_permit(None);
         let mut small = budget.unauthenticated_permit(None);
         assert!(large.grow(600) && !large.grow(1));

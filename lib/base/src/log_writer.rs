@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use crate::budget::{Budget, Permit};
+use crate::budget::{Permit, ResourceBudget};
 
 /// The queue of a log. Lines that don't fit, or that can't be written, are dropped and counted. The
 /// thread ends after the last clone is dropped.
@@ -24,7 +24,7 @@ pub struct LogWriter {
 #[derive(Debug)]
 struct Shared {
     /// The memory of the queued lines.
-    memory: Arc<Budget>,
+    memory: Arc<ResourceBudget>,
     dropped: AtomicU64,
     /// True while a fatal line is queued. The lines before it are dropped.
     is_skipping: AtomicBool,
@@ -53,7 +53,7 @@ impl LogWriter {
         write: impl FnMut(&[u8]) -> io::Result<()> + Send + 'static,
     ) -> io::Result<Self> {
         let (queue, messages) = mpsc::channel();
-        let memory = Budget::new(bytes_max, bytes_max);
+        let memory = ResourceBudget::new(bytes_max, bytes_max);
         let shared = Arc::new(Shared {
             memory,
             dropped: AtomicU64::new(0),

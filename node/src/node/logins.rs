@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use base::budget::Budget;
+use base::budget::ResourceBudget;
 use policy::cluster::sso::{Proof, SingleSignOn};
 
 use super::Node;
@@ -43,7 +43,7 @@ pub(crate) struct Logins {
     /// Empty if no policy type of this build talks to identity providers.
     pub(crate) sso: OnceLock<Arc<dyn SingleSignOn>>,
     /// Limits the concurrent login requests.
-    pub(crate) open: Arc<Budget>,
+    pub(crate) open: Arc<ResourceBudget>,
     /// By client network. The local socket has none.
     pub(crate) codes: WindowLimiter<Option<IpAddr>>,
     /// By label.
@@ -57,7 +57,7 @@ impl Default for Logins {
     fn default() -> Self {
         Self {
             sso: OnceLock::new(),
-            open: Budget::new(OPEN_MAX, OPEN_PER_NETWORK_MAX),
+            open: ResourceBudget::new(OPEN_MAX, OPEN_PER_NETWORK_MAX),
             codes: WindowLimiter::new(CODE_LIMITS),
             tokens: WindowLimiter::new(TOKEN_LIMITS),
             jwts: WindowLimiter::new(JWT_LIMITS),

@@ -27,7 +27,7 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
-use base::budget::Budget;
+use base::budget::ResourceBudget;
 use bytes::Bytes;
 use http::{HeaderValue, Response, Uri};
 use parking_lot::Mutex;
@@ -278,7 +278,7 @@ impl Provider {
         &self,
         checked_version: Option<u64>,
         client: Option<IpAddr>,
-        waiting: &Arc<Budget>,
+        waiting: &Arc<ResourceBudget>,
     ) -> Refresh<impl Future<Output = bool> + use<>> {
         // Subscribe before comparing the versions, so that a fetch that ends in between is not
         // missed.
@@ -338,7 +338,7 @@ impl Provider {
     pub(crate) fn fetch_endpoints(
         &self,
         client: Option<IpAddr>,
-        waiting: &Arc<Budget>,
+        waiting: &Arc<ResourceBudget>,
     ) -> impl Future<Output = ()> + use<> {
         // One fetch gets both the discovery document and the keys.
         let refresh = self.refresh(self.keys().map(|keys| keys.version()), client, waiting);
@@ -408,9 +408,9 @@ pub struct Providers {
     refreshed: Answers,
     pub(crate) tokens: TokenCache,
     /// Limits the requests that wait for a key set.
-    pub(crate) waiting: Arc<Budget>,
+    pub(crate) waiting: Arc<ResourceBudget>,
     /// Limits the requests that wait for a provider's response.
-    request_budget: Arc<Budget>,
+    request_budget: Arc<ResourceBudget>,
 }
 
 impl fmt::Debug for Providers {
@@ -434,8 +434,11 @@ impl Providers {
             refreshes: OnceLock::new(),
             refreshed: refresh::answers(),
             tokens: TokenCache::new(),
-            waiting: Budget::new(KEY_WAITERS_PER_NODE, KEY_WAITERS_PER_NETWORK),
-            request_budget: Budget::new(ANSWER_WAITERS_PER_NODE, ANSWER_WAITERS_PER_NETWORK),
+            waiting: ResourceBudget::new(KEY_WAITERS_PER_NODE, KEY_WAITERS_PER_NETWORK),
+            request_budget: ResourceBudget::new(
+                ANSWER_WAITERS_PER_NODE,
+                ANSWER_WAITERS_PER_NETWORK,
+            ),
         };
         let tasks = ProviderTasks {
             added: added_queue,

@@ -2,17 +2,21 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use base::budget::{Budget, Permit};
+use base::budget::{Permit, ResourceBudget};
 
 /// A budget of bytes. The clients of one network together get at most a quarter of it. The last
 /// quarter is a reserve for networks that hold little.
 #[derive(Debug)]
-pub struct Memory(Arc<Budget>);
+pub struct Memory(Arc<ResourceBudget>);
 
 impl Memory {
     /// Creates a budget of this many bytes.
     pub fn new(bytes: usize) -> Arc<Self> {
-        Arc::new(Self(Budget::with_reserve(bytes, bytes / 4, bytes / 4)))
+        Arc::new(Self(ResourceBudget::with_reserve(
+            bytes,
+            bytes / 4,
+            bytes / 4,
+        )))
     }
 
     /// Returns the total size of all permits, in bytes.

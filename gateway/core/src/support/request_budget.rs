@@ -5,7 +5,7 @@
 
 use std::{net::IpAddr, rc::Rc, sync::Arc};
 
-use base::budget::{Budget, Permit};
+use base::budget::{Permit, ResourceBudget};
 
 use super::limits::Limits;
 
@@ -19,8 +19,8 @@ const CONNECTION_BUFFER_BYTES: usize = 96 * 1024;
 /// The budget of a node. Clones share it.
 #[derive(Debug, Clone)]
 pub struct RequestBudget {
-    memory: Arc<Budget>,
-    descriptors: Arc<Budget>,
+    memory: Arc<ResourceBudget>,
+    descriptors: Arc<ResourceBudget>,
 }
 
 impl RequestBudget {
@@ -30,8 +30,8 @@ impl RequestBudget {
         // There is no fixed limit per network: `grow_fairly` shares the budgets.
         let per_network_max = usize::MAX;
         Self {
-            memory: Budget::new(limits.request_memory, per_network_max),
-            descriptors: Budget::new(descriptors, per_network_max),
+            memory: ResourceBudget::new(limits.request_memory, per_network_max),
+            descriptors: ResourceBudget::new(descriptors, per_network_max),
         }
     }
 
@@ -83,7 +83,11 @@ impl Account {
         self.reserve(&self.budget.descriptors, 1)
     }
 
-    fn reserve(&self, budget: &Arc<Budget>, amount: usize) -> Result<Option<Permit>, OverBudget> {
+    fn reserve(
+        &self,
+        budget: &Arc<ResourceBudget>,
+        amount: usize,
+    ) -> Result<Option<Permit>, OverBudget> {
         if self.is_alone {
             return Ok(None);
         }

@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use base::budget::{Budget, Permit};
+use base::budget::{Permit, ResourceBudget};
 use gateway_core::client::connection::Connection;
 use tokio::task::AbortHandle;
 
@@ -37,9 +37,9 @@ const LOW_TICKS_MAX: u32 = 20;
 const BUSY_SHARE_DIVISOR: usize = 4;
 
 /// Creates the budget of connections that all workers share.
-pub(super) fn budget(connections_max: usize) -> Arc<Budget> {
+pub(super) fn budget(connections_max: usize) -> Arc<ResourceBudget> {
     let reserve = connections_max / RESERVE_DIVISOR;
-    Budget::with_reserve(connections_max, connections_max, reserve)
+    ResourceBudget::with_reserve(connections_max, connections_max, reserve)
 }
 
 /// An open client connection.
@@ -71,7 +71,7 @@ type OpenConnections = HashMap<u64, OpenConnection, ahash::RandomState>;
 
 /// The open client connections of a worker.
 pub(super) struct Connections {
-    budget: Arc<Budget>,
+    budget: Arc<ResourceBudget>,
     open: RefCell<OpenConnections>,
     /// The ranks and ids of the idle connections, with the highest rank at the end. They are
     /// collected on demand, at most once for each tick.
@@ -83,7 +83,7 @@ pub(super) struct Connections {
 }
 
 impl Connections {
-    pub(super) fn new(budget: Arc<Budget>) -> Self {
+    pub(super) fn new(budget: Arc<ResourceBudget>) -> Self {
         Self {
             budget,
             open: RefCell::default(),

@@ -17,7 +17,7 @@ use std::{
 };
 
 use base::{
-    budget::{Budget, Permit},
+    budget::{Permit, ResourceBudget},
     log_limit::LogLimit,
 };
 use futures::FutureExt;
@@ -69,7 +69,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct Shared {
     pub(crate) services: services::Shared,
     /// Counts the client connections of all workers.
-    pub(crate) connections: Arc<Budget>,
+    pub(crate) connections: Arc<ResourceBudget>,
     /// The number of connections of each client address, if it is limited.
     pub(crate) addresses: Option<Arc<ConnectionsByAddress>>,
     /// When the next tick of each worker is due, by [`timer::now`].

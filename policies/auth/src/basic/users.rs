@@ -15,7 +15,7 @@ use std::{
 };
 
 use aws_lc_rs::constant_time;
-use base::{address, budget::Budget, clock::Timestamp};
+use base::{address, budget::ResourceBudget, clock::Timestamp};
 use expression::Value;
 use model::{Config, Name};
 use policy::{Violations, helper};
@@ -43,8 +43,8 @@ const WAITING_MAX: usize = 256;
 /// The same limit for one client network.
 const WAITING_PER_NETWORK_MAX: usize = 32;
 /// The permits to wait for [`HASHING`].
-static WAITING: LazyLock<Arc<Budget>> =
-    LazyLock::new(|| Budget::new(WAITING_MAX, WAITING_PER_NETWORK_MAX));
+static WAITING: LazyLock<Arc<ResourceBudget>> =
+    LazyLock::new(|| ResourceBudget::new(WAITING_MAX, WAITING_PER_NETWORK_MAX));
 /// A node computes one hash at a time, so wrong passwords can't occupy all helper threads.
 static HASHING: Semaphore = Semaphore::const_new(1);
 
