@@ -30,7 +30,7 @@ pub use http2::Http2;
 pub use limits::Limits;
 pub use protocol::Protocol;
 pub use proxy_protocol::ProxyProtocol;
-pub use retry::{Backoff, Budget, Retry};
+pub use retry::{Backoff, Retry, RetryBudget};
 pub use sticky::{SameSite, Sticky};
 pub use target::Target;
 pub use timeout::Timeout;

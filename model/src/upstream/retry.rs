@@ -38,7 +38,7 @@ pub struct Retry {
     #[schemars(extend("x-maximum" = "1MiB"))]
     pub body_bytes_max: u64,
     /// Limits the number of retries compared with normal requests.
-    pub budget: Budget,
+    pub budget: RetryBudget,
     /// The delay before a retry. It is random, and its limit doubles with each retry.
     pub backoff: Backoff,
 }
@@ -50,7 +50,7 @@ impl Default for Retry {
             on: Vec::new(),
             methods: Vec::new(),
             body_bytes_max: 0,
-            budget: Budget::default(),
+            budget: RetryBudget::default(),
             backoff: Backoff::default(),
         }
     }
@@ -60,7 +60,8 @@ impl Default for Retry {
 /// cannot multiply the load of an upstream that is failing (like RetryBudget in Finagle).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Budget {
+#[schemars(rename = "Budget")]
+pub struct RetryBudget {
     /// The maximum number of retries as a percentage of all requests.
     #[schemars(range(max = 100))]
     pub percent: u32,
@@ -69,7 +70,7 @@ pub struct Budget {
     pub min_per_s: u32,
 }
 
-impl Default for Budget {
+impl Default for RetryBudget {
     fn default() -> Self {
         Self {
             percent: 20,

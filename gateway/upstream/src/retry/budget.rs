@@ -8,7 +8,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use model::upstream::Budget as BudgetConfig;
+use model::upstream::RetryBudget;
 
 /// Unused tokens expire after this time.
 const TOKEN_TTL_MS: u64 = 10_000;
@@ -31,7 +31,7 @@ pub(crate) struct Budget {
 impl Budget {
     /// Takes one retry from the budget. Returns `false` if the balance is too low. `requests` is
     /// the total number of requests so far.
-    pub(crate) fn take(&self, config: &BudgetConfig, requests: u64, now_ms: u64) -> bool {
+    pub(crate) fn take(&self, config: &RetryBudget, requests: u64, now_ms: u64) -> bool {
         let counted_requests = self.counted_requests.fetch_max(requests, Relaxed);
         let new_requests = requests.saturating_sub(counted_requests);
         let now = now_ms & LOW_32_BITS;
@@ -73,7 +73,7 @@ fn millis_between(earlier: u64, now: u64) -> u64 {
 }
 
 /// Returns the balance after `elapsed_ms`: without the expired tokens, and with the new deposits.
-fn refill(config: &BudgetConfig, balance: u64, new_requests: u64, elapsed_ms: u64) -> u64 {
+fn refill(config: &RetryBudget, balance: u64, new_requests: u64, elapsed_ms: u64) -> u64 {
     let recent_ms = elapsed_ms.min(TOKEN_TTL_MS);
     // Tokens have no individual age, so the balance decays linearly over their lifetime.
     let unexpired = balance * (TOKEN_TTL_MS - recent_ms) / TOKEN_TTL_MS;
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn the_budget_is_a_minimum_plus_a_share_of_the_requests() {
         let budget = Budget::default();
-        let config = BudgetConfig {
+        let config = RetryBudget {
             percent: 20,
             min_per_s: 1,
         };
@@ -120,7 +120,7 @@ mod tests {
     #[test]
     fn unused_tokens_expire() {
         let budget = Budget::default();
-        let config = BudgetConfig {
+        let config = RetryBudget {
             percent: 100,
             min_per_s: 0,
         };
@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn without_a_minimum_and_a_share_no_retry_is_allowed() {
         let budget = Budget::default();
-        let config = BudgetConfig {
+        let config = RetryBudget {
             percent: 0,
             min_per_s: 0,
         };
@@ -161,7 +161,7 @@ mod tests {
             steps in prop::collection::vec((0..50_u64, 0..400_u64, 0..20_usize), 1..100),
         ) {
             let budget = Budget::default();
-            let config = BudgetConfig { percent, min_per_s };
+            let config = RetryBudget { percent, min_per_s };
             let mut requests = 0;
             let mut now = 1;
             let mut retries = 0_u64;
