@@ -9,7 +9,7 @@ mod response;
 use std::{borrow::Cow, sync::Arc};
 
 use bytes::Bytes;
-use contract::{Budget as _, Contract, Operation, Options, VIOLATIONS_MAX};
+use contract::{CheckBudget, Contract, Operation, Options, VIOLATIONS_MAX};
 use http::{HeaderMap, HeaderName, StatusCode, header};
 use model::{Code, Config, Kind, Name, policy::Reference};
 use policy::{

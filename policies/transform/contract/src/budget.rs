@@ -14,7 +14,7 @@ use std::{
 /// The base step limit of a check. Each byte of the message raises it.
 const BASE_STEPS_MAX: usize = 2_000_000;
 const STEPS_PER_BYTE: usize = 32;
-/// The number of steps between two calls of `Budget::may_continue`.
+/// The number of steps between two calls of `CheckBudget::may_continue`.
 const STEPS_BETWEEN_QUERIES: usize = 4_096;
 /// One step covers this many steps of a pattern's worst case, which ordinary texts never reach.
 const PATTERN_STEPS_FREE: usize = 32;
@@ -23,7 +23,7 @@ const STACK_BYTES_MAX: usize = 1 << 20;
 
 /// The time and memory that the caller grants to a check. If a method returns `false`, the check
 /// ends with a violation. So an unchecked message never passes.
-pub trait Budget {
+pub trait CheckBudget {
     /// Reserves more memory until the check ends.
     fn reserve(&self, bytes: usize) -> bool;
 
@@ -36,7 +36,7 @@ pub trait Budget {
 #[derive(Debug, Clone, Copy)]
 pub struct Unlimited;
 
-impl Budget for Unlimited {
+impl CheckBudget for Unlimited {
     fn reserve(&self, _: usize) -> bool {
         true
     }
@@ -48,7 +48,7 @@ impl Budget for Unlimited {
 
 /// Counts the work of a check. Its methods must be called within [`attempt`].
 pub(crate) struct Meter<'b> {
-    budget: &'b dyn Budget,
+    budget: &'b dyn CheckBudget,
     /// The size of the checked part of the message.
     pub(crate) message_bytes: usize,
     steps: Cell<usize>,
@@ -61,7 +61,7 @@ pub(crate) struct Meter<'b> {
 }
 
 impl<'b> Meter<'b> {
-    pub(crate) fn new(budget: &'b dyn Budget, message_bytes: usize) -> Self {
+    pub(crate) fn new(budget: &'b dyn CheckBudget, message_bytes: usize) -> Self {
         Self {
             budget,
             message_bytes,

@@ -17,7 +17,7 @@
 //! assert_eq!(violations[0].to_string(), "path.id must be an integer");
 //! ```
 //!
-//! Each check has limits that are linear in the size of the message, and a [`Budget`] of its
+//! Each check has limits that are linear in the size of the message, and a [`CheckBudget`] of its
 //! caller. This crate has no clock and does no IO.
 
 mod body;
@@ -43,7 +43,7 @@ mod validators;
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
-pub use budget::{Budget, Unlimited};
+pub use budget::{CheckBudget, Unlimited};
 pub use operation::Operation;
 
 use crate::{document::Document, operation::Compiled, validators::Validators};

@@ -14,7 +14,7 @@ pub(crate) use compile::{Compiled, compile};
 use crate::{
     VIOLATIONS_MAX, Violation,
     body::Body,
-    budget::{self, Budget, Meter},
+    budget::{self, CheckBudget, Meter},
     expected,
     parameter::{Head, Location, Parameter},
     validators::{Validators, Values},
@@ -115,7 +115,7 @@ impl Operation {
         &self,
         query: Option<&str>,
         headers: &HeaderMap,
-        budget: &dyn Budget,
+        budget: &dyn CheckBudget,
     ) -> Vec<Violation> {
         let head = Head::new(&self.path, query.unwrap_or_default(), headers);
         let mut violations = Vec::new();
@@ -169,7 +169,7 @@ impl Operation {
         &self,
         content_type: Option<&str>,
         body: &[u8],
-        budget: &dyn Budget,
+        budget: &dyn CheckBudget,
     ) -> Vec<Violation> {
         let Some(rules) = &self.rules.body else {
             return Vec::new();
@@ -205,7 +205,7 @@ impl Operation {
         status: u16,
         headers: &HeaderMap,
         body: Option<&[u8]>,
-        budget: &dyn Budget,
+        budget: &dyn CheckBudget,
     ) -> Vec<Violation> {
         let Some(responses) = &self.rules.responses else {
             return Vec::new();
@@ -278,7 +278,7 @@ impl Responses {
 fn check_metered(
     location: &str,
     bytes: usize,
-    budget: &dyn Budget,
+    budget: &dyn CheckBudget,
     check: impl FnOnce(&Meter<'_>) -> Vec<Violation>,
 ) -> Vec<Violation> {
     let checked = budget::attempt(|| check(&Meter::new(budget, bytes)));
@@ -290,7 +290,7 @@ fn check_parameters(
     parameters: &[Parameter],
     head: &Head<'_>,
     validators: &Validators,
-    budget: &dyn Budget,
+    budget: &dyn CheckBudget,
 ) -> Vec<Violation> {
     if parameters.is_empty() {
         return Vec::new();

@@ -27,7 +27,7 @@ pub(super) struct Budget<'w> {
     lacks_time: Cell<bool>,
 }
 
-impl contract::Budget for Budget<'_> {
+impl contract::CheckBudget for Budget<'_> {
     fn reserve(&self, bytes: usize) -> bool {
         let is_reserved = self.reserved.borrow_mut().grow(bytes);
         if !is_reserved {

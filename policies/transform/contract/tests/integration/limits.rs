@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use contract::{Budget, Contract, Options, Unlimited};
+use contract::{CheckBudget, Contract, Options, Unlimited};
 use serde_json::{Map, Value, json};
 
 /// Counts the steps of a check, and stops it at a limit.
@@ -13,7 +13,7 @@ struct Counter {
     steps_max: Option<usize>,
 }
 
-impl Budget for Counter {
+impl CheckBudget for Counter {
     fn reserve(&self, bytes: usize) -> bool {
         self.bytes.set(self.bytes.get() + bytes);
         true
@@ -30,7 +30,7 @@ fn compile(document: &str) -> Result<Contract, String> {
 }
 
 /// Returns the first violation of a body, or an empty text.
-fn check(schema: &Value, body: &str, budget: &dyn Budget) -> String {
+fn check(schema: &Value, body: &str, budget: &dyn CheckBudget) -> String {
     let operation = compile(&schema.to_string())
         .unwrap()
         .find("POST", "/")
