@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use policy::{Memory, helper::Waiter};
-use transcode::Budget;
+use transcode::ConversionBudget;
 
 /// The work budget on a worker thread, which amounts to less than a millisecond.
 const WORK_ON_WORKER: usize = 256 << 10;
@@ -49,7 +49,7 @@ impl Limits {
         &self,
         waiter: Option<&Waiter>,
         mut copied_bytes: usize,
-        convert: impl FnOnce(Budget<'_>) -> T,
+        convert: impl FnOnce(ConversionBudget<'_>) -> T,
     ) -> T {
         let mut reserved = self.memory.reserve(None);
         let mut meter = |bytes: usize| {
@@ -65,7 +65,7 @@ impl Limits {
         } else {
             WORK_ON_WORKER
         };
-        convert(Budget {
+        convert(ConversionBudget {
             work,
             bytes: self.bytes,
             meter: &mut meter,

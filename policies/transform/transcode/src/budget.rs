@@ -17,7 +17,7 @@ const METER_INTERVAL: usize = 1 << 16;
 const CAPACITY_MIN: usize = 256;
 
 /// The work and memory that one conversion may take.
-pub struct Budget<'b> {
+pub struct ConversionBudget<'b> {
     /// The maximum work. Reading or writing a byte costs 1, and a value costs 16 more.
     pub work: usize,
     /// The maximum size of the result, in bytes.
@@ -33,13 +33,13 @@ pub enum Exceeded {
     /// Messages are nested more than 100 levels deep.
     #[error("it has more than {DEPTH_MAX} levels of nested messages")]
     Depth,
-    /// The result has more than [`Budget::bytes`].
+    /// The result has more than [`ConversionBudget::bytes`].
     #[error("the result is too large")]
     Size,
-    /// The conversion needs more than [`Budget::work`].
+    /// The conversion needs more than [`ConversionBudget::work`].
     #[error("it has too many values")]
     Work,
-    /// [`Budget::meter`] has returned false.
+    /// [`ConversionBudget::meter`] has returned false.
     #[error("the conversion was stopped")]
     Meter,
 }
@@ -47,14 +47,14 @@ pub enum Exceeded {
 /// The output buffer of a conversion.
 pub(crate) struct Output<'b> {
     bytes: Vec<u8>,
-    budget: Budget<'b>,
+    budget: ConversionBudget<'b>,
     work: usize,
     /// The work at which the meter is called next.
     next_meter_work: usize,
 }
 
 impl<'b> Output<'b> {
-    pub(crate) fn new(budget: Budget<'b>) -> Self {
+    pub(crate) fn new(budget: ConversionBudget<'b>) -> Self {
         Self {
             bytes: Vec::new(),
             budget,

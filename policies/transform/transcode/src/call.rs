@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::{
     InvalidRequest, Options, UnknownNames,
     binding::{Binding, Body},
-    budget::{Budget, Output, VALUE_WORK},
+    budget::{ConversionBudget, Output, VALUE_WORK},
     frame,
     from_json::{Encoder, NO_PARAMETERS, Parameters, Source, Token, Tokens, shorten},
     types::Shape,
@@ -56,7 +56,7 @@ impl Call {
         content_type: &str,
         body: &[u8],
         options: Options,
-        budget: Budget<'_>,
+        budget: ConversionBudget<'_>,
     ) -> Result<Vec<u8>, InvalidRequest> {
         let binding = &*self.binding;
         let mut output = Output::new(budget);

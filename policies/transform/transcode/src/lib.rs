@@ -4,8 +4,8 @@
 //! - A [`Call`] turns the request into gRPC messages.
 //! - A [`Reply`] turns the messages of the response into JSON.
 //!
-//! Both directions write their result while they read, within a [`Budget`]. They build no tree,
-//! because a tree can need 300 times the memory of its message.
+//! Both directions write their result while they read, within a [`ConversionBudget`]. They build no
+//! tree, because a tree can need 300 times the memory of its message.
 //!
 //! The rules come from [`google/api/http.proto`](../protos/google/api/http.proto) and the
 //! [JSON format of Protobuf](https://protobuf.dev/programming-guides/json/).
@@ -34,7 +34,7 @@ mod types;
 mod wire;
 
 pub use binding::Address;
-pub use budget::{Budget, Exceeded};
+pub use budget::{ConversionBudget, Exceeded};
 pub use call::Call;
 pub use error::{CompileError, InvalidReply, InvalidRequest};
 pub use options::{Options, Style, UnknownNames};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::{
     Call, InvalidReply, Style,
     binding::Binding,
-    budget::{Budget, Output},
+    budget::{ConversionBudget, Output},
     field_number,
     frame::Frames,
     to_json::Decoder,
@@ -80,7 +80,7 @@ impl Reply {
     ///
     /// If the next message can't be converted. It stays the next one, so a larger budget can be
     /// tried.
-    pub fn convert(&mut self, budget: Budget<'_>) -> Result<Vec<u8>, InvalidReply> {
+    pub fn convert(&mut self, budget: ConversionBudget<'_>) -> Result<Vec<u8>, InvalidReply> {
         let mut output = Output::new(budget);
         let count_before = self.converted_count;
         while self.is_ready() && output.len() < PART_BYTES {

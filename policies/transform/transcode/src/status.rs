@@ -3,7 +3,9 @@
 use prost_reflect::{prost::Message, prost_types::Any};
 use serde_json::json;
 
-use crate::{Budget, Schema, Style, budget::Output, field_number, to_json::Decoder, wire};
+use crate::{
+    ConversionBudget, Schema, Style, budget::Output, field_number, to_json::Decoder, wire,
+};
 
 /// The maximum number of details of an error.
 const DETAILS_MAX: usize = 100;
@@ -64,7 +66,7 @@ impl Schema {
     /// Converts the details in an encoded `google.rpc.Status`. They share one budget.
     fn convert_details(&self, mut status: &[u8], style: Style) -> Vec<serde_json::Value> {
         let mut meter = |_: usize| true;
-        let mut output = Output::new(Budget {
+        let mut output = Output::new(ConversionBudget {
             work: DETAILS_WORK_MAX,
             bytes: DETAILS_WORK_MAX,
             meter: &mut meter,

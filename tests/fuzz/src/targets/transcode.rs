@@ -8,7 +8,8 @@ use std::sync::LazyLock;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 use transcode::{
-    Budget, Call, Format, InvalidReply, Match, Options, Schema, Style, UnknownNames, fuzzing,
+    Call, ConversionBudget, Format, InvalidReply, Match, Options, Schema, Style, UnknownNames,
+    fuzzing,
 };
 
 const BYTES_MAX: usize = 1 << 20;
@@ -120,7 +121,7 @@ fn to_frames(call: &Call, query: &str, body: &[u8]) -> Option<Vec<u8>> {
         unknown_query: UnknownNames::Ignore,
         ..Options::default()
     };
-    let budget = Budget {
+    let budget = ConversionBudget {
         work: WORK_MAX,
         bytes: BYTES_MAX,
         meter: &mut |_| true,
@@ -148,7 +149,7 @@ fn to_json(
     for part in frames.chunks(size) {
         reply.push(part);
         while reply.is_ready() {
-            json.extend(reply.convert(Budget {
+            json.extend(reply.convert(ConversionBudget {
                 work: WORK_MAX,
                 bytes: BYTES_MAX,
                 meter: &mut |_| true,

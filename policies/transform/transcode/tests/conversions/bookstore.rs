@@ -3,7 +3,8 @@
 use std::sync::LazyLock;
 
 use transcode::{
-    Budget, Call, Format, InvalidReply, Match, Options, Schema, Status, Style, UnknownNames,
+    Call, ConversionBudget, Format, InvalidReply, Match, Options, Schema, Status, Style,
+    UnknownNames,
 };
 
 use crate::{frame, to_frames, to_json};
@@ -384,7 +385,7 @@ fn http_bodies_pass_unchanged() {
         (&b"\x00\xffx"[..], "image/png")
     );
 
-    let budget = Budget {
+    let budget = ConversionBudget {
         work: 1_000,
         bytes: 1_000,
         meter: &mut |_| true,

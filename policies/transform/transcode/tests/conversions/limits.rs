@@ -3,7 +3,8 @@
 use std::sync::LazyLock;
 
 use transcode::{
-    Budget, Call, Exceeded, Format, InvalidReply, InvalidRequest, Match, Options, Schema, Style,
+    Call, ConversionBudget, Exceeded, Format, InvalidReply, InvalidRequest, Match, Options, Schema,
+    Style,
 };
 
 use crate::{frame, to_frames, to_json};
@@ -150,7 +151,7 @@ fn measure(body: &str, work: usize) -> Result<usize, InvalidRequest> {
         total += bytes;
         true
     };
-    let budget = Budget {
+    let budget = ConversionBudget {
         work,
         bytes: 4 * body.len(),
         meter: &mut meter,
@@ -200,7 +201,7 @@ fn a_response_waits_for_a_budget_that_suffices() {
     reply.push(&frame(&record(6, b"").repeat(5_000)));
 
     let mut convert = |work, bytes, is_wanted: bool| {
-        reply.convert(Budget {
+        reply.convert(ConversionBudget {
             work,
             bytes,
             meter: &mut |_| is_wanted,

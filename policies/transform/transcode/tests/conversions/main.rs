@@ -8,7 +8,7 @@ mod files;
 mod limits;
 mod update_mask;
 
-use transcode::{Budget, Call, InvalidReply, InvalidRequest, Options, Reply};
+use transcode::{Call, ConversionBudget, InvalidReply, InvalidRequest, Options, Reply};
 
 const WORK_MAX: usize = 64 << 20;
 const BYTES_MAX: usize = 4 << 20;
@@ -25,7 +25,7 @@ fn to_frames(
     body: &str,
     options: Options,
 ) -> Result<Vec<u8>, InvalidRequest> {
-    let budget = Budget {
+    let budget = ConversionBudget {
         work: WORK_MAX,
         bytes: BYTES_MAX,
         meter: &mut |_| true,
@@ -39,7 +39,7 @@ fn to_json(reply: &mut Reply, frames: &[u8], size: usize) -> Result<Vec<u8>, Inv
     for part in frames.chunks(size) {
         reply.push(part);
         while reply.is_ready() {
-            json.extend(reply.convert(Budget {
+            json.extend(reply.convert(ConversionBudget {
                 work: WORK_MAX,
                 bytes: BYTES_MAX,
                 meter: &mut |_| true,
