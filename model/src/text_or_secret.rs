@@ -64,7 +64,7 @@ impl<'de> Deserialize<'de> for TextOrSecret {
         let value = Value::deserialize(from)?;
         // YAML reads an expression without quotes as a map, which has neither field.
         if FIELDS.iter().all(|name| value.get(name).is_none()) {
-            let text = texts::to_text(value, "a text in quotes, or {secret: NAME}");
+            let text = texts::to_text(value, "a string in quotes, or {secret: NAME}");
             return text.map(Self::Text).map_err(de::Error::custom);
         }
 
@@ -120,7 +120,7 @@ mod tests {
         for (value, message) in [
             (
                 json!({"caller.subject": null}),
-                "must be a text in quotes, or {secret: NAME}",
+                "must be a string in quotes, or {secret: NAME}",
             ),
             (json!({"prefix": "a"}), "lacks the field secret"),
             (json!({"secret": "s", "prefx": "a"}), "did you mean prefix?"),

@@ -45,7 +45,7 @@ struct Text(String);
 
 impl<'de> Deserialize<'de> for Text {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        to_text(Value::deserialize(from)?, "a text in quotes")
+        to_text(Value::deserialize(from)?, "a string in quotes")
             .map(Self)
             .map_err(de::Error::custom)
     }
@@ -61,7 +61,7 @@ pub(crate) fn to_text(value: Value, expected: &str) -> Result<String, String> {
                 .to_owned(),
         ),
         Value::Null => {
-            Err("is empty: write \"\" for an empty text, or leave out the whole line".to_owned())
+            Err("is empty: write \"\" for an empty string, or leave out the whole line".to_owned())
         }
         // YAML reads an expression without quotes as a map.
         value if value.is_object() || value.is_f64() => Err(format!("must be {expected}")),
@@ -103,8 +103,8 @@ mod tests {
         for (json, message) in [
             ("[1]", "\"{['a', 'b']}\""),
             ("null", "is empty"),
-            ("1.10", "a text in quotes"),
-            ("{}", "a text"),
+            ("1.10", "a string in quotes"),
+            ("{}", "a string"),
         ] {
             let error = read(&format!("{{\"a\": {json}}}")).unwrap_err();
             assert!(error.contains(message), "{error}");

@@ -71,7 +71,7 @@ pub(crate) fn pair_or_file(text: &str) -> Result<(&str, Value), CommandError> {
     if let Some((field, value)) = text.split_once('=')
         && let Some(file) = value.strip_prefix('@')
     {
-        let hint = format!("for a text that begins with @, write {field}='\"@…\"'");
+        let hint = format!("for a string that begins with @, write {field}='\"@…\"'");
         let content = super::read(file).map_err(|error| error.hint(hint))?;
         return Ok((field, Value::String(content)));
     }

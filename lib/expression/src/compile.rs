@@ -241,7 +241,7 @@ impl<'c> Compiler<'c> {
         if let CompiledExpr::Constant(value) = &expr
             && value.is_key(&mut Cost::unlimited()) != Ok(true)
         {
-            let message = "the name of a member must be a text, an integer or a boolean";
+            let message = "the name of a member must be a string, an integer or a boolean";
             return self.report_error(tree.span, message);
         }
         expr

@@ -121,7 +121,7 @@ fn wrong_type(value: &Value, needed: &str) -> EvalError {
 fn text<'v>(value: &'v Value, cost: &mut Cost<'_>) -> Result<Cow<'v, str>, EvalError> {
     value
         .read_text(cost)?
-        .ok_or_else(|| wrong_type(value, "a text"))
+        .ok_or_else(|| wrong_type(value, "a string"))
 }
 
 /// Returns bytes, or a text as UTF-8.
@@ -132,7 +132,7 @@ fn binary<'v>(value: &'v Value, cost: &mut Cost<'_>) -> Result<Cow<'v, [u8]>, Ev
     match value.read_text(cost)? {
         Some(Cow::Borrowed(text)) => Ok(Cow::Borrowed(text.as_bytes())),
         Some(Cow::Owned(text)) => Ok(Cow::Owned(text.into_bytes())),
-        None => Err(wrong_type(value, "a text or bytes")),
+        None => Err(wrong_type(value, "a string or bytes")),
     }
 }
 
@@ -159,6 +159,8 @@ fn to_integer(value: &Value, cost: &mut Cost<'_>) -> Result<i64, EvalError> {
 fn position(value: &Value, length: usize, cost: &mut Cost<'_>) -> Result<usize, EvalError> {
     match usize::try_from(to_integer(value, cost)?) {
         Ok(position) if position <= length => Ok(position),
-        _ => Err(EvalError::invalid("a position is outside the text or list")),
+        _ => Err(EvalError::invalid(
+            "a position is outside the string or list",
+        )),
     }
 }

@@ -212,7 +212,7 @@ impl Scanner<'_> {
                     flags |= ESCAPED_FLAG;
                     self.scan_escape()?;
                 }
-                Some(_) => return Err(self.error("control character in a text")),
+                Some(_) => return Err(self.error("control character in a string")),
                 None => return Err(self.error("unexpected end")),
             }
         }

@@ -292,16 +292,16 @@ mod tests {
             ),
             (
                 "'a' + body.id",
-                "! `'a' + body.id`: a text and a number can't be added; write string(x) for a \
+                "! `'a' + body.id`: a string and a number can't be added; write string(x) for a \
                  number",
             ),
             (
                 "body.customer.mail > 3",
-                "! `body.customer.mail > 3`: a text and a number can't be compared",
+                "! `body.customer.mail > 3`: a string and a number can't be compared",
             ),
             (
                 "int(body.customer.mail)",
-                "! `int(body.customer.mail)`: this text is not an integer",
+                "! `int(body.customer.mail)`: this string is not an integer",
             ),
             ("body.id / 0", "! `body.id / 0`: division by zero"),
         ] {
@@ -368,7 +368,7 @@ mod tests {
             ),
             (
                 "gold == 1",
-                "! column 1: unknown name `gold`; a text needs quotes: 'gold'",
+                "! column 1: unknown name `gold`; a string needs quotes: 'gold'",
             ),
             (
                 "'é' + body.id.sizes()",
@@ -407,8 +407,8 @@ mod tests {
             ("", "! column 1: the expression is empty"),
             (
                 "a + b * 2.0",
-                "! column 1: unknown name `a`; a text needs quotes: 'a'; column 5: unknown name \
-                 `b`; a text needs quotes: 'b'",
+                "! column 1: unknown name `a`; a string needs quotes: 'a'; column 5: unknown name \
+                 `b`; a string needs quotes: 'b'",
             ),
         ] {
             assert_eq!(evaluate(text), expected, "{text}");
@@ -421,23 +421,23 @@ mod tests {
         for (text, expected) in [
             (
                 "web",
-                r#"unknown name `web`; a text needs two pairs of quotes in YAML: "'web'""#,
+                r#"unknown name `web`; a string needs two pairs of quotes in YAML: "'web'""#,
             ),
             (
                 "app-one",
-                r#"unknown name `app-one`; a text needs two pairs of quotes in YAML: "'app-one'""#,
+                r#"unknown name `app-one`; a string needs two pairs of quotes in YAML: "'app-one'""#,
             ),
             (
                 "blue pen",
-                r#"a text needs two pairs of quotes in YAML: "'blue pen'""#,
+                r#"a string needs two pairs of quotes in YAML: "'blue pen'""#,
             ),
             (
                 "https://a.example/",
-                r#"a text needs two pairs of quotes in YAML: "'https://a.example/'""#,
+                r#"a string needs two pairs of quotes in YAML: "'https://a.example/'""#,
             ),
             (
                 "request.method == my-app",
-                "unknown name `my-app`; a text needs quotes: 'my-app'",
+                "unknown name `my-app`; a string needs quotes: 'my-app'",
             ),
             ("item.id == 1", &format!("unknown name `item`; {KNOWN}")),
             (

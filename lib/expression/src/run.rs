@@ -305,7 +305,7 @@ impl Run<'_, '_> {
             CompiledExpr::Entry(index, key, span) => {
                 let key = self.evaluate(key)?;
                 let Some(key) = key.read_text(self.cost)? else {
-                    return Err(EvalError::invalid("names must be texts").at(*span));
+                    return Err(EvalError::invalid("names must be strings").at(*span));
                 };
 
                 let name = &self.names[*index];
@@ -386,7 +386,7 @@ impl Run<'_, '_> {
         for member in members {
             let key = self.evaluate(&member.key)?;
             if !key.is_key(self.cost)? {
-                return Err(EvalError::invalid("the name of a member must be a text").at(span));
+                return Err(EvalError::invalid("the name of a member must be a string").at(span));
             }
 
             // The compiler has already compared the constant keys with each other.

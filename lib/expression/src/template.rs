@@ -300,7 +300,7 @@ pub(crate) fn add_names(names: &mut Vec<Name>, program: &Program) {
 
 fn to_text(value: &Value, program: &Program) -> Result<String, EvalError> {
     value.to_text().map(String::from).ok_or_else(|| {
-        let message = format!("expected a text or a number, not {}", value.describe());
+        let message = format!("expected a string or a number, not {}", value.describe());
         program.explain(EvalError::invalid(message).quote(program.text()))
     })
 }
@@ -332,7 +332,7 @@ mod tests {
         assert_eq!(render("{body.price}"), "19.90");
         assert_eq!(
             render("{body.none}!"),
-            "! `body.none`: expected a text or a number, not null"
+            "! `body.none`: expected a string or a number, not null"
         );
         assert_eq!(compile("a{{b").as_literal(), Some("a{b"));
         assert_eq!(compile("").as_literal(), Some(""));

@@ -141,7 +141,7 @@ impl Values {
                 }
                 _ => {
                     let spelling = self.spellings.get(name).ok_or_else(|| {
-                        format!("put the value {name:?} in quotes to use it in a text")
+                        format!("put the value {name:?} in quotes to use it in a string")
                     })?;
                     result.push_str(spelling);
                 }

@@ -168,7 +168,7 @@ fn read_entry(key: &str, value: Value) -> Result<(&'static str, Vec<String>), St
         Value::String(text) => Ok(text),
         Value::Integer(number) => Ok(number.to_string()),
         other => Err(format!(
-            "has the type {}, but must be a text or an integer",
+            "has the type {}, but must be a string or an integer",
             other.type_str()
         )),
     });

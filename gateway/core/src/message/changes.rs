@@ -252,7 +252,7 @@ fn compile_list(
                     .map(HeaderText::Fixed)
             }
             (TextOrSecret::Secret(_), None) => {
-                let message = "can't be a secret, because clients would get it: write a text";
+                let message = "can't be a secret, because clients would get it: write a string";
                 violations.add(path.clone(), message.to_owned());
                 None
             }

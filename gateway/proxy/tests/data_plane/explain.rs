@@ -171,7 +171,7 @@ async fn a_sentence_says_why_a_token_is_not_accepted() {
         (
             signed("azp", json!(["a"])),
             "consumer_unknown",
-            "`consumer` gives no text",
+            "`consumer` gives no string",
         ),
         (
             signed("azp", json!("closed")),

@@ -31,7 +31,7 @@ impl Compiler<'_> {
             return if looks_like_unquoted_string(self.text) && self.names.is_empty() {
                 format!("unknown name `{}`; {}", self.text, quoting_hint(self.text))
             } else {
-                format!("unknown name `{word}`; a text needs quotes: '{word}'")
+                format!("unknown name `{word}`; a string needs quotes: '{word}'")
             };
         }
 
@@ -99,5 +99,5 @@ pub(crate) fn looks_like_unquoted_string(text: &str) -> bool {
 
 /// Returns a hint on how to quote a string. YAML strips the outer quotes.
 pub(crate) fn quoting_hint(text: &str) -> String {
-    format!("a text needs two pairs of quotes in YAML: \"'{text}'\"")
+    format!("a string needs two pairs of quotes in YAML: \"'{text}'\"")
 }

@@ -30,7 +30,7 @@ const SLOW_PARSE_TICKS: u64 = 1_000;
 
 #[cold]
 fn conversion_error(expected: &str) -> EvalError {
-    EvalError::invalid(format!("this text is not {expected}"))
+    EvalError::invalid(format!("this string is not {expected}"))
 }
 
 fn to_bool(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
@@ -42,7 +42,7 @@ fn to_bool(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
         Some("true" | "True" | "TRUE" | "t" | "1") => Ok(true.into()),
         Some("false" | "False" | "FALSE" | "f" | "0") => Ok(false.into()),
         Some(_) => Err(conversion_error("a boolean")),
-        None => Err(wrong_type(value, "a text")),
+        None => Err(wrong_type(value, "a string")),
     }
 }
 
@@ -120,7 +120,7 @@ fn to_string(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> 
                 cost.spend_memory(text.len())?;
                 Ok(text.into())
             }
-            None => Err(wrong_type(&values[0], "a text, a number or a boolean")),
+            None => Err(wrong_type(&values[0], "a string, a number or a boolean")),
         },
     }
 }
@@ -139,7 +139,7 @@ fn size(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
         // The length is known without a scan, so it is not charged.
         return Ok(i64::try_from(bytes.len()).unwrap_or(i64::MAX).into());
     } else {
-        return Err(wrong_type(value, "a text, a list or an object"));
+        return Err(wrong_type(value, "a string, a list or an object"));
     };
 
     cost.spend_search(size)?;

@@ -123,7 +123,7 @@ mod tests {
             "[false,false]"
         );
         assert!(
-            evaluate("secureEquals(null, null)").ends_with("expected a text or bytes, not null")
+            evaluate("secureEquals(null, null)").ends_with("expected a string or bytes, not null")
         );
     }
 }

@@ -56,7 +56,7 @@ fn decode(
     cost.spend_fixed_memory(encoded.len())?;
     match encoding.decode(encoded.as_bytes()) {
         Ok(data) => Ok(Bytes::from(data).into()),
-        Err(_) => Err(EvalError::invalid(format!("this text is not {name}"))),
+        Err(_) => Err(EvalError::invalid(format!("this string is not {name}"))),
     }
 }
 
@@ -101,7 +101,7 @@ mod tests {
             "base64url.decode('+/8')",
             "hex.decode('f')",
         ] {
-            assert!(evaluate(call).contains("this text is not"), "{call}");
+            assert!(evaluate(call).contains("this string is not"), "{call}");
         }
     }
 }

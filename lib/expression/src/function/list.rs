@@ -127,7 +127,7 @@ pub(crate) fn sort_by_keys(
             .filter(|key| first_key.is_none_or(|first| first.is_comparable(key)));
         let Some(key) = key else {
             return Err(EvalError::invalid(
-                "only lists of numbers, of texts or of booleans can be sorted",
+                "only lists of numbers, of strings or of booleans can be sorted",
             ));
         };
         // No comparison with this key reads more than a comparison with itself.

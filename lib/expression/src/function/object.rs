@@ -43,7 +43,7 @@ fn filter(values: &[Value], filter: MemberFilter, cost: &mut Cost<'_>) -> Result
         names => names.to_vec(),
     };
     if let Some(wrong) = names.iter().find(|name| name.raw_text().is_none()) {
-        return Err(wrong_type(wrong, "a text"));
+        return Err(wrong_type(wrong, "a string"));
     }
     receiver.filter_members(names.into_iter(), filter, cost)
 }
@@ -60,7 +60,7 @@ fn parse_json(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError>
     } else {
         Value::from_json(json)
     };
-    parsed.map_err(|error| EvalError::invalid(format!("this text is not JSON: {error}")))
+    parsed.map_err(|error| EvalError::invalid(format!("this string is not JSON: {error}")))
 }
 
 fn to_json(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {

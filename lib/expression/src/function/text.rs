@@ -139,7 +139,7 @@ fn join(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError> {
     for (index, element) in list(&values[0])?.enumerate() {
         let element = element
             .read_plain(cost)?
-            .ok_or_else(|| wrong_type(&element, "texts or numbers"))?;
+            .ok_or_else(|| wrong_type(&element, "strings or numbers"))?;
         cost.spend_memory(element.len() + separator.len())?;
         if index > 0 {
             joined.push_str(&separator);

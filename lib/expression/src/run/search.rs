@@ -11,7 +11,7 @@ impl Run<'_, '_> {
     pub(super) fn matches(&mut self, search: &RegexSearch, span: Span) -> Result<Value, EvalError> {
         let value = self.evaluate(&search.input)?;
         let Some(text) = value.read_text(self.cost)? else {
-            return Err(EvalError::invalid("only texts can match a regular expression").at(span));
+            return Err(EvalError::invalid("only strings can match a regular expression").at(span));
         };
 
         if self.is_regex_match(search, &text)? {

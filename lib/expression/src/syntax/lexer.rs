@@ -164,7 +164,7 @@ impl<'t> Lexer<'t> {
         }
         Err(SourceError::new(
             start,
-            "a name can't begin with a digit; write a text in quotes",
+            "a name can't begin with a digit; write a string in quotes",
         ))
     }
 }

@@ -38,7 +38,7 @@ pub(super) fn quoted(text: &str) -> Result<Option<(Value, usize)>, SourceError> 
         }
 
         let Some(character) = rest.chars().next() else {
-            return Err(SourceError::new(0, "the text has no closing quote"));
+            return Err(SourceError::new(0, "the string has no closing quote"));
         };
         if character == '\\' && !is_raw {
             let length = decode_escape(&rest[1..], is_bytes, &mut content)
@@ -49,7 +49,7 @@ pub(super) fn quoted(text: &str) -> Result<Option<(Value, usize)>, SourceError> 
         if matches!(character, '\n' | '\r') && quote.len() == 1 {
             return Err(SourceError::new(
                 0,
-                "the text has no closing quote on its line",
+                "the string has no closing quote on its line",
             ));
         }
         content.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
@@ -60,7 +60,7 @@ pub(super) fn quoted(text: &str) -> Result<Option<(Value, usize)>, SourceError> 
         Value::from(Bytes::from(content))
     } else {
         String::from_utf8(content)
-            .map_err(|_| SourceError::new(0, "invalid text"))?
+            .map_err(|_| SourceError::new(0, "invalid string"))?
             .into()
     };
     Ok(Some((value, offset + quote.len())))

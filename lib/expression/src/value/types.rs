@@ -32,7 +32,7 @@ const TYPES: [(Type, &str, &str); 11] = [
     (Type::Map, "map", "an object"),
     (Type::Null, "null_type", "null"),
     (Type::Optional, "optional_type", "an optional value"),
-    (Type::String, "string", "a text"),
+    (Type::String, "string", "a string"),
     (Type::Type, "type", "a type"),
     (Type::Uint, "uint", "a number"),
 ];

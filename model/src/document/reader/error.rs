@@ -239,7 +239,7 @@ fn type_error(found: Unexpected<'_>, expected: &str) -> String {
         Unexpected::Unsigned(number) => format!("the number {number}"),
         Unexpected::Signed(number) => format!("the number {number}"),
         Unexpected::Float(number) => format!("the number {number}"),
-        Unexpected::Str(text) => format!("the text {:?}", shorten(text, QUOTED_CHARS_MAX)),
+        Unexpected::Str(text) => format!("the string {:?}", shorten(text, QUOTED_CHARS_MAX)),
         Unexpected::Unit | Unexpected::Option => "empty".to_owned(),
         Unexpected::Seq => "a list".to_owned(),
         Unexpected::Map => "a map".to_owned(),
@@ -253,7 +253,7 @@ fn type_error(found: Unexpected<'_>, expected: &str) -> String {
 fn describe(expected: &dyn Expected) -> Option<String> {
     let text = expected.to_string();
     let words = match &*text {
-        "a string" | "a borrowed string" | "a character" => "a text",
+        "a string" | "a borrowed string" | "a character" => "a string",
         "a boolean" => "true or false",
         "a sequence" => "a list",
         "u8" => "an integer from 0 to 255",

@@ -23,11 +23,11 @@ fn all_errors_of_an_object_are_reported_at_once() {
         found,
         [
             "it.host: there is no such field: did you mean hosts?",
-            "it.match[1].methods: is the text \"GET\", but must be a list",
+            "it.match[1].methods: is the string \"GET\", but must be a list",
             "it.match[1].path: \"perfix\" is not known: did you mean prefix?",
             "it.policies: is the number 7, but must be a list",
             "it.respond.colour: there is no such field: there are status, headers and body",
-            "it.respond.status: is the text \"200\", but must be an integer from 0 to 65535",
+            "it.respond.status: is the string \"200\", but must be an integer from 0 to 65535",
             "it.upstreams[1].upstream: \"A\" is not a name: 1 to 253 of a-z, 0-9, '-', '_' and \
              '.', with a letter or digit at both ends",
             "it.upstreams[1].weight: is the number -1, but must be an integer from 0 to 65535",
@@ -40,13 +40,13 @@ fn errors_about_wrong_types_contain_an_example() {
     let route = json!({"match": [{"path": "/orders"}]});
     assert_eq!(
         messages::<Route>(&route),
-        ["it.match[0].path: is the text \"/orders\", but must be a path, as {prefix: /orders}"]
+        ["it.match[0].path: is the string \"/orders\", but must be a path, as {prefix: /orders}"]
     );
     let upstream = json!({"targets": ["10.0.1.11:8080"], "timeout": {"connect": 7}});
     assert_eq!(
         messages::<Upstream>(&upstream),
         [
-            "it.targets[0]: is the text \"10.0.1.11:8080\", but must be a target, as {address: \
+            "it.targets[0]: is the string \"10.0.1.11:8080\", but must be a target, as {address: \
              \"10.0.1.11:8080\"}",
             "it.timeout.connect: is the number 7, but must be a duration, as 250ms or 5m",
         ]
@@ -153,7 +153,7 @@ fn messages_contain_no_rust_terms() {
                 let said = message.split(": ").skip(1).collect::<Vec<_>>().join(": ");
                 for jargon in [
                     "struct", "enum", "variant", "u16", "u32", "f64", "sequence", "Option",
-                    "string", "expected",
+                    "String", "expected",
                 ] {
                     assert!(!said.contains(jargon), "{message}");
                 }
@@ -174,8 +174,7 @@ fn a_number_as_the_port_of_a_target_gets_advice() {
     let found = messages::<Upstream>(
         &json!({"targets": [{"registry": "a", "service": "b/c", "port": 8080}]}),
     );
-    let expected =
-        "it.targets[0].port: is the number 8080, but must be a text: write the name of the Service";
+    let expected = "it.targets[0].port: is the number 8080, but must be a string: write the name of the Service";
     assert!(
         found.len() == 1 && found[0].starts_with(expected),
         "{found:?}"

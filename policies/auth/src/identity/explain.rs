@@ -49,7 +49,7 @@ impl Identity {
                 return explain_consumer(exchange, name, reason);
             }
             (reasons::CONSUMER_UNKNOWN, _) => {
-                "`consumer` gives no text for the claims of this caller"
+                "`consumer` gives no string for the claims of this caller"
             }
             _ => return None,
         };

@@ -203,7 +203,7 @@ fn describe_type(json_type: JsonType) -> &'static str {
         JsonType::Boolean => "true or false",
         JsonType::Integer => "an integer",
         JsonType::Number => "a number",
-        JsonType::String => "a text",
+        JsonType::String => "a string",
         JsonType::Array => "a list",
         JsonType::Object => "an object",
     }

@@ -34,15 +34,15 @@ tcp_routes:
 ";
     let refused = gwctl.feed("apply -f -", document);
     let causes = [
-        "policies.rate.limit: is the text \"fast\", but must be a rate, as {requests: 100, per: \
+        "policies.rate.limit: is the string \"fast\", but must be a rate, as {requests: 100, per: \
          1s}",
         "policies.keys.in: \"headr\" is not known: did you mean header?",
-        "upstreams.u.targets[0]: is the text \"10.0.0.1:80\", but must be a target, as {address: \
+        "upstreams.u.targets[0]: is the string \"10.0.0.1:80\", but must be a target, as {address: \
          \"10.0.1.11:8080\"}",
         "routes.a.host: there is no such field: did you mean hosts?",
         "routes.b.upstream: there is no upstream none",
         "routes.c.match[0].path.regex: \"a(\" is not a regular expression: unclosed group",
-        "routes.c.hosts: is the text \"c.example\", but must be a list",
+        "routes.c.hosts: is the string \"c.example\", but must be a list",
         "routes.c.respond.status: ",
         "tcp_routes.t.upstream: there is no upstream none",
     ];

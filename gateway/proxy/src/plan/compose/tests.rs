@@ -75,7 +75,7 @@ fn a_wrong_step_is_reported_with_its_field_and_what_to_write() {
             "write an expression in quotes",
         ),
         ("headers: {x-a: null}", ".headers.x-a", "is empty"),
-        ("headers: {x-a: 1.10}", ".headers.x-a", "a text in quotes"),
+        ("headers: {x-a: 1.10}", ".headers.x-a", "a string in quotes"),
         ("body: \"{'a': 1}\"", ".body", "also set method, as POST"),
         ("query: {a: '{gold}'}", ".query.a", "known here: "),
         (

@@ -147,7 +147,7 @@ fn bodies_match_their_schemas() {
         (r#"{"secret": "x"}"#, &["body.name is required"]),
         (
             r#"{"name": 7, "secret": "x"}"#,
-            &["body.name must be a text"],
+            &["body.name must be a string"],
         ),
         (
             r#"{"name": "pen", "secret": "x", "more": 1}"#,
@@ -159,7 +159,7 @@ fn bodies_match_their_schemas() {
         ),
         (
             r#"{"name": "pen", "secret": "x", "note": 1}"#,
-            &["body.note must be null or a text"],
+            &["body.note must be null or a string"],
         ),
         (
             r#"{"name": "pen", "secret": "x", "mail": "x"}"#,

@@ -113,7 +113,7 @@ pub(super) fn expected(kind: &Kind) -> String {
         Kind::Uint32 | Kind::Fixed32 => "an unsigned 32-bit integer",
         Kind::Uint64 | Kind::Fixed64 => "an unsigned 64-bit integer",
         Kind::Bool => "true or false",
-        Kind::String => "a text",
+        Kind::String => "a string",
         Kind::Bytes => "base64",
         Kind::Enum(values) => {
             let names: Vec<String> = values

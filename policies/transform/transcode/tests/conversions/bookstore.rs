@@ -154,7 +154,7 @@ fn errors_name_the_wrong_member() {
     for (body, error) in [
         (r#"{"id": "a"}"#, "`id` must be a 64-bit integer."),
         (r#"{"titel": "a"}"#, "`titel` is unknown."),
-        (r#"{"title": 1}"#, "`title` must be a text."),
+        (r#"{"title": 1}"#, "`title` must be a string."),
         (
             r#"{"authors": [{}, {"year_born": 1.5}]}"#,
             "`authors[1].year_born` must be a 32-bit integer.",
