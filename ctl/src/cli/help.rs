@@ -362,7 +362,7 @@ mod tests {
             assert!(!help.contains("rate-limit"), "{help}");
         }
         assert!(
-            output("gwctl sink add --type syslog --help").contains("  upstream (text; required)")
+            output("gwctl sink add --type syslog --help").contains("  upstream (string; required)")
         );
     }
 

@@ -170,7 +170,6 @@ fn type_name(shape: &Shape) -> String {
     for json_type in shape.list("type").filter_map(Value::as_str) {
         let name = match json_type {
             "string" if is_enum => continue,
-            "string" => "text",
             "array" => "list",
             "object" => "map",
             _ => json_type,

@@ -68,8 +68,8 @@ fn format_type<'d>(schemas: Schemas<'d>, field: &'d Value) -> String {
         _ => kinds.concat(),
     };
     match (kind.as_str(), text(schemas.keyword(field, "x-text"))) {
-        ("text", "url") => "URL".to_owned(),
-        ("text", marked @ ("expression" | "path" | "regex")) => marked.to_owned(),
+        ("string", "url") => "URL".to_owned(),
+        ("string", marked @ ("expression" | "path" | "regex")) => marked.to_owned(),
         _ => kind,
     }
 }
@@ -133,7 +133,7 @@ fn name_form(form: &Value, is_alternative: bool) -> Vec<String> {
         (_, "250ms") => "duration",
         (_, "64KiB") => "size",
         ("string", _) if text(&form["pattern"]).starts_with("^[a-z0-9](") => "name",
-        ("string", _) => "text",
+        ("string", _) => "string",
         ("integer" | "number", _) => "number",
         ("boolean", _) => "boolean",
         ("array", _) => "list",
@@ -169,7 +169,7 @@ fn format_default(default: &Value, kind: &str) -> String {
         ("null", "boolean") => "`false`".to_owned(),
         (
             "null" | "" | "[]",
-            "list" | "map" | "name" | "text" | "URL" | "expression" | "path" | "regex",
+            "list" | "map" | "name" | "string" | "URL" | "expression" | "path" | "regex",
         ) => "none".to_owned(),
         ("null", _) => String::new(),
         ("0ms", _) => "`0s`".to_owned(),
@@ -183,7 +183,7 @@ fn format_range<'d>(schemas: Schemas<'d>, field: &'d Value, kind: &str) -> Strin
         "number" => ("minimum", "maximum", ""),
         "list" => ("minItems", "maxItems", " items"),
         "map" => ("minProperties", "maxProperties", " items"),
-        "text" => ("minLength", "maxLength", " characters"),
+        "string" => ("minLength", "maxLength", " characters"),
         _ => ("x-minimum", "x-maximum", ""),
     };
     let bound = |keyword: &str| match schemas.keyword(field, keyword) {
