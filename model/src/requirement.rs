@@ -6,16 +6,16 @@
 //! - A *reading* is one of the ways in which targets may interpret a path.
 //! - A requirement *holds* for a request if its policies must run for it.
 
-mod share;
+mod host_prefix;
 
 use std::sync::Arc;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::share::Region;
-pub use self::share::Share;
-use self::share::{Case, Extent};
+pub(crate) use self::host_prefix::Region;
+pub use self::host_prefix::Share;
+use self::host_prefix::{Case, Extent};
 use crate::{Name, Objects, Route, pattern, policy::POLICIES_MAX};
 
 /// The maximum number of requirements in a cluster.

@@ -1,6 +1,6 @@
 //! Teams: owners of objects that share one cluster (ADR 0150).
 
-mod shares;
+mod host_prefixes;
 
 use std::net::IpAddr;
 
@@ -8,8 +8,8 @@ use base::cidr::Cidr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::shares::LazyShares;
-pub use self::shares::Shares;
+pub(crate) use self::host_prefixes::LazyShares;
+pub use self::host_prefixes::Shares;
 use crate::{
     HostPattern, Kind, Name,
     defaults::is_default,

@@ -33,8 +33,8 @@ use smallvec::SmallVec;
 use self::table::Table;
 use crate::plan::CompiledRoute;
 
+mod host_prefixes;
 mod owner;
-mod shares;
 mod spellings;
 mod table;
 
