@@ -19,9 +19,9 @@ use crate::{
     key::{Keys, StoredKey},
     objects::Diff,
     removed,
-    requirement::{RoutePolicies, Share},
+    requirement::{HostPrefix, RoutePolicies},
     rollout::Canaries,
-    team::LazyShares,
+    team::LazyHostPrefixes,
 };
 
 /// An object whose document this version cannot parse. The document is kept unchanged.
@@ -137,7 +137,7 @@ pub struct Config {
     /// The names of groups by their aliases.
     pub(crate) group_aliases: Aliases,
     /// Which team each request belongs to.
-    pub(crate) shares: LazyShares,
+    pub(crate) host_prefixes: LazyHostPrefixes,
 }
 
 /// Evaluates an expression with the object map for a kind. API keys are stored differently, so they
@@ -238,7 +238,7 @@ impl Config {
             Kind::Group if let Some(entry) = self.groups.get(name) => {
                 change_aliases(&mut self.group_aliases, name, &entry.spec.aliases);
             }
-            Kind::Team => self.shares = LazyShares::default(),
+            Kind::Team => self.host_prefixes = LazyHostPrefixes::default(),
             _ => {}
         }
     }
@@ -294,7 +294,7 @@ impl Config {
     /// Returns the effective policies of a route. Use this instead of [`Route::policies`], which
     /// lacks the required policies.
     ///
-    /// Requirements for requests that the teams' shares keep from the route are left out.
+    /// Requirements for requests that the teams' host prefixes keep from the route are left out.
     pub fn policies_of<'c>(&'c self, name: &Name, route: &'c Route) -> RoutePolicies<'c> {
         let mut policies = RoutePolicies::new(route, &self.requirements);
         if self.teams.is_empty() || policies.requirements.is_empty() {
@@ -302,12 +302,13 @@ impl Config {
         }
 
         let team = self.team_of_route(name, route.kubernetes.as_deref());
-        let owned: Vec<Share<'_>> = match team.and_then(|team| self.teams.get(team)) {
-            Some(entry) => entry.spec.shares().collect(),
-            None if route.kubernetes.is_some() => vec![Share::ALL],
+        let owned: Vec<HostPrefix<'_>> = match team.and_then(|team| self.teams.get(team)) {
+            Some(entry) => entry.spec.host_prefixes().collect(),
+            None if route.kubernetes.is_some() => vec![HostPrefix::ALL],
             None => return policies,
         };
-        let is_served = |part: Share<'_>| self.shares().team_of(part.host, part.prefix) == team;
+        let is_served =
+            |part: HostPrefix<'_>| self.host_prefixes().team_of(part.host, part.prefix) == team;
         policies
             .requirements
             .retain(|required| required.spec.concerns_within(route, &owned, is_served));

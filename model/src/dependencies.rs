@@ -56,7 +56,7 @@ impl<'c> Dependencies<'c> {
         let mut affected = BTreeSet::new();
         for config in configs {
             if kind == Kind::Route {
-                // The shares of a team decide which requests its routes get.
+                // The host prefixes of a team decide which requests its routes get.
                 let is_changed = |team: &Name| changed.contains(&(Kind::Team, team.clone()));
                 affected.extend(config.routes_of_teams(is_changed).into_iter().cloned());
             }

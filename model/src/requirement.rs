@@ -1,8 +1,9 @@
 //! Requirements: policies that run for all requests of some hosts and paths, whichever route takes
 //! them. See ADR 0103.
 //!
-//! - A *share* is an entry of `for` or `except`, such as `api.example/admin`.
-//! - A *region* is a set of requests that is compared with shares, such as one match of a route.
+//! - A *host prefix* is an entry of `for` or `except`, such as `api.example/admin`.
+//! - A *region* is a set of requests that is compared with host prefixes, such as one match of a
+//!   route.
 //! - A *reading* is one of the ways in which targets may interpret a path.
 //! - A requirement *holds* for a request if its policies must run for it.
 
@@ -13,15 +14,15 @@ use std::sync::Arc;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::host_prefix::HostPrefix;
 pub(crate) use self::host_prefix::Region;
-pub use self::host_prefix::Share;
 use self::host_prefix::{Case, Extent};
 use crate::{Name, Objects, Route, pattern, policy::POLICIES_MAX};
 
 /// The maximum number of requirements in a cluster.
 pub const REQUIREMENTS_MAX: usize = 128;
-/// The maximum number of shares in `for`, and in `except`.
-pub(crate) const SHARES_MAX: usize = 256;
+/// The maximum number of host prefixes in `for`, and in `except`.
+pub(crate) const HOST_PREFIXES_MAX: usize = 256;
 
 /// Policies that run for each request that fits `for` and not `except`, whichever route takes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -32,12 +33,12 @@ pub struct Requirement {
     /// The requests that need the policies, as `HOST`, `HOST/PREFIX`, or `/PREFIX` for all hosts:
     /// `*.corp.example`, `api.example/admin`, `/admin`. The default is all requests.
     #[serde(default, rename = "for", skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = SHARES_MAX), inner(pattern(pattern::SHARE)))]
+    #[schemars(length(max = HOST_PREFIXES_MAX), inner(pattern(pattern::HOST_PREFIX)))]
     #[schemars(extend("x-text" = "plain"))]
-    pub shares: Vec<String>,
+    pub host_prefixes: Vec<String>,
     /// The requests that are exempt, as `HOST`, `HOST/PREFIX` or `/PREFIX`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = SHARES_MAX), inner(pattern(pattern::SHARE)))]
+    #[schemars(length(max = HOST_PREFIXES_MAX), inner(pattern(pattern::HOST_PREFIX)))]
     #[schemars(extend("x-text" = "plain"))]
     pub except: Vec<String>,
 }
@@ -74,19 +75,22 @@ impl Requirement {
         self.route_coverage(route) != Coverage::None
     }
 
-    /// Like [`Self::concerns`], but only for requests in the shares `owned`. `is_served` is false
-    /// for a part of them that lies in a more specific share of another team.
+    /// Like [`Self::concerns`], but only for requests in the host prefixes `owned`. `is_served` is
+    /// false for a part of them that lies in a more specific host prefix of another team.
     pub(crate) fn concerns_within(
         &self,
         route: &Route,
-        owned: &[Share<'_>],
-        is_served: impl Fn(Share<'_>) -> bool,
+        owned: &[HostPrefix<'_>],
+        is_served: impl Fn(HostPrefix<'_>) -> bool,
     ) -> bool {
         for region in Region::of_route(route) {
-            for required in self.for_shares().filter(|share| share.overlaps(region)) {
+            for required in self
+                .for_host_prefixes()
+                .filter(|host_prefix| host_prefix.overlaps(region))
+            {
                 let mut parts = owned
                     .iter()
-                    .filter_map(|share| share.narrow_to(region))
+                    .filter_map(|host_prefix| host_prefix.narrow_to(region))
                     .filter_map(|part| required.narrow_to(part.region()));
                 if parts.any(|part| is_served(part) && !self.exempts(part.region())) {
                     return true;
@@ -96,20 +100,20 @@ impl Requirement {
         false
     }
 
-    /// True if the requirement may hold for a request in this share.
-    fn concerns_share(&self, share: Share<'_>) -> bool {
-        self.coverage(share.region()) != Coverage::None
+    /// True if the requirement may hold for a request in this host prefix.
+    fn concerns_host_prefix(&self, host_prefix: HostPrefix<'_>) -> bool {
+        self.coverage(host_prefix.region()) != Coverage::None
     }
 
-    /// Describes each share that has no effect, which is often a typing error.
-    pub fn unused_shares(&self, routes: &Objects<Route>) -> Vec<String> {
+    /// Describes each host prefix that has no effect, which is often a typing error.
+    pub fn unused_host_prefixes(&self, routes: &Objects<Route>) -> Vec<String> {
         let mut warnings = Vec::new();
-        for text in &self.shares {
-            let share = Share::parse(text);
+        for text in &self.host_prefixes {
+            let host_prefix = HostPrefix::parse(text);
             let mut regions = routes
                 .values()
                 .flat_map(|route| Region::of_route(&route.spec));
-            if !regions.any(|region| share.overlaps(region)) {
+            if !regions.any(|region| host_prefix.overlaps(region)) {
                 warnings.push(format!(
                     "{text} in `for` matches no route yet: check its spelling"
                 ));
@@ -117,8 +121,11 @@ impl Requirement {
         }
 
         for text in &self.except {
-            let region = Share::parse(text).region();
-            if !self.for_shares().any(|share| share.overlaps(region)) {
+            let region = HostPrefix::parse(text).region();
+            if !self
+                .for_host_prefixes()
+                .any(|host_prefix| host_prefix.overlaps(region))
+            {
                 warnings.push(format!(
                     "{text} in `except` lies outside `for`, so it exempts nothing"
                 ));
@@ -127,17 +134,17 @@ impl Requirement {
         warnings
     }
 
-    /// True if `except` contains the whole of this share.
-    pub(crate) fn exempts_share(&self, share: &str) -> bool {
-        self.exempts(Share::parse(share).region())
+    /// True if `except` contains the whole of this host prefix.
+    pub(crate) fn exempts_host_prefix(&self, host_prefix: &str) -> bool {
+        self.exempts(HostPrefix::parse(host_prefix).region())
     }
 
-    /// Returns the shares in `for` and `except`.
-    pub fn listed_shares(&self) -> impl Iterator<Item = Share<'_>> {
-        self.shares
+    /// Returns the host prefixes in `for` and `except`.
+    pub fn listed_host_prefixes(&self) -> impl Iterator<Item = HostPrefix<'_>> {
+        self.host_prefixes
             .iter()
             .chain(&self.except)
-            .map(|text| Share::parse(text))
+            .map(|text| HostPrefix::parse(text))
     }
 
     /// True if both requirements may hold for a request whose path has only one reading.
@@ -147,7 +154,8 @@ impl Requirement {
 
     /// True if `other` may hold for a request in this requirement's `for`.
     fn reaches(&self, other: &Self) -> bool {
-        self.for_shares().any(|share| other.concerns_share(share))
+        self.for_host_prefixes()
+            .any(|host_prefix| other.concerns_host_prefix(host_prefix))
     }
 
     /// Returns the coverage that all hosts and matches of a route have in common, or else `Part`.
@@ -163,11 +171,18 @@ impl Requirement {
     }
 
     fn coverage(&self, region: Region<'_>) -> Coverage {
-        if self.exempts(region) || !self.for_shares().any(|share| share.overlaps(region)) {
+        if self.exempts(region)
+            || !self
+                .for_host_prefixes()
+                .any(|host_prefix| host_prefix.overlaps(region))
+        {
             return Coverage::None;
         }
 
-        let is_partly_exempt = || self.except_shares().any(|share| share.overlaps(region));
+        let is_partly_exempt = || {
+            self.except_host_prefixes()
+                .any(|host_prefix| host_prefix.overlaps(region))
+        };
         if self.includes(region) && !is_partly_exempt() {
             Coverage::All
         } else {
@@ -175,26 +190,29 @@ impl Requirement {
         }
     }
 
-    /// True if one share in `for` contains the whole region.
+    /// True if one host prefix in `for` contains the whole region.
     fn includes(&self, region: Region<'_>) -> bool {
-        self.for_shares()
-            .any(|share| share.contains(region, Case::Ignored))
+        self.for_host_prefixes()
+            .any(|host_prefix| host_prefix.contains(region, Case::Ignored))
     }
 
-    /// True if one share in `except` contains the whole region.
+    /// True if one host prefix in `except` contains the whole region.
     fn exempts(&self, region: Region<'_>) -> bool {
-        self.except_shares()
-            .any(|share| share.contains(region, Case::Exact))
+        self.except_host_prefixes()
+            .any(|host_prefix| host_prefix.contains(region, Case::Exact))
     }
 
-    /// Returns the shares in `for`. An empty list stands for all requests.
-    fn for_shares(&self) -> impl Iterator<Item = Share<'_>> {
-        let all = self.shares.is_empty().then_some(Share::ALL);
-        self.shares.iter().map(|text| Share::parse(text)).chain(all)
+    /// Returns the host prefixes in `for`. An empty list stands for all requests.
+    fn for_host_prefixes(&self) -> impl Iterator<Item = HostPrefix<'_>> {
+        let all = self.host_prefixes.is_empty().then_some(HostPrefix::ALL);
+        self.host_prefixes
+            .iter()
+            .map(|text| HostPrefix::parse(text))
+            .chain(all)
     }
 
-    fn except_shares(&self) -> impl Iterator<Item = Share<'_>> {
-        self.except.iter().map(|text| Share::parse(text))
+    fn except_host_prefixes(&self) -> impl Iterator<Item = HostPrefix<'_>> {
+        self.except.iter().map(|text| HostPrefix::parse(text))
     }
 }
 

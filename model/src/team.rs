@@ -8,13 +8,13 @@ use base::cidr::Cidr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::host_prefixes::LazyShares;
-pub use self::host_prefixes::Shares;
+pub use self::host_prefixes::HostPrefixes;
+pub(crate) use self::host_prefixes::LazyHostPrefixes;
 use crate::{
     HostPattern, Kind, Name,
     defaults::is_default,
     pattern,
-    requirement::{SHARES_MAX, Share},
+    requirement::{HOST_PREFIXES_MAX, HostPrefix},
 };
 
 /// The maximum number of teams. One record of the history has a revision for each of them.
@@ -29,7 +29,7 @@ pub struct Team {
     /// The requests of the team, as `HOST` or `HOST/PREFIX`: `*.pay.example`, `api.example/pay`.
     /// The default is none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = SHARES_MAX), inner(pattern(pattern::SHARE)))]
+    #[schemars(length(max = HOST_PREFIXES_MAX), inner(pattern(pattern::HOST_PREFIX)))]
     #[schemars(extend("x-text" = "plain"))]
     pub owns: Vec<String>,
     /// The networks and DNS names for its upstreams: `10.2.0.0/16`, `*.pay.corp`. The admin of a
@@ -77,14 +77,14 @@ impl TeamUses {
 
 impl Team {
     /// Returns the entries of `owns`.
-    pub fn shares(&self) -> impl Iterator<Item = Share<'_>> {
-        self.owns.iter().map(|text| Share::parse(text))
+    pub fn host_prefixes(&self) -> impl Iterator<Item = HostPrefix<'_>> {
+        self.owns.iter().map(|text| HostPrefix::parse(text))
     }
 
-    /// True if a share of the team overlaps this host or wildcard.
-    pub fn has_share_on(&self, host: &str) -> bool {
-        self.shares()
-            .any(|share| HostPattern::new(share.host).overlaps(host))
+    /// True if a host prefix of the team overlaps this host or wildcard.
+    pub fn has_host_prefix_on(&self, host: &str) -> bool {
+        self.host_prefixes()
+            .any(|host_prefix| HostPattern::new(host_prefix.host).overlaps(host))
     }
 
     /// True if `namespaces` has this namespace of this registry.

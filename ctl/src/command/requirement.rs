@@ -15,14 +15,14 @@ pub(crate) struct RequirementSpec {
     /// it for several.
     #[arg(long)]
     policy: Vec<String>,
-    /// Replaces all shares; `--add for=SHARE` adds one. Requests that need the policies, as HOST,
-    /// HOST/PREFIX, or /PREFIX for all hosts. Repeat it for several. By default, all requests need
-    /// them.
-    #[arg(long = "for", value_name = "SHARE")]
-    shares: Vec<String>,
-    /// Replaces all exceptions; `--add except=SHARE` adds one. Requests that are exempt, as HOST,
-    /// HOST/PREFIX or /PREFIX. Repeat it for several.
-    #[arg(long, value_name = "SHARE")]
+    /// Replaces all host prefixes; `--add for=HOST_PREFIX` adds one. Requests that need the
+    /// policies, as HOST, HOST/PREFIX, or /PREFIX for all hosts. Repeat it for several. By default,
+    /// all requests need them.
+    #[arg(long = "for", value_name = "HOST_PREFIX")]
+    host_prefixes: Vec<String>,
+    /// Replaces all exceptions; `--add except=HOST_PREFIX` adds one. Requests that are exempt, as
+    /// HOST, HOST/PREFIX or /PREFIX. Repeat it for several.
+    #[arg(long, value_name = "HOST_PREFIX")]
     except: Vec<String>,
 }
 
@@ -40,21 +40,21 @@ Examples:
 
     fn change(&self, _name: &str, spec: &mut Value) -> Result<(), CommandError> {
         field::put_option(spec, &["policies"], &self.policy);
-        field::put_option(spec, &["for"], &self.shares);
+        field::put_option(spec, &["for"], &self.host_prefixes);
         field::put_option(spec, &["except"], &self.except);
         Ok(())
     }
 
     fn cells(spec: &Value) -> Vec<String> {
         let is_for_all = spec["for"].as_array().is_none_or(Vec::is_empty);
-        let shares = if is_for_all {
+        let host_prefixes = if is_for_all {
             "all requests".to_owned()
         } else {
             join_strings(&spec["for"])
         };
         vec![
             join_strings(&spec["policies"]),
-            shares,
+            host_prefixes,
             join_strings(&spec["except"]),
         ]
     }

@@ -34,9 +34,9 @@ pub(crate) async fn note_omitted_teams(client: &Client, command: &str) {
 /// The options for a team.
 #[derive(Debug, Args)]
 pub(crate) struct TeamSpec {
-    /// Replaces all shares; `--add owns=SHARE` adds one. Requests of the team, as HOST or
-    /// HOST/PREFIX. Repeat it for several.
-    #[arg(long, value_name = "SHARE")]
+    /// Replaces all host prefixes; `--add owns=HOST_PREFIX` adds one. Requests of the team, as HOST
+    /// or HOST/PREFIX. Repeat it for several.
+    #[arg(long, value_name = "HOST_PREFIX")]
     owns: Vec<String>,
     /// Replaces all targets; `--add targets=TARGET` adds one. Network or DNS name for the team's
     /// upstreams, such as `10.2.0.0/16` or `*.pay.corp`. Repeat it for several.

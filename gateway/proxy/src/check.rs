@@ -340,7 +340,8 @@ fn check_policy(catalog: &Catalog, after: &Config, name: &Name, violations: &mut
 
 /// Checks everything else that is recompiled when policies or requirements change: the routes that
 /// the gateway adds for policies, the routes and steps that use a policy whose type changed, and
-/// the routes that a changed requirement concerns, or that other shares expose to a requirement.
+/// the routes that a changed requirement concerns, or that other host prefixes expose to a
+/// requirement.
 fn check_routes_of_policies(
     catalog: &Catalog,
     before: &Config,

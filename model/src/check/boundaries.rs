@@ -7,9 +7,9 @@ use super::{Violations, references, team, text};
 use crate::{
     Change, Config, Kind, Name, Op, Owner, PolicyCatalog, Route, Team, Upstream, Violation,
     policy::Reference,
-    requirement::{Region, Share},
+    requirement::{HostPrefix, Region},
     route::{HOSTS_MAX, MATCHES_MAX, Match},
-    team::Shares,
+    team::HostPrefixes,
 };
 
 /// The kinds of objects that `uses` can offer to another owner.
@@ -59,7 +59,7 @@ pub fn boundaries(after: &Config, change: &Change, catalog: &dyn PolicyCatalog) 
         };
         match kind {
             Kind::Route if let Some(route) = after.routes.get(&name) => {
-                bounds.check_route(&route.spec, after.shares(), &mut violations);
+                bounds.check_route(&route.spec, after.host_prefixes(), &mut violations);
                 check_timeouts(&bounds.team.uses.upstreams, &route.spec, &mut violations);
             }
             Kind::Upstream if let Some(upstream) = after.upstreams.get(&name) => {
@@ -94,7 +94,7 @@ fn objects_to_check(after: &Config, change: &Change) -> BTreeSet<(Kind, Name)> {
         return objects;
     }
     for team in after.teams.keys() {
-        // A new share can take all requests from the route of any team.
+        // A new host prefix can take all requests from the route of any team.
         let kinds: &[Kind] = if written_teams.contains(team) {
             &[Kind::Route, Kind::Upstream, Kind::Policy]
         } else {
@@ -222,7 +222,12 @@ struct TeamBounds<'c> {
 
 impl TeamBounds<'_> {
     /// Checks that each host and each match of a route can get a request of the team.
-    fn check_route(&self, route: &Route, shares: &Shares, violations: &mut Violations) {
+    fn check_route(
+        &self,
+        route: &Route,
+        host_prefixes: &HostPrefixes,
+        violations: &mut Violations,
+    ) {
         // The lengths of the lists are not validated yet.
         let matches: Vec<&Match> = route.matches_or_any().take(MATCHES_MAX).collect();
         let mut hosts: Vec<&str> = route
@@ -232,10 +237,10 @@ impl TeamBounds<'_> {
             .map(String::as_str)
             .collect();
         if hosts.is_empty() {
-            hosts.push(Share::ALL.host);
+            hosts.push(HostPrefix::ALL.host);
         }
         let is_reachable = |host: &str, matching: &Match| {
-            self.has_request_in(Region::of_match(host, matching), shares)
+            self.has_request_in(Region::of_match(host, matching), host_prefixes)
         };
 
         let mut dead_fields = Vec::new();
@@ -270,11 +275,11 @@ impl TeamBounds<'_> {
         }
     }
 
-    fn has_request_in(&self, region: Region<'_>, shares: &Shares) -> bool {
+    fn has_request_in(&self, region: Region<'_>, host_prefixes: &HostPrefixes) -> bool {
         self.team
-            .shares()
-            .filter_map(|share| share.narrow_to(region))
-            .any(|part| shares.team_of(part.host, part.prefix) == Some(self.name))
+            .host_prefixes()
+            .filter_map(|host_prefix| host_prefix.narrow_to(region))
+            .any(|part| host_prefixes.team_of(part.host, part.prefix) == Some(self.name))
     }
 
     fn check_upstream(&self, upstream: &Upstream, violations: &mut Violations) {

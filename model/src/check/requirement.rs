@@ -1,72 +1,88 @@
 //! Validates requirements.
 //!
-//! The entries of `for` and `except` are called shares. Each selects requests by host, by path
-//! prefix, or by both.
+//! The entries of `for` and `except` are called host prefixes. Each selects requests by host, by
+//! path prefix, or by both.
 
 use super::{Violations, foreign_syntax, path, route::check_policies, text};
 use crate::{
     Requirement,
-    requirement::{SHARES_MAX, Share},
+    requirement::{HOST_PREFIXES_MAX, HostPrefix},
 };
 
 pub(super) fn check(requirement: &Requirement, violations: &mut Violations) {
     check_policies("policies", &requirement.policies, violations);
 
-    for (index, share) in requirement.shares.iter().enumerate().take(SHARES_MAX) {
+    for (index, text) in requirement
+        .host_prefixes
+        .iter()
+        .enumerate()
+        .take(HOST_PREFIXES_MAX)
+    {
         let location = format!("for[{index}]");
-        check_entry(&location, share, &requirement.shares[..index], violations);
-        if requirement.exempts_share(share) {
+        check_entry(
+            &location,
+            text,
+            &requirement.host_prefixes[..index],
+            violations,
+        );
+        if requirement.exempts_host_prefix(text) {
             let message = format!(
-                "{share:?} has no effect, because `except` contains it and wins: narrow `except`"
+                "{text:?} has no effect, because `except` contains it and wins: narrow `except`"
             );
             violations.add(location, message);
         }
     }
 
-    for (index, share) in requirement.except.iter().enumerate().take(SHARES_MAX) {
+    for (index, text) in requirement
+        .except
+        .iter()
+        .enumerate()
+        .take(HOST_PREFIXES_MAX)
+    {
         let location = format!("except[{index}]");
-        check_entry(&location, share, &requirement.except[..index], violations);
-        if matches!(share.as_str(), "/" | "*/") {
+        check_entry(&location, text, &requirement.except[..index], violations);
+        if matches!(text.as_str(), "/" | "*/") {
             let message =
-                format!("{share:?} would exempt all requests: it includes all paths below it");
+                format!("{text:?} would exempt all requests: it includes all paths below it");
             violations.add(location, message);
         }
     }
 }
 
-/// Checks that a share is valid, and repeats no `earlier` entry of its list.
+/// Checks that a host prefix is valid, and repeats no `earlier` entry of its list.
 pub(super) fn check_entry(
     location: &str,
-    share: &str,
+    text: &str,
     earlier: &[String],
     violations: &mut Violations,
 ) {
-    violations.report(location, check_share(share));
+    violations.report(location, check_host_prefix(text));
 
-    let parsed = Share::parse(share);
-    if earlier.iter().any(|entry| Share::parse(entry) == parsed) {
-        violations.add(location, format!("{share:?} occurs twice"));
+    let parsed = HostPrefix::parse(text);
+    if earlier
+        .iter()
+        .any(|entry| HostPrefix::parse(entry) == parsed)
+    {
+        violations.add(location, format!("{text:?} occurs twice"));
     }
 }
 
 /// Accepts `HOST`, `HOST/PREFIX` or `/PREFIX`. The prefix must have its plainest spelling, because
 /// all other spellings of a request's path are reduced to it.
-fn check_share(share: &str) -> Result<(), String> {
-    let Share { host, prefix } = Share::parse(share);
-    if share.is_empty() || share.contains("://") {
+fn check_host_prefix(text: &str) -> Result<(), String> {
+    let HostPrefix { host, prefix } = HostPrefix::parse(text);
+    if text.is_empty() || text.contains("://") {
         return Err(format!(
-            "{share:?} must be HOST, HOST/PREFIX or /PREFIX, as api.example/admin"
+            "{text:?} must be HOST, HOST/PREFIX or /PREFIX, as api.example/admin"
         ));
     }
     if !host.is_empty() {
         text::check_host_pattern(host)?;
     }
-    if foreign_syntax::check_literal(prefix).is_err()
-        || prefix.contains(';')
-        || share.contains("//")
+    if foreign_syntax::check_literal(prefix).is_err() || prefix.contains(';') || text.contains("//")
     {
         return Err(format!(
-            "{share:?} must have a plain prefix, without wildcards, placeholders, a query, `;` \
+            "{text:?} must have a plain prefix, without wildcards, placeholders, a query, `;` \
              and `//`: it includes all paths below it. A segment that really has such characters \
              can only be covered together with its whole parent"
         ));
@@ -74,7 +90,7 @@ fn check_share(share: &str) -> Result<(), String> {
 
     if !prefix.split('%').skip(1).all(is_needed_escape) {
         return Err(format!(
-            "{share:?} may have escapes only for spaces and characters outside ASCII, in upper \
+            "{text:?} may have escapes only for spaces and characters outside ASCII, in upper \
              case, as %20 and %C3%BC"
         ));
     }
@@ -102,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_on_all_hosts_is_one_share_in_both_spellings() {
+    fn a_path_on_all_hosts_is_one_host_prefix_in_both_spellings() {
         let spec = serde_json::json!({"policies": ["p"], "for": ["/admin", "*/admin/"]});
         let mut violations = Violations {
             list: Vec::new(),
@@ -128,9 +144,9 @@ mod tests {
     }
 
     #[test]
-    fn shares_that_would_miss_requests_are_refused() {
-        let pattern = regex::Regex::new(crate::pattern::SHARE).unwrap();
-        for share in [
+    fn host_prefixes_that_would_miss_requests_are_refused() {
+        let pattern = regex::Regex::new(crate::pattern::HOST_PREFIX).unwrap();
+        for text in [
             "/admin",
             "*/admin",
             "/",
@@ -141,15 +157,15 @@ mod tests {
             "a/caf%C3%A9%20b",
         ] {
             assert!(
-                check_share(share).is_ok() && pattern.is_match(share),
-                "{share}"
+                check_host_prefix(text).is_ok() && pattern.is_match(text),
+                "{text}"
             );
         }
 
         let bad = "//admin **/a */a/* A.example a:443/b https://a/b a. a/b/* a/{id} a/b;c a//b \
                    a// a/b/.. a/%61 a/b%2Fc a/%c3%a9 a/% a/b?c a/:id /a$ /a/.+ /v[0-9] a/\u{e9}";
-        for share in bad.split(' ').chain([""]) {
-            assert!(check_share(share).is_err(), "{share}");
+        for text in bad.split(' ').chain([""]) {
+            assert!(check_host_prefix(text).is_err(), "{text}");
         }
     }
 }

@@ -8,20 +8,21 @@ use super::{Violations, registry, requirement, text};
 use crate::{
     Change, Config, Kind, Name, Team,
     owner::CONTROLLER_PREFIX,
-    requirement::{SHARES_MAX, Share},
+    requirement::{HOST_PREFIXES_MAX, HostPrefix},
     team::TEAM_NAME_BYTES_MAX,
 };
 
 pub(super) fn check(name: &Name, team: &Team, violations: &mut Violations) {
     violations.report("", check_name(name.as_str()));
 
-    for (index, share) in team.owns.iter().enumerate().take(SHARES_MAX) {
+    for (index, host_prefix) in team.owns.iter().enumerate().take(HOST_PREFIXES_MAX) {
         let location = format!("owns[{index}]");
-        if Share::parse(share).host.is_empty() {
-            let message = format!("{share:?} must be HOST or HOST/PREFIX, as api.example/pay");
+        if HostPrefix::parse(host_prefix).host.is_empty() {
+            let message =
+                format!("{host_prefix:?} must be HOST or HOST/PREFIX, as api.example/pay");
             violations.add(location, message);
         } else {
-            requirement::check_entry(&location, share, &team.owns[..index], violations);
+            requirement::check_entry(&location, host_prefix, &team.owns[..index], violations);
         }
     }
     for (index, target) in team.targets.iter().enumerate() {
@@ -72,7 +73,7 @@ fn check_namespace(text: &str) -> Result<(), String> {
     }
 }
 
-/// Checks that no two teams have the same share or namespace.
+/// Checks that no two teams have the same host prefix or namespace.
 pub(super) fn check_unique(after: &Config, change: &Change, violations: &mut Violations) {
     let written: Vec<&Name> = change.put_names(Kind::Team).collect();
     if written.is_empty() {
@@ -83,14 +84,17 @@ pub(super) fn check_unique(after: &Config, change: &Change, violations: &mut Vio
     let mut teams: Vec<_> = after.teams.iter().collect();
     teams.sort_by_cached_key(|(name, _)| written.contains(name));
 
-    let mut shares = BTreeMap::new();
+    let mut host_prefixes = BTreeMap::new();
     let mut namespaces = BTreeMap::new();
     for (name, entry) in teams {
         violations.set_object(Kind::Team, name);
-        for (index, share) in entry.spec.owns.iter().enumerate() {
-            let holder = *shares.entry(Share::parse(share)).or_insert(name);
+        for (index, host_prefix) in entry.spec.owns.iter().enumerate() {
+            let holder = *host_prefixes
+                .entry(HostPrefix::parse(host_prefix))
+                .or_insert(name);
             if holder != name {
-                let message = format!("team {holder} already owns {share}: a share has one team");
+                let message =
+                    format!("team {holder} already owns {host_prefix}: a host prefix has one team");
                 violations.add(format_args!("owns[{index}]"), message);
             }
         }

@@ -4,7 +4,7 @@ use crate::{
     Config, Kind, Name, Owner, Visibility,
     controller::KubernetesOrigin,
     owner::{controller_of, team_prefix},
-    team::Shares,
+    team::HostPrefixes,
 };
 
 impl Config {
@@ -45,9 +45,11 @@ impl Config {
         Some(team)
     }
 
-    /// Returns the shares of all teams.
-    pub(crate) fn shares(&self) -> &Shares {
-        self.shares.0.get_or_init(|| Shares::new(&self.teams))
+    /// Returns the host prefixes of all teams.
+    pub(crate) fn host_prefixes(&self) -> &HostPrefixes {
+        self.host_prefixes
+            .0
+            .get_or_init(|| HostPrefixes::new(&self.teams))
     }
 
     /// Returns the routes of the selected teams and of their namespaces.

@@ -1,8 +1,8 @@
-//! Shares (`HOST`, `HOST/PREFIX` or `/PREFIX`), and how they relate to routes and requests.
+//! Host prefixes (`HOST`, `HOST/PREFIX` or `/PREFIX`), and how they relate to routes and requests.
 //!
-//! A share is an entry in `for` or `except` of a requirement, or in `owns` of a team. The readings
-//! of a path are the ways in which targets may interpret it, for example with or without its `;`
-//! parameters.
+//! A host prefix is an entry in `for` or `except` of a requirement, or in `owns` of a team. The
+//! readings of a path are the ways in which targets may interpret it, for example with or without
+//! its `;` parameters.
 
 use crate::{
     HostPattern, Route,
@@ -14,14 +14,14 @@ const ANY_HOST: &str = "";
 
 /// The requests for a host pattern whose path begins with some segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Share<'t> {
+pub struct HostPrefix<'t> {
     /// An exact name or a wildcard. Empty stands for all hosts.
     pub host: &'t str,
     /// The prefix, without a trailing slash.
     pub prefix: &'t str,
 }
 
-/// A set of requests that is compared with shares.
+/// A set of requests that is compared with host prefixes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Region<'t> {
     /// An exact name or a wildcard. Empty stands for all hosts.
@@ -45,15 +45,15 @@ pub(super) enum Case {
     Ignored,
 }
 
-impl<'t> Share<'t> {
-    /// The share with all requests.
+impl<'t> HostPrefix<'t> {
+    /// The host prefix with all requests.
     pub(crate) const ALL: Self = Self {
         host: ANY_HOST,
         prefix: "",
     };
 
-    /// Splits the text of a share. `*/admin` is the same as `/admin`. It does not validate the
-    /// parts.
+    /// Splits the text of a host prefix. `*/admin` is the same as `/admin`. It does not validate
+    /// the parts.
     pub(crate) fn parse(text: &'t str) -> Self {
         let (host, prefix) = text.split_at(text.find('/').unwrap_or(text.len()));
         Self {
@@ -70,25 +70,25 @@ impl<'t> Share<'t> {
         }
     }
 
-    /// True if all requests of the region fit the share.
+    /// True if all requests of the region fit the host prefix.
     pub(super) fn contains(self, region: Region<'_>, case: Case) -> bool {
         HostPattern::new(self.host).contains(region.host)
             && has_prefix(region.start, self.prefix, case)
     }
 
-    /// True if some request of the region may fit the share.
+    /// True if some request of the region may fit the host prefix.
     pub(super) fn overlaps(self, region: Region<'_>) -> bool {
         if !HostPattern::new(self.host).overlaps(region.host) {
             return false;
         }
 
         let is_region_inside = has_prefix(region.start, self.prefix, Case::Ignored);
-        let is_share_inside =
+        let is_host_prefix_inside =
             region.extent == Extent::Prefix && has_prefix(self.prefix, region.start, Case::Ignored);
-        is_region_inside || is_share_inside
+        is_region_inside || is_host_prefix_inside
     }
 
-    /// Returns the widest part of the share that the region reaches, if it reaches any.
+    /// Returns the widest part of the host prefix that the region reaches, if it reaches any.
     pub(crate) fn narrow_to(self, region: Region<'t>) -> Option<Self> {
         if !self.overlaps(region) {
             return None;

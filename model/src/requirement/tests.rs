@@ -4,8 +4,9 @@ use serde_json::{Value, json};
 
 use super::*;
 
-fn requirement(shares: &[&str], except: &[&str]) -> Requirement {
-    serde_json::from_value(json!({"policies": ["p"], "for": shares, "except": except})).unwrap()
+fn requirement(host_prefixes: &[&str], except: &[&str]) -> Requirement {
+    serde_json::from_value(json!({"policies": ["p"], "for": host_prefixes, "except": except}))
+        .unwrap()
 }
 
 #[test]
@@ -31,10 +32,10 @@ fn any_reading_may_fit_for_but_all_must_fit_except() {
     }
     assert!(requirement(&[], &["api"]).holds("", &["/"]));
 
-    for (share, host) in [("/admin", "x"), ("*/admin", "x"), ("*/admin", "")] {
-        let admin = requirement(&[share], &["*/admin/open"]);
+    for (host_prefix, host) in [("/admin", "x"), ("*/admin", "x"), ("*/admin", "")] {
+        let admin = requirement(&[host_prefix], &["*/admin/open"]);
         let holds = ["/admin/a", "/admin/open", "/shop"].map(|path| admin.holds(host, &[path]));
-        assert_eq!(holds, [true, false, false], "{share} {host}");
+        assert_eq!(holds, [true, false, false], "{host_prefix} {host}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Finds the team that a request belongs to. A *share* is an entry in a team's `owns`.
+//! Finds the team that a request belongs to. A *host prefix* is an entry in a team's `owns`.
 
 use std::{
     fmt,
@@ -8,71 +8,72 @@ use std::{
 use ahash::HashMap;
 
 use super::Team;
-use crate::{Name, Objects, Owner, requirement::Share};
+use crate::{Name, Objects, Owner, requirement::HostPrefix};
 
 /// The path of HTTP-01 challenges (RFC 8555, section 8.3).
 const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
 
-/// The shares of all teams. The time of a look-up does not depend on their number.
+/// The host prefixes of all teams. The time of a look-up does not depend on their number.
 #[derive(Debug, Clone, Default)]
-pub struct Shares {
-    /// The shares of exact host names.
+pub struct HostPrefixes {
+    /// The host prefixes of exact host names.
     hosts: HashMap<Box<str>, Prefixes>,
-    /// The shares of wildcards, by their suffix: `.example` for `*.example`.
+    /// The host prefixes of wildcards, by their suffix: `.example` for `*.example`.
     wildcards: HashMap<Box<str>, Prefixes>,
     /// The length of the longest prefix of any host, in bytes.
     prefix_bytes_max: usize,
 }
 
-/// The shares of one host pattern.
+/// The host prefixes of one host pattern.
 #[derive(Debug, Clone, Default)]
 struct Prefixes {
-    /// The team of each prefix. The share of the whole host has an empty prefix.
+    /// The team of each prefix. The prefix of the whole host is empty.
     teams: HashMap<Box<str>, Name>,
     /// The length of the longest prefix in bytes. The rest of a path is never read.
     bytes_max: usize,
 }
 
-/// The [`Shares`] of a config. They are indexed at the first use, not once for each loaded team.
+/// The [`HostPrefixes`] of a config. They are indexed at the first use, not once for each loaded
+/// team.
 #[derive(Clone, Default)]
-pub(crate) struct LazyShares(pub(crate) Arc<OnceLock<Shares>>);
+pub(crate) struct LazyHostPrefixes(pub(crate) Arc<OnceLock<HostPrefixes>>);
 
 /// The index follows from the teams, so it makes no difference between configs.
-impl PartialEq for LazyShares {
+impl PartialEq for LazyHostPrefixes {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl fmt::Debug for LazyShares {
+impl fmt::Debug for LazyHostPrefixes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("LazyShares")
+        f.write_str("LazyHostPrefixes")
     }
 }
 
-impl Shares {
+impl HostPrefixes {
     /// Builds the index.
     pub fn new(teams: &Objects<Team>) -> Self {
-        let mut shares = Self::default();
+        let mut host_prefixes = Self::default();
         for (team, entry) in teams {
             for text in &entry.spec.owns {
-                let Share { host, prefix } = Share::parse(text);
+                let HostPrefix { host, prefix } = HostPrefix::parse(text);
                 let prefixes = match host.strip_prefix('*') {
-                    Some(suffix) => shares.wildcards.entry(suffix.into()).or_default(),
-                    None => shares.hosts.entry(host.into()).or_default(),
+                    Some(suffix) => host_prefixes.wildcards.entry(suffix.into()).or_default(),
+                    None => host_prefixes.hosts.entry(host.into()).or_default(),
                 };
                 prefixes.teams.insert(prefix.into(), team.clone());
                 prefixes.bytes_max = prefixes.bytes_max.max(prefix.len());
-                shares.prefix_bytes_max = shares.prefix_bytes_max.max(prefix.len());
+                host_prefixes.prefix_bytes_max = host_prefixes.prefix_bytes_max.max(prefix.len());
             }
         }
-        shares
+        host_prefixes
     }
 
-    /// Returns the team with the most specific share, by host and then by path. `host` is in lower
-    /// case and has no port, and `path` is normalized.
+    /// Returns the team with the most specific host prefix, by host and then by path. `host` is in
+    /// lower case and has no port, and `path` is normalized.
     ///
-    /// A wildcard as `host` stands for the names below it that have no share of their own.
+    /// A wildcard as `host` stands for the names below it that have no host prefix of their own.
     pub fn team_of(&self, host: &str, path: &str) -> Option<&Name> {
         let team = self.most_specific(host, path)?;
         // The answer to a challenge earns a certificate for all paths of the host.
@@ -111,7 +112,7 @@ impl Shares {
             {
                 return false;
             }
-            // The share of a whole host leaves no request for less specific patterns.
+            // The host prefix of a whole host leaves no request for less specific patterns.
             if prefixes.teams.contains_key("") {
                 return true;
             }
@@ -125,7 +126,7 @@ impl Shares {
         path.get(..=self.prefix_bytes_max).unwrap_or(path)
     }
 
-    /// Returns the shares of the wildcards that match a host, the most specific first.
+    /// Returns the host prefixes of the wildcards that match a host, the most specific first.
     fn wildcards_for(&self, host: &str) -> impl Iterator<Item = &Prefixes> {
         // `*` must match at least one byte.
         let dots = host.match_indices('.').filter(|(offset, _)| *offset > 0);

@@ -131,7 +131,7 @@ fn has_avoidable_requirement(config: &Config) -> bool {
     config
         .requirements
         .values()
-        .any(|entry| has_tcp_routes || entry.spec.listed_shares().next().is_some())
+        .any(|entry| has_tcp_routes || entry.spec.listed_host_prefixes().next().is_some())
 }
 
 /// Returns the path prefixes that requirements name, and the empty prefix for the root.
@@ -139,8 +139,8 @@ fn requirement_prefixes(config: &Config) -> BTreeSet<&str> {
     config
         .requirements
         .values()
-        .flat_map(|entry| entry.spec.listed_shares())
-        .map(|share| share.prefix)
+        .flat_map(|entry| entry.spec.listed_host_prefixes())
+        .map(|host_prefix| host_prefix.prefix)
         .chain([""])
         .collect()
 }
@@ -274,8 +274,8 @@ impl Report<'_> {
 }
 
 /// True if both probes take routes of one team, and their path at the target comes from neither
-/// these routes nor the team's shares. It is then the path of a route or a requirement that the
-/// team can't read.
+/// these routes nor the team's host prefixes. It is then the path of a route or a requirement that
+/// the team can't read.
 fn is_foreign_path(plan: &Plan, probes: [&Probe<'_>; 2], path: &str) -> bool {
     let [team, other_team] = probes.map(|probe| probe.matched.route.team());
     if team.is_none() || team != other_team {
@@ -284,13 +284,13 @@ fn is_foreign_path(plan: &Plan, probes: [&Probe<'_>; 2], path: &str) -> bool {
 
     let mut prefixes = BTreeSet::from([""]);
     let requirements = plan.config.requirements.values();
-    for share in requirements.flat_map(|entry| entry.spec.listed_shares()) {
+    for host_prefix in requirements.flat_map(|entry| entry.spec.listed_host_prefixes()) {
         let is_own = probes.iter().any(|probe| {
-            HostPattern::new(share.host).contains(probe.host)
-                && plan.router.owner_of(probe.host, share.prefix) == Owner::from_team(team)
+            HostPattern::new(host_prefix.host).contains(probe.host)
+                && plan.router.owner_of(probe.host, host_prefix.prefix) == Owner::from_team(team)
         });
         if is_own {
-            prefixes.insert(share.prefix);
+            prefixes.insert(host_prefix.prefix);
         }
     }
     let ways = probes.iter().map(|probe| probe.way);

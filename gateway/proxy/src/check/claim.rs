@@ -138,7 +138,8 @@ impl<'p> Claim<'p> {
         methods.is_empty() && headers.is_empty() && query.is_empty() && self.has_all_paths()
     }
 
-    /// False if the shares of the teams keep the requests for this host and path from the route.
+    /// False if the host prefixes of the teams keep the requests for this host and path from the
+    /// route.
     pub(super) fn serves(&self, host: &str, path: &str) -> bool {
         self.route.serves(self.plan.router.owner_of(host, path))
     }
@@ -152,9 +153,9 @@ impl<'p> Claim<'p> {
         let Some(team) = team(self).or_else(|| team(other)) else {
             return vec![host];
         };
-        let shares = team.spec.shares();
-        let mut hosts: Vec<&str> = shares
-            .filter_map(|share| HostPattern::new(host).intersection(share.host))
+        let host_prefixes = team.spec.host_prefixes();
+        let mut hosts: Vec<&str> = host_prefixes
+            .filter_map(|host_prefix| HostPattern::new(host).intersection(host_prefix.host))
             .collect();
         hosts.dedup();
         hosts

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gateway_core::message::{matcher::Head, path, pattern::PathPattern};
-use model::{Config, HostPattern, Name, api::Unprotected, objects::Diff, requirement::Share};
+use model::{Config, HostPattern, Name, api::Unprotected, objects::Diff, requirement::HostPrefix};
 
 use super::{
     claim::Claim,
@@ -27,8 +27,8 @@ type NearbyLosses = BTreeMap<[Name; 2], Unprotected>;
 pub(super) struct Moves<'p> {
     old: &'p View<'p>,
     new: &'p View<'p>,
-    /// The shares that get another team.
-    moved_shares: Vec<Share<'p>>,
+    /// The host prefixes that get another team.
+    moved_host_prefixes: Vec<HostPrefix<'p>>,
     /// Both versions of each kept claim whose protections may differ.
     kept: Vec<[Claim<'p>; 2]>,
     gone: Vec<Claim<'p>>,
@@ -51,7 +51,7 @@ impl<'p> Moves<'p> {
         let mut moves = Self {
             old,
             new,
-            moved_shares: moved_shares(before, after),
+            moved_host_prefixes: moved_host_prefixes(before, after),
             kept: Vec::new(),
             gone: Vec::new(),
             added: Vec::new(),
@@ -97,11 +97,11 @@ impl<'p> Moves<'p> {
     /// Returns the other version of a claim, if the change keeps the claim.
     fn counterpart(&self, claim: &Claim<'p>, other: &View<'p>) -> Option<Claim<'p>> {
         let is_moved = !claim.route.belongs_to_platform()
-            && self.moved_shares.iter().any(|share| {
-                HostPattern::new(share.host).overlaps(claim.host)
+            && self.moved_host_prefixes.iter().any(|host_prefix| {
+                HostPattern::new(host_prefix.host).overlaps(claim.host)
                     && claim
                         .path()
-                        .may_overlap(&PathPattern::Prefix(share.prefix.into()))
+                        .may_overlap(&PathPattern::Prefix(host_prefix.prefix.into()))
             });
         claim.counterpart(other.plan).filter(|_| !is_moved)
     }
@@ -304,13 +304,16 @@ impl<'p> Moves<'p> {
     }
 }
 
-/// Returns the shares that a team has in only one of two configs.
-fn moved_shares<'c>(before: &'c Config, after: &'c Config) -> Vec<Share<'c>> {
+/// Returns the host prefixes that a team has in only one of two configs.
+fn moved_host_prefixes<'c>(before: &'c Config, after: &'c Config) -> Vec<HostPrefix<'c>> {
     let mut moved = Vec::new();
     for diff in before.teams.diff(&after.teams) {
         let [old, new] = [before, after].map(|config| {
             let team = config.teams.get(diff.name());
-            BTreeSet::from_iter(team.into_iter().flat_map(|entry| entry.spec.shares()))
+            BTreeSet::from_iter(
+                team.into_iter()
+                    .flat_map(|entry| entry.spec.host_prefixes()),
+            )
         });
         moved.extend(old.symmetric_difference(&new));
     }

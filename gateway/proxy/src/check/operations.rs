@@ -127,8 +127,8 @@ impl Search<'_> {
         let required_hosts: BTreeSet<&str> = config
             .requirements
             .values()
-            .flat_map(|entry| entry.spec.listed_shares())
-            .map(|share| share.host)
+            .flat_map(|entry| entry.spec.listed_host_prefixes())
+            .map(|host_prefix| host_prefix.host)
             .take(HOSTS_MAX)
             .collect();
         let routes = config

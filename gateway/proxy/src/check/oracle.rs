@@ -13,8 +13,8 @@ use serde_json::Value;
 
 use self::{
     state::{
-        LIMITS_STAY, OUTRANKED, OUTSIDE_SHARES, Outcome, PARENT_DIFFERS, REDIRECTS_KEEP_SPELLING,
-        SHARES_RESPECT_CASE, SLASH_MATTERS, State, spellings_of, toggle_slash,
+        HOST_PREFIXES_RESPECT_CASE, LIMITS_STAY, OUTRANKED, OUTSIDE_HOST_PREFIXES, Outcome,
+        PARENT_DIFFERS, REDIRECTS_KEEP_SPELLING, SLASH_MATTERS, State, spellings_of, toggle_slash,
     },
     world::{CERTIFICATE, Dice, IMPOSSIBLE, Needs, PATHS, Request, Rule, WITHIN_LIMIT, World},
 };
@@ -50,7 +50,7 @@ fn all_requests(worlds: [&World; 2]) -> Vec<Request<'static>> {
         for (pattern, host) in [("a.t", "a.t"), ("b.t", "b.t"), ("*.t", "c.t")] {
             hosts.extend(text.contains(pattern).then_some(host));
         }
-        hosts.extend(world.pay_share.map(|_| "a.t"));
+        hosts.extend(world.pay_host_prefix.map(|_| "a.t"));
         hosts.extend((world.mtls == Some("*.t")).then_some("d.c.t"));
         methods.extend(world.rules.iter().filter_map(|rule| rule.method));
         headers.extend(world.rules.iter().map(|rule| rule.needs_header));
@@ -292,7 +292,7 @@ impl Trial {
             .iter()
             .any(|state| state.world.has_two_owners(request))
         {
-            return Some(SHARES_RESPECT_CASE);
+            return Some(HOST_PREFIXES_RESPECT_CASE);
         }
         if new.is_respelled && !old.is_respelled && old.needs & !new.needs == WITHIN_LIMIT {
             return Some(LIMITS_STAY);
@@ -301,7 +301,7 @@ impl Trial {
             return None;
         }
         if before.has_no_own_path(old.rule, request) {
-            return Some(OUTSIDE_SHARES);
+            return Some(OUTSIDE_HOST_PREFIXES);
         }
         if before.loses_own_spelling(old.rule, request) {
             return Some(OUTRANKED);

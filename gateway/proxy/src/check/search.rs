@@ -2,7 +2,7 @@
 //!
 //! The search proposes a request, and the caller routes it. If another route takes it, the next
 //! proposal avoids the paths of that route. Requirements and teams treat parts of a route
-//! differently, so the search is repeated in each of their shares.
+//! differently, so the search is repeated in each of their host prefixes.
 
 mod conditions;
 
@@ -55,12 +55,12 @@ pub(super) enum Attempt<'p, T> {
     Missed,
 }
 
-/// The paths of a share.
+/// The paths of a host prefix.
 type Prefix<'c> = (&'c str, Spelling);
 
 pub(super) struct Search<'c> {
-    /// The shares of all requirements and teams, by their host.
-    shares: BTreeMap<&'c str, BTreeSet<Prefix<'c>>>,
+    /// The host prefixes of all requirements and teams, by their host.
+    host_prefixes: BTreeMap<&'c str, BTreeSet<Prefix<'c>>>,
     regexes: RefCell<BTreeMap<(String, Spelling), Rc<PathSet>>>,
     steps: Cell<usize>,
     steps_max: usize,
@@ -82,7 +82,7 @@ struct Area<'a, 'p> {
     exact: &'a Claim<'p>,
     constraints: &'a Constraints<'p>,
     prefix: Prefix<'a>,
-    /// The prefixes of all shares on the host.
+    /// The path prefixes that requirements and teams name on the host.
     prefixes: &'a BTreeSet<Prefix<'a>>,
 }
 
@@ -92,27 +92,32 @@ type KnownPaths = BTreeMap<String, Option<String>>;
 impl<'c> Search<'c> {
     /// Creates a search with the budget for this many routes.
     pub(super) fn new(configs: &[&'c Config], routes: usize) -> Self {
-        let mut shares = BTreeMap::<_, BTreeSet<_>>::new();
+        let mut host_prefixes = BTreeMap::<_, BTreeSet<_>>::new();
         for config in configs {
-            let mut add = |host, prefix| shares.entry(host).or_default().insert(prefix);
+            let mut add = |host, prefix| host_prefixes.entry(host).or_default().insert(prefix);
             for entry in config.requirements.values() {
-                for (index, share) in entry.spec.listed_shares().enumerate() {
+                for (index, host_prefix) in entry.spec.listed_host_prefixes().enumerate() {
                     // `for` ignores case, and `except` does not.
-                    let ignores_case = index < entry.spec.shares.len() && !share.prefix.is_empty();
+                    let ignores_case =
+                        index < entry.spec.host_prefixes.len() && !host_prefix.prefix.is_empty();
                     let spelling = if ignores_case {
                         Spelling::AnyCase
                     } else {
                         Spelling::Exact
                     };
-                    add(share.host, (share.prefix, spelling));
+                    add(host_prefix.host, (host_prefix.prefix, spelling));
                 }
             }
-            for share in config.teams.values().flat_map(|entry| entry.spec.shares()) {
-                add(share.host, (share.prefix, Spelling::Exact));
+            for host_prefix in config
+                .teams
+                .values()
+                .flat_map(|entry| entry.spec.host_prefixes())
+            {
+                add(host_prefix.host, (host_prefix.prefix, Spelling::Exact));
             }
         }
         Self {
-            shares,
+            host_prefixes,
             regexes: RefCell::default(),
             steps: Cell::new(0),
             steps_max: STEPS_MAX.min(STEPS_MIN + routes * STEPS_PER_ROUTE),
@@ -156,7 +161,7 @@ impl<'c> Search<'c> {
         let mut may_differ = spelling == Spelling::Any;
         let mut disputed = BTreeMap::new();
         let mut found =
-            self.find_in_shares(loose, Spelling::Exact, exact, constraints, &mut |head| {
+            self.find_in_host_prefixes(loose, Spelling::Exact, exact, constraints, &mut |head| {
                 may_differ = true;
                 let result = attempt(head);
                 if let Attempt::TakenBy(other) = result
@@ -175,7 +180,7 @@ impl<'c> Search<'c> {
             && spelling != Spelling::Exact
             && (may_differ || loose.path().has_capitals() || exact.path().has_capitals())
         {
-            found = self.find_in_shares(loose, spelling, exact, constraints, &mut attempt);
+            found = self.find_in_host_prefixes(loose, spelling, exact, constraints, &mut attempt);
         }
         found.inspect_err(|_| self.give_up(exact.route)).ok()?
     }
@@ -204,8 +209,13 @@ impl<'c> Search<'c> {
                 conditions: Conditions::meeting(&[loose.spec, exact.spec, rival.spec]),
                 paths: Some(rival.path()),
             };
-            let found =
-                self.find_in_shares(loose, Spelling::Exact, &narrower, &constraints, attempt)?;
+            let found = self.find_in_host_prefixes(
+                loose,
+                Spelling::Exact,
+                &narrower,
+                &constraints,
+                attempt,
+            )?;
             if found.is_some() {
                 return Ok(found);
             }
@@ -213,7 +223,7 @@ impl<'c> Search<'c> {
         Ok(None)
     }
 
-    fn find_in_shares<'p, T>(
+    fn find_in_host_prefixes<'p, T>(
         &self,
         loose: &Claim<'p>,
         spelling: Spelling,
@@ -226,7 +236,7 @@ impl<'c> Search<'c> {
             .iter()
             .filter(|host| !HostPattern::new(host).is_exact());
         let narrower = wide.flat_map(|&wide| {
-            let hosts = self.shares.keys().copied();
+            let hosts = self.host_prefixes.keys().copied();
             hosts.filter(move |host| *host != wide && HostPattern::new(wide).contains(host))
         });
 
@@ -237,7 +247,7 @@ impl<'c> Search<'c> {
                 return Ok(None);
             }
             for &prefix in prefixes {
-                // The shares of teams have one spelling, so all of this area has one owner.
+                // The host prefixes of teams have one spelling, so all of this area has one owner.
                 if let (path, Spelling::Exact) = prefix
                     && !(exact.serves(host, path) && loose.serves(host, path))
                 {
@@ -266,19 +276,19 @@ impl<'c> Search<'c> {
         Ok(None)
     }
 
-    /// Returns the root, and the prefixes of the host's shares that both claims may reach.
+    /// Returns the root, and the prefixes on this host that both claims may reach.
     fn prefixes(&self, host: &str, claims: [&Claim<'_>; 2]) -> BTreeSet<Prefix<'c>> {
         let mut prefixes = BTreeSet::from([("", Spelling::Exact)]);
-        for (pattern, shares) in &self.shares {
+        for (pattern, host_prefixes) in &self.host_prefixes {
             if HostPattern::new(pattern).contains(host) {
-                self.steps.set(self.steps.get() + shares.len());
-                prefixes.extend(shares.iter().filter(|(prefix, _)| {
+                self.steps.set(self.steps.get() + host_prefixes.len());
+                prefixes.extend(host_prefixes.iter().filter(|(prefix, _)| {
                     let prefix = PathPattern::Prefix((*prefix).into());
                     claims.iter().all(|claim| claim.path().may_overlap(&prefix))
                 }));
             }
         }
-        self.steps.set(self.steps.get() + self.shares.len());
+        self.steps.set(self.steps.get() + self.host_prefixes.len());
         prefixes
     }
 

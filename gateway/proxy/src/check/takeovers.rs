@@ -120,7 +120,7 @@ fn relevant_part(config: &Config, teams: &BTreeSet<&Name>) -> Option<Config> {
     }
     let is_on_their_host = |host: &String| {
         let mut teams = teams.iter().filter_map(|team| config.teams.get(*team));
-        teams.any(|team| team.spec.has_share_on(host))
+        teams.any(|team| team.spec.has_host_prefix_on(host))
     };
 
     let mut has_protected_route = false;

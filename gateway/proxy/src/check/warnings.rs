@@ -76,7 +76,7 @@ impl Plan {
         );
         warnings.extend(capped(cancelled));
         warnings.extend(capped(target_hosts::warnings(after, &changed, visibility)));
-        warnings.extend(unused_share_warnings(after, &changed));
+        warnings.extend(unused_host_prefix_warnings(after, &changed));
         warnings
     }
 
@@ -168,11 +168,11 @@ fn foreign_syntax_warnings(after: &Config, changed: &Changed<'_>) -> Vec<String>
 }
 
 /// Warns about the hosts and paths of changed requirements that no route serves.
-fn unused_share_warnings(after: &Config, changed: &Changed<'_>) -> Vec<String> {
+fn unused_host_prefix_warnings(after: &Config, changed: &Changed<'_>) -> Vec<String> {
     let mut warnings = Vec::new();
     for (name, entry) in &after.requirements {
         if changed.contains(&(Kind::Requirement, name)) {
-            for sentence in entry.spec.unused_shares(&after.routes) {
+            for sentence in entry.spec.unused_host_prefixes(&after.routes) {
                 warnings.push(format!("requirement {name}: {sentence}"));
             }
         }
@@ -193,7 +193,12 @@ pub(super) fn hosts_to_examine<'c>(
     }
     for required in config.policies_of(name, route).requirements {
         if required.is_partial {
-            hosts.extend(required.spec.listed_shares().map(|share| share.host));
+            hosts.extend(
+                required
+                    .spec
+                    .listed_host_prefixes()
+                    .map(|host_prefix| host_prefix.host),
+            );
         }
     }
     hosts

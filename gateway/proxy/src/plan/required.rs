@@ -51,8 +51,8 @@ impl PartialRequirements {
     /// Returns `None` if all requests of the route have the same policies. Reports the policies
     /// that can't be combined.
     ///
-    /// `policies` includes the requirements for other teams' requests, because shares respect case
-    /// and `for` does not: the route may get `/PAY` although another team owns `/pay`.
+    /// `policies` includes the requirements for other teams' requests, because host prefixes
+    /// respect case and `for` does not: the route may get `/PAY` although another team owns `/pay`.
     pub(super) fn compile(
         policies: &RoutePolicies<'_>,
         route_name: &Name,

@@ -27,7 +27,7 @@ use gateway_core::message::{
     pattern::{PathPattern, SEGMENTS_MAX, Shape},
     reading::Reading,
 };
-use model::{controller::KubernetesOrigin, team::Shares};
+use model::{controller::KubernetesOrigin, team::HostPrefixes};
 use smallvec::SmallVec;
 
 use self::table::Table;
@@ -62,8 +62,8 @@ pub(crate) struct Router {
     next_host_id: u32,
     /// The cache of [`Self::is_owner`]. It is reset whenever the routes change.
     overlaps: Arc<owner::Overlaps>,
-    /// The shares of the teams, or `None` without teams.
-    shares: Option<Arc<Shares>>,
+    /// The host prefixes of the teams, or `None` without teams.
+    host_prefixes: Option<Arc<HostPrefixes>>,
 }
 
 /// A host pattern.
@@ -242,7 +242,7 @@ impl Router {
             hash_builder,
             next_host_id: 0,
             overlaps: Arc::default(),
-            shares: None,
+            host_prefixes: None,
         }
     }
 

@@ -236,16 +236,17 @@ impl Plan {
         others
     }
 
-    /// True if a team owns this very spelling, as with the share `/Pay`, and the route is another's.
+    /// True if a team owns this very spelling, as with the host prefix `/Pay`, and the route is
+    /// another's.
     fn belongs_to_other_team(&self, head: &Head<'_>, route: &CompiledRoute) -> bool {
         let owner = self.router.owner_of(head.host, head.path);
         let team = owner.team().and_then(|name| self.config.teams.get(name));
-        let mut shares = team.into_iter().flat_map(|team| team.spec.shares());
+        let mut host_prefixes = team.into_iter().flat_map(|team| team.spec.host_prefixes());
         !route.serves(owner)
-            && shares.any(|share| {
-                path::has_capitals(share.prefix)
-                    && head.path.starts_with(share.prefix)
-                    && HostPattern::new(share.host).contains(head.host)
+            && host_prefixes.any(|host_prefix| {
+                path::has_capitals(host_prefix.prefix)
+                    && head.path.starts_with(host_prefix.prefix)
+                    && HostPattern::new(host_prefix.host).contains(head.host)
             })
     }
 
@@ -408,7 +409,8 @@ impl Plan {
             if matches!(route.action, Action::Redirect(_)) || !matches_path(pattern) {
                 return false;
             }
-            // An open route makes no exception if its own spelling lies outside its team's shares.
+            // An open route makes no exception if its own spelling lies outside its team's host
+            // prefixes.
             if !route.belongs_to_platform()
                 && let Some(proper) = pattern.proper_spelling(head.path)
                 && !route.serves(self.router.owner_of(head.host, &proper))

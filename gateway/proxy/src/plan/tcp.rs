@@ -257,7 +257,7 @@ impl Listener {
 
     /// Returns the route for this server name (SNI), or for a client that sends none.
     pub(crate) fn for_host(&self, host: Option<&str>) -> Option<&Arc<CompiledTcpRoute>> {
-        // Only the TLS listener has routes from Kubernetes, so no share applies here.
+        // Only the TLS listener has routes from Kubernetes, so no host prefix applies here.
         self.best_match(host, |_| true).map(|(route, _)| route)
     }
 

@@ -148,7 +148,7 @@ impl<'a> Flow<'a> {
         }
     }
 
-    /// Attributes a request without a route to the team in whose share it lies.
+    /// Attributes a request without a route to the team in whose host prefix it lies.
     fn record_owner(&mut self, head: &Head<'_>) {
         let owner = self.plan.intended_owner(head);
         self.ending.record.trail.set_owner(owner);

@@ -5,7 +5,7 @@ use crate::{
     Owner, Visibility,
     document::Document,
     suggest,
-    team::{Shares, TEAMS_MAX},
+    team::{HostPrefixes, TEAMS_MAX},
 };
 
 const PAY: Owner<'_> = Owner::Team("pay");
@@ -372,7 +372,7 @@ fn a_request_belongs_to_the_most_specific_host_and_then_path() {
         "wide",
         &json!({"owns": ["*.example/pay/cards"]}),
     );
-    let shares = Shares::new(&with_owners().with_ops(&[wide]).teams);
+    let host_prefixes = HostPrefixes::new(&with_owners().with_ops(&[wide]).teams);
     for (host, path, team) in [
         ("api.example", "/pay", Some("pay")),
         ("api.example", "/pay/cards/7", Some("pay")),
@@ -391,7 +391,7 @@ fn a_request_belongs_to_the_most_specific_host_and_then_path() {
         (".pay.example", "/", None),
     ] {
         assert_eq!(
-            shares.team_of(host, path).map(Name::as_str),
+            host_prefixes.team_of(host, path).map(Name::as_str),
             team,
             "{host} {path}"
         );

@@ -2,8 +2,8 @@
 //! this node, routes and requests that other owners lose, and members that were not waited for.
 
 use model::{
-    Config, Kind, Name, Op, Registry, Route, TcpRoute, cluster::Cluster, requirement::Share,
-    tcp_route::PROXY_TLS, team::Shares,
+    Config, Kind, Name, Op, Registry, Route, TcpRoute, cluster::Cluster, requirement::HostPrefix,
+    tcp_route::PROXY_TLS, team::HostPrefixes,
 };
 
 use crate::{node::Node, settings::Settings};
@@ -46,12 +46,12 @@ pub(super) fn certificates(node: &Node, before: &Config, ops: &[Op]) -> Vec<Stri
 /// `before` is the config without the operations.
 pub(super) fn losses_of_owners(before: &Config, ops: &[Op]) -> Vec<String> {
     let mut warnings = deleted_routes(before, ops);
-    warnings.extend(inherited_shares(before, ops));
+    warnings.extend(inherited_host_prefixes(before, ops));
     warnings
 }
 
-/// Returns a warning for each share of a team that another team gets.
-fn inherited_shares(before: &Config, ops: &[Op]) -> Vec<String> {
+/// Returns a warning for each host prefix of a team that another team gets.
+fn inherited_host_prefixes(before: &Config, ops: &[Op]) -> Vec<String> {
     let team_ops: Vec<Op> = ops
         .iter()
         .filter(|op| op.kind() == Kind::Team)
@@ -61,11 +61,11 @@ fn inherited_shares(before: &Config, ops: &[Op]) -> Vec<String> {
         return Vec::new();
     }
 
-    let shares = Shares::new(&before.with_ops(&team_ops).teams);
+    let host_prefixes = HostPrefixes::new(&before.with_ops(&team_ops).teams);
     let mut warnings = Vec::new();
     for (team, entry) in &before.teams {
-        for Share { host, prefix } in entry.spec.shares() {
-            if let Some(heir) = shares.team_of(host, prefix)
+        for HostPrefix { host, prefix } in entry.spec.host_prefixes() {
+            if let Some(heir) = host_prefixes.team_of(host, prefix)
                 && heir != team
             {
                 warnings.push(format!(
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_share_that_passes_to_another_team_is_warned_of() {
+    fn a_host_prefix_that_passes_to_another_team_is_warned_of() {
         let team = |name: &str, owns: &[&str]| Op::Put {
             kind: Kind::Team,
             name: Name::new(name).unwrap(),

@@ -126,7 +126,7 @@ fn check_fields(parent: &str, schema: &Value, errors: &mut Vec<String>) -> usize
 /// Returns the rule that a flag breaks. `value` is its placeholder in the help text.
 fn broken_flag_rule(command: &str, flag: &str, value: &str) -> Option<String> {
     let rule = match flag {
-        "--for" if command != "tap" && value != "<SHARE>" => {
+        "--for" if command != "tap" && value != "<HOST_PREFIX>" => {
             "an expiry is --ttl, and a deadline is --within"
         }
         _ if is_duration(flag) && value != "<DURATION>" => "its value must be a <DURATION>",

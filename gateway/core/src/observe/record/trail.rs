@@ -56,7 +56,7 @@ pub struct Trail {
     pub(crate) path: Span,
     is_https: bool,
     pub(crate) route: Span,
-    /// The team whose share has the request. Only set for a request without a route.
+    /// The team whose host prefix has the request. Only set for a request without a route.
     pub(crate) team: Span,
     pub(crate) consumer: Span,
     /// The policy that has refused or failed the request.
@@ -260,7 +260,7 @@ impl Trail {
     }
 
     /// True if a caller with this visibility may see the request: by its route, or else by its
-    /// share.
+    /// host prefix.
     pub(crate) fn is_visible(&self, visibility: &Visibility) -> bool {
         match self.route() {
             Some(route) => visibility.includes(route),

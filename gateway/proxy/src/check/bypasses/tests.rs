@@ -215,7 +215,7 @@ fn routes_that_open_no_protected_path_get_no_warning() {
 
 #[test]
 fn a_requirement_must_cover_all_hosts_of_a_route() {
-    for (hosts, shares, except, policy, expected) in [
+    for (hosts, host_prefixes, except, policy, expected) in [
         (
             vec![],
             vec!["api/admin"],
@@ -252,7 +252,9 @@ fn a_requirement_must_cover_all_hosts_of_a_route() {
     ] {
         let document = json!({
             "routes": {"api": {"hosts": hosts, "upstream": "u"}},
-            "requirements": {"admin": {"for": shares, "except": except, "policies": [policy]}},
+            "requirements": {
+                "admin": {"for": host_prefixes, "except": except, "policies": [policy]},
+            },
         });
         assert_warning(&apply(&mut protected(), document), expected);
     }

@@ -245,11 +245,11 @@ impl<'a, 'c> ConfigView<'a, 'c> {
         }
     }
 
-    /// False if the route belongs to a team that has no share on this host or wildcard.
+    /// False if the route belongs to a team that has no host prefix on this host or wildcard.
     fn may_serve(&self, route: &Name, host: &str) -> bool {
         let team = self.config.owner(route.as_str()).team();
         team.and_then(|team| self.config.teams.get(team))
-            .is_none_or(|entry| entry.spec.has_share_on(host))
+            .is_none_or(|entry| entry.spec.has_host_prefix_on(host))
     }
 
     /// Returns the policies that authenticate the requests of a route.

@@ -398,7 +398,7 @@ fn a_loss_is_found_among_the_paths_that_a_third_route_frees_from_a_dispute() {
 
 #[test]
 fn a_few_disputed_routes_stay_within_the_budget_of_the_search() {
-    let document = |share: &str, except: &[&str], policy: &str| {
+    let document = |host_prefix: &str, except: &[&str], policy: &str| {
         json!({
             "upstreams": {"u": {"targets": [{"address": "a:1"}]}},
             "policies": {
@@ -406,7 +406,9 @@ fn a_few_disputed_routes_stay_within_the_budget_of_the_search() {
                 "either": {"type": "any-of", "policies": ["keys", "basic"]},
                 "office": {"type": "ip", "allow": ["10.0.0.0/8"]},
             },
-            "requirements": {"base": {"for": [share], "except": except, "policies": [policy]}},
+            "requirements": {
+                "base": {"for": [host_prefix], "except": except, "policies": [policy]},
+            },
             "routes": {
                 "r0": {"policies": ["either"], "upstream": "u"},
                 "r1": {

@@ -14,15 +14,15 @@ use super::world::{
 };
 use crate::plan::{Plan, paths::Unrouted};
 
-pub(super) const SHARES_RESPECT_CASE: &str = "the shares of teams respect case";
+pub(super) const HOST_PREFIXES_RESPECT_CASE: &str = "the host prefixes of teams respect case";
 pub(super) const SLASH_MATTERS: &str =
     "a route for just this spelling says that the last slash matters";
 pub(super) const PARENT_DIFFERS: &str =
     "a limit for /a/.* leaves /a alone, and closing all directories closes no file";
 pub(super) const OUTRANKED: &str =
     "a route that loses its own spelling of a path has no claim to the others";
-pub(super) const OUTSIDE_SHARES: &str =
-    "`apply` refuses a team's route that lies outside the team's shares";
+pub(super) const OUTSIDE_HOST_PREFIXES: &str =
+    "`apply` refuses a team's route that lies outside the team's host prefixes";
 pub(super) const LIMITS_STAY: &str =
     "another spelling gets the limits of the protected route, like its own";
 pub(super) const REDIRECTS_KEEP_SPELLING: &str =
@@ -109,7 +109,7 @@ impl State {
             && (only_limits || closes_directories)
     }
 
-    /// True if the shares of the teams give `rule` no path in its own spelling.
+    /// True if the host prefixes of the teams give `rule` no path in its own spelling.
     pub(super) fn has_no_own_path(&self, rule: &Rule, request: Request<'_>) -> bool {
         let mut paths = PATHS.iter();
         paths.all(|path| !self.fits(rule, Request { path, ..request }))
@@ -146,12 +146,14 @@ impl State {
             return Some(REDIRECTS_KEEP_SPELLING);
         }
         let path = &request.path.to_lowercase();
-        let is_outside_share = !self.world.admits(rule, Request { path, ..request });
+        let is_outside_host_prefix = !self.world.admits(rule, Request { path, ..request });
         if self.world.has_two_owners(request)
             && !self.fits(rule, request)
-            && (is_outside_share || rule.path.has_capitals() || winner.rule.path.has_capitals())
+            && (is_outside_host_prefix
+                || rule.path.has_capitals()
+                || winner.rule.path.has_capitals())
         {
-            return Some(SHARES_RESPECT_CASE);
+            return Some(HOST_PREFIXES_RESPECT_CASE);
         }
         if self.has_route_for_slash(rule, request) {
             return Some(SLASH_MATTERS);
@@ -166,7 +168,7 @@ impl State {
             return Some(LIMITS_STAY);
         }
         if self.has_no_own_path(rule, request) {
-            return Some(OUTSIDE_SHARES);
+            return Some(OUTSIDE_HOST_PREFIXES);
         }
         let mut others = self.world.rules.iter();
         if others.any(|other| self.fits_any_spelling(other, request) && other.is_exception_to(rule))

@@ -317,8 +317,8 @@ pub(super) struct World {
     pub(super) requirement: Option<(&'static str, Option<&'static str>, &'static str)>,
     /// The host of a certificate with a client CA.
     pub(super) mtls: Option<&'static str>,
-    /// The share of team `pay`, if there are teams. Team `web` has the rest of `a.t`.
-    pub(super) pay_share: Option<&'static str>,
+    /// The host prefix of team `pay`, if there are teams. Team `web` has the rest of `a.t`.
+    pub(super) pay_host_prefix: Option<&'static str>,
     /// True if the policy `staff` has no `allow`.
     is_staff_open: bool,
 }
@@ -328,11 +328,11 @@ impl World {
         let mut world = Self {
             requirement: generate_requirement(dice),
             mtls: dice.maybe(&["a.t", "*.t"]),
-            pay_share: dice.maybe(&["a.t/a", "a.t/a/b", "*.t"]),
+            pay_host_prefix: dice.maybe(&["a.t/a", "a.t/a/b", "*.t"]),
             ..Self::default()
         };
         for number in 0..2 + dice.below(4) {
-            let rule = Rule::generate(number, world.pay_share.is_some(), dice);
+            let rule = Rule::generate(number, world.pay_host_prefix.is_some(), dice);
             world.rules.push(rule);
         }
         world
@@ -342,7 +342,7 @@ impl World {
     pub(super) fn changed(&self, dice: &mut Dice) -> Self {
         let mut next = self.clone();
         for number in 8..dice.pick(&[9, 9, 10]) {
-            let new = Rule::generate(number, next.pay_share.is_some(), dice);
+            let new = Rule::generate(number, next.pay_host_prefix.is_some(), dice);
             let index = dice.below(next.rules.len());
             let rule = &mut next.rules[index];
             match dice.below(16) {
@@ -354,8 +354,8 @@ impl World {
                 6 => next.requirement = generate_requirement(dice),
                 7 => next.mtls = dice.maybe(&["a.t", "*.t"]),
                 8 => next.is_staff_open = true,
-                9 if next.pay_share.is_some() => {
-                    next.pay_share = Some(dice.pick(&["a.t/a", "a.t/b", "b.t"]));
+                9 if next.pay_host_prefix.is_some() => {
+                    next.pay_host_prefix = Some(dice.pick(&["a.t/a", "a.t/b", "b.t"]));
                 }
                 10 | 11 => {
                     next.rules.remove(index);
@@ -401,9 +401,9 @@ impl World {
         for rule in &self.rules {
             ops.push(put(Kind::Route, &rule.name, &rule.spec()));
         }
-        if let Some((share, except, policy)) = self.requirement {
+        if let Some((host_prefix, except, policy)) = self.requirement {
             let except = Vec::from_iter(except);
-            let spec = json!({"for": [share], "except": except, "policies": [policy]});
+            let spec = json!({"for": [host_prefix], "except": except, "policies": [policy]});
             ops.push(put(Kind::Requirement, "base", &spec));
         }
         if let Some(host) = self.mtls {
@@ -411,11 +411,11 @@ impl World {
             spec["hosts"] = json!([host]);
             ops.push(put(Kind::Certificate, "partners", &spec));
         }
-        if let Some(share) = self.pay_share {
+        if let Some(host_prefix) = self.pay_host_prefix {
             let uses = json!({"policies": Vec::from_iter(policies.keys()), "upstreams": ["u"]});
-            for (team, share) in [("web", "a.t"), ("pay", share)] {
+            for (team, host_prefix) in [("web", "a.t"), ("pay", host_prefix)] {
                 let namespace = format!("prod/{team}");
-                let spec = json!({"owns": [share], "namespaces": [namespace], "uses": uses});
+                let spec = json!({"owns": [host_prefix], "namespaces": [namespace], "uses": uses});
                 ops.push(put(Kind::Team, team, &spec));
             }
         }
@@ -443,11 +443,13 @@ impl World {
 
     /// Returns what the requirement demands of a request.
     pub(super) fn required_needs(&self, request: Request<'_>) -> Needs {
-        let Some((share, except, policy)) = self.requirement else {
+        let Some((host_prefix, except, policy)) = self.requirement else {
             return 0;
         };
-        let holds = is_in_share(share, request.host, &request.path.to_lowercase())
-            && !except.is_some_and(|share| is_in_share(share, request.host, request.path));
+        let holds = is_in_host_prefix(host_prefix, request.host, &request.path.to_lowercase())
+            && !except.is_some_and(|host_prefix| {
+                is_in_host_prefix(host_prefix, request.host, request.path)
+            });
         if holds { self.policy_needs(policy) } else { 0 }
     }
 
@@ -463,9 +465,9 @@ impl World {
 
     /// Returns whose routes may take a request, besides the platform's.
     fn owner(&self, host: &str, path: &str) -> &'static str {
-        match self.pay_share {
+        match self.pay_host_prefix {
             Some("*.t") if host == "a.t" => "web",
-            Some(share) if is_in_share(share, host, path) => "pay",
+            Some(host_prefix) if is_in_host_prefix(host_prefix, host, path) => "pay",
             Some(_) if host == "a.t" => "web",
             _ => "k8s",
         }
@@ -495,8 +497,9 @@ fn is_host(pattern: &str, host: &str) -> bool {
     pattern.is_empty() || pattern == host || (pattern == "*.t" && host.ends_with(".t"))
 }
 
-fn is_in_share(share: &str, host: &str, path: &str) -> bool {
-    let (pattern, prefix) = share.split_at(share.find('/').unwrap_or(share.len()));
+fn is_in_host_prefix(host_prefix: &str, host: &str, path: &str) -> bool {
+    let (pattern, prefix) =
+        host_prefix.split_at(host_prefix.find('/').unwrap_or(host_prefix.len()));
     let rest = path.strip_prefix(prefix);
     is_host(pattern, host) && rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }

@@ -44,8 +44,8 @@ impl Plan {
         }
     }
 
-    /// Installs the shares, and compiles the routes and TCP routes whose namespace has another
-    /// team, and the routes that gain or lose a requirement.
+    /// Installs the host prefixes, and compiles the routes and TCP routes whose namespace has
+    /// another team, and the routes that gain or lose a requirement.
     fn install_teams(&mut self, config: &Config, violations: &mut Violations) {
         self.router.set_teams(&config.teams);
         for (name, entry) in required::routes_moved_by_teams(&self.config, config) {

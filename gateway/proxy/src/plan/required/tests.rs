@@ -137,11 +137,11 @@ fn a_required_policy_can_not_be_deleted_or_get_a_type_that_needs_no_route() {
 }
 
 #[test]
-fn shares_without_effect_get_a_warning() {
+fn host_prefixes_without_effect_get_a_warning() {
     let route = json!({"hosts": ["a.x"], "match": [{"path": {"prefix": "/api"}}], "upstream": "u"});
     let before = config(json!({"r": route}), json!({}));
     let plan = Plan::empty().install(&before).unwrap();
-    for (shares, except, expected) in [
+    for (host_prefixes, except, expected) in [
         (vec![], vec!["b.x"], vec![]),
         (vec!["*.x", "a.x/api/admin"], vec!["a.x/api/open"], vec![]),
         (vec!["a.x/api", "a.x/apj"], vec![], vec!["a.x/apj in `for`"]),
@@ -151,7 +151,7 @@ fn shares_without_effect_get_a_warning() {
             vec!["a.y/api in `for`", "z.x in `except`"],
         ),
     ] {
-        let spec = json!({"for": shares, "except": except, "policies": ["ip"]});
+        let spec = json!({"for": host_prefixes, "except": except, "policies": ["ip"]});
         let change = change(&before, json!({}), json!({"q": spec}));
         let mut after = before.clone();
         after.apply(&change);
@@ -177,19 +177,22 @@ fn path(segments: &'static [&'static str]) -> impl Strategy<Value = String> {
     })
 }
 
-fn shares() -> impl Strategy<Value = Vec<String>> {
-    let share = (
+fn host_prefixes() -> impl Strategy<Value = Vec<String>> {
+    let host_prefix = (
         select(vec!["a.x", "*.x", "*.a.x", "*"]),
         path(&["a", "b", "A"]),
     );
-    prop::collection::vec(share.prop_map(|(host, path)| format!("{host}{path}")), 0..3)
+    prop::collection::vec(
+        host_prefix.prop_map(|(host, path)| format!("{host}{path}")),
+        0..3,
+    )
 }
 
 proptest! {
-    /// The comparison of routes with shares must agree with a test of each request.
+    /// The comparison of routes with host prefixes must agree with a test of each request.
     #[test]
     fn a_request_has_a_policy_exactly_if_its_requirement_holds(
-        (included, except) in (shares(), shares()),
+        (included, except) in (host_prefixes(), host_prefixes()),
         (route_hosts, kind) in (
             select(vec!["", "a.x", "*.x", "b.a.x y"]), select(vec!["prefix", "exact"]),
         ),

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use gateway_core::message::path;
-use model::{Objects, Owner, Team, team::Shares};
+use model::{Objects, Owner, Team, team::HostPrefixes};
 
 use super::Router;
 
 impl Router {
-    /// Replaces the shares of all teams.
+    /// Replaces the host prefixes of all teams.
     pub(crate) fn set_teams(&mut self, teams: &Objects<Team>) {
-        self.shares = (!teams.is_empty()).then(|| Arc::new(Shares::new(teams)));
+        self.host_prefixes = (!teams.is_empty()).then(|| Arc::new(HostPrefixes::new(teams)));
     }
 
     /// Returns the team of a request, or else the platform. `path` has no dot segments.
@@ -19,19 +19,19 @@ impl Router {
     /// `//pay` or `/pay%2Fcards` from the team that owns `/pay`.
     #[inline]
     pub(crate) fn owner_of(&self, host: &str, path: &str) -> Owner<'_> {
-        let Some(shares) = &self.shares else {
+        let Some(host_prefixes) = &self.host_prefixes else {
             return Owner::Platform;
         };
-        if path::has_readings(shares.deciding_part(path)) {
-            return Owner::from_team(shares.team_of(host, &path::fully_decoded(path)));
+        if path::has_readings(host_prefixes.deciding_part(path)) {
+            return Owner::from_team(host_prefixes.team_of(host, &path::fully_decoded(path)));
         }
-        Owner::from_team(shares.team_of(host, path))
+        Owner::from_team(host_prefixes.team_of(host, path))
     }
 
     /// True if all requests for a host belong to this owner.
     pub(crate) fn has_whole_host(&self, owner: Owner<'_>, host: &str) -> bool {
-        self.shares
+        self.host_prefixes
             .as_ref()
-            .is_none_or(|shares| shares.has_whole_host(owner, host))
+            .is_none_or(|host_prefixes| host_prefixes.has_whole_host(owner, host))
     }
 }

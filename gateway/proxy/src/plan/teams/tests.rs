@@ -44,7 +44,7 @@ fn get(url: &str) -> ExplainRequest {
 }
 
 #[test]
-fn no_spelling_of_a_path_leaves_its_share() {
+fn no_spelling_of_a_path_leaves_its_host_prefix() {
     let raw = json!({"raw_path": true, "respond": {"status": 200}});
     let plan = plan_with(&[put(Kind::Route, "web.raw", &raw)]);
     let is_routed = |path: &str| {
@@ -122,7 +122,7 @@ fn a_refused_request_for_a_route_of_the_platform_is_not_recorded_for_a_team() {
 }
 
 #[test]
-fn a_share_with_capitals_loses_no_request_to_a_protected_route_around_it() {
+fn a_host_prefix_with_capitals_loses_no_request_to_a_protected_route_around_it() {
     let plan = plan_with(&[
         put(Kind::Team, "pay", &json!({"owns": ["api.example/Pay"]})),
         put(
@@ -207,8 +207,8 @@ fn cors(name: &str) -> Op {
     put(Kind::Policy, name, &spec)
 }
 
-fn require_marker(share: &str) -> Op {
-    let spec = json!({"policies": ["marker"], "for": [share]});
+fn require_marker(host_prefix: &str) -> Op {
+    let spec = json!({"policies": ["marker"], "for": [host_prefix]});
     put(Kind::Requirement, "marker", &spec)
 }
 
@@ -226,7 +226,7 @@ fn is_accepted(plan: &Plan, op: Op) -> bool {
 
 #[test]
 fn a_requirement_conflicts_only_with_routes_that_can_get_its_requests() {
-    for (team, prefix, share, fits) in [
+    for (team, prefix, host_prefix, fits) in [
         ("web", "/", "api.example/pay", true),
         ("web", "/", "/pay/cards", true),
         ("web", "/", "api.example/payment", false),
@@ -240,17 +240,21 @@ fn a_requirement_conflicts_only_with_routes_that_can_get_its_requests() {
         let plan = plan_with(&[cors("marker"), cors(&policy)]);
         let own = || route(&format!("{team}.all"), prefix, &[&policy]);
         for [first, second] in [
-            [own(), require_marker(share)],
-            [require_marker(share), own()],
+            [own(), require_marker(host_prefix)],
+            [require_marker(host_prefix), own()],
         ] {
             let plan = apply(&plan, &[first]);
-            assert_eq!(is_accepted(&plan, second), fits, "{team} {prefix} {share}");
+            assert_eq!(
+                is_accepted(&plan, second),
+                fits,
+                "{team} {prefix} {host_prefix}"
+            );
         }
     }
 }
 
 #[test]
-fn no_spelling_and_no_smaller_share_evades_the_requirement_of_another_team() {
+fn no_spelling_and_no_smaller_host_prefix_evades_the_requirement_of_another_team() {
     let shrink = || put(Kind::Team, "pay", &json!({"owns": ["api.example/pay/v2"]}));
     let plain = plan_with(&[
         cors("marker"),
@@ -271,7 +275,7 @@ fn no_spelling_and_no_smaller_share_evades_the_requirement_of_another_team() {
 }
 
 #[test]
-fn a_route_from_kubernetes_is_closed_only_while_the_shares_expose_it_to_a_conflict() {
+fn a_route_from_kubernetes_is_closed_only_while_the_host_prefixes_expose_it_to_a_conflict() {
     let origin = json!({
         "kind": "HTTPRoute", "name": "cards/a", "created_s": 1, "rule": 0,
         "listeners": [{"listener": "proxy-tls", "attached": true}],
@@ -283,12 +287,12 @@ fn a_route_from_kubernetes_is_closed_only_while_the_shares_expose_it_to_a_confli
         require_marker("pay.example"),
         put(Kind::Route, "k8s.prod.cards.a", &spec),
     ]);
-    for (share, is_closed) in [("pay.example", false), ("pay.example/v2", true)] {
-        let team = || put(Kind::Team, "pay", &json!({"owns": [share]}));
+    for (host_prefix, is_closed) in [("pay.example", false), ("pay.example/v2", true)] {
+        let team = || put(Kind::Team, "pay", &json!({"owns": [host_prefix]}));
         assert!(is_accepted(&plan, team()));
         plan = apply(&plan, &[team()]);
         let policies = plan.explain(&get("free.example/")).policies;
-        assert_eq!(policies.is_empty(), is_closed, "{share}");
+        assert_eq!(policies.is_empty(), is_closed, "{host_prefix}");
     }
 }
 
@@ -315,7 +319,7 @@ fn effects_count_only_requests_of_the_team_and_hide_other_names() {
 }
 
 #[test]
-fn a_smaller_share_can_remove_a_protection() {
+fn a_smaller_host_prefix_can_remove_a_protection() {
     let plan = plan_with(&[
         put(Kind::Policy, "pay.keys", &json!({"type": "api-key"})),
         route("pay.all", "/", &["pay.keys"]),

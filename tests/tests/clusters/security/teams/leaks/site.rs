@@ -222,7 +222,7 @@ impl Site {
             let uses = json!({"policies": ["shared"], "upstreams": ["shared"]});
             json!({"owns": owns, "targets": ["127.0.0.0/8"], "uses": uses})
         };
-        // The other owners have requests both around and inside the share of `pay`.
+        // The other owners have requests both around and inside the host prefix of `pay`.
         let first = document(json!({
             "teams": {
                 "pay": team(&["api.example/pay"]),
@@ -276,8 +276,13 @@ impl Site {
         get(&self.cluster, "/pay/..%2fhush-path", None);
         get(&self.cluster, "/pay/inner%2Fhush-path", None);
         get(&self.cluster, "/pay/inner;hush-path", None);
-        let other_share = [("host", "hush.example")];
-        http::get(self.cluster.nodes[0].proxy, "/pay/hush-path", &other_share).unwrap();
+        let other_host_prefix = [("host", "hush.example")];
+        http::get(
+            self.cluster.nodes[0].proxy,
+            "/pay/hush-path",
+            &other_host_prefix,
+        )
+        .unwrap();
         http::get(self.cluster.nodes[0].proxy, "/pay/hush-path", &[]).unwrap();
     }
 
