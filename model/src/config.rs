@@ -15,7 +15,7 @@ use crate::{
     Certificate, Consumer, Drains, Entry, FileSet, FloatingIp, Group, Key, Kind, Leases, Name,
     NamedSecret, Objects, Policy, Registry, Requirement, Revision, Revocation, RotatingKey, Route,
     Sink, Sso, TcpRoute, Team, Upstream,
-    claims::{self, Claims},
+    host_matches::{self, Claims},
     key::{Keys, StoredKey},
     objects::Diff,
     removed,
@@ -225,11 +225,12 @@ impl Config {
             // the Gateway API defines their precedence.
             Kind::Route | Kind::TcpRoute if name.belongs_to_controller() => {}
             Kind::Route if let Some(entry) = self.routes.get(name) => {
-                let mut hashes = claims::route_claims(&entry.spec).map(|claim| claim.hash);
+                let mut hashes = host_matches::route_claims(&entry.spec).map(|claim| claim.hash);
                 change_claims(&mut self.claims, name, &mut hashes);
             }
             Kind::TcpRoute if let Some(entry) = self.tcp_routes.get(name) => {
-                let mut hashes = claims::tcp_route_claims(&entry.spec).map(|claim| claim.hash);
+                let mut hashes =
+                    host_matches::tcp_route_claims(&entry.spec).map(|claim| claim.hash);
                 change_claims(&mut self.tcp_claims, name, &mut hashes);
             }
             Kind::Consumer if let Some(entry) = self.consumers.get(name) => {

@@ -10,7 +10,7 @@ use ahash::HashSet;
 use super::Violations;
 use crate::{
     Change, Config, Kind, Name,
-    claims::{self, Claim, Claims, TcpClaim},
+    host_matches::{self, Claim, Claims, TcpClaim},
 };
 
 /// Begins the message for a route that has the same match as another route.
@@ -28,7 +28,7 @@ fn check_routes(after: &Config, change: &Change, violations: &mut Violations) {
             continue;
         };
         violations.set_object(Kind::Route, name);
-        for claim in claims::route_claims(&entry.spec) {
+        for claim in host_matches::route_claims(&entry.spec) {
             for other in other_routes(&after.claims, claim.hash, name, &written) {
                 if violations.is_full() {
                     return;
@@ -48,7 +48,7 @@ fn check_tcp_routes(after: &Config, change: &Change, violations: &mut Violations
             continue;
         };
         violations.set_object(Kind::TcpRoute, name);
-        for claim in claims::tcp_route_claims(&entry.spec) {
+        for claim in host_matches::tcp_route_claims(&entry.spec) {
             for other in other_routes(&after.tcp_claims, claim.hash, name, &written) {
                 if violations.is_full() {
                     return;
@@ -90,7 +90,7 @@ fn report_equal_tcp_claim(
     let Some(entry) = after.tcp_routes.get(other) else {
         return;
     };
-    if claims::tcp_route_claims(&entry.spec).any(|other_claim| other_claim == claim) {
+    if host_matches::tcp_route_claims(&entry.spec).any(|other_claim| other_claim == claim) {
         let TcpClaim { listener, host, .. } = claim;
         let message = format!(
             "matches the same connections as tcp_route {other}: listener {listener}, host {host}"
@@ -113,10 +113,11 @@ fn report_equal_claims(
         other_claim.hash == claim.hash
             && other_claim.host == claim.host
             && other_claim.scheme == claim.scheme
-            && claims::match_key(other_claim.matching) == claims::match_key(claim.matching)
+            && host_matches::match_key(other_claim.matching)
+                == host_matches::match_key(claim.matching)
     };
-    for _ in claims::route_claims(&entry.spec).filter(is_equal) {
-        let (_, path) = claims::path_key(claim.matching);
+    for _ in host_matches::route_claims(&entry.spec).filter(is_equal) {
+        let (_, path) = host_matches::path_key(claim.matching);
         let path = if path.is_empty() { "/" } else { path };
         let host = claim.host;
         violations.add(

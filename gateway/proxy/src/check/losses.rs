@@ -17,7 +17,7 @@ use super::{
     affected::Affected,
     bypasses,
     certificates::{has_mtls, hosts::Hosts},
-    claim::Claim,
+    host_match::Claim,
     invented, operations, outranked, replacements,
     search::{Attempt, Search},
     wider_routes,

@@ -10,8 +10,8 @@ use gateway_core::message::{matcher::Head, path, pattern::PathPattern};
 use model::{Config, HostPattern, Name, api::Unprotected, objects::Diff, requirement::HostPrefix};
 
 use super::{
-    claim::Claim,
     effects::PAIRS_MAX,
+    host_match::Claim,
     losses::{self, View},
     new_hosts,
     overlaps::ClaimIndex,

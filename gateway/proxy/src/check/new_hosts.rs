@@ -10,7 +10,7 @@ use model::{
 };
 
 use super::{
-    claim::Claim,
+    host_match::Claim,
     invented::example_host,
     losses::View,
     overlaps::ClaimIndex,

@@ -12,7 +12,7 @@ use model::{
 };
 
 use super::{
-    claim::Claim,
+    host_match::Claim,
     losses::{Selection, View},
     overlaps::ClaimIndex,
     path_search::Spelling,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use model::HostPattern;
 
-use super::claim::Claim;
+use super::host_match::Claim;
 use crate::plan::{CompiledRoute, Plan};
 
 /// With more claims, it is cheaper to index all routes than to find the ones near them.

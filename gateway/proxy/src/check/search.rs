@@ -24,7 +24,7 @@ use model::{
 
 use self::conditions::Conditions;
 use super::{
-    claim::Claim,
+    host_match::Claim,
     invented::{ConditionValues, example_host, meet_conditions},
     path_search::{PathSet, Spelling, TooComplex, find_path},
 };

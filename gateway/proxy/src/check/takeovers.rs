@@ -11,7 +11,7 @@ use model::{Config, Kind, Name, Op, Owner};
 use policy::Catalog;
 
 use super::{
-    claim::Claim,
+    host_match::Claim,
     invented,
     overlaps::ClaimIndex,
     path_search::Spelling,

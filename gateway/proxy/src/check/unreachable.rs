@@ -6,7 +6,7 @@ use gateway_core::message::matcher::Head;
 use model::{Kind, Name, Visibility};
 
 use super::{
-    claim::Claim,
+    host_match::Claim,
     invented,
     losses::{Selection, View},
     overlaps::ClaimIndex,

@@ -11,7 +11,7 @@ use model::{
 use policy::Stage;
 
 use super::{
-    claim::Claim,
+    host_match::Claim,
     losses::{Selection, View},
     path_search::Spelling,
     search::{Attempt, Search},
