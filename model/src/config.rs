@@ -15,7 +15,7 @@ use crate::{
     Certificate, Consumer, Drains, Entry, FileSet, FloatingIp, Group, Key, Kind, Leases, Name,
     NamedSecret, Objects, Policy, Registry, Requirement, Revision, Revocation, RotatingKey, Route,
     Sink, Sso, TcpRoute, Team, Upstream,
-    host_matches::{self, Claims},
+    host_matches::{self, HostMatchIndex},
     key::{Keys, StoredKey},
     objects::Diff,
     removed,
@@ -129,9 +129,9 @@ pub struct Config {
     /// The revision whose changes this config leaves out, because another node serves them first.
     pub held_back: Option<Revision>,
     /// Which requests each route takes, for finding overlaps.
-    pub(crate) claims: Claims,
+    pub(crate) host_matches: HostMatchIndex,
     /// Which connections each TCP route takes, for finding overlaps.
-    pub(crate) tcp_claims: Claims,
+    pub(crate) tcp_host_matches: HostMatchIndex,
     /// The names of consumers by their aliases.
     pub(crate) consumer_aliases: Aliases,
     /// The names of groups by their aliases.
@@ -185,7 +185,7 @@ impl Config {
         let inserted = with_objects!([&mut self], kind, map => insert(map, kind, &name, &stored),
             keys => self.insert_key(&name, &stored));
         match inserted {
-            Ok(()) => self.change_indexes(kind, &name, Claims::insert, Aliases::insert),
+            Ok(()) => self.change_indexes(kind, &name, HostMatchIndex::insert, Aliases::insert),
             Err(error) => {
                 self.unreadable
                     .insert((kind, name), UnreadableObject { stored, error });
@@ -195,7 +195,7 @@ impl Config {
 
     /// Removes an object. Returns true if it existed.
     pub fn remove(&mut self, kind: Kind, name: &Name) -> bool {
-        self.change_indexes(kind, name, Claims::remove, Aliases::remove);
+        self.change_indexes(kind, name, HostMatchIndex::remove, Aliases::remove);
         let is_removed = with_objects!([&mut self], kind, map => map.remove(name).is_some(),
             keys => self.keys.remove(name.as_str()));
         is_removed || self.unreadable.remove(&(kind, name.clone())).is_some()
@@ -217,7 +217,7 @@ impl Config {
         &mut self,
         kind: Kind,
         name: &Name,
-        change_claims: fn(&mut Claims, &Name, &mut dyn Iterator<Item = u64>),
+        change_host_matches: fn(&mut HostMatchIndex, &Name, &mut dyn Iterator<Item = u64>),
         change_aliases: fn(&mut Aliases, &Name, &[String]),
     ) {
         match kind {
@@ -225,13 +225,14 @@ impl Config {
             // the Gateway API defines their precedence.
             Kind::Route | Kind::TcpRoute if name.belongs_to_controller() => {}
             Kind::Route if let Some(entry) = self.routes.get(name) => {
-                let mut hashes = host_matches::route_claims(&entry.spec).map(|claim| claim.hash);
-                change_claims(&mut self.claims, name, &mut hashes);
+                let mut hashes =
+                    host_matches::route_host_matches(&entry.spec).map(|host_match| host_match.hash);
+                change_host_matches(&mut self.host_matches, name, &mut hashes);
             }
             Kind::TcpRoute if let Some(entry) = self.tcp_routes.get(name) => {
-                let mut hashes =
-                    host_matches::tcp_route_claims(&entry.spec).map(|claim| claim.hash);
-                change_claims(&mut self.tcp_claims, name, &mut hashes);
+                let mut hashes = host_matches::tcp_route_host_matches(&entry.spec)
+                    .map(|host_match| host_match.hash);
+                change_host_matches(&mut self.tcp_host_matches, name, &mut hashes);
             }
             Kind::Consumer if let Some(entry) = self.consumers.get(name) => {
                 change_aliases(&mut self.consumer_aliases, name, &entry.spec.aliases);

@@ -1,7 +1,7 @@
 //! An index of the requests and connections that each route matches, for overlap detection.
 //!
-//! Routes are indexed before they are validated. Their claims are the cross product of two lists,
-//! so entries beyond a list's maximum length are ignored.
+//! Routes are indexed before they are validated. Their host matches are the cross product of two
+//! lists, so entries beyond a list's maximum length are ignored.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,8 +20,9 @@ use crate::{
 
 /// One combination of a host and a match of a route.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Claim<'r> {
-    /// Equal for all claims on the same requests. Different claims almost never have the same hash.
+pub(crate) struct HostMatch<'r> {
+    /// Equal for all host matches for the same requests. Different host matches almost never have
+    /// the same hash.
     pub hash: u64,
     /// The host as the route has it, or `*` for any host.
     pub host: &'r str,
@@ -30,12 +31,12 @@ pub(crate) struct Claim<'r> {
     pub scheme: Option<Scheme>,
 }
 
-/// Route names by claim hash. [`crate::Config`] keeps this index up to date, so that a new route
-/// only needs to be compared with routes that may match the same requests.
+/// Route names by host match hash. [`crate::Config`] keeps this index up to date, so that a new
+/// route only needs to be compared with routes that may match the same requests.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Claims(OrdSet<(u64, Name)>);
+pub(crate) struct HostMatchIndex(OrdSet<(u64, Name)>);
 
-impl Claims {
+impl HostMatchIndex {
     pub(crate) fn insert(&mut self, name: &Name, hashes: &mut dyn Iterator<Item = u64>) {
         for hash in hashes {
             self.0.insert((hash, name.clone()));
@@ -48,31 +49,34 @@ impl Claims {
         }
     }
 
-    /// Returns the names of the routes that have a claim with this hash.
+    /// Returns the names of the routes that have a host match with this hash.
     pub(crate) fn routes_with(&self, hash: u64) -> impl Iterator<Item = &Name> {
         self.0
             .range((hash, Name::min())..)
-            .take_while(move |(claim_hash, _)| *claim_hash == hash)
+            .take_while(move |(host_match_hash, _)| *host_match_hash == hash)
             .map(|(_, name)| name)
     }
 }
 
-/// Returns all claims of a route.
-pub(crate) fn route_claims(route: &Route) -> impl Iterator<Item = Claim<'_>> {
+/// Returns all host matches of a route.
+pub(crate) fn route_host_matches(route: &Route) -> impl Iterator<Item = HostMatch<'_>> {
     route
         .matches_or_any()
         .take(route::MATCHES_MAX)
-        .flat_map(move |matching| match_claims(route, matching))
+        .flat_map(move |matching| host_matches_of(route, matching))
 }
 
-/// Returns the claims of one match, for each host of its route.
-fn match_claims<'r>(route: &'r Route, matching: &'r Match) -> impl Iterator<Item = Claim<'r>> {
+/// Returns the host matches of one match, for each host of its route.
+fn host_matches_of<'r>(
+    route: &'r Route,
+    matching: &'r Match,
+) -> impl Iterator<Item = HostMatch<'r>> {
     let scheme = route.scheme(matching);
     let match_hash = hash_with_random_key(&(match_key(matching), scheme));
 
     let any_host = route.hosts.is_empty().then_some("*");
     let hosts = route.hosts.iter().map(String::as_str).chain(any_host);
-    hosts.take(route::HOSTS_MAX).map(move |host| Claim {
+    hosts.take(route::HOSTS_MAX).map(move |host| HostMatch {
         hash: hash_with_random_key(&(host, match_hash)),
         host,
         matching,
@@ -82,21 +86,21 @@ fn match_claims<'r>(route: &'r Route, matching: &'r Match) -> impl Iterator<Item
 
 /// One combination of a listener and a host of a TCP route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct TcpClaim<'r> {
-    /// Equal for all claims on the same connections. Different claims almost never have the same
-    /// hash.
+pub(crate) struct TcpHostMatch<'r> {
+    /// Equal for all host matches for the same connections. Different host matches almost never
+    /// have the same hash.
     pub hash: u64,
     pub listener: &'r str,
     /// The host as the route has it, or `*` for any host.
     pub host: &'r str,
 }
 
-/// Returns all claims of a TCP route.
-pub(crate) fn tcp_route_claims(route: &TcpRoute) -> impl Iterator<Item = TcpClaim<'_>> {
+/// Returns all host matches of a TCP route.
+pub(crate) fn tcp_route_host_matches(route: &TcpRoute) -> impl Iterator<Item = TcpHostMatch<'_>> {
     let listeners = route.listener_names().take(tcp_route::LISTENERS_MAX);
     listeners.flat_map(move |listener| {
         let hosts = route.host_patterns().take(tcp_route::HOSTS_MAX);
-        hosts.map(move |host| TcpClaim {
+        hosts.map(move |host| TcpHostMatch {
             hash: hash_with_random_key(&(listener, host)),
             listener,
             host,
@@ -144,7 +148,7 @@ pub(crate) fn match_key(matching: &Match) -> impl Hash + Eq {
 }
 
 /// Hashes with a random per-process key, so that clients cannot provoke collisions while equal
-/// configurations still have equal claims.
+/// configurations still have equal host matches.
 fn hash_with_random_key(value: &impl Hash) -> u64 {
     static RANDOM_KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
     RANDOM_KEY.hash_one(value)
@@ -157,15 +161,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unchecked_route_has_no_more_claims_than_a_valid_one() {
+    fn an_unchecked_route_has_no_more_host_matches_than_a_valid_one() {
         let route = json!({"hosts": vec!["a"; 8_000], "match": vec![json!({}); 8_000]});
         assert_eq!(
-            route_claims(&serde_json::from_value(route).unwrap()).count(),
+            route_host_matches(&serde_json::from_value(route).unwrap()).count(),
             64 * 64
         );
         let route = json!({"hosts": vec!["a"; 8_000], "listeners": vec!["a"; 8_000]});
         assert_eq!(
-            tcp_route_claims(&serde_json::from_value(route).unwrap()).count(),
+            tcp_route_host_matches(&serde_json::from_value(route).unwrap()).count(),
             64 * 1_000
         );
     }
@@ -175,8 +179,8 @@ mod tests {
         let hash = |name: &str, value: &str| {
             let route = json!({"match": [{"headers": {name: {"exact": value}}}]});
             let route: Route = serde_json::from_value(route).unwrap();
-            route_claims(&route)
-                .map(|claim| claim.hash)
+            route_host_matches(&route)
+                .map(|host_match| host_match.hash)
                 .collect::<Vec<_>>()
         };
         assert_eq!(hash("x-tenant", "a"), hash("X-Tenant", "a"));

@@ -2,15 +2,16 @@
 //! used. Routes of different owners are exempt, so that a route can move to a team or to Kubernetes
 //! without a gap.
 //!
-//! A claim is one combination of a route's hosts and matches. The config indexes all claims by
-//! hash, so a written route is only compared with the routes that have a claim with the same hash.
+//! A host match is one combination of a route's hosts and matches. The config indexes all host
+//! matches by hash, so a written route is only compared with the routes that have a host match with
+//! the same hash.
 
 use ahash::HashSet;
 
 use super::Violations;
 use crate::{
     Change, Config, Kind, Name,
-    host_matches::{self, Claim, Claims, TcpClaim},
+    host_matches::{self, HostMatch, HostMatchIndex, TcpHostMatch},
 };
 
 /// Begins the message for a route that has the same match as another route.
@@ -28,13 +29,13 @@ fn check_routes(after: &Config, change: &Change, violations: &mut Violations) {
             continue;
         };
         violations.set_object(Kind::Route, name);
-        for claim in host_matches::route_claims(&entry.spec) {
-            for other in other_routes(&after.claims, claim.hash, name, &written) {
+        for host_match in host_matches::route_host_matches(&entry.spec) {
+            for other in other_routes(&after.host_matches, host_match.hash, name, &written) {
                 if violations.is_full() {
                     return;
                 }
                 if after.owner(other.as_str()) == after.owner(name.as_str()) {
-                    report_equal_claims(after, claim, other, violations);
+                    report_equal_host_matches(after, host_match, other, violations);
                 }
             }
         }
@@ -48,12 +49,12 @@ fn check_tcp_routes(after: &Config, change: &Change, violations: &mut Violations
             continue;
         };
         violations.set_object(Kind::TcpRoute, name);
-        for claim in host_matches::tcp_route_claims(&entry.spec) {
-            for other in other_routes(&after.tcp_claims, claim.hash, name, &written) {
+        for host_match in host_matches::tcp_route_host_matches(&entry.spec) {
+            for other in other_routes(&after.tcp_host_matches, host_match.hash, name, &written) {
                 if violations.is_full() {
                     return;
                 }
-                report_equal_tcp_claim(after, claim, other, violations);
+                report_equal_tcp_host_match(after, host_match, other, violations);
             }
         }
     }
@@ -67,31 +68,33 @@ fn checked_names(change: &Change, kind: Kind) -> HashSet<&Name> {
         .collect()
 }
 
-/// Returns the other routes that may have the same claim as the new route `name`.
+/// Returns the other routes that may have the same host match as the new route `name`.
 fn other_routes<'c>(
-    claims: &'c Claims,
+    host_matches: &'c HostMatchIndex,
     hash: u64,
     name: &Name,
     written: &HashSet<&Name>,
 ) -> impl Iterator<Item = &'c Name> {
     // If both routes are new, only the one with the later name reports the overlap.
-    claims
+    host_matches
         .routes_with(hash)
         .filter(move |other| *other != name && (!written.contains(other) || name > *other))
 }
 
-/// Adds a violation if the TCP route `other` has the same claim.
-fn report_equal_tcp_claim(
+/// Adds a violation if the TCP route `other` has the same host match.
+fn report_equal_tcp_host_match(
     after: &Config,
-    claim: TcpClaim<'_>,
+    host_match: TcpHostMatch<'_>,
     other: &Name,
     violations: &mut Violations,
 ) {
     let Some(entry) = after.tcp_routes.get(other) else {
         return;
     };
-    if host_matches::tcp_route_claims(&entry.spec).any(|other_claim| other_claim == claim) {
-        let TcpClaim { listener, host, .. } = claim;
+    if host_matches::tcp_route_host_matches(&entry.spec)
+        .any(|other_host_match| other_host_match == host_match)
+    {
+        let TcpHostMatch { listener, host, .. } = host_match;
         let message = format!(
             "matches the same connections as tcp_route {other}: listener {listener}, host {host}"
         );
@@ -99,27 +102,27 @@ fn report_equal_tcp_claim(
     }
 }
 
-/// Adds a violation for each equal claim of the route `other`.
-fn report_equal_claims(
+/// Adds a violation for each equal host match of the route `other`.
+fn report_equal_host_matches(
     after: &Config,
-    claim: Claim<'_>,
+    host_match: HostMatch<'_>,
     other: &Name,
     violations: &mut Violations,
 ) {
     let Some(entry) = after.routes.get(other) else {
         return;
     };
-    let is_equal = |other_claim: &Claim<'_>| {
-        other_claim.hash == claim.hash
-            && other_claim.host == claim.host
-            && other_claim.scheme == claim.scheme
-            && host_matches::match_key(other_claim.matching)
-                == host_matches::match_key(claim.matching)
+    let is_equal = |other_host_match: &HostMatch<'_>| {
+        other_host_match.hash == host_match.hash
+            && other_host_match.host == host_match.host
+            && other_host_match.scheme == host_match.scheme
+            && host_matches::match_key(other_host_match.matching)
+                == host_matches::match_key(host_match.matching)
     };
-    for _ in host_matches::route_claims(&entry.spec).filter(is_equal) {
-        let (_, path) = host_matches::path_key(claim.matching);
+    for _ in host_matches::route_host_matches(&entry.spec).filter(is_equal) {
+        let (_, path) = host_matches::path_key(host_match.matching);
         let path = if path.is_empty() { "/" } else { path };
-        let host = claim.host;
+        let host = host_match.host;
         violations.add(
             "match",
             format!("{DUPLICATE_MATCH} {other}: host {host}, path {path}"),

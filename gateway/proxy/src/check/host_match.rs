@@ -38,7 +38,7 @@ const COMMON_METHODS: usize = 4;
 
 /// One match of a route, combined with one host of the route.
 #[derive(Clone)]
-pub(super) struct Claim<'p> {
+pub(super) struct HostMatch<'p> {
     plan: &'p Plan,
     pub(super) route: &'p Arc<CompiledRoute>,
     /// The index of the match in its route.
@@ -50,8 +50,8 @@ pub(super) struct Claim<'p> {
     example: OnceCell<Option<String>>,
 }
 
-impl<'p> Claim<'p> {
-    /// Returns all claims of a route.
+impl<'p> HostMatch<'p> {
+    /// Returns all host matches of a route.
     pub(super) fn list(
         plan: &'p Plan,
         route: &'p Arc<CompiledRoute>,
@@ -69,7 +69,7 @@ impl<'p> Claim<'p> {
         })
     }
 
-    /// Returns the part of the claim on these hosts.
+    /// Returns the part of the host match on these hosts.
     pub(super) fn on_hosts(&self, pattern: &'p str) -> Option<Self> {
         Some(Self {
             host: HostPattern::new(self.host).intersection(pattern)?,
@@ -77,7 +77,7 @@ impl<'p> Claim<'p> {
         })
     }
 
-    /// Returns the claims whose paths may overlap with this one's, on any host.
+    /// Returns the host matches whose paths may overlap with this one's, on any host.
     pub(super) fn rivals(&self) -> impl Iterator<Item = Self> {
         let routes = self.plan.routes.values();
         routes
@@ -90,7 +90,7 @@ impl<'p> Claim<'p> {
         Arc::ptr_eq(self.route, matched.route) && self.index == matched.index
     }
 
-    /// Returns the claim in another Plan that has the same requests and the same precedence.
+    /// Returns the host match in another Plan that has the same requests and the same precedence.
     pub(super) fn counterpart(&self, plan: &'p Plan) -> Option<Self> {
         let route = plan.routes.get(&self.route.name)?;
         let is_alike = route.created == self.route.created
@@ -122,12 +122,12 @@ impl<'p> Claim<'p> {
         }
     }
 
-    /// True if the claim is for `/` and all paths below it.
+    /// True if the host match is for `/` and all paths below it.
     pub(super) fn has_all_paths(&self) -> bool {
         self.matched().has_all_paths()
     }
 
-    /// True if the claim is for all requests of its hosts that no other route takes.
+    /// True if the host match is for all requests of its hosts that no other route takes.
     pub(super) fn is_fallback(&self) -> bool {
         let Match {
             methods,
@@ -144,12 +144,12 @@ impl<'p> Claim<'p> {
         self.route.serves(self.plan.router.owner_of(host, path))
     }
 
-    /// Returns the hosts on which both claims may get requests.
+    /// Returns the hosts on which both host matches may get requests.
     pub(super) fn common_hosts(&self, other: &Self) -> Vec<&'p str> {
         let Some(host) = HostPattern::new(self.host).intersection(other.host) else {
             return Vec::new();
         };
-        let team = |claim: &Self| claim.plan.config.teams.get(claim.route.team()?);
+        let team = |host_match: &Self| host_match.plan.config.teams.get(host_match.route.team()?);
         let Some(team) = team(self).or_else(|| team(other)) else {
             return vec![host];
         };
@@ -161,13 +161,13 @@ impl<'p> Claim<'p> {
         hosts
     }
 
-    /// False if the claims have no request in common, in any spelling.
-    pub(super) fn may_overlap(&self, other: &Claim<'_>) -> bool {
+    /// False if the host matches have no request in common, in any spelling.
+    pub(super) fn may_overlap(&self, other: &HostMatch<'_>) -> bool {
         self.path().may_overlap(other.path()) && HostPattern::new(self.host).overlaps(other.host)
     }
 
-    /// False if the claims have no request in common, or if `other` has precedence.
-    pub(super) fn may_take_from(&self, other: &Claim<'_>) -> bool {
+    /// False if the host matches have no request in common, or if `other` has precedence.
+    pub(super) fn may_take_from(&self, other: &HostMatch<'_>) -> bool {
         // If the hosts differ, the more specific one always wins.
         let has_precedence = || {
             HostPattern::new(other.host).contains(self.host)
@@ -184,16 +184,16 @@ impl<'p> Claim<'p> {
     }
 
     /// Like [`Self::may_take_from`], but also for the other spellings that `other` serves.
-    pub(super) fn may_take_spelling_from(&self, other: &Claim<'_>) -> bool {
+    pub(super) fn may_take_spelling_from(&self, other: &HostMatch<'_>) -> bool {
         let may_name_spelling = self.path().prefix().is_none()
             || self.path().has_capitals()
             || other.path().names_final_slash();
         self.may_take_from(other) || (may_name_spelling && self.may_overlap(other))
     }
 
-    /// True if this claim names a part of the requests of `wider`, as `/admin/health` does for
+    /// True if this host match names a part of the requests of `wider`, as `/admin/health` does for
     /// `/admin`. Then its author knew which requests it takes.
-    pub(super) fn is_exception_to(&self, wider: &Claim<'_>) -> bool {
+    pub(super) fn is_exception_to(&self, wider: &HostMatch<'_>) -> bool {
         let is_inside = |path: &str| wider.path().matches_any_case(path);
         let is_path_inside = match self.path() {
             PathPattern::Regex(_) if self.regex_may_win_by_accident(wider) => false,
@@ -220,9 +220,9 @@ impl<'p> Claim<'p> {
             || self.spec.port != wider.spec.port
     }
 
-    /// True if the author of this claim's regex may not expect it to outrank `wider`. That holds if
-    /// `wider` is a prefix, or another regex of the same host that is at least as long.
-    fn regex_may_win_by_accident(&self, wider: &Claim<'_>) -> bool {
+    /// True if the author of this host match's regex may not expect it to outrank `wider`. That
+    /// holds if `wider` is a prefix, or another regex of the same host that is at least as long.
+    fn regex_may_win_by_accident(&self, wider: &HostMatch<'_>) -> bool {
         match self.regex().zip(wider.regex()) {
             Some((ours, theirs)) => {
                 self.host == wider.host && ours != theirs && ours.len() <= theirs.len()
@@ -231,16 +231,16 @@ impl<'p> Claim<'p> {
         }
     }
 
-    /// False if this claim adds no literal to the paths of `wider`. `/admin/{id}` adds none to the
-    /// prefix `/admin`, and `/staff` takes a whole alternative of `/(admin|staff).*`.
-    fn has_fewer_paths_than(&self, wider: &Claim<'_>) -> bool {
+    /// False if this host match adds no literal to the paths of `wider`. `/admin/{id}` adds none to
+    /// the prefix `/admin`, and `/staff` takes a whole alternative of `/(admin|staff).*`.
+    fn has_fewer_paths_than(&self, wider: &HostMatch<'_>) -> bool {
         with_other_segments(self.example().unwrap_or_default())
             .any(|path| wider.path().matches_any_case(&path) && !self.path().matches(&path))
     }
 
-    /// False if `wider` selects requests by a method, header, parameter or port that this claim
-    /// ignores.
-    fn repeats_conditions_of(&self, wider: &Claim<'_>) -> bool {
+    /// False if `wider` selects requests by a method, header, parameter or port that this host
+    /// match ignores.
+    fn repeats_conditions_of(&self, wider: &HostMatch<'_>) -> bool {
         let has_header = |name: &String| {
             self.spec
                 .headers
@@ -269,7 +269,7 @@ impl<'p> Claim<'p> {
         self.spec.methods.is_empty() || self.methods().contains(method)
     }
 
-    /// Returns the methods to try for requests of both claims.
+    /// Returns the methods to try for requests of both host matches.
     pub(super) fn methods_with(&self, other: &Self) -> &'p [Method] {
         if self.spec.methods.is_empty() {
             other.methods()
@@ -294,22 +294,22 @@ impl<'p> Claim<'p> {
                 .matches_other_conditions(head, &Reading::default())
     }
 
-    /// True if the claim would get this request if there were no other routes, and case did not
-    /// matter.
+    /// True if the host match would get this request if there were no other routes, and case did
+    /// not matter.
     pub(super) fn fits(&self, head: &Head<'_>) -> bool {
         self.path().matches_any_case(head.path)
             && self.meets_conditions(head)
             && self.serves(head.host, head.path)
     }
 
-    /// Returns a simple path of the claim.
+    /// Returns a simple path of the host match.
     pub(super) fn example(&self) -> Option<&str> {
         let invent = || example_path(self.path()).filter(|path| self.path().matches(path));
         self.example.get_or_init(invent).as_deref()
     }
 }
 
-impl fmt::Display for Claim<'_> {
+impl fmt::Display for HostMatch<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,

@@ -17,7 +17,7 @@ use super::{
     affected::Affected,
     bypasses,
     certificates::{has_mtls, hosts::Hosts},
-    host_match::Claim,
+    host_match::HostMatch,
     invented, operations, outranked, replacements,
     search::{Attempt, Search},
     wider_routes,
@@ -59,31 +59,31 @@ impl Plan {
         Some(matched)
     }
 
-    /// Routes a request, and continues with `then` if `claim` gets it.
+    /// Routes a request, and continues with `then` if `host_match` gets it.
     pub(super) fn if_routed_to<'p, T>(
         &'p self,
-        claim: &Claim<'_>,
+        host_match: &HostMatch<'_>,
         head: &Head<'_>,
         then: impl FnOnce(Matched<'p>) -> Attempt<'p, T>,
     ) -> Attempt<'p, T> {
         match self.matched(head) {
-            Some(winner) if claim.is_winner(winner) => then(winner),
+            Some(winner) if host_match.is_winner(winner) => then(winner),
             Some(winner) => Attempt::TakenBy(winner),
             None => self
-                .rival(claim, head)
+                .rival(host_match, head)
                 .map_or(Attempt::Missed, Attempt::TakenBy),
         }
     }
 
-    /// Returns a route other than the claim's that wants a disputed request.
-    fn rival(&self, claim: &Claim<'_>, head: &Head<'_>) -> Option<Matched<'_>> {
+    /// Returns a route other than the host match's that wants a disputed request.
+    fn rival(&self, host_match: &HostMatch<'_>, head: &Head<'_>) -> Option<Matched<'_>> {
         let winner = self.route(head)?;
         let mut rivals = self.other_spellings(head, winner, &Reading::default());
         rivals.retain(|other| other.route.may_protect());
         [winner]
             .into_iter()
             .chain(rivals)
-            .find(|other| !claim.is_winner(*other))
+            .find(|other| !host_match.is_winner(*other))
     }
 }
 
@@ -107,12 +107,12 @@ impl<'p> View<'p> {
         }
     }
 
-    /// Returns the claims of the selected routes.
-    pub(super) fn claims(&self, selection: &Selection<'_>) -> Vec<Claim<'p>> {
+    /// Returns the host matches of the selected routes.
+    pub(super) fn host_matches(&self, selection: &Selection<'_>) -> Vec<HostMatch<'p>> {
         let names = selection.iter().filter(|(kind, _)| *kind == Kind::Route);
         let routes = names.filter_map(|(_, name)| self.plan.routes.get(*name));
         routes
-            .flat_map(|route| Claim::list(self.plan, route))
+            .flat_map(|route| HostMatch::list(self.plan, route))
             .collect()
     }
 
@@ -214,11 +214,11 @@ impl Routed<'_> {
     fn is_fallback_beside(self, open: Routed<'_>) -> bool {
         let Matched { route, index, .. } = self.matched;
         route.name != open.matched.route.name
-            && Claim::list(self.view.plan, route).any(|claim| {
-                claim.index == index
-                    && claim.is_fallback()
-                    && HostPattern::new(claim.host).contains(open.host)
-                    && claim.counterpart(open.view.plan).is_some()
+            && HostMatch::list(self.view.plan, route).any(|host_match| {
+                host_match.index == index
+                    && host_match.is_fallback()
+                    && HostPattern::new(host_match.host).contains(open.host)
+                    && host_match.counterpart(open.view.plan).is_some()
             })
     }
 }

@@ -1,8 +1,8 @@
 //! Finds the requests that had a protection before a change, and are served without it afterwards.
 //!
-//! A loss needs a kept claim with weaker protections, a claim that is *gone*, or a claim that is
-//! *added*. Such a claim can also move the other spellings of its paths between two further routes,
-//! so each request is tried in all its spellings.
+//! A loss needs a kept host match with weaker protections, a host match that is *gone*, or a host
+//! match that is *added*. Such a host match can also move the other spellings of its paths between
+//! two further routes, so each request is tried in all its spellings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +11,10 @@ use model::{Config, HostPattern, Name, api::Unprotected, objects::Diff, requirem
 
 use super::{
     effects::PAIRS_MAX,
-    host_match::Claim,
+    host_match::HostMatch,
     losses::{self, View},
     new_hosts,
-    overlaps::ClaimIndex,
+    overlaps::HostMatchIndex,
     path_search::Spelling,
     search::{Attempt, Search},
 };
@@ -23,18 +23,18 @@ use crate::plan::{CompiledRoute, Plan};
 /// The losses in the other spellings of the requests that a search has tried, by their two routes.
 type NearbyLosses = BTreeMap<[Name; 2], Unprotected>;
 
-/// The claims that a change touches.
+/// The host matches that a change touches.
 pub(super) struct Moves<'p> {
     old: &'p View<'p>,
     new: &'p View<'p>,
     /// The host prefixes that get another team.
     moved_host_prefixes: Vec<HostPrefix<'p>>,
-    /// Both versions of each kept claim whose protections may differ.
-    kept: Vec<[Claim<'p>; 2]>,
-    gone: Vec<Claim<'p>>,
-    added: Vec<Claim<'p>>,
-    /// The new claims that may get the requests of `gone`.
-    heirs: ClaimIndex<'p>,
+    /// Both versions of each kept host match whose protections may differ.
+    kept: Vec<[HostMatch<'p>; 2]>,
+    gone: Vec<HostMatch<'p>>,
+    added: Vec<HostMatch<'p>>,
+    /// The new host matches that may get the requests of `gone`.
+    heirs: HostMatchIndex<'p>,
     /// The hosts of certificates on which mTLS lets in more clients than before.
     opened_hosts: BTreeSet<&'p str>,
     /// True if a requirement is deleted or edited.
@@ -55,7 +55,7 @@ impl<'p> Moves<'p> {
             kept: Vec::new(),
             gone: Vec::new(),
             added: Vec::new(),
-            heirs: ClaimIndex::default(),
+            heirs: HostMatchIndex::default(),
             opened_hosts: hosts
                 .filter(|host| old.loses_mtls(host, new, host))
                 .collect(),
@@ -72,52 +72,54 @@ impl<'p> Moves<'p> {
             touched.extend(before.routes.keys());
         }
         for name in touched {
-            let claims = |plan: &'p Plan| {
+            let host_matches = |plan: &'p Plan| {
                 plan.routes
                     .get(name)
                     .into_iter()
-                    .flat_map(move |route| Claim::list(plan, route))
+                    .flat_map(move |route| HostMatch::list(plan, route))
             };
-            for claim in claims(old.plan) {
-                match moves.counterpart(&claim, new) {
-                    Some(kept) => moves.kept.push([claim, kept]),
-                    None => moves.gone.push(claim),
+            for host_match in host_matches(old.plan) {
+                match moves.counterpart(&host_match, new) {
+                    Some(kept) => moves.kept.push([host_match, kept]),
+                    None => moves.gone.push(host_match),
                 }
             }
-            for claim in claims(new.plan) {
-                if moves.counterpart(&claim, old).is_none() {
-                    moves.added.push(claim);
+            for host_match in host_matches(new.plan) {
+                if moves.counterpart(&host_match, old).is_none() {
+                    moves.added.push(host_match);
                 }
             }
         }
-        moves.heirs = ClaimIndex::near(new.plan, &moves.gone, |_| true);
+        moves.heirs = HostMatchIndex::near(new.plan, &moves.gone, |_| true);
         moves
     }
 
-    /// Returns the other version of a claim, if the change keeps the claim.
-    fn counterpart(&self, claim: &Claim<'p>, other: &View<'p>) -> Option<Claim<'p>> {
-        let is_moved = !claim.route.belongs_to_platform()
+    /// Returns the other version of a host match, if the change keeps the host match.
+    fn counterpart(&self, host_match: &HostMatch<'p>, other: &View<'p>) -> Option<HostMatch<'p>> {
+        let is_moved = !host_match.route.belongs_to_platform()
             && self.moved_host_prefixes.iter().any(|host_prefix| {
-                HostPattern::new(host_prefix.host).overlaps(claim.host)
-                    && claim
+                HostPattern::new(host_prefix.host).overlaps(host_match.host)
+                    && host_match
                         .path()
                         .may_overlap(&PathPattern::Prefix(host_prefix.prefix.into()))
             });
-        claim.counterpart(other.plan).filter(|_| !is_moved)
+        host_match.counterpart(other.plan).filter(|_| !is_moved)
     }
 
     /// Returns the routes that may get requests of other routes, although they need not change.
     pub(super) fn heirs(&self) -> impl Iterator<Item = &'p Name> {
-        self.heirs.claims().map(|claim| &claim.route.name)
+        self.heirs
+            .host_matches()
+            .map(|host_match| &host_match.route.name)
     }
 
     /// True if a gone redirect or fixed success may have answered the requests of this overlap.
     pub(super) fn uncovers(&self, overlap: &Unprotected) -> bool {
         let plan = self.new.plan;
-        let overlaps = |name: &Name, gone: &Claim<'_>| {
+        let overlaps = |name: &Name, gone: &HostMatch<'_>| {
             let routes = plan.routes.get(name).into_iter();
-            let mut claims = routes.flat_map(|route| Claim::list(plan, route));
-            claims.any(|claim| claim.may_overlap(gone))
+            let mut host_matches = routes.flat_map(|route| HostMatch::list(plan, route));
+            host_matches.any(|host_match| host_match.may_overlap(gone))
         };
         self.gone.iter().any(|gone| {
             !gone.route.reaches_target()
@@ -127,7 +129,8 @@ impl<'p> Moves<'p> {
         })
     }
 
-    /// Returns an invented example for each pair of claims between which requests lose a protection.
+    /// Returns an invented example for each pair of host matches between which requests lose a
+    /// protection.
     pub(super) fn find_losses(&self) -> Vec<Unprotected> {
         let old = self.old.plan;
         let new = self.new.plan;
@@ -141,7 +144,7 @@ impl<'p> Moves<'p> {
         let mut losses = Vec::new();
         let mut pairs = BTreeSet::new();
         let mut nearby = NearbyLosses::new();
-        let mut compare = |from: &Claim<'p>, to: &Claim<'p>| {
+        let mut compare = |from: &HostMatch<'p>, to: &HostMatch<'p>| {
             if pairs.len() < PAIRS_MAX
                 && let Some(loss) = self.find_loss(from, to, &search, &mut nearby)
             {
@@ -153,7 +156,11 @@ impl<'p> Moves<'p> {
         for [from, to] in &self.kept {
             compare(from, to);
         }
-        for from in self.gone.iter().filter(|claim| is_protected(claim.route)) {
+        for from in self
+            .gone
+            .iter()
+            .filter(|host_match| is_protected(host_match.route))
+        {
             let heirs = self.heirs.overlapping(from);
             if !search.spend(from.route, heirs.len()) {
                 break;
@@ -168,7 +175,7 @@ impl<'p> Moves<'p> {
             }
         }
         let changed = [&self.gone[..], &self.added].concat();
-        let protected = ClaimIndex::near(old, &changed, is_protected);
+        let protected = HostMatchIndex::near(old, &changed, is_protected);
         for to in &self.added {
             let rivals = protected.overlapping(to);
             if !search.spend(to.route, rivals.len()) {
@@ -181,8 +188,8 @@ impl<'p> Moves<'p> {
             }
         }
 
-        for claim in &changed {
-            self.try_other_spellings(claim, &protected, &search, &mut nearby);
+        for host_match in &changed {
+            self.try_other_spellings(host_match, &protected, &search, &mut nearby);
         }
 
         nearby.retain(|[from, to], _| !pairs.contains(&[from, to]));
@@ -195,13 +202,13 @@ impl<'p> Moves<'p> {
     /// Searches for a request that went to `from`, and loses a protection on `to`.
     fn find_loss(
         &self,
-        from: &Claim<'p>,
-        to: &Claim<'p>,
+        from: &HostMatch<'p>,
+        to: &HostMatch<'p>,
         search: &Search<'_>,
         nearby: &mut NearbyLosses,
     ) -> Option<Unprotected> {
         let Self { old, new, .. } = *self;
-        let mut find = |to: &Claim<'p>| {
+        let mut find = |to: &HostMatch<'p>| {
             let mut attempt = |head: &Head<'_>| {
                 self.compare_spellings(head, [from, to], nearby);
                 old.plan.if_routed_to(from, head, |guarded| {
@@ -243,28 +250,28 @@ impl<'p> Moves<'p> {
             .find_map(|host| find(&to.on_hosts(host)?))
     }
 
-    /// Tries the requests of a gone or added claim that a protected claim has in another spelling.
-    /// The route that matches a path decides which other spellings count for it.
+    /// Tries the requests of a gone or added host match that a protected host match has in another
+    /// spelling. The route that matches a path decides which other spellings count for it.
     fn try_other_spellings(
         &self,
-        claim: &Claim<'p>,
-        protected: &ClaimIndex<'p>,
+        host_match: &HostMatch<'p>,
+        protected: &HostMatchIndex<'p>,
         search: &Search<'_>,
         nearby: &mut NearbyLosses,
     ) {
-        let guards = protected.overlapping(claim);
-        if !search.spend(claim.route, guards.len()) {
+        let guards = protected.overlapping(host_match);
+        if !search.spend(host_match.route, guards.len()) {
             return;
         }
         for guard in guards {
-            let may_differ = [claim, guard]
+            let may_differ = [host_match, guard]
                 .iter()
                 .any(|one| one.path().has_capitals() || one.path().names_final_slash());
-            if !may_differ || guard.has_all_paths() || !guard.may_overlap(claim) {
+            if !may_differ || guard.has_all_paths() || !guard.may_overlap(host_match) {
                 continue;
             }
-            search.find::<()>(guard, Spelling::Any, claim, |head| {
-                self.compare_spellings(head, [guard, claim], nearby);
+            search.find::<()>(guard, Spelling::Any, host_match, |head| {
+                self.compare_spellings(head, [guard, host_match], nearby);
                 self.old.plan.if_routed_to(guard, head, |_| Attempt::Missed)
             });
         }
@@ -274,15 +281,15 @@ impl<'p> Moves<'p> {
     fn compare_spellings(
         &self,
         head: &Head<'_>,
-        claims: [&Claim<'_>; 2],
+        host_matches: [&HostMatch<'_>; 2],
         nearby: &mut NearbyLosses,
     ) {
         let mut paths = BTreeSet::from([head.path.to_owned()]);
         paths.extend(path::to_lower_case(head.path));
         paths.extend(
-            claims
+            host_matches
                 .iter()
-                .filter_map(|claim| claim.path().proper_spelling(head.path)),
+                .filter_map(|host_match| host_match.path().proper_spelling(head.path)),
         );
         let toggled = paths
             .iter()

@@ -10,24 +10,28 @@ use model::{
 };
 
 use super::{
-    host_match::Claim,
+    host_match::HostMatch,
     invented::example_host,
     losses::View,
-    overlaps::ClaimIndex,
+    overlaps::HostMatchIndex,
     path_search::Spelling,
     search::{Attempt, Search},
 };
 use crate::plan::Plan;
 
-/// Returns an example for each protected claim of `old` that an `added` claim of `new` gets around.
+/// Returns an example for each protected host match of `old` that an `added` host match of `new`
+/// gets around.
 pub(super) fn find<'p>(
     [old, new]: [&View<'p>; 2],
-    added: &[Claim<'p>],
+    added: &[HostMatch<'p>],
     search: &Search<'_>,
 ) -> Vec<Unprotected> {
     let mut originals = Vec::new();
     let mut aliases = Vec::new();
-    for alias in added.iter().filter(|claim| claim.route.reaches_target()) {
+    for alias in added
+        .iter()
+        .filter(|host_match| host_match.route.reaches_target())
+    {
         let Some(route) = old.plan.routes.get(&alias.route.name) else {
             continue;
         };
@@ -37,7 +41,7 @@ pub(super) fn find<'p>(
         }) else {
             continue;
         };
-        for original in Claim::list(old.plan, route) {
+        for original in HostMatch::list(old.plan, route) {
             if search.spend(route, 1) && original.path().may_overlap(alias.path()) {
                 originals.push(original);
                 aliases.push((alias, example_host(host)));
@@ -45,7 +49,7 @@ pub(super) fn find<'p>(
         }
     }
 
-    let index = ClaimIndex::near(old.plan, &originals, |route| {
+    let index = HostMatchIndex::near(old.plan, &originals, |route| {
         old.mtls.is_some() || !route.policies.is_empty() || route.may_protect()
     });
     let mut losses = Vec::new();
@@ -71,30 +75,30 @@ pub(super) fn find<'p>(
 }
 
 /// True if `guard` may get requests with which `original` would reach the same target.
-fn guards_target(plan: &Plan, guard: &Claim<'_>, original: &Claim<'_>) -> bool {
+fn guards_target(plan: &Plan, guard: &HostMatch<'_>, original: &HostMatch<'_>) -> bool {
     let is_ahead = guard.is_winner(original.matched()) || guard.may_take_from(original);
     is_ahead
         && (guard.route.fixed_error().is_some() || plan.share_target(guard.route, original.route))
 }
 
 /// True if the route of `guard` has its match on the new host too, ahead of `alias`.
-fn follows(plan: &Plan, guard: &Claim<'_>, alias: &Claim<'_>) -> bool {
+fn follows(plan: &Plan, guard: &HostMatch<'_>, alias: &HostMatch<'_>) -> bool {
     let Some(route) = plan.routes.get(&guard.route.name) else {
         return false;
     };
-    Claim::list(plan, route).any(|claim| {
-        claim.host == alias.host
-            && claim.spec == guard.spec
+    HostMatch::list(plan, route).any(|host_match| {
+        host_match.host == alias.host
+            && host_match.spec == guard.spec
             && route.team() == alias.route.team()
             && route.kubernetes().is_none()
-            && claim.may_take_from(alias)
+            && host_match.may_take_from(alias)
     })
 }
 
 /// Succeeds if `guard` has protected a request, and `alias` serves it on `host` without that.
 fn attempt<'p>(
     [old, new]: [&View<'p>; 2],
-    [guard, alias]: [&Claim<'p>; 2],
+    [guard, alias]: [&HostMatch<'p>; 2],
     head: &Head<'_>,
     host: &str,
 ) -> Attempt<'p, Unprotected> {

@@ -1,7 +1,7 @@
 //! Finds the requests that fit a protected route, but go to a route without its protection.
 //!
-//! A [`Claim`] is one match of a route on one of its hosts. Its competitors are the claims that may
-//! match the same requests.
+//! A [`HostMatch`] is one match of a route on one of its hosts. Its competitors are the host
+//! matches that may match the same requests.
 
 use std::collections::BTreeMap;
 
@@ -12,15 +12,16 @@ use model::{
 };
 
 use super::{
-    host_match::Claim,
+    host_match::HostMatch,
     losses::{Selection, View},
-    overlaps::ClaimIndex,
+    overlaps::HostMatchIndex,
     path_search::Spelling,
     search::{Attempt, Search},
 };
 use crate::plan::Matched;
 
-/// The cost of comparing the protections and the paths of two claims, in the steps of a [`Search`].
+/// The cost of comparing the protections and the paths of two host matches, in the steps of a
+/// [`Search`].
 const STEPS_PER_PAIR: usize = 20;
 
 /// Returns one example for each pair of routes of which one is selected.
@@ -30,22 +31,26 @@ pub(super) fn find(
     search: &Search<'_>,
 ) -> Vec<Unprotected> {
     let mut losses = BTreeMap::new();
-    let selected = view.claims(selection);
-    let is_selected = |claim: &Claim<'_>| selection.contains(&(Kind::Route, &claim.route.name));
-    let index = ClaimIndex::near(view.plan, &selected, |_| true);
+    let selected = view.host_matches(selection);
+    let is_selected =
+        |host_match: &HostMatch<'_>| selection.contains(&(Kind::Route, &host_match.route.name));
+    let index = HostMatchIndex::near(view.plan, &selected, |_| true);
 
-    // The claims of a group have the same competitors, so each group needs only one look-up.
-    let mut groups = BTreeMap::<_, Vec<&Claim<'_>>>::new();
-    for claim in index.claims().filter(|claim| claim.route.may_protect()) {
-        let route = claim.route;
+    // The host matches of a group have the same competitors, so each group needs only one look-up.
+    let mut groups = BTreeMap::<_, Vec<&HostMatch<'_>>>::new();
+    for host_match in index
+        .host_matches()
+        .filter(|host_match| host_match.route.may_protect())
+    {
+        let route = host_match.route;
         let key = (
-            claim.host,
-            claim.path().start(),
+            host_match.host,
+            host_match.path().start(),
             &route.spec().policies,
             route.fixed_error(),
             route.team(),
         );
-        groups.entry(key).or_default().push(claim);
+        groups.entry(key).or_default().push(host_match);
     }
 
     for ((_, _, policies, error, team), group) in groups {
@@ -53,36 +58,39 @@ pub(super) fn find(
         if !search.spend(group[0].route, competitors.len()) {
             break;
         }
-        competitors.retain(|Claim { route, .. }| {
+        competitors.retain(|HostMatch { route, .. }| {
             (error.is_some() || route.spec().policies != *policies)
                 && (team.is_none() || route.serves(Owner::from_team(team)))
         });
         let has_selected_competitor = competitors.iter().copied().any(is_selected);
 
-        for claim in group {
-            if !(has_selected_competitor || is_selected(claim))
-                || !search.spend(claim.route, competitors.len())
+        for host_match in group {
+            if !(has_selected_competitor || is_selected(host_match))
+                || !search.spend(host_match.route, competitors.len())
             {
                 continue;
             }
-            let guarded = view.routed(claim.host, claim.matched().stated());
+            let guarded = view.routed(host_match.host, host_match.matched().stated());
             let open = competitors.iter().copied().filter(|competitor| {
-                competitor.may_take_from(claim)
-                    && search.spend(claim.route, STEPS_PER_PAIR)
+                competitor.may_take_from(host_match)
+                    && search.spend(host_match.route, STEPS_PER_PAIR)
                     && guarded
-                        .loss(view.routed(claim.host, competitor.matched().stated()))
+                        .loss(view.routed(host_match.host, competitor.matched().stated()))
                         .is_some()
             });
             // An exception, such as `/admin/health` below `/admin`, is taken to be public on purpose.
             let (exceptions, others): (Vec<_>, Vec<_>) =
-                open.partition(|competitor| competitor.is_exception_to(claim));
+                open.partition(|competitor| competitor.is_exception_to(host_match));
 
             for competitor in others {
-                let pair = (claim.route.name.clone(), competitor.route.name.clone());
-                if losses.contains_key(&pair) || !(is_selected(claim) || is_selected(competitor)) {
+                let pair = (host_match.route.name.clone(), competitor.route.name.clone());
+                if losses.contains_key(&pair)
+                    || !(is_selected(host_match) || is_selected(competitor))
+                {
                     continue;
                 }
-                if let Some(loss) = find_example(view, claim, competitor, &exceptions, search) {
+                if let Some(loss) = find_example(view, host_match, competitor, &exceptions, search)
+                {
                     losses
                         .entry((loss.from.clone(), loss.to.clone()))
                         .or_insert(loss);
@@ -93,12 +101,12 @@ pub(super) fn find(
     losses.into_values().collect()
 }
 
-/// Searches for a request that `competitor` takes from `claim`, and that fits no exception.
+/// Searches for a request that `competitor` takes from `host_match`, and that fits no exception.
 fn find_example<'p>(
     view: &View<'p>,
-    claim: &Claim<'p>,
-    competitor: &Claim<'p>,
-    exceptions: &[&Claim<'p>],
+    host_match: &HostMatch<'p>,
+    competitor: &HostMatch<'p>,
+    exceptions: &[&HostMatch<'p>],
     search: &Search<'_>,
 ) -> Option<Unprotected> {
     let spelling = if competitor.route.reaches_target() {
@@ -108,37 +116,39 @@ fn find_example<'p>(
     };
     // A third route may serve the competitor's requests as other spellings of its own paths.
     let mut respelled = None;
-    let found = search.find(claim, spelling, competitor, |head| {
-        search.spend(claim.route, exceptions.len());
+    let found = search.find(host_match, spelling, competitor, |head| {
+        search.spend(host_match.route, exceptions.len());
         if let Some(exception) = exceptions.iter().find(|exception| exception.fits(head)) {
             return Attempt::TakenBy(exception.matched());
         }
         let attempt = view.plan.if_routed_to(competitor, head, |winner| {
-            describe(view, claim, winner, head).map_or(Attempt::Missed, Attempt::Found)
+            describe(view, host_match, winner, head).map_or(Attempt::Missed, Attempt::Found)
         });
         if let Attempt::TakenBy(third) = attempt
             && third.is_respelled
             && respelled.is_none()
-            && !Claim::list(view.plan, third.route).any(|other| other.is_exception_to(claim))
+            && !HostMatch::list(view.plan, third.route)
+                .any(|other| other.is_exception_to(host_match))
         {
-            respelled = describe(view, claim, third, head);
+            respelled = describe(view, host_match, third, head);
         }
         attempt
     });
     found.or(respelled)
 }
 
-/// Returns the loss if `winner` serves a request of `claim` without its protection.
+/// Returns the loss if `winner` serves a request of `host_match` without its protection.
 fn describe(
     view: &View<'_>,
-    claim: &Claim<'_>,
+    host_match: &HostMatch<'_>,
     winner: Matched<'_>,
     head: &Head<'_>,
 ) -> Option<Unprotected> {
-    let guarded = view.routed(head.host, claim.matched().stated());
+    let guarded = view.routed(head.host, host_match.matched().stated());
     let loss = guarded.loss_with_example(view.routed(head.host, winner), head);
-    let loss = loss.filter(|_| claim.fits(head))?;
-    let competitor = Claim::list(view.plan, winner.route).find(|other| other.is_winner(winner))?;
+    let loss = loss.filter(|_| host_match.fits(head))?;
+    let competitor =
+        HostMatch::list(view.plan, winner.route).find(|other| other.is_winner(winner))?;
 
     let policies: Vec<&str> = loss.policies.iter().map(Name::as_str).collect();
     let (lack, advice) = match loss.kind {
@@ -153,14 +163,14 @@ fn describe(
              all routes, require a policy of type authorize",
         ),
     };
-    let spelling = if claim.path().matches(head.path) {
+    let spelling = if host_match.path().matches(head.path) {
         ""
     } else {
         " if the target ignores case"
     };
     let request = &loss.examples[0];
     let message =
-        format!("{request} fits {claim}{spelling}, but goes to {competitor}, which {lack}");
+        format!("{request} fits {host_match}{spelling}, but goes to {competitor}, which {lack}");
     Some(loss.explained(LossCause::Overlap, message, advice))
 }
 

@@ -1,24 +1,24 @@
-//! Finds the claims that may have requests in common, without comparing all pairs.
+//! Finds the host matches that may have requests in common, without comparing all pairs.
 
 use std::collections::BTreeMap;
 
 use model::HostPattern;
 
-use super::host_match::Claim;
+use super::host_match::HostMatch;
 use crate::plan::{CompiledRoute, Plan};
 
-/// With more claims, it is cheaper to index all routes than to find the ones near them.
+/// With more host matches, it is cheaper to index all routes than to find the ones near them.
 const COMPARED_MAX: usize = 64;
 
-/// Claims by the literal beginning of their paths in lower case, and then by their host.
+/// Host matches by the literal beginning of their paths in lower case, and then by their host.
 #[derive(Default)]
-pub(super) struct ClaimIndex<'p>(BTreeMap<String, BTreeMap<&'p str, Vec<Claim<'p>>>>);
+pub(super) struct HostMatchIndex<'p>(BTreeMap<String, BTreeMap<&'p str, Vec<HostMatch<'p>>>>);
 
-impl<'p> ClaimIndex<'p> {
-    /// Indexes at least the claims of the wanted routes that may overlap one of `others`.
+impl<'p> HostMatchIndex<'p> {
+    /// Indexes at least the host matches of the wanted routes that may overlap one of `others`.
     pub(super) fn near(
         plan: &'p Plan,
-        others: &[Claim<'_>],
+        others: &[HostMatch<'_>],
         is_wanted: impl Fn(&CompiledRoute) -> bool,
     ) -> Self {
         let mut index = Self::default();
@@ -35,44 +35,45 @@ impl<'p> ClaimIndex<'p> {
             if !is_near || !is_wanted(route) {
                 continue;
             }
-            for claim in Claim::list(plan, route) {
-                if takes_all || others.iter().any(|other| other.may_overlap(&claim)) {
-                    let start = claim.path().start().to_ascii_lowercase();
+            for host_match in HostMatch::list(plan, route) {
+                if takes_all || others.iter().any(|other| other.may_overlap(&host_match)) {
+                    let start = host_match.path().start().to_ascii_lowercase();
                     let hosts = index.0.entry(start).or_default();
-                    hosts.entry(claim.host).or_default().push(claim);
+                    hosts.entry(host_match.host).or_default().push(host_match);
                 }
             }
         }
         index
     }
 
-    pub(super) fn claims(&self) -> impl Iterator<Item = &Claim<'p>> {
+    pub(super) fn host_matches(&self) -> impl Iterator<Item = &HostMatch<'p>> {
         self.0.values().flat_map(BTreeMap::values).flatten()
     }
 
-    /// Returns the claims that have a host in common with this one, and whose paths can begin alike.
-    pub(super) fn overlapping(&self, claim: &Claim<'_>) -> Vec<&Claim<'p>> {
-        let start = claim.path().start().to_ascii_lowercase();
+    /// Returns the host matches that have a host in common with this one, and whose paths can begin
+    /// alike.
+    pub(super) fn overlapping(&self, host_match: &HostMatch<'_>) -> Vec<&HostMatch<'p>> {
+        let start = host_match.path().start().to_ascii_lowercase();
         // Two patterns can only overlap if one literal beginning is a prefix of the other.
         let shorter = (0..start.len()).filter_map(|len| self.0.get(start.get(..len)?));
         let longer = self
             .0
             .range(start.clone()..)
             .take_while(|(other, _)| other.starts_with(&start));
-        let pattern = HostPattern::new(claim.host);
+        let pattern = HostPattern::new(host_match.host);
 
         let mut overlapping = Vec::new();
         for hosts in shorter.chain(longer.map(|(_, hosts)| hosts)) {
             if pattern.is_exact() {
-                overlapping.extend(hosts.get(claim.host).into_iter().flatten());
+                overlapping.extend(hosts.get(host_match.host).into_iter().flatten());
             }
-            for (host, claims) in hosts {
+            for (host, host_matches) in hosts {
                 // The exact names sort after all other patterns.
                 if pattern.is_exact() && HostPattern::new(host).is_exact() {
                     break;
                 }
                 if pattern.overlaps(host) {
-                    overlapping.extend(claims);
+                    overlapping.extend(host_matches);
                 }
             }
         }

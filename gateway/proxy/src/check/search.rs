@@ -1,4 +1,4 @@
-//! Searches for a request that two claims match, and that no third route takes.
+//! Searches for a request that two host matches match, and that no third route takes.
 //!
 //! The search proposes a request, and the caller routes it. If another route takes it, the next
 //! proposal avoids the paths of that route. Requirements and teams treat parts of a route
@@ -24,7 +24,7 @@ use model::{
 
 use self::conditions::Conditions;
 use super::{
-    host_match::Claim,
+    host_match::HostMatch,
     invented::{ConditionValues, example_host, meet_conditions},
     path_search::{PathSet, Spelling, TooComplex, find_path},
 };
@@ -68,18 +68,18 @@ pub(super) struct Search<'c> {
     unfinished: RefCell<Option<Name>>,
 }
 
-/// What all requests of a search must meet, besides the paths and hosts of its two claims.
+/// What all requests of a search must meet, besides the paths and hosts of its two host matches.
 struct Constraints<'p> {
     conditions: Conditions<'p>,
     /// A pattern that the path must match in any spelling.
     paths: Option<&'p PathPattern>,
 }
 
-/// The requests of two claims on one host, below one prefix, and outside all longer prefixes.
+/// The requests of two host matches on one host, below one prefix, and outside all longer prefixes.
 struct Area<'a, 'p> {
-    loose: &'a Claim<'p>,
+    loose: &'a HostMatch<'p>,
     spelling: Spelling,
-    exact: &'a Claim<'p>,
+    exact: &'a HostMatch<'p>,
     constraints: &'a Constraints<'p>,
     prefix: Prefix<'a>,
     /// The path prefixes that requirements and teams name on the host.
@@ -148,9 +148,9 @@ impl<'c> Search<'c> {
     /// `attempt` accepts one.
     pub(super) fn find<'p, T>(
         &self,
-        loose: &Claim<'p>,
+        loose: &HostMatch<'p>,
         spelling: Spelling,
-        exact: &Claim<'p>,
+        exact: &HostMatch<'p>,
         mut attempt: impl FnMut(&Head<'_>) -> Attempt<'p, T>,
     ) -> Option<T> {
         let constraints = &Constraints {
@@ -189,8 +189,8 @@ impl<'c> Search<'c> {
     /// because that pattern then loses its claim to the other spellings.
     fn find_beside_rivals<'p, T>(
         &self,
-        loose: &Claim<'p>,
-        exact: &Claim<'p>,
+        loose: &HostMatch<'p>,
+        exact: &HostMatch<'p>,
         disputed: &PathPattern,
         attempt: &mut dyn FnMut(&Head<'_>) -> Attempt<'p, T>,
     ) -> Result<Option<T>, TooComplex> {
@@ -225,9 +225,9 @@ impl<'c> Search<'c> {
 
     fn find_in_host_prefixes<'p, T>(
         &self,
-        loose: &Claim<'p>,
+        loose: &HostMatch<'p>,
         spelling: Spelling,
-        exact: &Claim<'p>,
+        exact: &HostMatch<'p>,
         constraints: &Constraints<'p>,
         attempt: &mut dyn FnMut(&Head<'_>) -> Attempt<'p, T>,
     ) -> Result<Option<T>, TooComplex> {
@@ -263,7 +263,7 @@ impl<'c> Search<'c> {
                 };
                 let path = self.find_path(&area, &[])?;
                 if path.is_none() && prefixes.len() == 1 {
-                    // The claims have no path in common.
+                    // The host matches have no path in common.
                     return Ok(None);
                 }
                 if path.is_some()
@@ -276,15 +276,17 @@ impl<'c> Search<'c> {
         Ok(None)
     }
 
-    /// Returns the root, and the prefixes on this host that both claims may reach.
-    fn prefixes(&self, host: &str, claims: [&Claim<'_>; 2]) -> BTreeSet<Prefix<'c>> {
+    /// Returns the root, and the prefixes on this host that both host matches may reach.
+    fn prefixes(&self, host: &str, host_matches: [&HostMatch<'_>; 2]) -> BTreeSet<Prefix<'c>> {
         let mut prefixes = BTreeSet::from([("", Spelling::Exact)]);
         for (pattern, host_prefixes) in &self.host_prefixes {
             if HostPattern::new(pattern).contains(host) {
                 self.steps.set(self.steps.get() + host_prefixes.len());
                 prefixes.extend(host_prefixes.iter().filter(|(prefix, _)| {
                     let prefix = PathPattern::Prefix((*prefix).into());
-                    claims.iter().all(|claim| claim.path().may_overlap(&prefix))
+                    host_matches
+                        .iter()
+                        .all(|host_match| host_match.path().may_overlap(&prefix))
                 }));
             }
         }
@@ -451,11 +453,15 @@ impl<'c> Search<'c> {
         avoided: &[Rc<PathSet>],
     ) -> Result<Option<String>, TooComplex> {
         let Area { loose, exact, .. } = area;
-        // The examples of the claims are cheaper and more readable, and usually one is enough.
+        // The examples of the host matches are cheaper and more readable, and usually one is
+        // enough.
         let is_unconstrained =
             avoided.is_empty() && area.prefixes.len() == 1 && area.constraints.paths.is_none();
         if is_unconstrained && area.spelling == Spelling::Exact {
-            for path in [exact, loose].iter().filter_map(|claim| claim.example()) {
+            for path in [exact, loose]
+                .iter()
+                .filter_map(|host_match| host_match.example())
+            {
                 if loose.path().matches(path) && exact.path().matches(path) {
                     return Ok(Some(path.to_owned()));
                 }

@@ -11,9 +11,9 @@ use model::{Config, Kind, Name, Op, Owner};
 use policy::Catalog;
 
 use super::{
-    host_match::Claim,
+    host_match::HostMatch,
     invented,
-    overlaps::ClaimIndex,
+    overlaps::HostMatchIndex,
     path_search::Spelling,
     search::{Attempt, Search},
 };
@@ -59,35 +59,36 @@ pub(super) fn check(
     }
     let old = new.with_routes_of(&config);
 
-    let mut takers = claims_missing_in(&old, &new, &changed);
+    let mut takers = host_matches_missing_in(&old, &new, &changed);
     // A team's route may have lost these requests only to another route of the team.
-    let removed = claims_missing_in(&new, &old, &changed);
-    let heirs = ClaimIndex::near(&new, &removed, |route| {
+    let removed = host_matches_missing_in(&new, &old, &changed);
+    let heirs = HostMatchIndex::near(&new, &removed, |route| {
         route.team().is_some() && route.reaches_target()
     });
-    let is_unchanged = |heir: &&Claim<'_>| is_in(&old, heir);
-    takers.extend(heirs.claims().filter(is_unchanged).cloned());
+    let is_unchanged = |heir: &&HostMatch<'_>| is_in(&old, heir);
+    takers.extend(heirs.host_matches().filter(is_unchanged).cloned());
 
-    let index = ClaimIndex::near(&old, &takers, CompiledRoute::belongs_to_platform);
+    let index = HostMatchIndex::near(&old, &takers, CompiledRoute::belongs_to_platform);
     let search = Search::new(&[after], takers.len());
-    for claim in &takers {
-        let mut rivals = index.overlapping(claim);
-        search.spend(claim.route, rivals.len());
+    for host_match in &takers {
+        let mut rivals = index.overlapping(host_match);
+        search.spend(host_match.route, rivals.len());
         rivals.retain(|rival| {
-            claim.may_take_spelling_from(rival) && old.is_kept_from_teams(rival.matched())
+            host_match.may_take_spelling_from(rival) && old.is_kept_from_teams(rival.matched())
         });
         let takeover = rivals.into_iter().find_map(|rival| {
-            let attempt = |head: &Head<'_>| attempt([&old, &new], rival, claim, head);
-            let found = search.find(rival, Spelling::Any, claim, attempt);
-            let request = found.or_else(|| search.find(claim, Spelling::Any, rival, attempt))?;
+            let attempt = |head: &Head<'_>| attempt([&old, &new], rival, host_match, head);
+            let found = search.find(rival, Spelling::Any, host_match, attempt);
+            let request =
+                found.or_else(|| search.find(host_match, Spelling::Any, rival, attempt))?;
             Some((request, rival))
         });
 
-        let path = format!("routes.{}", claim.route.name);
+        let path = format!("routes.{}", host_match.route.name);
         if let Some((request, rival)) = takeover {
             let mut message =
                 format!("would take {request} from a protected route of the platform. {ADVICE}");
-            if rival.host.is_empty() && !claim.host.is_empty() {
+            if rival.host.is_empty() && !host_match.host.is_empty() {
                 message += ". That route is for all hosts, so it helps to leave out `hosts`";
             }
             violations.add(path, message);
@@ -98,18 +99,24 @@ pub(super) fn check(
     }
 }
 
-/// Returns the claims that these routes have in `plan`, but not in `other`.
-fn claims_missing_in<'p>(other: &'p Plan, plan: &'p Plan, names: &[&Name]) -> Vec<Claim<'p>> {
+/// Returns the host matches that these routes have in `plan`, but not in `other`.
+fn host_matches_missing_in<'p>(
+    other: &'p Plan,
+    plan: &'p Plan,
+    names: &[&Name],
+) -> Vec<HostMatch<'p>> {
     let routes = names.iter().filter_map(|name| plan.routes.get(*name));
-    let claims = routes.flat_map(|route| Claim::list(plan, route));
-    claims.filter(|claim| !is_in(other, claim)).collect()
+    let host_matches = routes.flat_map(|route| HostMatch::list(plan, route));
+    host_matches
+        .filter(|host_match| !is_in(other, host_match))
+        .collect()
 }
 
-/// True if `plan` has this claim too. A fixed response that gets a target is a new claim.
-fn is_in<'p>(plan: &'p Plan, claim: &Claim<'p>) -> bool {
-    claim
+/// True if `plan` has this host match too. A fixed response that gets a target is a new host match.
+fn is_in<'p>(plan: &'p Plan, host_match: &HostMatch<'p>) -> bool {
+    host_match
         .counterpart(plan)
-        .is_some_and(|same| same.route.reaches_target() || !claim.route.reaches_target())
+        .is_some_and(|same| same.route.reaches_target() || !host_match.route.reaches_target())
 }
 
 /// Returns the config with only the routes that can compete with the teams' routes, or `None` if no
@@ -140,12 +147,12 @@ fn relevant_part(config: &Config, teams: &BTreeSet<&Name>) -> Option<Config> {
     has_protected_route.then_some(part)
 }
 
-/// Succeeds if `claim` takes the request from `rival`, or if a policy would be enough to take it as
-/// another spelling of the claim's own paths.
+/// Succeeds if `host_match` takes the request from `rival`, or if a policy would be enough to take
+/// it as another spelling of the host match's own paths.
 fn attempt<'p>(
     [old, new]: [&'p Plan; 2],
-    rival: &Claim<'_>,
-    claim: &Claim<'_>,
+    rival: &HostMatch<'_>,
+    host_match: &HostMatch<'_>,
     head: &Head<'_>,
 ) -> Attempt<'p, String> {
     // A refused request counts too. Otherwise such examples could hide the others.
@@ -155,8 +162,10 @@ fn attempt<'p>(
     };
     // The platform gets other spellings only from open routes with a target. The team could close
     // such a route later, so a literal path counts even if it does not win now.
-    let is_named = is_literal(claim.path()) && claim.path().matches(head.path);
-    if (is_named || claim.is_winner(after)) && names_other_spelling(old, rival, claim, head) {
+    let is_named = is_literal(host_match.path()) && host_match.path().matches(head.path);
+    if (is_named || host_match.is_winner(after))
+        && names_other_spelling(old, rival, host_match, head)
+    {
         return Attempt::Found(invented::describe(head));
     }
     let Some(before) = before else {
@@ -170,12 +179,12 @@ fn attempt<'p>(
         [old, new].map(|plan| plan.other_spellings(head, before, &Reading::default()));
     let had_spelling = old_spellings
         .iter()
-        .any(|other| other.route.team() == claim.route.team());
+        .any(|other| other.route.team() == host_match.route.team());
     let gains_spelling = !had_spelling
         && new_spellings
             .into_iter()
-            .any(|other| claim.is_winner(other));
-    if gains_spelling || (claim.is_winner(after) && !(after.is_respelled && had_spelling)) {
+            .any(|other| host_match.is_winner(other));
+    if gains_spelling || (host_match.is_winner(after) && !(after.is_respelled && had_spelling)) {
         Attempt::Found(invented::describe(head))
     } else if rival.is_winner(after) {
         Attempt::Missed
@@ -184,9 +193,14 @@ fn attempt<'p>(
     }
 }
 
-/// True if a request is another spelling of a page that `rival` serves, `claim` tells both
+/// True if a request is another spelling of a page that `rival` serves, `host_match` tells both
 /// spellings apart, and its team had no such route before.
-fn names_other_spelling(old: &Plan, rival: &Claim<'_>, claim: &Claim<'_>, head: &Head<'_>) -> bool {
+fn names_other_spelling(
+    old: &Plan,
+    rival: &HostMatch<'_>,
+    host_match: &HostMatch<'_>,
+    head: &Head<'_>,
+) -> bool {
     let lower = head.path.to_ascii_lowercase();
     let mut spellings = [head.path, &lower].into_iter();
     let Some(page) = spellings.find_map(|path| rival.path().proper_spelling(path)) else {
@@ -194,16 +208,16 @@ fn names_other_spelling(old: &Plan, rival: &Claim<'_>, claim: &Claim<'_>, head: 
     };
     // `/products` is often another page than `/products/.*`.
     let is_parent = page.len() > head.path.len() && !rival.path().ends_with_slash();
-    if is_parent || claim.path().matches(&page) {
+    if is_parent || host_match.path().matches(&page) {
         return false;
     }
 
     let had_own_route = old.route(head).is_some_and(|own| {
         let pattern = own.pattern();
-        own.route.team() == claim.route.team()
-            && (own.route.reaches_target() || !claim.route.reaches_target())
+        own.route.team() == host_match.route.team()
+            && (own.route.reaches_target() || !host_match.route.reaches_target())
             && !pattern.matches(&page)
-            && (is_literal(pattern) || pattern.text() == claim.path().text())
+            && (is_literal(pattern) || pattern.text() == host_match.path().text())
     });
     let path = &page;
     let owner = old.matched(&Head { path, ..*head });

@@ -6,10 +6,10 @@ use gateway_core::message::matcher::Head;
 use model::{Kind, Name, Visibility};
 
 use super::{
-    host_match::Claim,
+    host_match::HostMatch,
     invented,
     losses::{Selection, View},
-    overlaps::ClaimIndex,
+    overlaps::HostMatchIndex,
     path_search::Spelling,
     search::{Attempt, Search},
 };
@@ -46,41 +46,44 @@ pub(super) fn find(
 ) -> Vec<(Name, String)> {
     let plan = view.plan;
     let search = Search::new(&[&plan.config], selection.len());
-    let mut claims = view.claims(selection);
+    let mut host_matches = view.host_matches(selection);
     let mut warnings = Vec::new();
-    for claim in &claims {
-        let found =
-            find_plain_regex(claim).or_else(|| find_open_subpath(view, claim, visibility, &search));
+    for host_match in &host_matches {
+        let found = find_plain_regex(host_match)
+            .or_else(|| find_open_subpath(view, host_match, visibility, &search));
         let warning = found.map(|problem| format!("{problem}: {REGEX_END_ADVICE}"));
-        warnings.extend(warning.map(|text| (claim.route.name.clone(), text)));
+        warnings.extend(warning.map(|text| (host_match.route.name.clone(), text)));
     }
     // A route with several hosts has each finding once for each host.
     warnings.dedup();
 
     let is_selected = |name: &Name| selection.contains(&(Kind::Route, name));
-    let others = ClaimIndex::near(plan, &claims, |route| {
+    let others = HostMatchIndex::near(plan, &host_matches, |route| {
         !is_selected(&route.name) && visibility.includes(route.name.as_str())
     });
-    let outranked = others.claims().filter(|other| {
-        claims.len() > UNCHANGED_ROUTES_MAX || claims.iter().any(|claim| claim.may_take_from(other))
+    let outranked = others.host_matches().filter(|other| {
+        host_matches.len() > UNCHANGED_ROUTES_MAX
+            || host_matches
+                .iter()
+                .any(|host_match| host_match.may_take_from(other))
     });
     let outranked: BTreeSet<_> = outranked
         .take(UNCHANGED_ROUTES_MAX)
-        .map(|claim| (Kind::Route, &claim.route.name))
+        .map(|host_match| (Kind::Route, &host_match.route.name))
         .collect();
-    claims.extend(view.claims(&outranked));
+    host_matches.extend(view.host_matches(&outranked));
 
-    // The claims of one route are adjacent.
-    for claims in claims.chunk_by(|a, b| a.route.name == b.route.name) {
-        let name = &claims[0].route.name;
+    // The host matches of one route are adjacent.
+    for host_matches in host_matches.chunk_by(|a, b| a.route.name == b.route.name) {
+        let name = &host_matches[0].route.name;
         let mut example = None;
-        let is_reached = claims.iter().any(|claim| {
-            let reached = search.find(claim, Spelling::Exact, claim, |head| {
+        let is_reached = host_matches.iter().any(|host_match| {
+            let reached = search.find(host_match, Spelling::Exact, host_match, |head| {
                 match plan.route(head) {
                     Some(winner) if winner.route.name != *name => {
                         let other = &winner.route.name;
                         if example.is_none()
-                            && claim.fits(head)
+                            && host_match.fits(head)
                             && (is_selected(name) || is_selected(other))
                         {
                             example =
@@ -108,42 +111,42 @@ pub(super) fn find(
 /// go to a route without its protection. In other proxies, it would match them too.
 fn find_open_subpath(
     view: &View<'_>,
-    claim: &Claim<'_>,
+    host_match: &HostMatch<'_>,
     visibility: &Visibility,
     search: &Search<'_>,
 ) -> Option<String> {
-    let (_, last_segment) = claim.regex()?.rsplit_once('/')?;
+    let (_, last_segment) = host_match.regex()?.rsplit_once('/')?;
     // Alternatives of words count too, as in `/(admin|staff)`.
     let ends_with_word = last_segment
         .chars()
         .all(|c| c.is_ascii_alphanumeric() || "-_(|)".contains(c));
-    if !claim.route.may_protect() || !ends_with_word {
+    if !host_match.route.may_protect() || !ends_with_word {
         return None;
     }
 
     let describe = |head: &Head<'_>| {
         let path = &format!("{}/1", head.path.trim_end_matches('/'));
-        if claim.path().matches(path) || !claim.serves(head.host, path) {
+        if host_match.path().matches(path) || !host_match.serves(head.host, path) {
             return None;
         }
         let winner = view.plan.matched(&Head { path, ..*head })?;
-        let guarded = view.routed(head.host, claim.matched().stated());
+        let guarded = view.routed(head.host, host_match.matched().stated());
         let loss = guarded.loss(view.routed(head.host, winner))?;
         let policy = loss.policies.first()?;
         let name = visible_name(&loss.to, visibility);
         Some(format!(
-            "{claim} does not get {path}, and route {name} lacks policy {policy}"
+            "{host_match} does not get {path}, and route {name} lacks policy {policy}"
         ))
     };
-    search.find(claim, Spelling::Exact, claim, |head| {
+    search.find(host_match, Spelling::Exact, host_match, |head| {
         Attempt::Found(describe(head))
     })?
 }
 
 /// Reports a regex without operators, such as `/admin`. In nginx, Kong and Traefik, it also matches
 /// longer paths. It is valid, unlike `^/admin`, whose lone anchor shows that a prefix is meant.
-fn find_plain_regex(claim: &Claim<'_>) -> Option<String> {
-    let regex = claim.regex()?;
+fn find_plain_regex(host_match: &HostMatch<'_>) -> Option<String> {
+    let regex = host_match.regex()?;
     // Neither the flag that ignores case nor an escaped dot counts as an operator.
     let path = regex.trim_start_matches("(?i)").replace(r"\.", ".");
     let is_literal = |c: char| c.is_ascii_alphanumeric() || "/-_.".contains(c);
@@ -152,6 +155,6 @@ fn find_plain_regex(claim: &Claim<'_>) -> Option<String> {
     }
 
     Some(format!(
-        "{claim} does not get {path}/1, because a regex must match the whole path"
+        "{host_match} does not get {path}/1, because a regex must match the whole path"
     ))
 }

@@ -11,7 +11,7 @@ use model::{
 use policy::Stage;
 
 use super::{
-    host_match::Claim,
+    host_match::HostMatch,
     losses::{Selection, View},
     path_search::Spelling,
     search::{Attempt, Search},
@@ -34,35 +34,38 @@ pub(super) fn find(
     let routes = view.plan.routes.values();
     let named_hosts: BTreeSet<&str> = routes.flat_map(|route| route.hosts()).collect();
 
-    for claims in view
-        .claims(selection)
+    for host_matches in view
+        .host_matches(selection)
         .chunk_by(|a, b| a.route.name == b.route.name)
     {
-        let route = claims[0].route;
+        let route = host_matches[0].route;
         // A host that other routes name does not rely on this one.
         let mut hosts = mtls_hosts
             .iter()
             .filter(|host| !named_hosts.contains(**host) || route.hosts().any(|own| own == **host));
-        let wide = claims
+        let wide = host_matches
             .iter()
-            .filter(|claim| !HostPattern::new(claim.host).is_exact());
-        let is_open =
-            wide.clone().next().is_some() && !authenticates(view, claims[0].matched().stated());
+            .filter(|host_match| !HostPattern::new(host_match.host).is_exact());
+        let is_open = wide.clone().next().is_some()
+            && !authenticates(view, host_matches[0].matched().stated());
         if !is_open {
             continue;
         }
 
         losses.extend(hosts.find_map(|host| {
-            let mut guarded = claims.iter().filter_map(|claim| claim.on_hosts(host));
-            let mtls_host = guarded.find_map(|claim| find_mtls_host(view, &claim, search))?;
+            let mut guarded = host_matches
+                .iter()
+                .filter_map(|host_match| host_match.on_hosts(host));
+            let mtls_host =
+                guarded.find_map(|host_match| find_mtls_host(view, &host_match, search))?;
             // The wildcard of a route covers several labels, and that of a certificate only one.
             let deeper = format!("*.{mtls_host}");
             let open = wide
                 .clone()
-                .flat_map(|claim| [Some(claim.clone()), claim.on_hosts(&deeper)]);
-            open.flatten().find_map(|claim| {
-                search.find(&claim, Spelling::Exact, &claim, |head| {
-                    attempt(view, &claim, &mtls_host, head)
+                .flat_map(|host_match| [Some(host_match.clone()), host_match.on_hosts(&deeper)]);
+            open.flatten().find_map(|host_match| {
+                search.find(&host_match, Spelling::Exact, &host_match, |head| {
+                    attempt(view, &host_match, &mtls_host, head)
                 })
             })
         }));
@@ -75,27 +78,31 @@ fn authenticates(view: &View<'_>, matched: Matched<'_>) -> bool {
     policies.any(|name| view.affected.kinds.enforcing_stage(name) == Some(Stage::Authenticate))
 }
 
-/// Returns a host with mTLS on which the claim gets a request.
-fn find_mtls_host(view: &View<'_>, claim: &Claim<'_>, search: &Search<'_>) -> Option<String> {
-    search.find(claim, Spelling::Exact, claim, |head| {
+/// Returns a host with mTLS on which the host match gets a request.
+fn find_mtls_host(
+    view: &View<'_>,
+    host_match: &HostMatch<'_>,
+    search: &Search<'_>,
+) -> Option<String> {
+    search.find(host_match, Spelling::Exact, host_match, |head| {
         // The host refuses plain HTTP, so no route relies on its mTLS there.
         let is_plain = head.arrival.scheme(head.headers) == Scheme::Http;
         if is_plain || !view.requires_certificate(head.host) {
             return Attempt::Missed;
         }
         view.plan
-            .if_routed_to(claim, head, |_| Attempt::Found(head.host.to_owned()))
+            .if_routed_to(host_match, head, |_| Attempt::Found(head.host.to_owned()))
     })
 }
 
-/// Succeeds if the claim serves the request without any authentication.
+/// Succeeds if the host match serves the request without any authentication.
 fn attempt<'p>(
     view: &View<'p>,
-    claim: &Claim<'_>,
+    host_match: &HostMatch<'_>,
     mtls_host: &str,
     head: &Head<'_>,
 ) -> Attempt<'p, Unprotected> {
-    view.plan.if_routed_to(claim, head, |winner| {
+    view.plan.if_routed_to(host_match, head, |winner| {
         let is_anonymous = !authenticates(view, winner) && !view.requires_certificate(head.host);
         let loss = view
             .routed(mtls_host, winner)

@@ -102,7 +102,7 @@ fn routes_for_the_same_requests_are_refused() {
 }
 
 #[test]
-fn the_claims_of_old_route_versions_are_removed() {
+fn the_host_matches_of_old_route_versions_are_removed() {
     let route = |path: &str| json!({"match": [{"path": {"prefix": path}}], "upstream": "u"});
     let mut config = valid_config();
     let overlaps = |config: &Config| {
@@ -136,5 +136,8 @@ fn the_claims_of_old_route_versions_are_removed() {
     config.apply(&change(&config, vec![gone]));
     assert_eq!(overlaps(&config), [""; 0]);
     let fresh = valid_config();
-    assert_eq!((config.routes, config.claims), (fresh.routes, fresh.claims));
+    assert_eq!(
+        (config.routes, config.host_matches),
+        (fresh.routes, fresh.host_matches)
+    );
 }

@@ -85,7 +85,7 @@ fn tcp_routes_for_the_same_connections_are_refused() {
     };
     config.apply(&change(&config, vec![gone]));
     assert_eq!(overlaps(&config, "proxy-tls", &["a.example"]), [""; 0]);
-    assert_eq!(config.tcp_claims, valid_config().tcp_claims);
+    assert_eq!(config.tcp_host_matches, valid_config().tcp_host_matches);
 }
 
 #[test]
