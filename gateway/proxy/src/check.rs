@@ -34,8 +34,8 @@ mod takeovers;
 mod target_hosts;
 mod undone_policies;
 mod unreachable;
+mod upstream_mapping;
 mod warnings;
-mod ways;
 mod wider_routes;
 
 use std::collections::BTreeSet;

@@ -24,8 +24,8 @@ use super::{
     invented::{self, ConditionValues, example_host, meet_conditions},
     losses::{Selection, View},
     search::Search,
+    upstream_mapping::{Way, target_paths},
     warnings::hosts_to_examine,
-    ways::{Way, target_paths},
 };
 use crate::plan::{Matched, Plan};
 

@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use model::route::{Listener, Match, Scheme, ValueMatch, class_contains};
 use regex_syntax::hir::{Hir, HirKind};
 
-use crate::check::ways::translate;
+use crate::check::upstream_mapping::translate;
 
 /// The host of requests for routes without hosts (RFC 6761, section 6.4).
 const ANY_HOST: &str = "any.invalid";
