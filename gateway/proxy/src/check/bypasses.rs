@@ -1,10 +1,10 @@
 //! Finds bypasses of requirements: two requests that reach the same path of the same target, of
 //! which only one gets a required policy.
 //!
-//! A [`Way`] is one match of a route, combined with one of its upstreams. For each target, the
-//! search picks the paths at which policies can change, invents a request (a [`Probe`]) for each
-//! way to such a path, and compares the policies of these requests. A *guarded* probe gets the
-//! policy, and an *open* one does not.
+//! An [`UpstreamMapping`] is one match of a route, combined with one of its upstreams. For each
+//! target, the search picks the paths at which policies can change, invents a request (a [`Probe`])
+//! for each mapping to such a path, and compares the policies of these requests. A *guarded* probe
+//! gets the policy, and an *open* one does not.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,12 +24,12 @@ use super::{
     invented::{self, ConditionValues, example_host, meet_conditions},
     losses::{Selection, View},
     search::Search,
-    upstream_mapping::{Way, target_paths},
+    upstream_mapping::{UpstreamMapping, target_paths},
     warnings::hosts_to_examine,
 };
 use crate::plan::{Matched, Plan};
 
-/// The cost of a way or a probe, in the steps of a [`Search`].
+/// The cost of a mapping or a probe, in the steps of a [`Search`].
 const STEPS_PER_PROBE: usize = 25;
 /// For each path and policy, at most this many requests that need it are compared with the others.
 const GUARDED_MAX: usize = 8;
@@ -42,9 +42,9 @@ static METHODS: [Method; 5] = [
     Method::DELETE,
 ];
 
-/// An invented request that takes a way.
+/// An invented request that uses a mapping.
 struct Probe<'p> {
-    way: &'p Way<'p>,
+    mapping: &'p UpstreamMapping<'p>,
     matched: Matched<'p>,
     /// The request for messages, as `GET api.example/admin`.
     request: String,
@@ -69,7 +69,7 @@ pub(super) fn find(
     }
 
     let is_new = &|kind: Kind, name: &Name| selection.contains(&(kind, name));
-    let all_ways = Way::by_upstream(plan, is_new);
+    let all_mappings = UpstreamMapping::by_upstream(plan, is_new);
     let tcp_routes = tcp_routes_by_upstream(config);
     let prefixes = requirement_prefixes(config);
 
@@ -83,39 +83,40 @@ pub(super) fn find(
             .iter()
             .find_map(|name| tcp_routes.get(name).copied());
         let is_tcp_new = tcp_route.is_some_and(|name| is_new(Kind::TcpRoute, name));
-        let is_touched = |way: &Way<'_>| is_tcp_new || way.is_new;
-        let ways_to_target = upstreams
+        let is_touched = |mapping: &UpstreamMapping<'_>| is_tcp_new || mapping.is_new;
+        let mappings_to_target = upstreams
             .iter()
-            .filter_map(|name| all_ways.get(name))
+            .filter_map(|name| all_mappings.get(name))
             .flatten();
-        if !ways_to_target.clone().any(is_touched) {
+        if !mappings_to_target.clone().any(is_touched) {
             continue;
         }
 
-        let mut by_start = BTreeMap::<&str, Vec<&Way<'_>>>::new();
-        for way in ways_to_target.clone() {
-            by_start.entry(way.start()).or_default().push(way);
+        let mut by_start = BTreeMap::<&str, Vec<&UpstreamMapping<'_>>>::new();
+        for mapping in mappings_to_target.clone() {
+            by_start.entry(mapping.start()).or_default().push(mapping);
         }
-        for path in target_paths(ways_to_target, &prefixes) {
-            let mut ways_to_path = segment_prefixes(&path)
+        for path in target_paths(mappings_to_target, &prefixes) {
+            let mut mappings_to_path = segment_prefixes(&path)
                 .filter_map(|start| by_start.get(start))
                 .flatten()
                 .copied();
             let mut probes = Vec::new();
-            if ways_to_path.clone().any(is_touched) {
+            if mappings_to_path.clone().any(is_touched) {
                 probes.extend(
-                    ways_to_path
+                    mappings_to_path
                         .clone()
-                        .flat_map(|way| invent_probes(plan, way, &path)),
+                        .flat_map(|mapping| invent_probes(plan, mapping, &path)),
                 );
             }
-            // Changed ways come first, because `compare` looks only at the first guarded probes.
-            probes.sort_by_key(|probe| !probe.way.is_new);
+            // Changed mappings come first, because `compare` looks only at the first guarded
+            // probes.
+            probes.sort_by_key(|probe| !probe.mapping.is_new);
             report.compare(&probes, &path, tcp_route);
 
-            let steps = STEPS_PER_PROBE * (ways_to_path.clone().count() + probes.len());
-            if let Some(way) = ways_to_path.next()
-                && !search.spend(way.matched.route, steps)
+            let steps = STEPS_PER_PROBE * (mappings_to_path.clone().count() + probes.len());
+            if let Some(mapping) = mappings_to_path.next()
+                && !search.spend(mapping.matched.route, steps)
             {
                 return report.losses.into_values().collect();
             }
@@ -195,27 +196,32 @@ impl Report<'_> {
         let view = self.view;
         for ((requirement, policy), guarded) in by_required_policy(view.plan, probes) {
             let describe = |guarded: &Probe<'_>, subject: &str| {
-                let Probe { way, request, .. } = guarded;
+                let Probe {
+                    mapping, request, ..
+                } = guarded;
                 format!(
                     "requirement {requirement}: {subject} reaches {path} of upstream {} without \
                      policy {policy}, which {request} needs",
-                    way.upstream
+                    mapping.upstream
                 )
             };
-            let mut add =
-                |guarded: &Probe<'_>, to: &Name, message: String, advice: &str, examples| {
-                    let loss = Unprotected {
-                        policies: vec![policy.clone()],
-                        examples,
-                        ..Unprotected::new(&guarded.way.matched.route.name, to, LossKind::Policy)
-                    };
-                    let entry = self.losses.entry((requirement.clone(), to.clone()));
-                    entry.or_insert(loss.explained(LossCause::Bypass, message, advice));
+            let mut add = |guarded: &Probe<'_>,
+                           to: &Name,
+                           message: String,
+                           advice: &str,
+                           examples| {
+                let loss = Unprotected {
+                    policies: vec![policy.clone()],
+                    examples,
+                    ..Unprotected::new(&guarded.mapping.matched.route.name, to, LossKind::Policy)
                 };
+                let entry = self.losses.entry((requirement.clone(), to.clone()));
+                entry.or_insert(loss.explained(LossCause::Bypass, message, advice));
+            };
 
             // A TCP route runs no policies, so it bypasses every guarded probe.
             if let Some(route) = tcp_route
-                && ((self.is_new)(Kind::TcpRoute, route) || guarded[0].way.is_new)
+                && ((self.is_new)(Kind::TcpRoute, route) || guarded[0].mapping.is_new)
             {
                 let message = describe(guarded[0], &format!("TCP route {route}"));
                 add(
@@ -238,8 +244,8 @@ impl Report<'_> {
                 let bypassed = guarded
                     .iter()
                     .take(GUARDED_MAX)
-                    .filter(|probe| open.way.is_new || probe.way.is_new)
-                    .find(|probe| !is_deliberate(open.way, probe.way));
+                    .filter(|probe| open.mapping.is_new || probe.mapping.is_new)
+                    .find(|probe| !is_deliberate(open.mapping, probe.mapping));
                 if let Some(bypassed) = bypassed
                     && !view.routed(host, *matched).has_policy(view, policy)
                 {
@@ -248,7 +254,7 @@ impl Report<'_> {
                         let message = format!(
                             "requirement {requirement}: route {route} reaches paths of upstream \
                              {} without policy {policy}, which they need on route {}",
-                            bypassed.way.upstream, bypassed.matched.route.name
+                            bypassed.mapping.upstream, bypassed.matched.route.name
                         );
                         let advice = "let the requirement cover the route, or narrow the route";
                         add(bypassed, route, message, advice, Vec::new());
@@ -293,16 +299,20 @@ fn is_foreign_path(plan: &Plan, probes: [&Probe<'_>; 2], path: &str) -> bool {
             prefixes.insert(host_prefix.prefix);
         }
     }
-    let ways = probes.iter().map(|probe| probe.way);
-    !target_paths(ways, &prefixes).contains(path)
+    let mappings = probes.iter().map(|probe| probe.mapping);
+    !target_paths(mappings, &prefixes).contains(path)
 }
 
-/// Invents a request for each host on which this way leads to a path of the target.
-fn invent_probes<'p>(plan: &'p Plan, way: &'p Way<'p>, target_path: &str) -> Vec<Probe<'p>> {
-    let Some(path) = way.client_path(target_path) else {
+/// Invents a request for each host on which this mapping leads to a path of the target.
+fn invent_probes<'p>(
+    plan: &'p Plan,
+    mapping: &'p UpstreamMapping<'p>,
+    target_path: &str,
+) -> Vec<Probe<'p>> {
+    let Some(path) = mapping.client_path(target_path) else {
         return Vec::new();
     };
-    let Matched { route, index, .. } = way.matched;
+    let Matched { route, index, .. } = mapping.matched;
     let listed_methods = route.matches[index].methods();
     let methods = if listed_methods.is_empty() {
         &METHODS[..]
@@ -313,11 +323,11 @@ fn invent_probes<'p>(plan: &'p Plan, way: &'p Way<'p>, target_path: &str) -> Vec
         headers,
         query,
         arrival,
-    }) = meet_conditions(way.matcher)
+    }) = meet_conditions(mapping.matcher)
     else {
         return Vec::new();
     };
-    let mut hosts = hosts_to_examine(&plan.config, &route.name, way.spec);
+    let mut hosts = hosts_to_examine(&plan.config, &route.name, mapping.spec);
     hosts.retain(|host| {
         route
             .hosts()
@@ -338,9 +348,9 @@ fn invent_probes<'p>(plan: &'p Plan, way: &'p Way<'p>, target_path: &str) -> Vec
                 arrival,
             };
             let matched = plan.matched(&head)?;
-            let takes_way = Arc::ptr_eq(matched.route, route) && matched.index == index;
-            takes_way.then(|| Probe {
-                way,
+            let uses_mapping = Arc::ptr_eq(matched.route, route) && matched.index == index;
+            uses_mapping.then(|| Probe {
+                mapping,
                 matched,
                 request: format!("{method} {name}{path}"),
                 example: invented::describe(&head),
@@ -358,7 +368,7 @@ fn by_required_policy<'p>(
     probes: &'p [Probe<'p>],
 ) -> BTreeMap<(Name, &'p Name), Vec<&'p Probe<'p>>> {
     let mut required = BTreeMap::<_, Vec<_>>::new();
-    for probe in probes.iter().filter(|probe| probe.way.is_forwarded) {
+    for probe in probes.iter().filter(|probe| probe.mapping.is_forwarded) {
         for policy in plan.protections(probe.matched).filter_map(|own| own.policy) {
             if let Some(name) = plan.required_by(probe.matched, policy, probe.host, &probe.path) {
                 required.entry((name, policy)).or_default().push(probe);
@@ -369,8 +379,8 @@ fn by_required_policy<'p>(
 }
 
 /// True if the config shows that `open` is meant to pass without a policy that `guarded` needs:
-/// the target gets different `Host` headers, or the ways have no method in common.
-fn is_deliberate(open: &Way<'_>, guarded: &Way<'_>) -> bool {
+/// the target gets different `Host` headers, or the mappings have no method in common.
+fn is_deliberate(open: &UpstreamMapping<'_>, guarded: &UpstreamMapping<'_>) -> bool {
     let is_other_site = open.host.is_some() && guarded.host.is_some() && open.host != guarded.host;
     let open_methods = &open.matcher.methods;
     let guarded_methods = &guarded.matcher.methods;

@@ -1,7 +1,7 @@
-//! The ways by which the requests of a route reach upstreams, and how paths change on them.
+//! Maps the matches of routes to their upstreams, and the paths of clients to those of targets.
 //!
 //! Paths are described by patterns of segments. A segment in braces is a variable. For example, a
-//! route that rewrites the prefix `/api` to `/v1` has a way from `/api/{}` to `/v1/{}`.
+//! route that rewrites the prefix `/api` to `/v1` has a mapping from `/api/{}` to `/v1/{}`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ use crate::{
 const REST: &str = "{}";
 
 /// One match of a route, combined with one upstream of the route.
-pub(super) struct Way<'p> {
+pub(super) struct UpstreamMapping<'p> {
     pub(super) matched: Matched<'p>,
     pub(super) spec: &'p Route,
     pub(super) matcher: &'p Match,
@@ -38,31 +38,32 @@ pub(super) struct Way<'p> {
     pub(super) is_new: bool,
 }
 
-impl<'p> Way<'p> {
-    /// Returns the ways of all routes, by their upstream.
+impl<'p> UpstreamMapping<'p> {
+    /// Returns the mappings of all routes, by their upstream.
     pub(super) fn by_upstream(
         plan: &'p Plan,
         is_new: &dyn Fn(Kind, &Name) -> bool,
     ) -> BTreeMap<&'p Name, Vec<Self>> {
-        let mut ways = BTreeMap::<&Name, Vec<Self>>::new();
+        let mut mappings = BTreeMap::<&Name, Vec<Self>>::new();
         for (name, entry) in &plan.config.routes {
             let Some(route) = plan.routes.get(name) else {
                 continue;
             };
             let matchers = entry.spec.matches_or_any().take(route.matches.len());
             for (index, matcher) in matchers.enumerate() {
-                for mut way in Self::list(Matched::new(route, index), &entry.spec, matcher) {
-                    way.is_new = is_new(Kind::Route, name) || is_new(Kind::Upstream, way.upstream);
-                    ways.entry(way.upstream).or_default().push(way);
+                for mut mapping in Self::list(Matched::new(route, index), &entry.spec, matcher) {
+                    mapping.is_new =
+                        is_new(Kind::Route, name) || is_new(Kind::Upstream, mapping.upstream);
+                    mappings.entry(mapping.upstream).or_default().push(mapping);
                 }
             }
         }
-        ways
+        mappings
     }
 
-    /// Returns the ways of one match.
+    /// Returns the mappings of one match.
     fn list(matched: Matched<'p>, spec: &'p Route, matcher: &'p Match) -> Vec<Self> {
-        let new_way = |upstream: &'p Name, rewrite: Option<&PathRewrite>| {
+        let new_mapping = |upstream: &'p Name, rewrite: Option<&PathRewrite>| {
             let from = client_pattern(matcher, rewrite);
             let to = match rewrite {
                 Some(PathRewrite::Prefix(prefix)) => prefix_pattern(prefix),
@@ -88,36 +89,36 @@ impl<'p> Way<'p> {
             .upstream
             .iter()
             .chain(spec.canary.iter().map(|canary| &canary.upstream));
-        let mut ways: Vec<Self> = main_and_canary
-            .map(|upstream| new_way(upstream, rewrite))
+        let mut mappings: Vec<Self> = main_and_canary
+            .map(|upstream| new_mapping(upstream, rewrite))
             .collect();
         for split in &spec.upstreams {
             let Some(upstream) = &split.upstream else {
                 continue;
             };
-            let way = new_way(upstream, split.request.path.as_ref().or(rewrite));
-            ways.push(Self {
-                host: split.request.host.as_deref().or(way.host),
-                ..way
+            let mapping = new_mapping(upstream, split.request.path.as_ref().or(rewrite));
+            mappings.push(Self {
+                host: split.request.host.as_deref().or(mapping.host),
+                ..mapping
             });
         }
 
         for mirror in &spec.mirror {
-            ways.push(Self {
+            mappings.push(Self {
                 is_forwarded: false,
-                ..new_way(&mirror.upstream, rewrite)
+                ..new_mapping(&mirror.upstream, rewrite)
             });
         }
         if let Some(compose) = &spec.compose {
             for step in compose.steps.values() {
                 let rewrite = PathRewrite::Full(step.path.clone());
-                ways.push(Self {
+                mappings.push(Self {
                     is_forwarded: false,
-                    ..new_way(&step.upstream, Some(&rewrite))
+                    ..new_mapping(&step.upstream, Some(&rewrite))
                 });
             }
         }
-        ways
+        mappings
     }
 
     /// Returns the literal segments with which all paths for the upstream begin: `/v1` for
@@ -161,12 +162,12 @@ fn prefix_pattern(prefix: &str) -> String {
 /// Returns the paths of a target at which the policies of requests can change: where a match or one
 /// of these prefixes begins.
 pub(super) fn target_paths<'p>(
-    ways: impl Iterator<Item = &'p Way<'p>>,
+    mappings: impl Iterator<Item = &'p UpstreamMapping<'p>>,
     prefixes: &BTreeSet<&str>,
 ) -> BTreeSet<String> {
     // A prefix is tried both as the client's path and as the target's path.
-    let patterns: BTreeSet<_> = ways
-        .flat_map(|way| [(&way.from, &way.to), (&way.to, &way.to)])
+    let patterns: BTreeSet<_> = mappings
+        .flat_map(|mapping| [(&mapping.from, &mapping.to), (&mapping.to, &mapping.to)])
         .collect();
 
     let mut paths = BTreeSet::new();
