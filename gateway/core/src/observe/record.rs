@@ -1,15 +1,15 @@
 //! The record of a request. Traffic statistics, the list of failed requests, the access log, sinks,
 //! traces and taps all read it (docs/adr/0127).
 
-mod trail;
+mod summary;
 
 use std::{cell::RefCell, sync::Arc};
 
 use compact_str::CompactString;
 use http::{HeaderMap, HeaderName};
 
-pub(crate) use self::trail::Round;
-pub use self::trail::{Trail, TrailBuffers};
+pub(crate) use self::summary::Round;
+pub use self::summary::{Trail, TrailBuffers};
 use super::{
     access::{Condition, PolicyFields, StepRequest},
     redact,
