@@ -263,11 +263,14 @@ impl<'a> Flow<'a> {
         }
 
         let record = &mut ending.record;
-        services
-            .trails
-            .begin(&mut record.trail, id, connection.peer.ip(), plan.revision());
+        services.summary_buffers.begin(
+            &mut record.summary,
+            id,
+            connection.peer.ip(),
+            plan.revision(),
+        );
         let is_https = connection.arrival().scheme(&head.headers) == Scheme::Https;
-        record.trail.read_head(head, is_https);
+        record.summary.read_head(head, is_https);
         if services.records_all(plan) {
             services.begin_details(record, plan, connection, head, upload.as_ref());
         }
@@ -342,7 +345,7 @@ impl<'a> Flow<'a> {
     #[inline]
     fn record_client(&mut self, headers: &HeaderMap) -> ClientAddress {
         let client = client_address(self.services, self.connection, headers);
-        self.ending.record.trail.client = Some(client.nearest());
+        self.ending.record.summary.client = Some(client.nearest());
         client
     }
 }

@@ -297,7 +297,7 @@ impl<'a> Forwarding<'a> {
                     attempted
                 }
             };
-            record.trail.end_attempt(attempt_status(&attempted));
+            record.summary.end_attempt(attempt_status(&attempted));
 
             match attempted {
                 Ok(mut answer) => {

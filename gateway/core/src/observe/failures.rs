@@ -1,7 +1,7 @@
 //! Recent failed and refused requests, for `gwctl request` (docs/adr/0127).
 //!
-//! Each request writes a [`Trail`] into buffers that its worker reuses. Only the trail of a failed
-//! request is copied to the node's [`Failures`].
+//! Each request writes a [`RequestSummary`] into buffers that its worker reuses. Only the summary
+//! of a failed request is copied to the node's [`Failures`].
 
 mod log;
 mod store;
@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 
 pub use self::log::{log_failure, log_tcp_failure};
 use self::store::{Failure, FailureStore};
-use super::{Outcome, record::Trail};
+use super::{Outcome, record::RequestSummary};
 
 /// The first failures of each tick are stored immediately, so that a client can look up the request
 /// id that it has just received. After this many, failures are stored in batches.
@@ -73,11 +73,11 @@ impl FailureRecorder {
         }
     }
 
-    /// Keeps a copy of the redacted trail of a request that has failed.
-    pub fn keep(&self, trail: &Trail, outcome: &Outcome) {
+    /// Keeps a copy of the redacted summary of a request that has failed.
+    pub fn keep(&self, summary: &RequestSummary, outcome: &Outcome) {
         let mut pending = self.pending.borrow_mut();
         if pending.len() < PENDING_MAX {
-            pending.push(Arc::new(Failure::new(trail.clone(), *outcome)));
+            pending.push(Arc::new(Failure::new(summary.clone(), *outcome)));
         }
         self.count.set(self.count.get() + 1);
         if self.count.get() <= UNBATCHED_MAX || pending.len() >= BATCH_LEN {
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
     use crate::{
         message::reason::Reason,
-        observe::record::{ExchangeRecord, TrailBuffers},
+        observe::record::{ExchangeRecord, SummaryBuffers},
     };
 
     /// Ends a request with this id, route, consumer and result.
@@ -122,20 +122,20 @@ mod tests {
         [id, route, consumer]: [&str; 3],
         result: (u16, Option<Reason>, u8),
     ) {
-        let mut trail = Trail::default();
-        TrailBuffers::default().begin(
-            &mut trail,
+        let mut summary = RequestSummary::default();
+        SummaryBuffers::default().begin(
+            &mut summary,
             &id.parse().unwrap(),
             [192, 0, 2, 1].into(),
             Revision(7),
         );
         if let Ok(route) = Name::new(route) {
-            trail.set_route(&route, Default::default());
+            summary.set_route(&route, Default::default());
         }
         if let Ok(consumer) = Name::new(consumer) {
-            trail.set_consumer(&consumer);
+            summary.set_consumer(&consumer);
         }
-        trail.read_grpc_status(
+        summary.read_grpc_status(
             &[("grpc-status".parse().unwrap(), u16::from(result.2).into())]
                 .into_iter()
                 .collect(),
@@ -148,8 +148,8 @@ mod tests {
             reason,
             ..Outcome::default()
         };
-        if trail.has_failed(&outcome) {
-            recorder.keep(&trail, &outcome);
+        if summary.has_failed(&outcome) {
+            recorder.keep(&summary, &outcome);
         }
     }
 
@@ -157,9 +157,9 @@ mod tests {
     fn fail(write: impl FnOnce(&mut ExchangeRecord)) -> FailedRequest {
         let mut record = ExchangeRecord::example();
         write(&mut record);
-        record.trail.redact();
+        record.summary.redact();
         Failure::new(
-            record.trail,
+            record.summary,
             Outcome {
                 status: StatusCode::BAD_GATEWAY,
                 ..Outcome::default()
@@ -215,8 +215,8 @@ mod tests {
     fn credentials_in_the_url_are_not_kept() {
         for (host, url) in [("a", "http://a/é;id=/b"), ("ana:hush@a", "/é;id=/b")] {
             let request = fail(|record| {
-                record.trail.set_head("GET", host, "/é;id=hush/b");
-                record.trail.set_policy(&Name::new("keys").unwrap());
+                record.summary.set_head("GET", host, "/é;id=hush/b");
+                record.summary.set_policy(&Name::new("keys").unwrap());
             });
             assert_eq!(
                 (request.url.as_deref(), request.policy.as_deref()),
@@ -229,8 +229,8 @@ mod tests {
     fn other_ids_are_kept_once_and_only_if_valid() {
         let request = fail(|record| {
             for id in ["client", "id", "two words", "", "target", "client"] {
-                record.trail.add_id(&HeaderValue::from_static(id));
-                record.trail.set_consumer(&Name::new("acme").unwrap());
+                record.summary.add_id(&HeaderValue::from_static(id));
+                record.summary.set_consumer(&Name::new("acme").unwrap());
             }
         });
         assert_eq!(request.other_ids, ["client", "target"]);
@@ -240,13 +240,13 @@ mod tests {
     fn each_hedge_is_an_attempt_with_its_own_result() {
         let request = fail(|record| {
             record.begin_attempt("a", &mut HeaderMap::new());
-            let trail = &mut record.trail;
-            trail.add_hedge("b");
-            trail.add_hedge("c");
-            trail.end_attempt_at("b", Err(Reason::InvalidResponse));
-            trail.end_attempt_at("a", Ok(StatusCode::NOT_FOUND));
-            trail.end_race("a", false);
-            trail.end_attempt(Ok(StatusCode::NOT_FOUND));
+            let summary = &mut record.summary;
+            summary.add_hedge("b");
+            summary.add_hedge("c");
+            summary.end_attempt_at("b", Err(Reason::InvalidResponse));
+            summary.end_attempt_at("a", Ok(StatusCode::NOT_FOUND));
+            summary.end_race("a", false);
+            summary.end_attempt(Ok(StatusCode::NOT_FOUND));
         });
         let results: Vec<_> = request
             .attempts
@@ -291,10 +291,10 @@ mod tests {
     fn a_team_finds_the_requests_without_a_route_in_its_share() {
         let recorder = FailureRecorder::new(Arc::default());
         for owner in [Owner::Team("web"), Owner::Team("pay"), Owner::Platform] {
-            let mut trail = Trail::default();
-            trail.set_head("GET", owner.team().unwrap_or("none"), "/");
-            trail.set_owner(owner);
-            recorder.keep(&trail, &Outcome::default());
+            let mut summary = RequestSummary::default();
+            summary.set_head("GET", owner.team().unwrap_or("none"), "/");
+            summary.set_owner(owner);
+            recorder.keep(&summary, &Outcome::default());
         }
 
         let filter = ListFailedRequests::default();

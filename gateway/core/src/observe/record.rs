@@ -9,7 +9,7 @@ use compact_str::CompactString;
 use http::{HeaderMap, HeaderName};
 
 pub(crate) use self::summary::Round;
-pub use self::summary::{Trail, TrailBuffers};
+pub use self::summary::{RequestSummary, SummaryBuffers};
 use super::{
     access::{Condition, PolicyFields, StepRequest},
     redact,
@@ -25,7 +25,7 @@ const HEADER_BYTES_MAX: usize = 512;
 #[derive(Debug, Default)]
 pub struct ExchangeRecord {
     /// The facts that every request records.
-    pub trail: Trail,
+    pub summary: RequestSummary,
     /// `None` if no log, sink or tap wants the request.
     pub details: Option<Box<Details>>,
 }
@@ -106,7 +106,7 @@ impl ExchangeRecord {
     /// Records a new attempt at this target, and propagates its span id in `headers`.
     #[inline]
     pub fn begin_attempt(&mut self, target: &str, headers: &mut HeaderMap) {
-        let is_first = self.trail.attempts.is_empty();
+        let is_first = self.summary.attempts.is_empty();
         // The first attempt of a request that is not logged reuses the last reading of the clock.
         let began = if is_first && self.details.is_none() {
             timer::last()
@@ -114,14 +114,14 @@ impl ExchangeRecord {
             timer::refresh()
         };
         let is_hedge = false;
-        self.trail.add_attempt(target, is_hedge, began);
+        self.summary.add_attempt(target, is_hedge, began);
 
         // The headers already name the span of the first attempt.
         if !is_first
             && let Some(details) = &self.details
             && let Some(trace) = &details.trace
         {
-            let span = trace.span_of_attempt(self.trail.retries() as usize);
+            let span = trace.span_of_attempt(self.summary.retries() as usize);
             trace.replace_parent(span, headers);
         }
     }
@@ -129,11 +129,16 @@ impl ExchangeRecord {
     /// Creates a record with details for tests.
     #[cfg(test)]
     pub(crate) fn example() -> Self {
-        let mut trail = Trail::default();
+        let mut summary = RequestSummary::default();
         let id = http::HeaderValue::from_static("id");
-        TrailBuffers::default().begin(&mut trail, &id, [192, 0, 2, 1].into(), model::Revision(7));
+        SummaryBuffers::default().begin(
+            &mut summary,
+            &id,
+            [192, 0, 2, 1].into(),
+            model::Revision(7),
+        );
         Self {
-            trail,
+            summary,
             details: Some(Box::default()),
         }
     }

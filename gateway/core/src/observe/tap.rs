@@ -300,7 +300,7 @@ impl Tap {
     /// Queues a request if it meets the condition, and if the tap's limits allow it.
     fn record(&self, line: &Line<'_>) {
         // This comes first, so that a condition never runs on the requests of other owners.
-        if !line.trail.is_visible(&self.filter.visibility) {
+        if !line.summary.is_visible(&self.filter.visibility) {
             return;
         }
         if self.when.as_ref().is_some_and(|when| !when.matches(line)) {
@@ -489,7 +489,7 @@ mod tests {
         for (route, requests) in [("web.a", 200), ("", 200), ("pay.a", 1)] {
             let mut record = ExchangeRecord::example();
             if let Ok(route) = Name::new(route) {
-                record.trail.set_route(&route, Default::default());
+                record.summary.set_route(&route, Default::default());
             }
             for _ in 0..requests {
                 taps.record(&Line::new(&record, &Outcome::default()).unwrap());

@@ -17,7 +17,7 @@ use http::StatusCode;
 use model::Name;
 use traffic::{Batch, Epoch, RESPOND, Record, Recorder, TargetResponse};
 
-use super::{Outcome, record::Trail};
+use super::{Outcome, record::RequestSummary};
 use crate::{message::reason::Reason, support::timer};
 
 pub use traffic::Verdict;
@@ -140,16 +140,16 @@ impl Traffic {
 
     /// Counts a finished request. Its `latency` is the time from the end of the request to the
     /// response head, which a slow client can't change.
-    pub fn count(&self, trail: &Trail, outcome: &Outcome, latency: Duration) {
+    pub fn count(&self, summary: &RequestSummary, outcome: &Outcome, latency: Duration) {
         let Some(worker) = &self.0 else { return };
-        let revision = if trail.has_new_targets {
+        let revision = if summary.has_new_targets {
             NO_REVISION
         } else {
-            trail.revision.0
+            summary.revision.0
         };
-        let consumer = trail.get(&trail.consumer);
-        let upstream = trail.get(&trail.upstream);
-        let policy = trail.responsible_policy(outcome, latency);
+        let consumer = summary.get(&summary.consumer);
+        let upstream = summary.get(&summary.upstream);
+        let policy = summary.responsible_policy(outcome, latency);
 
         worker.record(|recorder| {
             let record = Record {
@@ -159,25 +159,25 @@ impl Traffic {
                 bytes_out: outcome.bytes_out,
                 cost: outcome.cost.unwrap_or_default(),
                 revision,
-                route: trail.route_label.id,
+                route: summary.route_label.id,
                 consumer: consumer.map_or(NO_ID, |name| recorder.consumer_id(name)),
                 upstream: upstream.map_or(NO_ID, |name| recorder.key_id(name)),
                 policy: policy.map_or(NO_ID, |name| recorder.key_id(name)),
-                address: trail.client.map(address::network),
+                address: summary.client.map(address::network),
                 fault: outcome.fault(),
-                is_preflight: trail.text(&trail.method) == "OPTIONS",
-                verdict: trail.verdict,
-                side: trail.side,
+                is_preflight: summary.text(&summary.method) == "OPTIONS",
+                verdict: summary.verdict,
+                side: summary.side,
                 status: outcome.status.as_u16(),
-                code: record_code(trail, outcome),
-                grpc_status: trail.grpc_status,
-                is_past_deadline: trail.is_past_deadline,
+                code: record_code(summary, outcome),
+                grpc_status: summary.grpc_status,
+                is_past_deadline: summary.is_past_deadline,
                 is_incomplete: matches!(
                     outcome.reason,
                     Some(Reason::ResponseIncomplete | Reason::ResponseTimeout)
                 ),
             };
-            recorder.record(trail.route_label.epoch, record);
+            recorder.record(summary.route_label.epoch, record);
         });
     }
 
@@ -211,13 +211,13 @@ impl Traffic {
 }
 
 /// Returns the [`Record::code`] of a request.
-fn record_code(trail: &Trail, outcome: &Outcome) -> u8 {
+fn record_code(summary: &RequestSummary, outcome: &Outcome) -> u8 {
     match outcome.reason {
         Some(reason) => {
             // The assertion at the top of this file ensures that every index fits.
             u8::try_from(reason.index()).map_or(NO_CODE, |index| FIRST_REASON_CODE + index)
         }
-        None if trail.is_fixed_response && outcome.status.as_u16() >= 400 => RESPOND_CODE,
+        None if summary.is_fixed_response && outcome.status.as_u16() >= 400 => RESPOND_CODE,
         None => NO_CODE,
     }
 }
@@ -280,13 +280,13 @@ mod tests {
     fn no_request_is_lost_while_the_receiver_is_behind() {
         let (sender, receiver) = sync_channel(1);
         let traffic = Traffic::new(Some(sender));
-        let mut trail = Trail::default();
+        let mut summary = RequestSummary::default();
         let route = Name::new("orders").unwrap();
-        trail.set_route(&route, traffic.route_label(&route));
-        trail.set_consumer(&Name::new("acme").unwrap());
+        summary.set_route(&route, traffic.route_label(&route));
+        summary.set_consumer(&Name::new("acme").unwrap());
         for _ in 0..3 {
             traffic.count(
-                &trail,
+                &summary,
                 &outcome(Some(Reason::RequestTimeout)),
                 Duration::ZERO,
             );
@@ -330,7 +330,11 @@ mod tests {
             let (sender, receiver) = sync_channel(1);
             let traffic = Traffic::new(Some(sender));
             for reason in reasons {
-                traffic.count(&Trail::default(), &outcome(Some(reason)), Duration::ZERO);
+                traffic.count(
+                    &RequestSummary::default(),
+                    &outcome(Some(reason)),
+                    Duration::ZERO,
+                );
             }
             drop(traffic);
             let mut sum = Counts::default();
@@ -342,18 +346,18 @@ mod tests {
 
     #[test]
     fn a_success_names_the_policy_that_has_waited_for_most_of_its_latency() {
-        let mut trail = Trail::default();
+        let mut summary = RequestSummary::default();
         let ms = Duration::from_millis;
         for (policy, wait) in [("quota", 5), ("auth", 30), ("auth", 30), ("waf", 10)] {
-            trail.add_wait(&Name::new(policy).unwrap(), ms(wait));
+            summary.add_wait(&Name::new(policy).unwrap(), ms(wait));
         }
         assert_eq!(
-            trail.responsible_policy(&outcome(None), ms(119)),
+            summary.responsible_policy(&outcome(None), ms(119)),
             Some("auth")
         );
-        assert_eq!(trail.responsible_policy(&outcome(None), ms(120)), None);
+        assert_eq!(summary.responsible_policy(&outcome(None), ms(120)), None);
         assert_eq!(
-            trail.responsible_policy(&outcome(Some(Reason::TargetClosed)), ms(80)),
+            summary.responsible_policy(&outcome(Some(Reason::TargetClosed)), ms(80)),
             None
         );
     }
@@ -363,13 +367,13 @@ mod tests {
         let (sender, receiver) = sync_channel(1);
         let traffic = Traffic::new(Some(sender));
         for status in ["0", "13", "5", "?"] {
-            let mut trail = Trail::default();
-            trail.read_grpc_status(
+            let mut summary = RequestSummary::default();
+            summary.read_grpc_status(
                 &[("grpc-status".parse().unwrap(), status.parse().unwrap())]
                     .into_iter()
                     .collect(),
             );
-            traffic.count(&trail, &outcome(None), Duration::ZERO);
+            traffic.count(&summary, &outcome(None), Duration::ZERO);
         }
 
         drop(traffic);

@@ -151,7 +151,7 @@ impl<'a> Flow<'a> {
     /// Attributes a request without a route to the team in whose host prefix it lies.
     fn record_owner(&mut self, head: &Head<'_>) {
         let owner = self.plan.intended_owner(head);
-        self.ending.record.trail.set_owner(owner);
+        self.ending.record.summary.set_owner(owner);
     }
 
     /// Offers a routed request to the sampler.
@@ -172,7 +172,7 @@ impl<'a> Flow<'a> {
         let services = self.services;
         self.apply_log_rule(route, headers);
         let label = services.client.traffic.route_label(&route.name);
-        self.ending.record.trail.set_route(&route.name, label);
+        self.ending.record.summary.set_route(&route.name, label);
 
         let counts = &self.plan.route_counts;
         self.counted.counts = Some(counts.for_worker(self.plan, route, services.client.number));

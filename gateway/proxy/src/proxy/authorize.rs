@@ -168,7 +168,7 @@ impl Flow<'_> {
             if let Some(policy) = self.plan.policies.get(name)
                 && policy_id(policy) == self.hooks.running
             {
-                self.ending.record.trail.set_policy(name);
+                self.ending.record.summary.set_policy(name);
                 return;
             }
         }
@@ -197,7 +197,7 @@ fn record_decision(
 ) {
     if let Some(began) = ending.wait_began.take() {
         let waited = timer::refresh().saturating_duration_since(began);
-        ending.record.trail.add_wait(policy, waited);
+        ending.record.summary.add_wait(policy, waited);
     }
 
     // Only the result of the last policy counts.
@@ -220,9 +220,9 @@ fn record_decision(
 #[inline]
 fn record_chain(ending: &mut Ending, exchange: &mut Exchange<'_>, refused: Option<&Refused<'_>>) {
     if let Some(policy) = refused.and_then(|refused| refused.policy) {
-        ending.record.trail.set_policy(policy);
+        ending.record.summary.set_policy(policy);
         if let Some(RefusalCause(cause)) = exchange.hooks.notes.get::<RefusalCause>() {
-            ending.record.trail.set_cause(cause);
+            ending.record.summary.set_cause(cause);
         }
     }
     if let Some(caller) = &exchange.caller
@@ -238,18 +238,18 @@ fn record_chain(ending: &mut Ending, exchange: &mut Exchange<'_>, refused: Optio
     ending.cost = exchange.hooks.cost().cloned();
     if let Some(AcceptedIds(ids)) = exchange.hooks.notes.get::<AcceptedIds>() {
         for id in ids {
-            ending.record.trail.add_id(id);
+            ending.record.summary.add_id(id);
         }
     }
 
     if let Some(caller) = &exchange.caller
         && let Some(consumer) = &caller.consumer
     {
-        ending.record.trail.set_consumer(consumer);
+        ending.record.summary.set_consumer(consumer);
     } else if refused.is_some()
         && let Some(consumer) = exchange.verified_consumer
     {
-        ending.record.trail.set_consumer(consumer);
+        ending.record.summary.set_consumer(consumer);
     }
 }
 

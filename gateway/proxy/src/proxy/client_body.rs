@@ -142,7 +142,7 @@ impl Ending {
 
     #[cold]
     fn report_panic(&mut self, mut panic: Panic) {
-        if let Some(route) = self.record.trail.route() {
+        if let Some(route) = self.record.summary.route() {
             panic = panic.label("route", route);
         }
         panic.report(Operation::Request);
@@ -163,7 +163,7 @@ impl Ending {
     #[inline]
     fn record_frame(&mut self, frame: &Frame<Bytes>, body: &mut ResponseBody) {
         if let Some(trailers) = frame.trailers_ref() {
-            self.record.trail.read_grpc_status(trailers);
+            self.record.summary.read_grpc_status(trailers);
             // A gRPC response reports an error of the request body in its trailers.
             if let Some(error) = self.upload.as_deref().and_then(Progress::error) {
                 self.reason.get_or_insert(error.reason);
@@ -175,7 +175,7 @@ impl Ending {
             if self.call.is_some()
                 && let Some(trailers) = body.embedded_trailers()
             {
-                self.record.trail.read_grpc_status(trailers);
+                self.record.summary.read_grpc_status(trailers);
             }
         }
     }
@@ -192,7 +192,7 @@ impl Ending {
     /// if the error only translates an error of the target.
     pub(super) fn replace_verdict(&mut self, status: StatusCode, reason: Reason) {
         if !reason.is_reported_by_target() {
-            self.record.trail.verdict = if status.is_server_error() {
+            self.record.summary.verdict = if status.is_server_error() {
                 Verdict::Failed
             } else {
                 Verdict::Refused
@@ -210,7 +210,7 @@ impl Drop for Ending {
             // The task of the connection or stream reports the panic.
             self.status = StatusCode::INTERNAL_SERVER_ERROR;
             self.reason = Some(Reason::Panic);
-            self.record.trail.verdict = Verdict::Failed;
+            self.record.summary.verdict = Verdict::Failed;
         }
 
         let duration = timer::refresh().saturating_duration_since(self.began);
@@ -233,7 +233,7 @@ impl Drop for Ending {
             duration,
             cost: self.cost.as_ref().and_then(CostReport::get),
         };
-        self.record.trail.is_past_deadline = self
+        self.record.summary.is_past_deadline = self
             .call
             .as_ref()
             .is_some_and(|call| call.is_past_deadline(duration));

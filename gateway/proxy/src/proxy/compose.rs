@@ -150,7 +150,7 @@ impl Flow<'_> {
             plan: self.plan,
             composition,
             route,
-            route_label: self.ending.record.trail.route_label,
+            route_label: self.ending.record.summary.route_label,
             id: self.id,
             client,
             caller: caller.as_deref(),
@@ -234,7 +234,7 @@ impl Flow<'_> {
                 .iter()
                 .zip(steps)
                 .map(|(step, report)| log_line(step, report));
-            self.ending.record.trail.steps = lines.collect();
+            self.ending.record.summary.steps = lines.collect();
         }
 
         // As for other routes, the time measures the targets only if the client has sent no body.

@@ -63,7 +63,7 @@ impl Flow<'_> {
         let is_refused = outcome.is_err() && !is_failure;
         let (mut response, mut reported) = self.outcome_to_response(outcome, form);
         if reported.reason.is_some() {
-            self.ending.record.trail.verdict = if is_refused {
+            self.ending.record.summary.verdict = if is_refused {
                 Verdict::Refused
             } else {
                 Verdict::Failed
@@ -106,7 +106,7 @@ impl Flow<'_> {
                 self.hooks.add_headers_again(&mut response);
                 self.is_from_policy = true;
                 is_failure = false;
-                self.ending.record.trail.verdict = Verdict::Admitted;
+                self.ending.record.summary.verdict = Verdict::Admitted;
             }
 
             self.hooks
@@ -132,7 +132,7 @@ impl Flow<'_> {
         let upload = self.ending.upload.as_deref();
         let is_from_body = upload.is_some_and(|upload| upload.error().is_some());
         if error.reason == Reason::Invalid && !is_from_body {
-            self.ending.record.trail.set_cause(error.text());
+            self.ending.record.summary.set_cause(error.text());
         }
     }
 
@@ -156,7 +156,7 @@ impl Flow<'_> {
         if response.status().as_u16() >= 400
             && let Some(id) = response.headers().get(X_REQUEST_ID)
         {
-            self.ending.record.trail.add_id(id);
+            self.ending.record.summary.add_id(id);
         }
 
         // A shared response is watched only after the hooks, so that one caller's loss of access
@@ -185,7 +185,7 @@ impl Flow<'_> {
         ending.call = call;
         if ending.call.is_some() {
             // A trailers-only gRPC response has its status in the headers.
-            ending.record.trail.read_grpc_status(response.headers());
+            ending.record.summary.read_grpc_status(response.headers());
         }
 
         // Only HTTP/1 needs to discard the rest of the request body. In HTTP/2, the client is asked

@@ -170,7 +170,7 @@ impl Flow<'_> {
             .and_then(|split| split.public_urls)
             .or_else(|| route.public_urls());
         let caller = Caller::client(self.connection, client_address, version)
-            .for_route(self.ending.record.trail.route_label)
+            .for_route(self.ending.record.summary.route_label)
             .with_delivery(self.hooks.delivery());
         let forwarded = {
             let record = &mut self.ending.record;

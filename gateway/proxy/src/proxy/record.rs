@@ -34,7 +34,7 @@ impl Services {
         connection: &Connection,
         headers: &HeaderMap,
     ) -> &'r mut Details {
-        record.trail.client = Some(client_address(self, connection, headers).nearest());
+        record.summary.client = Some(client_address(self, connection, headers).nearest());
         let details = record.details.get_or_insert_default();
         details.is_logged = self.logs_requests();
         details.read_headers(headers, &plan.sinks.headers, &plan.sinks.hidden_headers);
@@ -78,22 +78,22 @@ impl Services {
         outcome: &Outcome,
         latency: Duration,
     ) {
-        self.client.traffic.count(&record.trail, outcome, latency);
-        if record.details.is_some() || record.trail.has_failed(outcome) {
+        self.client.traffic.count(&record.summary, outcome, latency);
+        if record.details.is_some() || record.summary.has_failed(outcome) {
             self.publish(record, outcome);
         }
-        self.trails.end(&mut record.trail);
+        self.summary_buffers.end(&mut record.summary);
     }
 
     /// Erases the credentials in a record. Then gives it to the list of failed requests, the node's
     /// log, the access log, the sinks and the taps.
     #[inline(never)]
     fn publish(&self, record: &mut ExchangeRecord, outcome: &Outcome) {
-        record.trail.redact();
-        if record.trail.has_failed(outcome) {
-            self.failures.keep(&record.trail, outcome);
+        record.summary.redact();
+        if record.summary.has_failed(outcome) {
+            self.failures.keep(&record.summary, outcome);
             if !self.settings.is_trial {
-                log_failure(&record.trail, outcome);
+                log_failure(&record.summary, outcome);
             }
         }
         if let Some(line) = Line::new(record, outcome) {

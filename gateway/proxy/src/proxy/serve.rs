@@ -52,14 +52,14 @@ impl<'a> Flow<'a> {
         if route.needs_exchange() {
             self.matched = Some(matched);
             // If the client leaves before the policies have decided, the request counts as refused.
-            self.ending.record.trail.verdict = Verdict::Refused;
+            self.ending.record.summary.verdict = Verdict::Refused;
             let authorized = self
                 .authorize(&mut head, matched, target, client, start)
                 .await;
             // The time of the policies is a part of the latency.
             timer::refresh();
             let authorized = authorized?;
-            self.ending.record.trail.verdict = Verdict::Admitted;
+            self.ending.record.summary.verdict = Verdict::Admitted;
 
             caller = authorized.caller;
             new_path = authorized.new_path;
@@ -168,7 +168,7 @@ impl<'a> Flow<'a> {
         route: &CompiledRoute,
         split: Option<&SplitChanges>,
     ) -> Response<ResponseBody> {
-        self.ending.record.trail.is_fixed_response = true;
+        self.ending.record.summary.is_fixed_response = true;
         let mut response = Response::new(ResponseBody::full(fixed.body.clone()));
         *response.status_mut() = fixed.status;
         *response.headers_mut() = fixed.headers.clone();
@@ -262,10 +262,10 @@ impl<'a> Flow<'a> {
     }
 
     fn record_upstream(&mut self, upstream: &CompiledUpstream) {
-        let trail = &mut self.ending.record.trail;
-        trail.side = self.variant;
-        trail.set_upstream(&upstream.name);
-        trail.has_new_targets = upstream.targets_changed_at >= self.plan.revision_at;
+        let summary = &mut self.ending.record.summary;
+        summary.side = self.variant;
+        summary.set_upstream(&upstream.name);
+        summary.has_new_targets = upstream.targets_changed_at >= self.plan.revision_at;
     }
 }
 

@@ -84,15 +84,15 @@ pub(super) fn refuse_head(
     let id = services.ids.create();
     let plan = services.plan();
     let mut record = ExchangeRecord::default();
-    services.trails.begin(
-        &mut record.trail,
+    services.summary_buffers.begin(
+        &mut record.summary,
         &id,
         connection.peer.ip(),
         plan.revision(),
     );
-    record.trail.verdict = Verdict::Refused;
+    record.summary.verdict = Verdict::Refused;
     if error.reason == Reason::Invalid {
-        record.trail.set_cause(error.text());
+        record.summary.set_cause(error.text());
     }
     if services.records_all(&plan) {
         services.add_details(&mut record, &plan, connection, &HeaderMap::new());

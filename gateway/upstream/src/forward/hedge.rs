@@ -170,7 +170,7 @@ impl<'r, 'a> Race<'r, 'a> {
         forwarding.stats.hedges.add(1);
 
         let target = self.choice.take(index).endpoint;
-        record.trail.add_hedge(&target.label);
+        record.summary.add_hedge(&target.label);
         let next = NextTarget {
             endpoint: target,
             fresh: false,
@@ -193,7 +193,7 @@ impl<'r, 'a> Race<'r, 'a> {
         record: &mut ExchangeRecord,
     ) -> Option<(&'a Endpoint, AttemptResult)> {
         record
-            .trail
+            .summary
             .end_attempt_at(&running.target.label, attempt_status(&attempted));
 
         let is_final = match &attempted {
@@ -215,7 +215,9 @@ impl<'r, 'a> Race<'r, 'a> {
         if has_hedge_won {
             self.forwarding.stats.hedges_won.add(1);
         }
-        record.trail.end_race(&running.target.label, has_hedge_won);
+        record
+            .summary
+            .end_race(&running.target.label, has_hedge_won);
         Some((running.target, attempted))
     }
 }

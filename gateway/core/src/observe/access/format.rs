@@ -79,9 +79,9 @@ impl Line<'_> {
         for field in [TargetMs, Retries, Hedges] {
             self.write_field(field.name(), field, out);
         }
-        if self.trail.hedges() > 0 {
+        if self.summary.hedges() > 0 {
             // Writing to a Vec never fails.
-            let _ = write!(out, " hedge_won={}", self.trail.hedge_won);
+            let _ = write!(out, " hedge_won={}", self.summary.hedge_won);
         }
         self.write_field(Cost.name(), Cost, out);
         for (name, item) in self.details.policy_fields.numbers() {
@@ -94,7 +94,7 @@ impl Line<'_> {
 
     /// Writes the steps of a composition as `steps=NAME:RESULT:TIME,…`.
     fn write_steps(&self, out: &mut Vec<u8>) {
-        for (index, step) in self.trail.steps.iter().enumerate() {
+        for (index, step) in self.summary.steps.iter().enumerate() {
             let status = step.status.map(|status| status.to_string());
             let result = step.reason.or(status.as_deref()).unwrap_or(step.outcome);
             let separator = if index == 0 { " steps=" } else { "," };

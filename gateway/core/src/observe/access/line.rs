@@ -12,7 +12,7 @@ use crate::{
     message::reason::Reason,
     observe::{
         Outcome,
-        record::{Details, ExchangeRecord, Trail},
+        record::{Details, ExchangeRecord, RequestSummary},
     },
 };
 
@@ -160,7 +160,7 @@ pub(super) enum Item<'e> {
 /// The line of a finished request.
 #[derive(Debug)]
 pub struct Line<'e> {
-    pub(crate) trail: &'e Trail,
+    pub(crate) summary: &'e RequestSummary,
     pub(crate) details: &'e Details,
     pub(super) outcome: &'e Outcome,
     /// The end of the request. The clock is read only if the request is recorded.
@@ -172,7 +172,7 @@ impl<'e> Line<'e> {
     pub fn new(record: &'e ExchangeRecord, outcome: &'e Outcome) -> Option<Self> {
         let details = record.details.as_deref()?;
         Some(Self {
-            trail: &record.trail,
+            summary: &record.summary,
             details,
             outcome,
             time: OnceCell::new(),
@@ -201,44 +201,46 @@ impl<'e> Line<'e> {
     /// Returns the value of a field, or `None` if the line lacks it.
     #[inline(always)]
     pub(super) fn get(&self, field: Field) -> Option<Item<'e>> {
-        let trail = self.trail;
+        let summary = self.summary;
         let details = self.details;
         let outcome = self.outcome;
         match field {
             Field::Timestamp => Some(Item::Time(self.time())),
-            Field::Client => trail.client.map(Item::Address),
-            Field::Method => trail.get(&trail.method).map(Item::Text),
-            Field::Host => trail.get(&trail.host).map(Item::Text),
+            Field::Client => summary.client.map(Item::Address),
+            Field::Method => summary.get(&summary.method).map(Item::Text),
+            Field::Host => summary.get(&summary.host).map(Item::Text),
             // Only an invalid head has no method. A valid head has a path, even if it is empty.
-            Field::Path => (!trail.method.is_empty()).then(|| Item::Text(trail.text(&trail.path))),
+            Field::Path => {
+                (!summary.method.is_empty()).then(|| Item::Text(summary.text(&summary.path)))
+            }
             Field::Status => Some(Item::Number(outcome.status.as_u16().into())),
             Field::Reason => outcome.reason.map(Reason::as_str).map(Item::Text),
             Field::Code => outcome.reason.map(Reason::code).map(Item::Text),
             // A team can tap requests, but may be unable to read the rules of the policy.
-            Field::Detail if !trail.policy.is_empty() => None,
-            Field::Detail => trail.get(&trail.cause).map(Item::Text),
-            Field::Policy => trail.get(&trail.policy).map(Item::Text),
+            Field::Detail if !summary.policy.is_empty() => None,
+            Field::Detail => summary.get(&summary.cause).map(Item::Text),
+            Field::Policy => summary.get(&summary.policy).map(Item::Text),
             Field::BytesIn => Some(Item::Number(outcome.bytes_in)),
             Field::BytesOut => Some(Item::Number(outcome.bytes_out)),
             Field::DurationMs => Some(Item::Millis(outcome.duration)),
-            Field::Route => trail.route().map(Item::Text),
-            Field::Consumer => trail.get(&trail.consumer).map(Item::Text),
+            Field::Route => summary.route().map(Item::Text),
+            Field::Consumer => summary.get(&summary.consumer).map(Item::Text),
             Field::Auth => details.auth.as_deref().map(Item::Text),
-            Field::Upstream if trail.attempts.is_empty() => None,
-            Field::Upstream => trail.get(&trail.upstream).map(Item::Text),
-            Field::Target => Some(Item::Text(trail.text(&trail.last_attempt()?.target))),
-            Field::TargetMs => Some(Item::Millis(trail.last_attempt()?.time())),
-            Field::Retries => Some(Item::Number(trail.retries().into())),
-            Field::Hedges => match trail.hedges() {
+            Field::Upstream if summary.attempts.is_empty() => None,
+            Field::Upstream => summary.get(&summary.upstream).map(Item::Text),
+            Field::Target => Some(Item::Text(summary.text(&summary.last_attempt()?.target))),
+            Field::TargetMs => Some(Item::Millis(summary.last_attempt()?.time())),
+            Field::Retries => Some(Item::Number(summary.retries().into())),
+            Field::Hedges => match summary.hedges() {
                 0 => None,
                 hedges => Some(Item::Number(hedges as u64)),
             },
-            Field::HedgeWon => trail.hedge_won.then_some(Item::True),
+            Field::HedgeWon => summary.hedge_won.then_some(Item::True),
             Field::Cost => outcome.cost.map(Item::Number),
-            Field::Steps => (!trail.steps.is_empty()).then_some(Item::Steps(&trail.steps)),
-            Field::RequestId => trail.get(&trail.id).map(Item::Text),
+            Field::Steps => (!summary.steps.is_empty()).then_some(Item::Steps(&summary.steps)),
+            Field::RequestId => summary.get(&summary.id).map(Item::Text),
             Field::TraceId => Some(Item::Trace(&details.trace.as_ref()?.id)),
-            Field::Revision => Some(Item::Number(trail.revision.0)),
+            Field::Revision => Some(Item::Number(summary.revision.0)),
         }
     }
 

@@ -49,7 +49,7 @@ pub(super) fn write_spans(line: &Line<'_>, trace: &Trace, out: &mut Vec<u8>) -> 
 
     write_request(line, trace, &end_time, out);
     let mut count = 1;
-    for (number, round) in line.trail.rounds().enumerate() {
+    for (number, round) in line.summary.rounds().enumerate() {
         write_attempt(line, number, &round, trace, &end_time, out);
         count += 1;
     }
@@ -158,7 +158,7 @@ fn write_request(line: &Line<'_>, trace: &Trace, end_time: &EndTime, out: &mut V
 /// Adds the attributes of a server span that OpenTelemetry defines, apart from the method.
 fn add_http_attributes(attributes: &mut Attributes<'_>, line: &Line<'_>) {
     let outcome = line.outcome;
-    attributes.optional("url.scheme", line.trail.scheme());
+    attributes.optional("url.scheme", line.summary.scheme());
     attributes.optional("url.path", line.text(Field::Path));
     if let Some(host) = line.text(Field::Host) {
         add_server(attributes, host);
@@ -223,7 +223,7 @@ fn write_attempt(
 
     span.write(out, |attributes| {
         attributes.text("http.request.method", method.attribute);
-        add_server(attributes, line.trail.text(&attempt.target));
+        add_server(attributes, line.summary.text(&attempt.target));
         if let Ok(status) = outcome {
             attributes.integer("http.response.status_code", status.as_u16().into());
         }

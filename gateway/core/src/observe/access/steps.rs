@@ -8,7 +8,7 @@ use model::Name;
 use serde::Serialize;
 use traffic::otlp::SpanId;
 
-use crate::observe::record::{ExchangeRecord, Trail};
+use crate::observe::record::{ExchangeRecord, RequestSummary};
 
 /// The maximum number of requests of a step that have spans of their own.
 const SPANS_MAX: usize = 20;
@@ -120,24 +120,24 @@ impl ExchangeRecord {
         Some(requests.len() - 1)
     }
 
-    /// Ends the span of a request of a step. `trail` is the trail of that request.
+    /// Ends the span of a request of a step. `summary` is the summary of that request.
     pub fn end_step_request(
         &self,
         number: usize,
-        trail: &Trail,
+        summary: &RequestSummary,
         outcome: Result<u16, &'static str>,
     ) {
         let Some(details) = &self.details else { return };
         let mut requests = details.step_requests.borrow_mut();
         if let Some(request) = requests.get_mut(number) {
-            let target = trail
+            let target = summary
                 .last_attempt()
-                .map(|attempt| trail.text(&attempt.target).into());
+                .map(|attempt| summary.text(&attempt.target).into());
             request.end = Some(RequestEnd {
                 at: Instant::now(),
                 outcome,
                 target,
-                retries: trail.retries(),
+                retries: summary.retries(),
             });
         }
     }

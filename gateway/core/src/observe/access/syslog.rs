@@ -163,7 +163,7 @@ mod tests {
         for text in ["/a".to_owned(), "a".repeat(600), "\u{1}".repeat(2_048)] {
             let mut record = ExchangeRecord::example();
             let mut message = Vec::new();
-            record.trail.set_head("GET", &text, &text);
+            record.summary.set_head("GET", &text, &text);
             record.details_mut().headers = names
                 .iter()
                 .map(|name| (name.clone(), text.clone()))

@@ -8,7 +8,7 @@ use model::Name;
 
 use crate::{
     message::reason::{Fault, Reason},
-    observe::{Outcome, record::Trail},
+    observe::{Outcome, record::RequestSummary},
 };
 
 /// The shortest time between two lines with the same reason.
@@ -23,7 +23,7 @@ static TCP_LIMITS: [LogLimit; Reason::COUNT_MAX] =
 
 /// Logs a warning if the gateway could not serve the request. The line omits the URL, because a
 /// path can contain a credential.
-pub fn log_failure(trail: &Trail, outcome: &Outcome) {
+pub fn log_failure(summary: &RequestSummary, outcome: &Outcome) {
     let Some(reason) = logged_reason(outcome) else {
         return;
     };
@@ -32,15 +32,15 @@ pub fn log_failure(trail: &Trail, outcome: &Outcome) {
     }
 
     let help = reason.help();
-    let attempt = trail.last_attempt();
+    let attempt = summary.last_attempt();
     tracing::warn!(
         status = outcome.status.as_u16(),
         reason = reason.as_str(),
-        route = trail.route(),
-        policy = trail.get(&trail.policy),
-        upstream = trail.get(&trail.upstream),
-        target = attempt.map(|attempt| trail.text(&attempt.target)),
-        request_id = trail.text(&trail.id),
+        route = summary.route(),
+        policy = summary.get(&summary.policy),
+        upstream = summary.get(&summary.upstream),
+        target = attempt.map(|attempt| summary.text(&attempt.target)),
+        request_id = summary.text(&summary.id),
         meaning = help.meaning.as_str(),
         next = help.next.as_str(),
         "a request has failed; `gwctl requests` lists all failures"

@@ -19,7 +19,7 @@ use traffic::{NONE, Record, TARGET_ERROR};
 
 use crate::{
     message::reason::Reason,
-    observe::{Outcome, access::millis, record::Trail},
+    observe::{Outcome, access::millis, record::RequestSummary},
     support::timer,
 };
 
@@ -40,7 +40,7 @@ const GRPC_OK: u8 = 0;
 /// A request that has failed.
 #[derive(Debug)]
 pub(super) struct Failure {
-    trail: Trail,
+    summary: RequestSummary,
     outcome: Outcome,
     ended: Instant,
     /// The end of the request, in milliseconds since the Unix epoch.
@@ -49,9 +49,9 @@ pub(super) struct Failure {
 
 impl Failure {
     /// Creates the record of a request that has just ended.
-    pub(super) fn new(trail: Trail, outcome: Outcome) -> Self {
+    pub(super) fn new(summary: RequestSummary, outcome: Outcome) -> Self {
         Self {
-            trail,
+            summary,
             outcome,
             ended: timer::last(),
             at_ms: Timestamp::now().as_millis(),
@@ -60,17 +60,17 @@ impl Failure {
 
     /// Returns the estimated memory use, which counts against [`MEMORY_BYTES`].
     fn bytes(&self) -> usize {
-        size_of::<Self>() + OVERHEAD_BYTES + self.trail.heap_bytes()
+        size_of::<Self>() + OVERHEAD_BYTES + self.summary.heap_bytes()
     }
 
     /// Returns the route, as traffic statistics name it.
     fn route(&self) -> &str {
-        self.trail.get(&self.trail.route).unwrap_or(NONE)
+        self.summary.get(&self.summary.route).unwrap_or(NONE)
     }
 
     /// Returns the consumer, as traffic statistics name it.
     fn consumer(&self) -> &str {
-        self.trail.get(&self.trail.consumer).unwrap_or(NONE)
+        self.summary.get(&self.summary.consumer).unwrap_or(NONE)
     }
 
     /// Returns the reason, as traffic statistics name it.
@@ -92,7 +92,7 @@ impl Failure {
     /// its gRPC status decides whether it counts as `4xx` or `5xx`.
     fn has_status(&self, pattern: &str) -> bool {
         let status = self.outcome.status.as_u16();
-        let grpc_status = self.trail.grpc_status;
+        let grpc_status = self.summary.grpc_status;
         match StatusPattern::parse(pattern) {
             Some(StatusPattern::Class(class)) if grpc_status != GRPC_OK => {
                 // Let the traffic statistics classify the call, so that both agree.
@@ -100,7 +100,7 @@ impl Failure {
                     status,
                     grpc_status,
                     fault: self.outcome.fault(),
-                    is_past_deadline: self.trail.is_past_deadline,
+                    is_past_deadline: self.summary.is_past_deadline,
                     ..Record::default()
                 };
                 let grpc_class = if record.is_error() { 5 } else { 4 };
@@ -113,38 +113,40 @@ impl Failure {
 
     /// Returns the request for the admin API, without the id of the node.
     pub(super) fn describe(&self) -> FailedRequest {
-        let Self { trail, outcome, .. } = self;
-        let text = |span| trail.get(span).map(str::to_owned);
-        let path = trail.text(&trail.path);
-        let url = if let Some(scheme) = trail.scheme()
-            && let Some(host) = trail.get(&trail.host)
+        let Self {
+            summary, outcome, ..
+        } = self;
+        let text = |span| summary.get(span).map(str::to_owned);
+        let path = summary.text(&summary.path);
+        let url = if let Some(scheme) = summary.scheme()
+            && let Some(host) = summary.get(&summary.host)
         {
             Some(format!("{scheme}://{host}{path}"))
         } else {
-            text(&trail.path)
+            text(&summary.path)
         };
 
         FailedRequest {
-            request_id: trail.text(&trail.id).to_owned(),
-            other_ids: trail.other_ids().map(str::to_owned).collect(),
+            request_id: summary.text(&summary.id).to_owned(),
+            other_ids: summary.other_ids().map(str::to_owned).collect(),
             node_id: NodeId::default(),
             at_ms: self.at_ms,
             duration_ms: millis(outcome.duration),
-            revision: trail.revision,
-            client: trail
+            revision: summary.revision,
+            client: summary
                 .client
                 .map(|client| client.to_string())
                 .unwrap_or_default(),
-            method: text(&trail.method),
+            method: text(&summary.method),
             url,
-            route: text(&trail.route),
-            consumer: text(&trail.consumer),
-            upstream: text(&trail.upstream),
+            route: text(&summary.route),
+            consumer: text(&summary.consumer),
+            upstream: text(&summary.upstream),
             status: outcome.status.as_u16(),
-            grpc_status: (trail.grpc_status != GRPC_OK).then_some(trail.grpc_status),
+            grpc_status: (summary.grpc_status != GRPC_OK).then_some(summary.grpc_status),
             reason: outcome.reason.map(|reason| reason.as_str().to_owned()),
-            policy: text(&trail.policy),
-            cause: text(&trail.cause),
+            policy: text(&summary.policy),
+            cause: text(&summary.cause),
             bytes_in: outcome.bytes_in,
             bytes_out: outcome.bytes_out,
             attempts: self.describe_attempts(),
@@ -153,17 +155,21 @@ impl Failure {
 
     /// Returns the attempts at targets, or the steps of a composition that have begun.
     fn describe_attempts(&self) -> Vec<RequestAttempt> {
-        let trail = &self.trail;
-        let attempts = trail.attempts.iter().map(|attempt| RequestAttempt {
-            target: Some(trail.text(&attempt.target).to_owned()),
+        let summary = &self.summary;
+        let attempts = summary.attempts.iter().map(|attempt| RequestAttempt {
+            target: Some(summary.text(&attempt.target).to_owned()),
             status: attempt.outcome.and_then(Result::ok).map(u16::from),
             reason: attempt
                 .outcome
                 .and_then(Result::err)
                 .map(|reason| reason.as_str().to_owned()),
-            ..self.timed_attempt(trail.text(&trail.upstream), attempt.began, attempt.ended)
+            ..self.timed_attempt(
+                summary.text(&summary.upstream),
+                attempt.began,
+                attempt.ended,
+            )
         });
-        let steps = trail.steps.iter().filter_map(|step| {
+        let steps = summary.steps.iter().filter_map(|step| {
             let times = step.trace.as_ref()?;
             Some(RequestAttempt {
                 step: Some(step.step.to_string()),
@@ -245,11 +251,11 @@ impl FailureStore {
     pub(super) fn add(&mut self, failure: Arc<Failure>) {
         let key = self.hasher.hash_one((
             failure.route(),
-            failure.trail.text(&failure.trail.team),
+            failure.summary.text(&failure.summary.team),
             failure.consumer(),
             failure.reason(),
             failure.outcome.status,
-            failure.trail.grpc_status,
+            failure.summary.grpc_status,
         ));
         let group = self.groups.entry(key).or_default();
         let bytes = failure.bytes();
@@ -312,13 +318,15 @@ impl FailureStore {
         for Group { failures, .. } in self.groups.values() {
             // Apart from the id, the filter reads only fields that the whole group shares.
             if let Some(oldest) = failures.front()
-                && oldest.trail.is_visible(visibility)
+                && oldest.summary.is_visible(visibility)
                 && oldest.is_selected(filter)
             {
-                let matching = failures
-                    .iter()
-                    .rev()
-                    .filter(|failure| filter.id.as_ref().is_none_or(|id| failure.trail.has_id(id)));
+                let matching = failures.iter().rev().filter(|failure| {
+                    filter
+                        .id
+                        .as_ref()
+                        .is_none_or(|id| failure.summary.has_id(id))
+                });
                 selected.extend(matching.take(filter.items_max()).cloned());
             }
         }

@@ -1,5 +1,5 @@
-//! The [`Trail`]: the facts that every running request records. It has no query, no bodies and no
-//! headers except ids, so admins with the role `viewer` may read it.
+//! The [`RequestSummary`]: the facts that every running request records. It has no query, no bodies
+//! and no headers except ids, so admins with the role `viewer` may read it.
 //!
 //! An *attempt* is one try at a target. A *hedge* is an attempt that starts while an earlier one is
 //! still running, and races against it.
@@ -34,13 +34,13 @@ const GRPC_OK: u8 = 0;
 /// The gRPC status for an error of unknown kind.
 const GRPC_UNKNOWN: u8 = 2;
 
-/// The position of a text in the buffer of a trail. It is empty if the text is missing.
+/// The position of a text in the buffer of a summary. It is empty if the text is missing.
 type Span = Range<usize>;
 
 /// The facts about a request. All texts are in one buffer, which the next request reuses. Names are
 /// copied, because a clone would contend on a reference count that all workers share.
 #[derive(Debug, Clone, Default)]
-pub struct Trail {
+pub struct RequestSummary {
     /// The buffer into which all [`Span`]s point.
     texts: String,
     /// The address of the client. `None` if the gateway itself has made the request.
@@ -144,9 +144,9 @@ impl<'t> Round<'t> {
     }
 }
 
-/// The unused buffers for the trails of one worker.
+/// The unused buffers for the summaries of one worker.
 #[derive(Debug, Default)]
-pub struct TrailBuffers(RefCell<Vec<SpareBuffers>>);
+pub struct SummaryBuffers(RefCell<Vec<SpareBuffers>>);
 
 #[derive(Debug, Default)]
 struct SpareBuffers {
@@ -154,29 +154,35 @@ struct SpareBuffers {
     attempts: Vec<Attempt>,
 }
 
-impl TrailBuffers {
-    /// Begins the trail of a client's request in spare buffers.
+impl SummaryBuffers {
+    /// Begins the summary of a client's request in spare buffers.
     #[inline]
-    pub fn begin(&self, trail: &mut Trail, id: &HeaderValue, client: IpAddr, revision: Revision) {
+    pub fn begin(
+        &self,
+        summary: &mut RequestSummary,
+        id: &HeaderValue,
+        client: IpAddr,
+        revision: Revision,
+    ) {
         let spare = self.0.borrow_mut().pop().unwrap_or_default();
-        trail.texts = spare.texts;
-        trail.attempts = spare.attempts;
+        summary.texts = spare.texts;
+        summary.attempts = spare.attempts;
 
-        trail.id = trail.push(as_text(id));
-        trail.client = Some(client.to_canonical());
-        trail.revision = revision;
+        summary.id = summary.push(as_text(id));
+        summary.client = Some(client.to_canonical());
+        summary.revision = revision;
     }
 
-    /// Takes back the buffers of a trail. Its texts must not be read afterwards.
+    /// Takes back the buffers of a summary. Its texts must not be read afterwards.
     #[inline]
-    pub fn end(&self, trail: &mut Trail) {
+    pub fn end(&self, summary: &mut RequestSummary) {
         let mut spare = self.0.borrow_mut();
         if spare.len() < SPARE_MAX {
-            trail.texts.clear();
-            trail.attempts.clear();
+            summary.texts.clear();
+            summary.attempts.clear();
             spare.push(SpareBuffers {
-                texts: mem::take(&mut trail.texts),
-                attempts: mem::take(&mut trail.attempts),
+                texts: mem::take(&mut summary.texts),
+                attempts: mem::take(&mut summary.attempts),
             });
         }
     }
@@ -187,7 +193,7 @@ fn as_text(value: &HeaderValue) -> &str {
     std::str::from_utf8(value.as_bytes()).unwrap_or_default()
 }
 
-impl Trail {
+impl RequestSummary {
     /// Records the method, and the URL without its query.
     #[inline]
     pub fn read_head(&mut self, head: &Parts, is_https: bool) {
@@ -203,7 +209,7 @@ impl Trail {
         self.path = self.push(super::truncate(path, PATH_BYTES_MAX));
     }
 
-    /// Erases the credentials in the URL. Call this before the trail is shown or stored.
+    /// Erases the credentials in the URL. Call this before the summary is shown or stored.
     pub fn redact(&mut self) {
         // A host of the maximum length may be `user:password@host`, truncated before its `@`.
         let may_be_truncated = self.host.len() == HOST_BYTES_MAX;

@@ -107,14 +107,14 @@ impl Targets for Upstreams<'_> {
             let status = response.as_ref().map(|response| response.status().as_u16());
             self.record.end_step_request(
                 span,
-                &record.trail,
+                &record.summary,
                 status.map_err(StepFailure::logged_reason),
             );
         }
 
         Received {
             response,
-            retries: record.trail.retries(),
+            retries: record.summary.retries(),
         }
     }
 

@@ -27,7 +27,7 @@ const OUTCOME: Outcome = Outcome {
 /// Returns a record in which everything that a client can choose is this text.
 fn record_with(text: &str) -> ExchangeRecord {
     let mut record = ExchangeRecord::example();
-    record.trail.set_head("GET", text, text);
+    record.summary.set_head("GET", text, text);
     record
         .details_mut()
         .headers
@@ -140,8 +140,8 @@ fn hedges_and_attacks_are_logged_and_hedges_are_not_retries() {
     let mut record = ExchangeRecord::example();
     record.begin_attempt("a", &mut HeaderMap::new());
     record.begin_attempt("b", &mut HeaderMap::new());
-    record.trail.add_hedge("c");
-    record.trail.end_race("c", true);
+    record.summary.add_hedge("c");
+    record.summary.end_race("c", true);
     record
         .details_mut()
         .policy_fields
@@ -161,11 +161,11 @@ fn hedges_and_attacks_are_logged_and_hedges_are_not_retries() {
 fn a_line_has_the_last_attempt_even_if_it_is_still_running() {
     let mut record = ExchangeRecord::example();
     record.begin_attempt("first", &mut HeaderMap::new());
-    record.trail.add_hedge("hedge");
-    record.trail.add_hedge("slow");
-    let hedge = &mut record.trail.attempts[1];
+    record.summary.add_hedge("hedge");
+    record.summary.add_hedge("slow");
+    let hedge = &mut record.summary.attempts[1];
     hedge.ended = Some(hedge.began + Duration::from_secs(3_600));
-    record.trail.end_race("hedge", true);
+    record.summary.end_race("hedge", true);
     assert!(as_text(&record).contains(" target=hedge target_ms=3600000.0 "));
     record.begin_attempt("second", &mut HeaderMap::new());
     let text = as_text(&record);

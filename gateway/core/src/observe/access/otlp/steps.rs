@@ -17,7 +17,7 @@ pub(super) fn write_spans(
 ) -> usize {
     let requests = line.details.step_requests.borrow();
     let mut count = requests.len();
-    for (index, step) in line.trail.steps.iter().enumerate() {
+    for (index, step) in line.summary.steps.iter().enumerate() {
         if let Some(step_trace) = &step.trace {
             write_step(index, step, step_trace, trace, end_time, out);
             count += 1;
@@ -69,7 +69,7 @@ fn write_request(
     });
 
     // If the client disconnected, the steps were cancelled and have no spans.
-    let parent = if line.trail.steps.is_empty() {
+    let parent = if line.summary.steps.is_empty() {
         trace.request
     } else {
         trace.span_of_step(request.step, None)
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
     use crate::observe::{
         Outcome,
-        record::{ExchangeRecord, Trail},
+        record::{ExchangeRecord, RequestSummary},
     };
 
     /// Sends 25 requests of a step. Returns the number of spans, their bytes as hexadecimal digits,
@@ -122,7 +122,7 @@ mod tests {
         let send = |_| {
             let mut headers = of_client.clone();
             if let Some(span) = record.begin_step_request(0, &Method::GET, &mut headers) {
-                record.end_step_request(span, &Trail::default(), Ok(500));
+                record.end_step_request(span, &RequestSummary::default(), Ok(500));
             }
             headers["traceparent"]
                 .to_str()
@@ -133,7 +133,7 @@ mod tests {
                 .to_owned()
         };
         let parents = (0..25).map(send).collect();
-        record.trail.steps = steps;
+        record.summary.steps = steps;
 
         let outcome = Outcome::default();
         let line = Line::at_epoch(&record, &outcome);
