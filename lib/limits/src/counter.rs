@@ -109,7 +109,7 @@ pub(crate) struct Context {
     /// The wall clock, corrected for its jumps. All entries and timers use this time.
     pub(crate) now: Timestamp,
     /// The uncorrected wall clock, for messages to other nodes and for calendar periods.
-    pub(crate) clock: Timestamp,
+    pub(crate) wall_clock: Timestamp,
     /// The number of reachable nodes, including this one.
     pub(crate) nodes: u32,
     /// A random number that differs between nodes.
@@ -312,9 +312,12 @@ impl Counter {
         let charged = || self.log.sum(|entry| !entry.is_hold()) + u64::from(cost);
         let wait = match self.rule.period() {
             Some(period) if charged() > self.rule.limit().into() => {
-                period.ends_at().since(context.clock)
+                period.ends_at().since(context.wall_clock)
             }
-            Some(period) => period.ends_at().since(context.clock).min(HOLD_RETRY_AFTER),
+            Some(period) => period
+                .ends_at()
+                .since(context.wall_clock)
+                .min(HOLD_RETRY_AFTER),
             None => self.retry_after(cost, context).unwrap_or_default(),
         };
         let remaining = self.remaining();
@@ -515,7 +518,7 @@ impl Counter {
     /// True if forgetting the key changes no decision, on this node or on a peer.
     pub(crate) fn is_idle(&self, context: Context) -> bool {
         let is_unused = match self.rule.timeframe() {
-            Timeframe::Period(period) => period.is_over(context.clock),
+            Timeframe::Period(period) => period.is_over(context.wall_clock),
             Timeframe::Window { .. } | Timeframe::InFlight(_) => self.used() == 0,
         };
         is_unused && self.push.queued.is_none()

@@ -307,13 +307,13 @@ impl Limiter {
     }
 
     /// Returns the context of a decision, given the wall clock.
-    pub(crate) fn context(&self, clock: Timestamp) -> Context {
-        let now_us = clock
+    pub(crate) fn context(&self, wall_clock: Timestamp) -> Context {
+        let now_us = wall_clock
             .as_micros()
             .saturating_sub_signed(self.clock_steps_us.load(Relaxed));
         Context {
             now: Timestamp::from_micros(now_us),
-            clock,
+            wall_clock,
             nodes: self.nodes(),
             seed: self.seed,
         }

@@ -253,7 +253,7 @@ impl Pusher {
 
         // The push is at least as old as its resend delay, even if the sender's clock is ahead.
         let delay = Duration::from_micros(push.resent_after_us);
-        let sent_at = push.sent_at.min(context.clock - delay);
+        let sent_at = push.sent_at.min(context.wall_clock - delay);
         for record in &push.records {
             self.merge(from, record, sent_at, context);
         }
@@ -386,7 +386,7 @@ impl Pusher {
         let number = self.history.position().next;
         let push = Push {
             number,
-            sent_at: context.clock,
+            sent_at: context.wall_clock,
             resent_after_us: 0,
             records,
         };

@@ -186,7 +186,7 @@ impl Snapshot {
                 key,
                 rule: counter.rule(),
                 resets: counter.resets,
-                until: context.clock + debt,
+                until: context.wall_clock + debt,
             });
         }
     }
@@ -210,7 +210,7 @@ impl Snapshot {
         for owned in entries.chunk_by(|left, right| left.0 == right.0) {
             let part = self.parts.entry(owned[0].0).or_insert_with(|| {
                 let mut part = HEADER.to_vec();
-                wire::append(&context.clock, &mut part);
+                wire::append(&context.wall_clock, &mut part);
                 part
             });
 

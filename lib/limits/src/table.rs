@@ -115,7 +115,7 @@ impl Table {
             evictions.keys += keys;
             // The context of a refund has the Unix epoch as its clock, which must not lower the
             // time.
-            evictions.last_at = evictions.last_at.max(context.clock);
+            evictions.last_at = evictions.last_at.max(context.wall_clock);
             evictions.policy = candidates[0].policy;
         }
         shard.sweep_at = (2 * shard.used_slots)

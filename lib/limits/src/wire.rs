@@ -135,7 +135,7 @@ impl Record {
         sent_at: Timestamp,
         context: Context,
     ) -> Vec<Entry> {
-        let delay = context.clock.since(sent_at);
+        let delay = context.wall_clock.since(sent_at);
         let mut entries = Vec::with_capacity(self.entries.len());
         for sent in &self.entries {
             let entry = if self.rule.period().is_some() && sent.id.kind() == Kind::Charge {

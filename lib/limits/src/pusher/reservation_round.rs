@@ -202,7 +202,7 @@ impl Pusher {
             key,
             number,
             allowance: 0,
-            sent_at: context.clock,
+            sent_at: context.wall_clock,
             record: None,
             is_complete: true,
         };
