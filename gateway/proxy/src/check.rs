@@ -57,7 +57,7 @@ use upstream::{
 
 use crate::{
     check::affected::{Affected, dependent_policies},
-    plan::{install, own_routes::OwnRoutes, required, route::PolicyKinds, sinks::Sinks, teams},
+    compiled::{install, own_routes::OwnRoutes, required, route::PolicyKinds, sinks::Sinks, teams},
 };
 
 /// The kinds of objects whose changes can break a policy that refers to them. For example, a secret
@@ -583,7 +583,7 @@ mod tests {
                 base: after.revision,
                 ops: vec![op],
             });
-            let is_installed = crate::plan::Plan::empty().install(&after).is_ok();
+            let is_installed = crate::compiled::Plan::empty().install(&after).is_ok();
             assert_eq!(is_installed, violations.is_empty(), "{policy}");
         }
     }

@@ -52,7 +52,7 @@ use upstream::{
 };
 
 use crate::{
-    plan::{
+    compiled::{
         Plan,
         install::CompileError,
         metrics::{self, RouteCounts},
@@ -705,7 +705,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::plan::testing::put;
+    use crate::compiled::testing::put;
 
     #[test]
     fn a_panic_in_one_refresh_is_retried_and_holds_up_no_other_upstream() {

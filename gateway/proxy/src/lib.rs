@@ -3,16 +3,16 @@
 //!
 //! [`Gateway::start`] takes settings and a stream of configs, and starts a worker thread for each
 //! core. The modules are layers, from top to bottom: `server` accepts connections, `proxy` handles
-//! a request, and `plan` compiles configs and finds routes. `check` finds the errors and warnings
-//! of a change. Policy types come from a [`Catalog`].
+//! a request, and `compiled` compiles configs and finds routes. `check` finds the errors and
+//! warnings of a change. Policy types come from a [`Catalog`].
 
 #![warn(clippy::too_many_lines)]
 
 mod check;
+mod compiled;
 #[doc(hidden)]
 pub mod fuzzing;
 mod gateway;
-mod plan;
 mod proxy;
 mod server;
 mod settings;
@@ -62,7 +62,7 @@ pub use check::{
     certificates::certificate_warnings, check, check_applied, effects::Effects,
     lost_hosts::UncoveredHost,
 };
+pub use compiled::{Plan, sinks::Webhook};
 pub use gateway::{ConnectionCounts, Gateway, Installed, trial};
-pub use plan::{Plan, sinks::Webhook};
 pub use proxy::sinks::webhook::{WEBHOOK_TIMEOUT, WebhookFailure};
 pub use settings::{AuditLog, AuditPositions, Handovers, Options, Settings};

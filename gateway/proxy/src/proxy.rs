@@ -68,7 +68,7 @@ use self::{
     services::{PinnedPlan, Services},
     upgrade::Tunnel,
 };
-use crate::plan::Matched;
+use crate::compiled::Matched;
 
 /// Why the gateway answers a request with an error.
 enum Rejection {

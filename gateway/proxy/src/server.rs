@@ -73,7 +73,7 @@ impl Server {
     /// counters.
     pub(crate) fn start(
         settings: Arc<Settings>,
-        plan: Arc<arc_swap::ArcSwap<crate::plan::Plan>>,
+        plan: Arc<arc_swap::ArcSwap<crate::compiled::Plan>>,
         counts: &[WorkerCounts],
         sink_counts: WorkerCounts,
     ) -> Result<Self, Error> {

@@ -16,7 +16,7 @@ use policy::{
     host::{Compiler, GroupedPolicy},
 };
 
-use crate::plan::{Plan, required, route::PolicyKinds};
+use crate::compiled::{Plan, required, route::PolicyKinds};
 
 /// The routes that a change affects, and access to their compiled policies.
 pub(super) struct Affected<'c> {

@@ -27,7 +27,7 @@ use super::{
     upstream_mapping::{UpstreamMapping, target_paths},
     warnings::hosts_to_examine,
 };
-use crate::plan::{Matched, Plan};
+use crate::compiled::{Matched, Plan};
 
 /// The cost of a mapping or a probe, in the steps of a [`Search`].
 const STEPS_PER_PROBE: usize = 25;

@@ -9,7 +9,7 @@ use model::{
     upstream::{Balance, HashKey, Sticky},
 };
 
-use crate::{check::affected::Affected, plan::teams::visible_name};
+use crate::{check::affected::Affected, compiled::teams::visible_name};
 
 /// The objects that a change puts or deletes.
 type Changed<'c> = BTreeSet<(Kind, &'c Name)>;
@@ -212,7 +212,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::plan::{route::PolicyKinds, testing::put};
+    use crate::compiled::{route::PolicyKinds, testing::put};
 
     #[test]
     fn a_field_that_another_object_or_a_setting_cancels_gets_a_warning() {

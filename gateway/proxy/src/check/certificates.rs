@@ -15,7 +15,7 @@ use model::{Certificate, Change, Config, Kind, Name, Op, certificate::ClientAuth
 use policy::Catalog;
 
 pub(super) use self::mtls::has_mtls;
-use crate::{check::affected::Affected, plan::route::PolicyKinds};
+use crate::{check::affected::Affected, compiled::route::PolicyKinds};
 
 /// Checks the certificates that a change of the config `before` puts, and its effects on mTLS.
 pub(super) fn check(

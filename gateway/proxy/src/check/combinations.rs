@@ -8,7 +8,7 @@ use policy::{Declaration, Stage, credential_source::CredentialSource};
 
 use crate::{
     check::{affected::Affected, needs},
-    plan::install,
+    compiled::install,
 };
 
 /// Checks the routes that a change of the config `before` affects.

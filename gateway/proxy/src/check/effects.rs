@@ -14,7 +14,7 @@ use super::{
     moves::Moves,
     restarted_quotas, warnings,
 };
-use crate::plan::{Plan, teams::visible_name};
+use crate::compiled::{Plan, teams::visible_name};
 
 /// The maximum number of (old route, new route) pairs in each list of a report.
 pub(super) const PAIRS_MAX: usize = 100;

@@ -7,7 +7,7 @@ use policy::{
     host::{Compiler, build_override},
 };
 
-use crate::plan::{install, sinks::Sinks};
+use crate::compiled::{install, sinks::Sinks};
 
 /// In JSON, each comparison and each call has one of these bytes. Most objects have none, and need
 /// not be compiled again.

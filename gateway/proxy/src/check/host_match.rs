@@ -19,7 +19,7 @@ use crate::{
         invented::{example_path, with_other_segments},
         path_search,
     },
-    plan::{CompiledRoute, Matched, Plan, router},
+    compiled::{CompiledRoute, Matched, Plan, router},
 };
 
 /// The methods that are tried for a match without methods, the most common first. `TRACE` stands

@@ -3,7 +3,7 @@
 use model::Name;
 use policy::{Dependence, Stage};
 
-use crate::{check::affected::Affected, plan::CompiledRoute};
+use crate::{check::affected::Affected, compiled::CompiledRoute};
 
 /// A reason why responses differ between requests: the route or a policy depends on the caller or
 /// on the request. The fields are in order of importance, so the greatest value is the cause to
@@ -101,7 +101,7 @@ mod tests {
     };
     use serde_json::json;
 
-    use crate::plan::Plan;
+    use crate::compiled::Plan;
 
     /// A user's type without a declaration.
     #[derive(Debug)]

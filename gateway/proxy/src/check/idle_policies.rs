@@ -51,7 +51,7 @@ mod tests {
     use model::{Config, document::Document};
     use serde_json::{Value, json};
 
-    use crate::plan::Plan;
+    use crate::compiled::Plan;
 
     fn assert_warning(routes: &Value, expected: &str) {
         let document = json!({

@@ -22,7 +22,7 @@ use super::{
     search::{Attempt, Search},
     wider_routes,
 };
-use crate::plan::{Matched, Plan, route::PolicyKinds, teams::visible_name};
+use crate::compiled::{Matched, Plan, route::PolicyKinds, teams::visible_name};
 
 /// The objects whose problems are reported.
 pub(super) type Selection<'n> = BTreeSet<(Kind, &'n Name)>;

@@ -3,7 +3,7 @@
 use base::clock::Timestamp;
 use model::{HostPattern, Name};
 
-use crate::plan::Plan;
+use crate::compiled::Plan;
 
 /// A host of a route that has lost its certificate.
 #[derive(Debug)]

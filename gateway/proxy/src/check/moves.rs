@@ -18,7 +18,7 @@ use super::{
     path_search::Spelling,
     search::{Attempt, Search},
 };
-use crate::plan::{CompiledRoute, Plan};
+use crate::compiled::{CompiledRoute, Plan};
 
 /// The losses in the other spellings of the requests that a search has tried, by their two routes.
 type NearbyLosses = BTreeMap<[Name; 2], Unprotected>;

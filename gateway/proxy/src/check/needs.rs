@@ -17,7 +17,7 @@ use policy::{
 
 use crate::{
     check::affected::Affected,
-    plan::{CompiledRoute, Plan},
+    compiled::{CompiledRoute, Plan},
 };
 
 /// Refuses a route that names a policy whose rule would let all requests pass. A required policy

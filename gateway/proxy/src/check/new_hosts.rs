@@ -17,7 +17,7 @@ use super::{
     path_search::Spelling,
     search::{Attempt, Search},
 };
-use crate::plan::Plan;
+use crate::compiled::Plan;
 
 /// Returns an example for each protected host match of `old` that an `added` host match of `new`
 /// gets around.

@@ -20,7 +20,7 @@ use super::{
     losses::{Selection, View},
     warnings::{HOSTS_MAX, ROUTES_MAX, hosts_to_examine},
 };
-use crate::plan::{Matched, Plan};
+use crate::compiled::{Matched, Plan};
 
 /// Returns the less protected addresses that involve a selected route.
 pub(super) fn find(view: &View<'_>, selection: &Selection<'_>) -> Vec<Unprotected> {

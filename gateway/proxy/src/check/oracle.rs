@@ -18,7 +18,7 @@ use self::{
     },
     world::{CERTIFICATE, Dice, IMPOSSIBLE, Needs, PATHS, Request, Rule, WITHIN_LIMIT, World},
 };
-use crate::plan::{Action, Plan, paths::Unrouted};
+use crate::compiled::{Action, Plan, paths::Unrouted};
 
 /// The number of changes that each run of the tests generates.
 const CHANGES: u64 = 100;

@@ -18,7 +18,7 @@ use super::{
     path_search::Spelling,
     search::{Attempt, Search},
 };
-use crate::plan::Matched;
+use crate::compiled::Matched;
 
 /// The cost of comparing the protections and the paths of two host matches, in the steps of a
 /// [`Search`].

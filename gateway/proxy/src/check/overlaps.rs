@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use model::HostPattern;
 
 use super::host_match::HostMatch;
-use crate::plan::{CompiledRoute, Plan};
+use crate::compiled::{CompiledRoute, Plan};
 
 /// With more host matches, it is cheaper to index all routes than to find the ones near them.
 const COMPARED_MAX: usize = 64;

@@ -60,7 +60,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::plan::testing::put;
+    use crate::compiled::testing::put;
 
     fn upstream(name: &str, address: &str) -> Op {
         put(

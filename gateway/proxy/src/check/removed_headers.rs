@@ -12,7 +12,7 @@ use policy::host::GroupedPolicy;
 
 use crate::{
     check::affected::Affected,
-    plan::{
+    compiled::{
         CompiledRoute, Plan,
         protected_headers::{DropReason, ProtectedHeaders},
     },
@@ -179,7 +179,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::plan::testing::put;
+    use crate::compiled::testing::put;
 
     #[test]
     fn reading_a_header_that_is_always_removed_causes_a_warning() {

@@ -10,7 +10,7 @@ use model::{Kind, Name, Op, Route, Visibility};
 use policy::StoredCounts;
 
 use super::affected::Affected;
-use crate::plan::teams::visible_name;
+use crate::compiled::teams::visible_name;
 
 /// Returns a warning for each quota that loses its counts, without the names of hidden objects.
 /// `old` and `new` are the config without and with `ops`.

@@ -28,7 +28,7 @@ use super::{
     invented::{ConditionValues, example_host, meet_conditions},
     path_search::{PathSet, Spelling, TooComplex, find_path},
 };
-use crate::plan::{CompiledRoute, Matched};
+use crate::compiled::{CompiledRoute, Matched};
 
 /// The number of pairs can be quadratic, so a search has a budget. One step is the comparison of two
 /// patterns, or a transition of an automaton. The maximum takes about two seconds.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::{Config, Dependencies, Kind, Name, PolicyCatalog, policy::CredentialUse};
 use policy::{Catalog, Stage};
 
-use crate::plan::route::PolicyKinds;
+use crate::compiled::route::PolicyKinds;
 
 /// Returns a warning for each policy that also accepts the API keys meant for another policy.
 /// `changed` are the objects of the change, and `after` is the config with the change applied.

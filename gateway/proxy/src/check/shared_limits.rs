@@ -54,7 +54,7 @@ mod tests {
     use model::{Change, Config, Op};
 
     use super::*;
-    use crate::plan::Plan;
+    use crate::compiled::Plan;
 
     #[test]
     fn a_limit_without_by_causes_a_warning() {

@@ -17,7 +17,7 @@ use super::{
     path_search::Spelling,
     search::{Attempt, Search},
 };
-use crate::plan::{CompiledRoute, Plan};
+use crate::compiled::{CompiledRoute, Plan};
 
 const ADVICE: &str = "Narrow `match`: a prefix leaves longer paths on the same hosts to the \
     platform. Or ask the platform to narrow its route, or to use a requirement instead. A \

@@ -57,7 +57,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::plan::testing::put;
+    use crate::compiled::testing::put;
 
     /// Returns the warnings for a change of the upstream, and checks that a change of the route
     /// gets the same.

@@ -25,7 +25,7 @@ use policy::{
 };
 
 use self::writers::{declare_route, declare_upstream, forwarding_template, response_variables};
-use crate::{check::affected::Affected, plan::route::PolicyKinds};
+use crate::{check::affected::Affected, compiled::route::PolicyKinds};
 
 /// A writer that can undo a required policy.
 #[derive(PartialEq)]

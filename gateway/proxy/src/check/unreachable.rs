@@ -13,7 +13,7 @@ use super::{
     path_search::Spelling,
     search::{Attempt, Search},
 };
-use crate::plan::{Plan, teams::visible_name};
+use crate::compiled::{Plan, teams::visible_name};
 
 /// At most this many unchanged routes are tested for whether they still get any request.
 const UNCHANGED_ROUTES_MAX: usize = 100;

@@ -13,7 +13,7 @@ use model::{
 
 use crate::{
     check::invented::{ANY_VALUE, paths_with_prefix},
-    plan::{Matched, Plan},
+    compiled::{Matched, Plan},
 };
 
 /// The variable for all segments after a prefix.

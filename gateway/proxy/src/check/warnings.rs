@@ -17,7 +17,7 @@ use crate::{
         needs, operations, removed_headers, shared_keys, shared_limits, target_hosts,
         undone_policies, unreachable,
     },
-    plan::{Matched, Plan},
+    compiled::{Matched, Plan},
 };
 
 /// The maximum number of routes that one check examines or reports.

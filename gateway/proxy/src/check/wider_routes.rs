@@ -16,7 +16,7 @@ use super::{
     path_search::Spelling,
     search::{Attempt, Search},
 };
-use crate::plan::Matched;
+use crate::compiled::Matched;
 
 /// Returns an example for each selected route that serves requests without authentication, on hosts
 /// with and without mTLS. A route that names each of its hosts does so on purpose.

@@ -17,7 +17,7 @@ use upstream::{
 };
 
 use super::Gateway;
-use crate::plan::Plan;
+use crate::compiled::Plan;
 
 /// The maximum number of upstreams that are checked at the same time.
 const CONCURRENCY: usize = 32;

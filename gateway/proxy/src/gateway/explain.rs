@@ -32,7 +32,7 @@ use tokio::{runtime::Handle, time::Instant};
 use traffic::Variant;
 
 use crate::{
-    plan::{Matched, Plan, explain::ParsedRequest, protected_headers::DropReason},
+    compiled::{Matched, Plan, explain::ParsedRequest, protected_headers::DropReason},
     proxy::authorize::run_policies,
     settings::Settings,
 };

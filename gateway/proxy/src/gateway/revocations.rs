@@ -6,7 +6,7 @@ use model::{Config, Kind, objects::Diff};
 use tokio::{sync::watch, time::timeout};
 
 use super::Installer;
-use crate::plan::{Plan, install::CompileError};
+use crate::compiled::{Plan, install::CompileError};
 
 /// How often the installer looks for revocations during a compilation.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -90,7 +90,7 @@ mod tests {
     use upstream::sources::Sources;
 
     use super::*;
-    use crate::plan::testing::put;
+    use crate::compiled::testing::put;
 
     /// Installs `slow` over `first`, and publishes the `later` configs during its compilation.
     /// Returns the served configs at the end of that compilation, and after it.

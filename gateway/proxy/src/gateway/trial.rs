@@ -41,7 +41,7 @@ use self::{
 };
 use super::Gateway;
 use crate::{
-    plan::{Plan, explain::ParsedRequest, protected_headers::ProtectedHeaders},
+    compiled::{Plan, explain::ParsedRequest, protected_headers::ProtectedHeaders},
     settings::Settings,
 };
 

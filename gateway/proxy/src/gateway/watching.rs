@@ -18,7 +18,7 @@ use tokio::{sync::oneshot, task::JoinHandle};
 
 use super::Gateway;
 use crate::{
-    plan::sinks::Webhook,
+    compiled::sinks::Webhook,
     proxy::sinks::webhook::{Post, WebhookFailure},
 };
 

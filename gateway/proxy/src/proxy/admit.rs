@@ -20,7 +20,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, request::Parts};
 use model::Name;
 
 use super::{Flow, Rejection, client_address};
-use crate::plan::{CompiledRoute, Matched, paths::Unrouted};
+use crate::compiled::{CompiledRoute, Matched, paths::Unrouted};
 
 impl<'a> Flow<'a> {
     /// Checks the head of the request, and moves the headers that clients may not send to

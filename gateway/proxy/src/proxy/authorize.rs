@@ -29,7 +29,7 @@ use super::{
     Flow, Rejection, RequestTarget, Start, background::RouteChain, client_body::Ending,
     decoded_size, owned_streams::CallerId,
 };
-use crate::plan::{Action, Matched, Plan};
+use crate::compiled::{Action, Matched, Plan};
 
 /// The timeout for each wait of a policy.
 const POLICY_WAIT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -21,7 +21,7 @@ use super::{
     forward::origin_form,
     services::{PinnedPlan, Services},
 };
-use crate::plan::{CompiledRoute, Matched, required::RequirementSet};
+use crate::compiled::{CompiledRoute, Matched, required::RequirementSet};
 
 /// The remaining policies and the action of the matched route.
 pub(super) struct RouteChain<'f> {

@@ -8,7 +8,7 @@ use gateway_core::{
 use policy::{BodyUse, Exchange, Verdict, host::Resume};
 
 use super::{Rejection, authorize::decide, services::Services};
-use crate::plan::route::{Candidates, UpstreamConditions};
+use crate::compiled::route::{Candidates, UpstreamConditions};
 
 impl Services {
     /// Returns the upstreams that may get a request. A condition that fails is false.

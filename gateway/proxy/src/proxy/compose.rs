@@ -58,7 +58,7 @@ use self::{
     send::Upstreams,
 };
 use super::{Flow, Rejection, RequestTarget, authorize::unreadable, decoded_size};
-use crate::plan::{
+use crate::compiled::{
     Matched,
     compose::{
         Composition, PlannedStep,

@@ -52,7 +52,7 @@ use super::{
     upgrade,
 };
 use crate::{
-    plan::{
+    compiled::{
         CompiledRoute, Matched,
         new_path::join_queries,
         route::{NewPath, SplitChanges},

@@ -14,7 +14,7 @@ use policy::{
     notes::PersonalChanges,
 };
 
-use crate::plan::{Matched, Plan};
+use crate::compiled::{Matched, Plan};
 
 /// The clients that may get a stored copy of a response, by the response's headers.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -27,7 +27,7 @@ use policy::{
     directory::Directory,
 };
 
-use crate::plan::Plan;
+use crate::compiled::Plan;
 
 /// The credentials with which a caller was accepted, so that an open stream can check them again.
 #[derive(Debug, Clone)]

@@ -9,7 +9,7 @@ use model::Name;
 use policy::notes::PersonalChanges;
 
 use super::Flow;
-use crate::plan::Matched;
+use crate::compiled::Matched;
 
 /// The headers that a processor has set or removed.
 pub(super) struct ProcessedHeaders<'f> {

@@ -16,7 +16,7 @@ use gateway_core::{
 use http::{HeaderMap, request::Parts};
 
 use super::{client_address, services::Services};
-use crate::plan::Plan;
+use crate::compiled::Plan;
 
 impl Services {
     /// True if the access log, a sink or a tap may want any request. Routes can also switch the log

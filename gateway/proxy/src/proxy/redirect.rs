@@ -11,7 +11,7 @@ use gateway_core::{
 use http::{HeaderValue, Response, header, request::Parts};
 
 use super::{Rejection, RequestTarget};
-use crate::plan::{Matched, new_path::join_queries};
+use crate::compiled::{Matched, new_path::join_queries};
 
 /// Builds the response that redirects a request. `rendered` is the new path with its query, if the
 /// route has a template for them.

@@ -13,7 +13,7 @@ use model::Code;
 use policy::facts::MessageFacts;
 
 use super::{Flow, Rejection, RequestTarget};
-use crate::plan::{CompiledRoute, Matched, new_path::NewPathTemplate};
+use crate::compiled::{CompiledRoute, Matched, new_path::NewPathTemplate};
 
 impl Flow<'_> {
     /// Applies the route's configured changes to a response.

@@ -12,7 +12,7 @@ use http::Request;
 use upstream::{compiled::CompiledUpstream, forward::mirror::Copies};
 
 use super::Flow;
-use crate::plan::CompiledRoute;
+use crate::compiled::CompiledRoute;
 
 impl Flow<'_> {
     /// Returns the secrets that the route and its policies have added to the request.

@@ -24,7 +24,7 @@ use super::{
     Flow, Rejection, RequestTarget, Start, UpstreamRef, compose::ComposedRequest,
     forward::Forwarding, redirect::build_redirect,
 };
-use crate::plan::{
+use crate::compiled::{
     Action, CompiledRoute, Matched,
     route::{Candidates, CompiledResponse, SplitChanges, Weighted},
 };

@@ -42,7 +42,7 @@ use super::{
     owned_streams::{CallerId, OwnedStream, OwnedStreams, Owner},
     sinks::SinkBuffers,
 };
-use crate::{plan::Plan, settings::Settings};
+use crate::{compiled::Plan, settings::Settings};
 
 /// The per-worker services that exchanges use.
 pub(crate) struct Services {

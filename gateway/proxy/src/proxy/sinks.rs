@@ -19,7 +19,7 @@ use gateway_core::observe::{
     queue::{Chunk, Content},
 };
 
-use crate::plan::sinks::{CompiledSink, Sinks};
+use crate::compiled::sinks::{CompiledSink, Sinks};
 
 /// A worker flushes a buffer at each tick, or when it has this many bytes.
 const CHUNK_BYTES: usize = 32 << 10;

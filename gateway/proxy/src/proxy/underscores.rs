@@ -7,7 +7,7 @@ use gateway_core::support::DIAGNOSTIC;
 use http::request::Parts;
 
 use super::Flow;
-use crate::plan::Matched;
+use crate::compiled::Matched;
 
 const ADVICE: &str = "its name has `_` or other punctuation. Use `-`, or turn on the setting \
                       `underscores_in_headers`";

@@ -20,7 +20,7 @@ use tokio_rustls::server::StartHandshake;
 use upstream::forward::stream;
 
 use crate::{
-    plan::tcp::{self, CompiledTcpRoute, ConnectionSlot},
+    compiled::tcp::{self, CompiledTcpRoute, ConnectionSlot},
     proxy::{
         relay::{Preamble, Relay},
         services::Services,

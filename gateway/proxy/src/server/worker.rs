@@ -41,7 +41,7 @@ use tokio::{
 use upstream::health::active;
 
 use crate::{
-    plan::Plan,
+    compiled::Plan,
     proxy::services::{self, Services, WorkerCounts},
     server::{
         admission::{Connections, OpenConnection},

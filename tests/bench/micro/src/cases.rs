@@ -2,6 +2,7 @@
 //! comments, and prints the whole comment for `--help`.
 
 mod balancer;
+mod compiled_config;
 mod conversions;
 mod counters;
 mod expression_cost;
@@ -10,7 +11,6 @@ mod http_heads;
 mod limiter;
 mod limits_live;
 mod limits_simulated;
-mod plan;
 mod router;
 mod rule_set;
 mod rule_set_worst;
@@ -23,6 +23,7 @@ use crate::harness::Bench;
 pub(crate) fn find(name: &str) -> Option<fn(&Bench)> {
     let run: fn(&Bench) = match name {
         "balancer" => balancer::run,
+        "compiled_config" => compiled_config::run,
         "conversions" => conversions::run,
         "counters" => counters::run,
         "expression_cost" => expression_cost::run,
@@ -31,7 +32,6 @@ pub(crate) fn find(name: &str) -> Option<fn(&Bench)> {
         "limiter" => limiter::run,
         "limits_live" => limits_live::run,
         "limits_simulated" => limits_simulated::run,
-        "plan" => plan::run,
         "router" => router::run,
         "rule_set" => rule_set::run,
         "rule_set_worst" => rule_set_worst::run,

@@ -3,7 +3,7 @@
 use model::{Config, document::Document};
 use serde_json::{Value, json};
 
-use crate::plan::Plan;
+use crate::compiled::Plan;
 
 /// Adds the objects of a document to a config. Returns the warnings about requirements.
 fn apply(config: &mut Config, mut document: Value) -> Vec<String> {

@@ -10,7 +10,7 @@ use super::{
     changes_user_certificate,
     hosts::{HostCertificate, Hosts, names_host},
 };
-use crate::{check::affected::Affected, plan::route::PolicyKinds};
+use crate::{check::affected::Affected, compiled::route::PolicyKinds};
 
 /// The problems that a change adds. Older problems block no change, such as a renewal.
 #[derive(Default)]

@@ -2,7 +2,7 @@ use model::Name;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{Plan, plan::testing::put};
+use crate::{Plan, compiled::testing::put};
 
 fn delete(name: &str) -> Op {
     Op::Delete {

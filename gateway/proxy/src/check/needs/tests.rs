@@ -7,7 +7,7 @@ use policy::{
 };
 use serde_json::{Value, json};
 
-use crate::plan::Plan;
+use crate::compiled::Plan;
 
 /// A type of a user that declares nothing, or that it needs the consumer.
 #[derive(Debug)]

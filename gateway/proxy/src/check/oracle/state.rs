@@ -12,7 +12,7 @@ use model::route::Listener;
 use super::world::{
     CERTIFICATE, CREDENTIAL, IMPOSSIBLE, Needs, PATHS, Request, Rule, WITHIN_LIMIT, World,
 };
-use crate::plan::{Plan, paths::Unrouted};
+use crate::compiled::{Plan, paths::Unrouted};
 
 pub(super) const HOST_PREFIXES_RESPECT_CASE: &str = "the host prefixes of teams respect case";
 pub(super) const SLASH_MATTERS: &str =

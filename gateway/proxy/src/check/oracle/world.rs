@@ -7,7 +7,7 @@ use model::{Kind, Op};
 use regex_automata::meta::Regex;
 use serde_json::{Value, json};
 
-use crate::plan::testing::put;
+use crate::compiled::testing::put;
 
 /// What a caller must have to be served, with one bit for each fact.
 pub(super) type Needs = u16;

@@ -4,7 +4,7 @@ use model::{Config, Owner, document::Document};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::plan::Plan;
+use crate::compiled::Plan;
 
 /// Returns the warnings about quotas if the document `after` replaces `before`.
 fn restarts(before: &Value, after: &Value, visibility: &Visibility) -> String {

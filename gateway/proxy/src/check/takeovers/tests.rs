@@ -4,7 +4,7 @@ use model::Change;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::plan::testing::put;
+use crate::compiled::testing::put;
 
 fn route(name: &str, matcher: &Value, policies: &[&str]) -> Op {
     let spec = json!({"match": [matcher], "policies": policies, "upstream": "u"});

@@ -3,7 +3,7 @@ use std::slice;
 use model::{Change, Config, Kind, Op};
 use serde_json::{Value, json};
 
-use crate::plan::{Plan, testing::put};
+use crate::compiled::{Plan, testing::put};
 
 fn set(header: &str) -> Value {
     json!({"headers": {"set": {header: "a"}}})

@@ -12,7 +12,7 @@ use model::{
 };
 use policy::Declaration;
 
-use crate::plan::{
+use crate::compiled::{
     compose::Composition,
     route::{PolicyKinds, RESPONSE_SCOPE},
 };

@@ -21,7 +21,7 @@ use super::{
     send::{StepRequestState, Upstreams},
 };
 use crate::{
-    plan::{Action, CompiledRoute},
+    compiled::{Action, CompiledRoute},
     proxy::{
         forward::origin_form,
         services::{PinnedPlan, Services},

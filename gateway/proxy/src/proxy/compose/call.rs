@@ -6,7 +6,7 @@ use gateway_core::message::{changes::HeaderText, path};
 use http::{HeaderName, HeaderValue, Method, Uri};
 
 use super::{effort::CpuBudget, facts::StepFacts, failure::StepFailure, large};
-use crate::plan::compose::{PlannedStep, RequestBody, Target};
+use crate::compiled::compose::{PlannedStep, RequestBody, Target};
 
 /// The step-specific part of a request. Headers common to all steps are added when it is sent.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

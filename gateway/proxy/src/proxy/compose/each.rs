@@ -14,7 +14,7 @@ use super::{
     large,
     run::{Finished, Run, Targets},
 };
-use crate::plan::compose::Each;
+use crate::compiled::compose::Each;
 
 /// The deduplicated requests of a step.
 struct Calls {

@@ -13,7 +13,7 @@ use super::{
     failure::{Cause, StepFailure},
     value::StepValue,
 };
-use crate::plan::compose::{
+use crate::compiled::compose::{
     Composition,
     names::{Source, are_client_controlled, source},
 };

@@ -29,7 +29,7 @@ use super::{
     facts::StepFacts,
     failure::{Cause, StepFailure},
 };
-use crate::plan::compose::names::{Source, source};
+use crate::compiled::compose::names::{Source, source};
 
 /// A worker thread copies at most this many bytes itself.
 const COPIED_BYTES_MAX: usize = 1 << 20;

@@ -15,7 +15,7 @@ use super::{
     large,
     run::{Run, Targets},
 };
-use crate::plan::compose::RespondStatus;
+use crate::compiled::compose::RespondStatus;
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 /// Names the steps that are missing in a response, and why (RFC 9651, section 3.1).

@@ -32,7 +32,7 @@ use super::{
     schedule::Schedule,
     value::StepValue,
 };
-use crate::plan::compose::{Composition, PlannedStep, counts::StepOutcome};
+use crate::compiled::compose::{Composition, PlannedStep, counts::StepOutcome};
 
 /// Sends the requests of steps. The proxy's implementation sends them to upstreams; others fake the
 /// responses, to try out a config or test the step order.

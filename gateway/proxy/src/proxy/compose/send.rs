@@ -29,7 +29,7 @@ use super::{
     run::{Received, Targets},
 };
 use crate::{
-    plan::{CompiledRoute, compose::Composition, new_path::join_queries},
+    compiled::{CompiledRoute, compose::Composition, new_path::join_queries},
     proxy::{
         UpstreamRef,
         forward::origin_form,

@@ -27,7 +27,7 @@ use super::{
     failure::{Cause, StepFailure},
     run::{Received, Targets, run},
 };
-use crate::plan::compose::Composition;
+use crate::compiled::compose::Composition;
 
 /// The pseudo status of a request that gets no response in time.
 const TIMED_OUT: u16 = 0;
@@ -294,7 +294,7 @@ proptest! {
         let route = config(&steps);
         let mut violations = Violations::default();
         let spec = route.compose.as_ref().unwrap();
-        let kinds = crate::plan::route::PolicyKinds {
+        let kinds = crate::compiled::route::PolicyKinds {
             catalog: &Default::default(),
             config: &Default::default(),
         };

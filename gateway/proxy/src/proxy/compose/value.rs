@@ -12,7 +12,7 @@ use super::{
     failure::{Cause, StepFailure, error_headers_for_client},
     large::{Document, Unreadable},
 };
-use crate::plan::compose::PlannedStep;
+use crate::compiled::compose::PlannedStep;
 
 /// The value of a step, with the facts about its response that expressions can read.
 #[derive(Debug, Clone)]

@@ -13,7 +13,7 @@ use super::{
     sender::{BATCH_BYTES, Sender, record_answer},
     transport,
 };
-use crate::{plan::sinks::CompiledSink, settings::AuditLog};
+use crate::{compiled::sinks::CompiledSink, settings::AuditLog};
 
 /// If more records wait, the oldest move to the sink's spool, before the history drops them.
 const WAITING_MAX: usize = 5_000;

@@ -7,7 +7,7 @@ use journal::{DataDir, Error, Spool};
 use model::Name;
 use parking_lot::Mutex;
 
-use crate::plan::sinks::CompiledSink;
+use crate::compiled::sinks::CompiledSink;
 
 /// The spool of a sink, which is opened when it is first needed.
 pub(super) struct Disk {

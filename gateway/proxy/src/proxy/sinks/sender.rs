@@ -24,7 +24,7 @@ use super::{
     disk::Disk,
     transport::{self, Answer},
 };
-use crate::{plan::sinks::CompiledSink, proxy::services::Services};
+use crate::{compiled::sinks::CompiledSink, proxy::services::Services};
 
 /// How long data is buffered to form a batch.
 const BATCH_INTERVAL: Duration = Duration::from_secs(1);

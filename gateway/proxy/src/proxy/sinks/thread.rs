@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{QUIET_TICK, disk, sender::Sender, webhook::Post};
 use crate::{
-    plan::Plan,
+    compiled::Plan,
     proxy::services::{Services, Shared, WorkerCounts},
 };
 

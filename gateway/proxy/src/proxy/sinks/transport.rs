@@ -23,7 +23,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use traffic::otlp::Rejected;
 use upstream::forward::stream::open_for_gateway;
 
-use crate::{plan::sinks::CompiledSink, proxy::services::Services};
+use crate::{compiled::sinks::CompiledSink, proxy::services::Services};
 
 /// The time limit for a request to a sink.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -6,7 +6,7 @@ use model::{
     tcp_route::PROXY_TLS,
 };
 
-use crate::plan::{
+use crate::compiled::{
     Plan,
     tcp::{self, CompiledTcpRoute},
 };

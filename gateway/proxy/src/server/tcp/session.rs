@@ -7,7 +7,7 @@ use model::Name;
 use upstream::forward::stream::ConnectionRecord;
 
 use crate::{
-    plan::tcp::{CompiledTcpRoute, TcpRouteCounts},
+    compiled::tcp::{CompiledTcpRoute, TcpRouteCounts},
     proxy::services::Services,
 };
 
