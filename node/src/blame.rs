@@ -24,10 +24,10 @@ pub(crate) fn have_targets_changed(
     upstream: &Name,
     revision: Revision,
 ) -> bool {
-    let Ok(plan) = node.with_gateway(Gateway::plan) else {
+    let Ok(compiled) = node.with_gateway(Gateway::compiled_config) else {
         return false;
     };
-    let targets_changed_at_ms = plan
+    let targets_changed_at_ms = compiled
         .upstream(upstream)
         .map_or(0, |upstream| upstream.targets_changed_at.as_millis());
     past.history

@@ -583,7 +583,9 @@ mod tests {
                 base: after.revision,
                 ops: vec![op],
             });
-            let is_installed = crate::compiled::Plan::empty().install(&after).is_ok();
+            let is_installed = crate::compiled::CompiledConfig::empty()
+                .install(&after)
+                .is_ok();
             assert_eq!(is_installed, violations.is_empty(), "{policy}");
         }
     }

@@ -1,5 +1,4 @@
-//! A Plan: a config compiled for the data plane. It shares all unchanged parts with the previous
-//! Plan.
+//! A config compiled for the data plane. It shares all unchanged parts with the previous one.
 
 pub(crate) mod compose;
 pub(crate) mod explain;
@@ -65,9 +64,9 @@ use crate::compiled::{
 };
 pub(crate) use route::{Action, CompiledRoute};
 
-/// A config compiled for the data plane. [`Plan::install`] creates the next Plan from it.
+/// A config compiled for the data plane. [`CompiledConfig::install`] creates the next one from it.
 #[derive(Clone)]
-pub struct Plan {
+pub struct CompiledConfig {
     pub(crate) config: Config,
     // An ordered map: with many small entries, it needs a quarter of the memory of a persistent
     // hash map, and each request needs at most one look-up in it.
@@ -123,7 +122,7 @@ pub struct Plan {
     pub(crate) limits: Arc<Limits>,
     /// The response counters of each route.
     pub(crate) route_counts: Arc<RouteCounts>,
-    /// True if the Plan only serves a single trial request from gwctl.
+    /// True if the compiled config only serves a single trial request from gwctl.
     pub(crate) is_trial: bool,
 }
 
@@ -158,21 +157,21 @@ impl<'p> Matched<'p> {
     }
 }
 
-impl Plan {
-    /// Creates the Plan of an empty config. Plans created from it never look up host names of
+impl CompiledConfig {
+    /// Compiles an empty config. Compiled configs created from it never look up host names of
     /// targets.
     pub fn new(catalog: Catalog) -> Self {
         let (sources, _unresolved) = Sources::new();
         Self::with_context(catalog, Tickets::off(), CompileContext::new(sources, None))
     }
 
-    /// Creates the Plan of an empty config, with the standard policy types.
+    /// Compiles an empty config, with the standard policy types.
     #[cfg(test)]
     pub(crate) fn empty() -> Self {
         Self::new(policies_standard::standard())
     }
 
-    /// Creates the Plan of an empty config with these session tickets and this compile context.
+    /// Compiles an empty config with these session tickets and this compile context.
     pub(crate) fn with_context(
         catalog: Catalog,
         tickets: Arc<Tickets>,
@@ -316,7 +315,7 @@ impl Plan {
     }
 
     /// Returns the policies that run for any request of a route, in their order. A missing policy
-    /// is `None`. [`Plan::install`] ensures that this never happens.
+    /// is `None`. [`CompiledConfig::install`] ensures that this never happens.
     pub fn policies<'p>(
         &'p self,
         route: &'p CompiledRoute,
@@ -355,7 +354,7 @@ impl Plan {
     }
 }
 
-impl Directory for Plan {
+impl Directory for CompiledConfig {
     fn config(&self) -> &Config {
         &self.config
     }
@@ -402,9 +401,9 @@ impl Directory for Plan {
     }
 }
 
-impl std::fmt::Debug for Plan {
+impl std::fmt::Debug for CompiledConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Plan")
+        f.debug_struct("CompiledConfig")
             .field("revision", &self.config.revision)
             .finish_non_exhaustive()
     }

@@ -1,8 +1,8 @@
 //! The data plane: starts the server, installs configs, and registers metrics.
 //!
-//! Workers serve requests with the current [`Plan`], a compiled config. A separate thread compiles
-//! the next Plan and swaps it in, when the config changes or a *source* of targets, such as a DNS
-//! name, has a new answer.
+//! Workers serve requests with the current [`CompiledConfig`]. A separate thread compiles the next
+//! one and swaps it in, when the config changes or a *source* of targets, such as a DNS name, has a
+//! new answer.
 
 mod availability;
 mod explain;
@@ -53,7 +53,7 @@ use upstream::{
 
 use crate::{
     compiled::{
-        Plan,
+        CompiledConfig,
         install::CompileError,
         metrics::{self, RouteCounts},
         protected_headers::ProtectedHeaders,
@@ -102,7 +102,7 @@ pub struct ConnectionCounts {
 pub struct Gateway {
     server: Server,
     settings: Arc<Settings>,
-    plan: Arc<ArcSwap<Plan>>,
+    compiled: Arc<ArcSwap<CompiledConfig>>,
     installed: watch::Receiver<Installed>,
     revoked: watch::Receiver<Revision>,
     sources: Arc<Sources>,
@@ -145,10 +145,10 @@ impl Gateway {
         protected: ProtectedHeaders,
     ) -> Result<Self, Error> {
         let (sources, unresolved) = Sources::new();
-        let initial = initial_plan(&settings, catalog, sources.clone(), protected);
-        let plan = Arc::new(ArcSwap::from_pointee(initial));
+        let initial = initial_compiled_config(&settings, catalog, sources.clone(), protected);
+        let compiled = Arc::new(ArcSwap::from_pointee(initial));
         let first_config = config.borrow_and_update().clone();
-        let installer = Installer::new(plan.clone(), sources.clone(), registry)?;
+        let installer = Installer::new(compiled.clone(), sources.clone(), registry)?;
         let installed = installer.publish.subscribe();
         let revoked = installer.revoked.subscribe();
 
@@ -161,7 +161,7 @@ impl Gateway {
             dns_metrics,
             shutdown.clone(),
         )?;
-        start_policy_types(&plan, &settings, registry, shutdown.clone())?;
+        start_policy_types(&compiled, &settings, registry, shutdown.clone())?;
 
         // Compiling needs the same stack size here as on the installer's thread.
         panics::with_stack(INSTALL_THREAD, STACK_BYTES, || {
@@ -177,12 +177,17 @@ impl Gateway {
             .map(|_| WorkerCounts::default())
             .collect();
         let sink_counts = WorkerCounts::default();
-        let server = Server::start(settings.clone(), plan.clone(), &counts, sink_counts.clone())?;
+        let server = Server::start(
+            settings.clone(),
+            compiled.clone(),
+            &counts,
+            sink_counts.clone(),
+        )?;
         counts.push(sink_counts);
 
         let shared = &server.shared;
         register_counts(registry, &counts, shared.access.clone())?;
-        metrics::register(registry, &plan)?;
+        metrics::register(registry, &compiled)?;
         register_body_memory(
             registry,
             shared.body_memory.clone(),
@@ -199,7 +204,7 @@ impl Gateway {
         Ok(Self {
             server,
             settings,
-            plan,
+            compiled,
             installed,
             revoked,
             sources,
@@ -249,12 +254,12 @@ impl Gateway {
 
     /// Returns the state that the policy types created at startup.
     pub fn policy_state(&self) -> Arc<StateMap> {
-        self.plan.load().policy_state.clone()
+        self.compiled.load().policy_state.clone()
     }
 
-    /// Returns the Plan that new requests use.
-    pub fn plan(&self) -> Arc<Plan> {
-        self.plan.load_full()
+    /// Returns the compiled config that new requests use.
+    pub fn compiled_config(&self) -> Arc<CompiledConfig> {
+        self.compiled.load_full()
     }
 
     /// Explains which route matches a request, why the other routes do not, and what its policies
@@ -270,17 +275,17 @@ impl Gateway {
         role: Role,
         visibility: Visibility,
     ) -> impl Future<Output = Result<Result<Explanation, CompileError>, JoinError>> + use<> {
-        let mut plan = self.plan.load_full();
+        let mut compiled = self.compiled.load_full();
         let settings = self.settings.clone();
         panics::spawn_blocking(move || {
             if let Some(config) = config {
-                plan = Arc::new(plan.install(&config)?);
+                compiled = Arc::new(compiled.install(&config)?);
             }
             // Unlike client requests, an explained request must not be counted.
-            let mut plan = Plan::clone(&plan);
-            plan.is_trial = true;
+            let mut compiled = CompiledConfig::clone(&compiled);
+            compiled.is_trial = true;
             Ok(explain::explain(
-                &plan,
+                &compiled,
                 &settings,
                 &request,
                 role,
@@ -292,14 +297,14 @@ impl Gateway {
     /// Returns when the API keys in this range of names were last accepted.
     /// Keys that this process has never accepted are left out.
     pub fn key_uses(&self, names: RangeInclusive<Name>) -> BTreeMap<Name, Timestamp> {
-        self.plan.load().key_uses(names)
+        self.compiled.load().key_uses(names)
     }
 
     /// Returns the decisions of one policy or of all policies, by name.
     pub fn policy_counts(&self, only: Option<&Name>) -> BTreeMap<String, PolicyCounts> {
-        let plan = self.plan.load();
+        let compiled = self.compiled.load();
         let mut by_policy = BTreeMap::new();
-        for (name, stats) in plan.stats() {
+        for (name, stats) in compiled.stats() {
             if only.is_some_and(|only| only != name) {
                 continue;
             }
@@ -335,7 +340,7 @@ impl Gateway {
 
     /// Explains which TCP route matches a connection, and why the other routes do not.
     pub fn explain_tcp(&self, request: &TcpExplainRequest) -> TcpExplanation {
-        self.plan.load().explain_tcp(request)
+        self.compiled.load().explain_tcp(request)
     }
 
     /// Returns the state of the targets of this upstream, or of all upstreams, on this node.
@@ -351,10 +356,10 @@ impl Gateway {
         upstream: Option<&Name>,
         target: Option<&str>,
     ) -> TargetHealthReport {
-        let plan = self.plan.load_full();
+        let compiled = self.compiled.load_full();
         let mut upstreams: Vec<_> = match upstream {
-            Some(name) => plan.upstream(name).into_iter().collect(),
-            None => plan.upstreams.values().collect(),
+            Some(name) => compiled.upstream(name).into_iter().collect(),
+            None => compiled.upstreams.values().collect(),
         };
         upstreams.retain(|upstream| visibility.includes(upstream.name.as_str()));
         view::targets_health(upstreams.into_iter(), target)
@@ -380,46 +385,48 @@ impl Gateway {
     }
 }
 
-/// Returns the Plan of an empty config, with the settings that all later Plans inherit.
-fn initial_plan(
+/// Compiles an empty config, with the settings that all later compiled configs inherit.
+fn initial_compiled_config(
     settings: &Settings,
     catalog: Catalog,
     sources: Arc<Sources>,
     protected: ProtectedHeaders,
-) -> Plan {
+) -> CompiledConfig {
     let mut context = CompileContext::new(sources, settings.options.zone.clone());
     context.connector = Arc::new(settings.options.connector());
     let tickets = Tickets::new(settings.options.tls_tickets);
     let tcp_listeners = settings.listen_tcp.iter().map(|(name, _)| name.to_string());
     let tls_listener = settings.listen_tls.first().map(|_| PROXY_TLS.to_owned());
 
-    let mut plan = Plan::with_context(catalog, tickets, context);
-    plan.listeners = Some(Arc::new(tcp_listeners.chain(tls_listener).collect()));
-    plan.route_counts = Arc::new(RouteCounts::new(settings.worker_count()));
-    plan.limits = Arc::new(settings.limits.clone());
-    plan.protected_headers = protected;
-    plan.protected_headers.listed = settings.options.pass_headers.as_slice().into();
-    plan.protected_headers.proxies.addresses = !settings.options.trusted_proxies.is_empty();
-    plan.protected_headers.proxies.identity = !settings.options.trusted_identity_proxies.is_empty();
-    plan.is_trial = settings.is_trial;
-    plan
+    let mut compiled = CompiledConfig::with_context(catalog, tickets, context);
+    compiled.listeners = Some(Arc::new(tcp_listeners.chain(tls_listener).collect()));
+    compiled.route_counts = Arc::new(RouteCounts::new(settings.worker_count()));
+    compiled.limits = Arc::new(settings.limits.clone());
+    compiled.protected_headers = protected;
+    compiled.protected_headers.listed = settings.options.pass_headers.as_slice().into();
+    compiled.protected_headers.proxies.addresses = !settings.options.trusted_proxies.is_empty();
+    compiled.protected_headers.proxies.identity =
+        !settings.options.trusted_identity_proxies.is_empty();
+    compiled.is_trial = settings.is_trial;
+    compiled
 }
 
-/// Starts each policy type, and puts the state that the types have created into the Plan.
+/// Starts each policy type, and puts the state that the types have created into the compiled
+/// config.
 fn start_policy_types(
-    plan: &Arc<ArcSwap<Plan>>,
+    compiled: &Arc<ArcSwap<CompiledConfig>>,
     settings: &Settings,
     registry: &Registry,
     shutdown: watch::Receiver<()>,
 ) -> Result<(), Error> {
-    let mut next_plan = Plan::clone(&plan.load());
+    let mut next = CompiledConfig::clone(&compiled.load());
     let mut state = StateMap::default();
 
-    // A weak reference avoids a cycle, because the state in the Plan may store it.
-    let current = Arc::downgrade(plan);
+    // A weak reference avoids a cycle, because the state in the compiled config may store it.
+    let current = Arc::downgrade(compiled);
     let policies = InstalledPolicies::new(move |visit| {
-        if let Some(plan) = current.upgrade() {
-            for (name, policy) in &plan.load().policies {
+        if let Some(compiled) = current.upgrade() {
+            for (name, policy) in &compiled.load().policies {
                 visit(name, policy.for_groups(&[]).stats());
             }
         }
@@ -436,13 +443,13 @@ fn start_policy_types(
         policies,
         state: &mut state,
     };
-    for policy_type in next_plan.catalog.iter() {
+    for policy_type in next.catalog.iter() {
         (policy_type.start)(&mut context)?;
     }
 
-    next_plan.compile_context.tokens = context.token_source;
-    next_plan.policy_state = Arc::new(state);
-    plan.store(Arc::new(next_plan));
+    next.compile_context.tokens = context.token_source;
+    next.policy_state = Arc::new(state);
+    compiled.store(Arc::new(next));
     Ok(())
 }
 
@@ -506,7 +513,7 @@ fn register_request_memory(
 
 /// Installs new configs and applies the changes of sources.
 struct Installer {
-    plan: Arc<ArcSwap<Plan>>,
+    compiled: Arc<ArcSwap<CompiledConfig>>,
     sources: Arc<Sources>,
     /// Reports the result of each installation to [`Gateway::installed`].
     publish: watch::Sender<Installed>,
@@ -519,7 +526,7 @@ struct Installer {
 
 impl Installer {
     fn new(
-        plan: Arc<ArcSwap<Plan>>,
+        compiled: Arc<ArcSwap<CompiledConfig>>,
         sources: Arc<Sources>,
         registry: &Registry,
     ) -> Result<Self, prometheus::Error> {
@@ -531,9 +538,9 @@ impl Installer {
         registry.register(Box::new(failures.clone()))?;
         registry.register(Box::new(failed_revision.clone()))?;
 
-        let publish = watch::Sender::new(Installed::new(plan.load().revision()));
+        let publish = watch::Sender::new(Installed::new(compiled.load().revision()));
         Ok(Self {
-            plan,
+            compiled,
             sources,
             publish,
             revoked: watch::Sender::new(Revision::default()),
@@ -565,7 +572,7 @@ impl Installer {
                     // If the config channel is closed, the last config stays in use.
                     Ok(()) = config.changed() => {
                         let newest = config.borrow_and_update().clone();
-                        self.install_while_revoking(newest, &config, Plan::install).await;
+                        self.install_while_revoking(newest, &config, CompiledConfig::install).await;
                     }
                     Ok(()) = changes.changed() => self.refresh(),
                     () = tokio::time::sleep(delay.unwrap_or_default()), if delay.is_some() => {
@@ -585,9 +592,9 @@ impl Installer {
         Ok(())
     }
 
-    /// Replaces the Plan that new requests use. First enforces the drains of each upstream that has
-    /// a drain or a lease in either Plan.
-    fn activate(&self, old: &Plan, new: Plan) {
+    /// Replaces the compiled config that new requests use. First enforces the drains of each
+    /// upstream that has a drain or a lease in either compiled config.
+    fn activate(&self, old: &CompiledConfig, new: CompiledConfig) {
         let before = &old.config;
         let after = &new.config;
         let drained = before.drains.upstreams().chain(after.drains.upstreams());
@@ -595,25 +602,29 @@ impl Installer {
         for upstream in drained.chain(leased).filter_map(|name| new.upstream(name)) {
             upstream.enforce_drains();
         }
-        self.plan.store(Arc::new(new));
+        self.compiled.store(Arc::new(new));
     }
 
-    /// Compiles the outdated upstreams again, all in one new Plan. An upstream is outdated if one
-    /// of its sources has a new answer, or if the time to hold on to removed targets is over. Wakes
-    /// the requests that wait for the first addresses.
+    /// Compiles the outdated upstreams again, all in one new compiled config. An upstream is
+    /// outdated if one of its sources has a new answer, or if the time to hold on to removed
+    /// targets is over. Wakes the requests that wait for the first addresses.
     fn refresh(&self) {
         let outdated = self.sources.take_outdated();
         if !outdated.is_empty() {
-            self.refresh_with(&outdated, Plan::refreshed);
+            self.refresh_with(&outdated, CompiledConfig::refreshed);
         }
     }
 
-    /// Activates the Plan that `compile` returns. An upstream for which it panics keeps its targets
-    /// and is tried again later, without holding up the others.
-    fn refresh_with(&self, outdated: &BTreeSet<Name>, compile: fn(&Plan, &BTreeSet<Name>) -> Plan) {
+    /// Activates the compiled config that `compile` returns. An upstream for which it panics keeps
+    /// its targets and is tried again later, without holding up the others.
+    fn refresh_with(
+        &self,
+        outdated: &BTreeSet<Name>,
+        compile: fn(&CompiledConfig, &BTreeSet<Name>) -> CompiledConfig,
+    ) {
         const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-        let old = self.plan.load_full();
+        let old = self.compiled.load_full();
         match (panics::catch(|| compile(&old, outdated)), outdated.first()) {
             (Ok(new), _) => {
                 self.activate(&old, new);
@@ -637,9 +648,9 @@ impl Installer {
         }
     }
 
-    /// Installs a config. If that fails or panics, the previous Plan stays in use.
+    /// Installs a config. If that fails or panics, the previous compiled config stays in use.
     fn install(&self, config: &Config) {
-        let old = self.plan.load_full();
+        let old = self.compiled.load_full();
         self.finish_install(config, panics::catch(|| old.install(config)), None);
     }
 
@@ -648,11 +659,11 @@ impl Installer {
     fn finish_install(
         &self,
         config: &Config,
-        compiled: Result<Result<Plan, CompileError>, Panic>,
+        result: Result<Result<CompiledConfig, CompileError>, Panic>,
         overtaking: Option<&Config>,
     ) {
-        let old = self.plan.load_full();
-        let (error, panic_location) = match compiled {
+        let old = self.compiled.load_full();
+        let (error, panic_location) = match result {
             Ok(Ok(new)) => {
                 let revision = new.revision();
                 self.activate(&old, revocations::carry_over(&old, new, overtaking));
@@ -712,17 +723,17 @@ mod tests {
         let spec = json!({"targets": [{"address": "10.0.0.1:80"}]});
         let ops = ["bad", "good"].map(|name| put(Kind::Upstream, name, &spec));
         let config = Config::default().with_ops(&ops);
-        let plan = Plan::empty().install(&config).unwrap();
+        let compiled = CompiledConfig::empty().install(&config).unwrap();
         let [bad, good] = ["bad", "good"].map(|name| Name::new(name).unwrap());
-        let upstream = plan.upstream(&good).unwrap().clone();
+        let upstream = compiled.upstream(&good).unwrap().clone();
         let mut resolved = pin!(upstream.state.resolved.notified());
 
         let (sources, _unresolved) = Sources::new();
-        let plan = Arc::new(ArcSwap::from_pointee(plan));
-        let installer = Installer::new(plan, sources.clone(), &Registry::new()).unwrap();
-        installer.refresh_with(&BTreeSet::from([bad, good]), |plan, names| {
+        let compiled = Arc::new(ArcSwap::from_pointee(compiled));
+        let installer = Installer::new(compiled, sources.clone(), &Registry::new()).unwrap();
+        installer.refresh_with(&BTreeSet::from([bad, good]), |compiled, names| {
             assert!(names.iter().all(|name| name.as_str() != "bad"));
-            plan.refreshed(names)
+            compiled.refreshed(names)
         });
 
         let mut cx = Context::from_waker(Waker::noop());

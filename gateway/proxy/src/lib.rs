@@ -62,7 +62,7 @@ pub use check::{
     certificates::certificate_warnings, check, check_applied, effects::Effects,
     lost_hosts::UncoveredHost,
 };
-pub use compiled::{Plan, sinks::Webhook};
+pub use compiled::{CompiledConfig, sinks::Webhook};
 pub use gateway::{ConnectionCounts, Gateway, Installed, trial};
 pub use proxy::sinks::webhook::{WEBHOOK_TIMEOUT, WebhookFailure};
 pub use settings::{AuditLog, AuditPositions, Handovers, Options, Settings};

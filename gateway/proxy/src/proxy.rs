@@ -65,7 +65,7 @@ use self::{
     client_body::{ClientBody, Ending},
     owned_streams::CallerId,
     redirect::build_redirect,
-    services::{PinnedPlan, Services},
+    services::{PinnedConfig, Services},
     upgrade::Tunnel,
 };
 use crate::compiled::Matched;
@@ -121,8 +121,8 @@ pub(crate) async fn handle(
         is_http2_head: head.method == Method::HEAD && ending.stream.is_some(),
     };
 
-    let plan = services.plan();
-    let mut flow = Flow::new(services, connection, &plan, &id, ending);
+    let compiled = services.compiled_config();
+    let mut flow = Flow::new(services, connection, &compiled, &id, ending);
     flow.begin(&mut head, body);
 
     let outcome = match head_error {
@@ -156,8 +156,8 @@ struct ResponseForm {
 struct Flow<'a> {
     services: &'a Rc<Services>,
     connection: &'a Rc<Connection>,
-    /// The compiled config. A request uses the same Plan from its start to its end.
-    plan: &'a Rc<PinnedPlan>,
+    /// A request uses the same compiled config from its start to its end.
+    compiled: &'a Rc<PinnedConfig>,
     /// The request id.
     id: &'a HeaderValue,
     /// Dropped before `ending`, which reads the cost that a hook reports if the client leaves.
@@ -208,21 +208,21 @@ struct RequestTarget<'h> {
     query: Option<&'h str>,
 }
 
-/// An upstream borrowed from the current Plan, or an owned one from a later Plan.
+/// An upstream borrowed from the current compiled config, or an owned one from a later config.
 type UpstreamRef<'p> = Cow<'p, Arc<CompiledUpstream>>;
 
 impl<'a> Flow<'a> {
     fn new(
         services: &'a Rc<Services>,
         connection: &'a Rc<Connection>,
-        plan: &'a Rc<PinnedPlan>,
+        compiled: &'a Rc<PinnedConfig>,
         id: &'a HeaderValue,
         ending: Box<Ending>,
     ) -> Self {
         Self {
             services,
             connection,
-            plan,
+            compiled,
             id,
             counted: CountedResponse::new(ending.began, ending.status),
             ending,
@@ -241,14 +241,16 @@ impl<'a> Flow<'a> {
 
     /// Takes the private cookies and the body of a client's request, and begins its records.
     fn begin(&mut self, head: &mut Parts, body: Incoming) {
-        if let Some(cookies) = take_private_cookies(&mut head.headers, &self.plan.private_cookies) {
+        if let Some(cookies) =
+            take_private_cookies(&mut head.headers, &self.compiled.private_cookies)
+        {
             self.hooks.notes.insert(cookies);
         }
 
         let Self {
             services,
             connection,
-            plan,
+            compiled,
             id,
             ending,
             upload,
@@ -267,12 +269,12 @@ impl<'a> Flow<'a> {
             &mut record.summary,
             id,
             connection.peer.ip(),
-            plan.revision(),
+            compiled.revision(),
         );
         let is_https = connection.arrival().scheme(&head.headers) == Scheme::Https;
         record.summary.read_head(head, is_https);
-        if services.records_all(plan) {
-            services.begin_details(record, plan, connection, head, upload.as_ref());
+        if services.records_all(compiled) {
+            services.begin_details(record, compiled, connection, head, upload.as_ref());
         }
 
         self.call = Call::from_request(&head.method, &head.headers);
@@ -312,7 +314,7 @@ impl<'a> Flow<'a> {
             .keeps_received_request()
             .then(|| copy_received(&head, removed_headers));
         if hop.has_exception {
-            self.plan.drop_set_headers(matched, &mut head.headers);
+            self.compiled.drop_set_headers(matched, &mut head.headers);
         }
         if hop.has_punctuation {
             self.drop_punctuated(matched, &mut head);

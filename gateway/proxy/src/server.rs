@@ -73,7 +73,7 @@ impl Server {
     /// counters.
     pub(crate) fn start(
         settings: Arc<Settings>,
-        plan: Arc<arc_swap::ArcSwap<crate::compiled::Plan>>,
+        compiled: Arc<arc_swap::ArcSwap<crate::compiled::CompiledConfig>>,
         counts: &[WorkerCounts],
         sink_counts: WorkerCounts,
     ) -> Result<Self, Error> {
@@ -94,7 +94,7 @@ impl Server {
         let (access_log, log_file) = access::start(log)?;
         let taps = Arc::new(Taps::new(
             settings.access_log.is_some(),
-            plan.load().catalog.log_fields().to_vec(),
+            compiled.load().catalog.log_fields().to_vec(),
         ));
         // A limit of 0 means no limit.
         let by_address_max = settings.limits.connections_by_address_max;
@@ -112,7 +112,7 @@ impl Server {
             has_io_uring: !settings.is_trial
                 && choose_io_uring(settings.options.io_uring, counts.len())?,
             services: services::Shared {
-                plan,
+                compiled,
                 cancellations: Arc::new(CancellationsByAddress::new(
                     settings.limits.http2.resets_max.into(),
                 )),

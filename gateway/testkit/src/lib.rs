@@ -17,7 +17,7 @@ use gateway_core::{
     },
     support::{freshness::ConfigFreshness, memory::Memory, rate_limits::RateLimits},
 };
-use gateway_proxy::Plan;
+use gateway_proxy::CompiledConfig;
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use jsonschema::Validator;
 use model::{Config, Kind, Name};
@@ -80,9 +80,9 @@ impl Kit {
             .get_or_init(|| (self.register)(Catalog::default()))
     }
 
-    /// Returns the Plan of an empty config, on which a test installs its own.
-    pub fn plan(&self) -> Plan {
-        Plan::new(self.catalog().clone())
+    /// Compiles an empty config, on which a test installs its own.
+    pub fn compiled_config(&self) -> CompiledConfig {
+        CompiledConfig::new(self.catalog().clone())
     }
 
     /// Returns the compiler for a policy that is not part of a config.
@@ -125,9 +125,11 @@ impl Kit {
     }
 }
 
-/// Returns a Plan with the route `all` and no policies.
-fn empty_plan() -> Plan {
-    Plan::new(Catalog::default()).install(&config(&[])).unwrap()
+/// Returns a compiled config with the route `all` and no policies.
+fn empty_compiled_config() -> CompiledConfig {
+    CompiledConfig::new(Catalog::default())
+        .install(&config(&[]))
+        .unwrap()
 }
 
 /// Creates a config with these objects, and the route `all` that matches every request.
@@ -179,27 +181,27 @@ pub fn run(
     policy: &CompiledPolicy,
     prepare: impl FnOnce(&mut Exchange<'_>),
 ) -> Result<(), Refusal> {
-    let plan = empty_plan();
-    run_in(&plan, policy, prepare, |_| ())
+    let compiled = empty_compiled_config();
+    run_in(&compiled, policy, prepare, |_| ())
 }
 
-/// Runs the policy in this Plan. `inspect` gets the exchange afterwards.
+/// Runs the policy in this compiled config. `inspect` gets the exchange afterwards.
 ///
 /// # Errors
 /// The policy refuses the request.
 pub fn run_in(
-    plan: &Plan,
+    compiled: &CompiledConfig,
     policy: &CompiledPolicy,
     prepare: impl FnOnce(&mut Exchange<'_>),
     inspect: impl FnOnce(&Exchange<'_>),
 ) -> Result<(), Refusal> {
-    run_under(&World::default(), plan, policy, prepare, |exchange| {
+    run_under(&World::default(), compiled, policy, prepare, |exchange| {
         inspect(exchange)
     })
 }
 
-/// Runs the policy in this process and Plan. It may wait: on a busy machine, the firewall passes
-/// even small requests to a helper thread.
+/// Runs the policy in this process and compiled config. It may wait: on a busy machine, the
+/// firewall passes even small requests to a helper thread.
 ///
 /// # Errors
 /// The policy refuses the request.
@@ -208,12 +210,12 @@ pub fn run_in(
 /// If the policy answers the request itself, or asks for the body.
 pub fn run_under(
     world: &World,
-    plan: &Plan,
+    compiled: &CompiledConfig,
     policy: &CompiledPolicy,
     prepare: impl FnOnce(&mut Exchange<'_>),
     inspect: impl FnOnce(&mut Exchange<'_>),
 ) -> Result<(), Refusal> {
-    let verdict = with_exchange(world, plan, |exchange| {
+    let verdict = with_exchange(world, compiled, |exchange| {
         prepare(exchange);
         let mut verdict = policy.conclude(policy.inner().request(exchange), exchange);
         while let Ok(Verdict::Wait(wait)) = verdict {
@@ -235,8 +237,8 @@ pub fn run_under(
 
 /// Runs the policy on `GET /`, and returns `true` if it waits for something.
 pub fn waits(policy: &CompiledPolicy, prepare: impl FnOnce(&mut Exchange<'_>)) -> bool {
-    let plan = empty_plan();
-    let verdict = decide(&World::default(), &plan, policy, prepare, |_| ());
+    let compiled = empty_compiled_config();
+    let verdict = decide(&World::default(), &compiled, policy, prepare, |_| ());
     matches!(verdict, Ok(Verdict::Wait(_)))
 }
 
@@ -257,10 +259,10 @@ pub fn respond_to(
     response: Response<ResponseBody>,
     problem: Option<&'static str>,
 ) -> Response<ResponseBody> {
-    let plan = empty_plan();
+    let compiled = empty_compiled_config();
     let mut hooks = HookQueue::default();
     let inspect = |exchange: &mut Exchange<'_>| std::mem::swap(exchange.hooks, &mut hooks);
-    let verdict = decide(&World::default(), &plan, policy, prepare, inspect);
+    let verdict = decide(&World::default(), &compiled, policy, prepare, inspect);
     let (mut response, problem) = match verdict {
         Ok(Verdict::Respond(response) | Verdict::Deny(_, response)) => (*response, None),
         Ok(_) => (response, problem),
@@ -305,12 +307,12 @@ pub fn apply_hooks(
 /// Returns the first verdict of the policy, without waiting.
 fn decide(
     world: &World,
-    plan: &Plan,
+    compiled: &CompiledConfig,
     policy: &CompiledPolicy,
     prepare: impl FnOnce(&mut Exchange<'_>),
     inspect: impl FnOnce(&mut Exchange<'_>),
 ) -> Result<Verdict, Refusal> {
-    with_exchange(world, plan, |exchange| {
+    with_exchange(world, compiled, |exchange| {
         prepare(exchange);
         let verdict = policy.conclude(policy.inner().request(exchange), exchange);
         inspect(exchange);
@@ -319,7 +321,11 @@ fn decide(
 }
 
 /// Calls a function with the exchange for `GET /`.
-fn with_exchange<T>(world: &World, plan: &Plan, call: impl FnOnce(&mut Exchange<'_>) -> T) -> T {
+fn with_exchange<T>(
+    world: &World,
+    compiled: &CompiledConfig,
+    call: impl FnOnce(&mut Exchange<'_>) -> T,
+) -> T {
     let mut headers = HeaderMap::new();
     let mut hooks = HookQueue::default();
     let new_rates = RateLimits::standalone();
@@ -341,7 +347,7 @@ fn with_exchange<T>(world: &World, plan: &Plan, call: impl FnOnce(&mut Exchange<
         certificate: None,
     };
     let environment = Environment {
-        directory: plan,
+        directory: compiled,
         outbound: &Unreachable,
         freshness: &world.freshness,
         rates: world.rates.as_ref().unwrap_or(&new_rates),

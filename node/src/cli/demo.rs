@@ -495,8 +495,8 @@ mod tests {
             .unwrap()
             .change(&config);
         config.apply(&change);
-        let warnings =
-            gateway_proxy::Plan::new(policies_standard::standard()).warnings(&config, &change.ops);
+        let warnings = gateway_proxy::CompiledConfig::new(policies_standard::standard())
+            .warnings(&config, &change.ops);
         assert_eq!(warnings, Vec::<String>::new());
     }
 }

@@ -289,7 +289,7 @@ fn is_duplicate(violation: &Violation, reported: &BTreeSet<(String, String)>) ->
 
 #[cfg(test)]
 mod tests {
-    use gateway_proxy::Plan;
+    use gateway_proxy::CompiledConfig;
     use model::{Kind, Revision, document};
     use serde_json::json;
 
@@ -331,7 +331,7 @@ mod tests {
     #[test]
     fn an_unreadable_stored_object_is_named_kept_and_never_served_until_its_repair() {
         let catalog = policies_standard::standard();
-        let plan = Plan::new(catalog.clone());
+        let compiled = CompiledConfig::new(catalog.clone());
         let name = Name::new("old").unwrap();
         let limit = |value: &str| json!({"type": "concurrency", "limit": 1, "on_partition": value});
         let targets = json!([{"address": "10.0.0.1:80"}]);
@@ -348,7 +348,7 @@ mod tests {
                 doc: document::canonical(spec),
             };
             let config = Config::default().with_ops(&[put(&unreadable)]);
-            let Err(error) = plan.install(&config) else {
+            let Err(error) = compiled.install(&config) else {
                 panic!("{unreadable} is served");
             };
             let path = format!("{}.old", kind.plural());
@@ -361,7 +361,7 @@ mod tests {
                 ops: vec![put(&repaired)],
             };
             assert_eq!(violations(&catalog, &config, &repair), []);
-            assert!(plan.install(&config.with_ops(&repair.ops)).is_ok());
+            assert!(compiled.install(&config.with_ops(&repair.ops)).is_ok());
         }
     }
 

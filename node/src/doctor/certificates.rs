@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use base::clock::Timestamp;
-use gateway_proxy::{CertificateInfo, CrlInfo, Gateway, Plan};
+use gateway_proxy::{CertificateInfo, CompiledConfig, CrlInfo, Gateway};
 use model::{
     Config, HostPattern, Name,
     api::{FoundProblem, ProblemKind, Severity},
@@ -31,8 +31,10 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
     expiring.sort_by_key(|(_, days_left)| *days_left);
 
     let cluster_state = context.cluster.consensus.cluster().borrow().clone();
-    let plan = context.node.with_gateway(Gateway::plan).ok();
-    let lost_hosts = plan.iter().flat_map(|plan| find_lost_hosts(plan, now_s));
+    let compiled = context.node.with_gateway(Gateway::compiled_config).ok();
+    let lost_hosts = compiled
+        .iter()
+        .flat_map(|compiled| find_lost_hosts(compiled, now_s));
     let failed_orders = cluster_state.orders.pending.keys().filter_map(|name| {
         let problem = check_order(context, &config, &cluster_state, name)?;
         Some((name, problem))
@@ -41,7 +43,10 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
     let mut failures: BTreeMap<&Name, FoundProblem> =
         lost_hosts.chain(failed_orders).take(REPORTED_MAX).collect();
 
-    for (name, problem) in plan.iter().flat_map(|plan| find_refused(context, plan)) {
+    for (name, problem) in compiled
+        .iter()
+        .flat_map(|compiled| find_refused(context, compiled))
+    {
         // The expiry is the better explanation, and is reported below.
         let has_expired = expiring
             .iter()
@@ -62,9 +67,9 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
         .take(REPORTED_MAX)
         .collect();
 
-    let crls = plan
+    let crls = compiled
         .iter()
-        .flat_map(|plan| plan.crls())
+        .flat_map(|compiled| compiled.crls())
         .filter_map(|(name, crls)| describe_crls(name, crls, now_s));
     problems.extend(crls.take(REPORTED_MAX));
     problems.extend(check_node_certificate(context));
@@ -72,9 +77,12 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
 }
 
 /// Finds the hosts that clients still ask for, by the certificate that no longer covers them.
-fn find_lost_hosts(plan: &Plan, now_s: u64) -> impl Iterator<Item = (&Name, FoundProblem)> {
+fn find_lost_hosts(
+    compiled: &CompiledConfig,
+    now_s: u64,
+) -> impl Iterator<Item = (&Name, FoundProblem)> {
     let since = Timestamp::from_secs(now_s.saturating_sub(LOST_HOST_S));
-    plan.lost_hosts(since).map(|host| {
+    compiled.lost_hosts(since).map(|host| {
         let name = host.certificate;
         let next = format!("gwctl certificate set {name} --chain FILE --key FILE");
         let mut problem = FoundProblem::new(
@@ -140,11 +148,11 @@ fn check_node_certificate(context: &CheckContext<'_>) -> Option<FoundProblem> {
 /// handshakes fail, so that is critical only if they worked before a change.
 fn find_refused<'p>(
     context: &CheckContext<'_>,
-    plan: &'p Plan,
+    compiled: &'p CompiledConfig,
 ) -> BTreeMap<&'p Name, FoundProblem> {
     let now_s = context.now_ms / 1_000;
     let mut problems = BTreeMap::new();
-    for certificate in plan.certificates() {
+    for certificate in compiled.certificates() {
         let name = &certificate.name;
         let now = Timestamp::from_secs(now_s);
         let is_failing = certificate.handshakes.is_failing(now);
@@ -187,19 +195,19 @@ fn add_affected_routes(
     name: &Name,
     mut problem: FoundProblem,
 ) -> FoundProblem {
-    let Ok(plan) = context.node.with_gateway(Gateway::plan) else {
+    let Ok(compiled) = context.node.with_gateway(Gateway::compiled_config) else {
         return problem;
     };
-    let config = plan.config();
-    let hosts = served_hosts(&plan, name);
+    let config = compiled.config();
+    let hosts = served_hosts(&compiled, name);
     // A client that sends no server name gets the default certificate.
-    let is_default = plan.certificate_for("") == Some(name);
+    let is_default = compiled.certificate_for("") == Some(name);
     let is_served = is_default || !hosts.is_empty();
 
     let uses_certificate = |host: &String| {
         // A route for `*.example.com` also uses the certificate for `api.example.com`.
         let pattern = HostPattern::new(host);
-        plan.certificate_for(host) == Some(name)
+        compiled.certificate_for(host) == Some(name)
             || hosts.iter().any(|served| pattern.contains(served))
     };
     let mut routes: Vec<Name> = Vec::new();
@@ -242,8 +250,8 @@ fn upstreams_presenting<'c>(config: &'c Config, certificate: &Name) -> Vec<&'c N
 }
 
 /// Returns the hosts of a certificate that no newer certificate has taken over.
-fn served_hosts(plan: &Plan, name: &Name) -> Vec<String> {
-    let Some(entry) = plan.config().certificates.get(name) else {
+fn served_hosts(compiled: &CompiledConfig, name: &Name) -> Vec<String> {
+    let Some(entry) = compiled.config().certificates.get(name) else {
         return Vec::new();
     };
     let mut hosts = if entry.spec.hosts.is_empty() {
@@ -253,7 +261,7 @@ fn served_hosts(plan: &Plan, name: &Name) -> Vec<String> {
     } else {
         entry.spec.hosts.clone()
     };
-    hosts.retain(|host| plan.certificate_for(&host.to_ascii_lowercase()) == Some(name));
+    hosts.retain(|host| compiled.certificate_for(&host.to_ascii_lowercase()) == Some(name));
     hosts
 }
 

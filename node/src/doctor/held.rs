@@ -1,7 +1,7 @@
 //! Reports the upstreams that hold targets. If a registry suddenly loses the targets of an
 //! upstream, the upstream keeps using them for the time in its setting `hold`.
 
-use gateway_proxy::{Gateway, Plan};
+use gateway_proxy::{CompiledConfig, Gateway};
 use model::{
     Name,
     api::{FoundProblem, ProblemKind},
@@ -13,21 +13,21 @@ use super::{CheckContext, list_names, take_in_turns};
 const UPSTREAMS_MAX: usize = 50;
 
 pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let Ok(plan) = context.node.with_gateway(Gateway::plan) else {
+    let Ok(compiled) = context.node.with_gateway(Gateway::compiled_config) else {
         return Vec::new();
     };
-    let problems = plan
+    let problems = compiled
         .config()
         .upstreams
         .keys()
-        .filter_map(|name| check_upstream(&plan, name));
-    take_in_turns(problems, UPSTREAMS_MAX, plan.config(), |problem| {
+        .filter_map(|name| check_upstream(&compiled, name));
+    take_in_turns(problems, UPSTREAMS_MAX, compiled.config(), |problem| {
         problem.subject.as_str()
     })
 }
 
-fn check_upstream(plan: &Plan, name: &Name) -> Option<FoundProblem> {
-    let upstream = plan.upstream(name)?;
+fn check_upstream(compiled: &CompiledConfig, name: &Name) -> Option<FoundProblem> {
+    let upstream = compiled.upstream(name)?;
     let why = upstream.why_held()?;
 
     let held = list_names(&upstream.held_targets());

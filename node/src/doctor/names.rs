@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use base::clock::Timestamp;
-use gateway_proxy::{FailingName, Gateway, LookupFailure, Plan};
+use gateway_proxy::{CompiledConfig, FailingName, Gateway, LookupFailure};
 use model::{
     Name,
     api::{FoundProblem, ProblemKind},
@@ -38,10 +38,10 @@ struct NameUsage<'p> {
 }
 
 pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let Ok(plan) = context.node.with_gateway(Gateway::plan) else {
+    let Ok(compiled) = context.node.with_gateway(Gateway::compiled_config) else {
         return Vec::new();
     };
-    let mut by_subject = find_failing_names(&plan);
+    let mut by_subject = find_failing_names(&compiled);
     if by_subject.is_empty() {
         return Vec::new();
     }
@@ -51,9 +51,9 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
         sort_by_harm(uses, &errors);
     }
 
-    let dependents = Dependents::new(&context.node.catalog, plan.config());
+    let dependents = Dependents::new(&context.node.catalog, compiled.config());
     let revisions = Revisions::new(context);
-    let reported = take_in_turns(by_subject, REPORTED_MAX, plan.config(), |(_, uses)| {
+    let reported = take_in_turns(by_subject, REPORTED_MAX, compiled.config(), |(_, uses)| {
         uses.first().map_or("", |usage| usage.upstream.as_str())
     });
     reported
@@ -63,10 +63,10 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
 }
 
 /// Returns the uses of failing names, by the subject of their problem.
-fn find_failing_names(plan: &Plan) -> BTreeMap<String, Vec<NameUsage<'_>>> {
+fn find_failing_names(compiled: &CompiledConfig) -> BTreeMap<String, Vec<NameUsage<'_>>> {
     let mut by_subject: BTreeMap<String, Vec<NameUsage<'_>>> = BTreeMap::new();
-    let upstream_names = plan.config().upstreams.keys();
-    for upstream in upstream_names.filter_map(|name| plan.upstream(name)) {
+    let upstream_names = compiled.config().upstreams.keys();
+    for upstream in upstream_names.filter_map(|name| compiled.upstream(name)) {
         for name in upstream.failing_names() {
             let gets_requests = upstream
                 .spec

@@ -26,7 +26,7 @@ struct Outage {
 
 /// Records the current outages, and the end of earlier ones.
 pub(super) fn track(doctor: &Doctor, node: &Node, cluster: &ClusterHandle) {
-    let Ok(plan) = node.with_gateway(Gateway::plan) else {
+    let Ok(compiled) = node.with_gateway(Gateway::compiled_config) else {
         return;
     };
     let now_ms = Timestamp::now().as_millis();
@@ -38,7 +38,7 @@ pub(super) fn track(doctor: &Doctor, node: &Node, cluster: &ClusterHandle) {
         space: None,
         now_ms,
     });
-    let served_ago = |upstream: &str| plan.upstream(&Name::new(upstream).ok()?)?.served_ago();
+    let served_ago = |upstream: &str| compiled.upstream(&Name::new(upstream).ok()?)?.served_ago();
     doctor.outages.lock().update(problems, served_ago, now_ms);
 }
 

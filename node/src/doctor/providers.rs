@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gateway_proxy::{Gateway, Plan};
+use gateway_proxy::{CompiledConfig, Gateway};
 use model::{
     Kind, Name,
     api::{FoundProblem, ProblemKind},
@@ -27,15 +27,15 @@ struct ProviderUser<'p> {
 }
 
 pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let Ok(plan) = context.node.with_gateway(Gateway::plan) else {
+    let Ok(compiled) = context.node.with_gateway(Gateway::compiled_config) else {
         return Vec::new();
     };
-    let by_issuer = find_users(&plan);
+    let by_issuer = find_users(&compiled);
     if by_issuer.is_empty() {
         return Vec::new();
     }
 
-    let dependents = Dependents::new(&context.node.catalog, plan.config());
+    let dependents = Dependents::new(&context.node.catalog, compiled.config());
     let revisions = Revisions::new(context);
     by_issuer
         .iter()
@@ -45,10 +45,14 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
 }
 
 /// Returns the users of failing providers, by issuer.
-fn find_users(plan: &Plan) -> BTreeMap<String, Vec<ProviderUser<'_>>> {
-    let config = plan.config();
+fn find_users(compiled: &CompiledConfig) -> BTreeMap<String, Vec<ProviderUser<'_>>> {
+    let config = compiled.config();
     let policies = config.policies.keys().filter_map(|name| {
-        let outage = plan.policies.get(name)?.for_groups(&[]).provider_outage()?;
+        let outage = compiled
+            .policies
+            .get(name)?
+            .for_groups(&[])
+            .provider_outage()?;
         Some(ProviderUser {
             kind: Kind::Policy,
             name,
@@ -56,7 +60,7 @@ fn find_users(plan: &Plan) -> BTreeMap<String, Vec<ProviderUser<'_>>> {
         })
     });
     let upstreams = config.upstreams.keys().filter_map(|name| {
-        let outage = plan.upstream(name)?.token.as_ref()?.provider_outage()?;
+        let outage = compiled.upstream(name)?.token.as_ref()?.provider_outage()?;
         Some(ProviderUser {
             kind: Kind::Upstream,
             name,

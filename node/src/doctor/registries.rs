@@ -52,13 +52,13 @@ fn describe(name: &Name, failure: &Failure) -> Option<FoundProblem> {
 /// Reports the targets whose Service has endpoints, but not the port. Other empty services are
 /// normal.
 fn check_ports(context: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let Ok(plan) = context.node.with_gateway(Gateway::plan) else {
+    let Ok(compiled) = context.node.with_gateway(Gateway::compiled_config) else {
         return Vec::new();
     };
 
     let mut problems = Vec::new();
-    for name in plan.config().upstreams.keys() {
-        let Some(upstream) = plan.upstream(name) else {
+    for name in compiled.config().upstreams.keys() {
+        let Some(upstream) = compiled.upstream(name) else {
             continue;
         };
         for target in &upstream.spec.targets {

@@ -66,18 +66,19 @@ impl StoredObjects {
 
     async fn check_installed(&self, node: &Node) {
         let mut progress = self.progress.clone().lock_owned().await;
-        let Ok(plan) = node.with_gateway(Gateway::plan) else {
+        let Ok(compiled) = node.with_gateway(Gateway::compiled_config) else {
             return;
         };
         // The objects of a change that is held back appear later, without a new revision.
-        if plan.config().revision == progress.revision || plan.config().held_back.is_some() {
+        if compiled.config().revision == progress.revision || compiled.config().held_back.is_some()
+        {
             return;
         }
 
         let catalog = node.catalog.clone();
         let problems = self.problems.clone();
         let checking = panics::spawn_blocking(move || {
-            match panics::catch(|| progress.advance(&catalog, plan.config())) {
+            match panics::catch(|| progress.advance(&catalog, compiled.config())) {
                 Ok(current) => *problems.lock() = current,
                 Err(panic) => panic.report(panics::Operation::Check),
             }
@@ -188,7 +189,7 @@ fn describe_violation(violation: &Violation, fault: &str, clients: &str) -> Foun
 
 #[cfg(test)]
 mod tests {
-    use gateway_proxy::Plan;
+    use gateway_proxy::CompiledConfig;
     use model::document::Document;
 
     use super::*;
@@ -237,7 +238,11 @@ routes:
 
         let mut config = Config::default();
         config.apply(&change(&config, "/admin/*", "/shop"));
-        assert!(Plan::new(catalog.clone()).install(&config).is_ok());
+        assert!(
+            CompiledConfig::new(catalog.clone())
+                .install(&config)
+                .is_ok()
+        );
         assert_eq!(subjects(&config), ["routes.admin.match[0].path.prefix"]);
 
         let other = change(&config, "/admin/*", "/store");

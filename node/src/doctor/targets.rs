@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use gateway_proxy::{FailingName, FailingTarget, Gateway, Plan, TargetFault};
+use gateway_proxy::{CompiledConfig, FailingName, FailingTarget, Gateway, TargetFault};
 use model::{
     Name,
     api::{FoundProblem, ProblemKind},
@@ -67,23 +67,23 @@ fn find_problems(
     context: &CheckContext<'_>,
     is_wanted: fn(&Outage<'_>) -> bool,
 ) -> Vec<FoundProblem> {
-    let Ok(plan) = context.node.with_gateway(Gateway::plan) else {
+    let Ok(compiled) = context.node.with_gateway(Gateway::compiled_config) else {
         return Vec::new();
     };
-    let outages = plan
+    let outages = compiled
         .config()
         .upstreams
         .keys()
-        .filter_map(|name| find_outage(&plan, name))
+        .filter_map(|name| find_outage(&compiled, name))
         .filter(is_wanted);
-    let outages = take_in_turns(outages, UPSTREAMS_MAX, plan.config(), |outage| {
+    let outages = take_in_turns(outages, UPSTREAMS_MAX, compiled.config(), |outage| {
         outage.upstream.as_str()
     });
     if outages.is_empty() {
         return Vec::new();
     }
 
-    let dependents = Dependents::new(&context.node.catalog, plan.config());
+    let dependents = Dependents::new(&context.node.catalog, compiled.config());
     let revisions = Revisions::new(context);
     outages
         .iter()
@@ -92,8 +92,8 @@ fn find_problems(
 }
 
 /// Returns the failing targets of an upstream, unless failing DNS names explain all of them.
-fn find_outage<'p>(plan: &Plan, name: &'p Name) -> Option<Outage<'p>> {
-    let upstream = plan.upstream(name)?;
+fn find_outage<'p>(compiled: &CompiledConfig, name: &'p Name) -> Option<Outage<'p>> {
+    let upstream = compiled.upstream(name)?;
     let failing = upstream.failing_targets();
     if failing.is_empty() {
         return None;

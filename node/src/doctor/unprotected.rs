@@ -1,6 +1,6 @@
 //! Reports the requests that get past a protection which the config states.
 
-use gateway_proxy::{Gateway, Plan};
+use gateway_proxy::{CompiledConfig, Gateway};
 use model::{
     Revision,
     api::{FoundProblem, LossKind, ProblemKind},
@@ -19,25 +19,27 @@ pub(super) struct LastSearch {
 }
 
 pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let Ok(plan) = context.node.with_gateway(Gateway::plan) else {
+    let Ok(compiled) = context.node.with_gateway(Gateway::compiled_config) else {
         return Vec::new();
     };
     let mut cached = context.doctor.unprotected.lock();
     // During a staged change, the node may serve a partial config under the number of the complete
     // revision. Its result must not be cached.
-    if cached.revision != plan.revision() && plan.config().held_back.is_none() {
+    if cached.revision != compiled.revision() && compiled.config().held_back.is_none() {
         *cached = LastSearch {
-            revision: plan.revision(),
-            problems: find(&plan),
+            revision: compiled.revision(),
+            problems: find(&compiled),
         };
     }
     cached.problems.clone()
 }
 
-fn find(plan: &Plan) -> Vec<FoundProblem> {
-    let mut losses = plan.unprotected();
+fn find(compiled: &CompiledConfig) -> Vec<FoundProblem> {
+    let mut losses = compiled.unprotected();
     losses.retain(|loss| loss.kind != LossKind::Unknown);
-    let losses = take_in_turns(losses, PAIRS_MAX, plan.config(), |loss| loss.to.as_str());
+    let losses = take_in_turns(losses, PAIRS_MAX, compiled.config(), |loss| {
+        loss.to.as_str()
+    });
 
     let mut problems = Vec::new();
     for loss in losses {
@@ -85,11 +87,11 @@ mod tests {
             .unwrap()
             .change(&empty)
             .ops;
-        let plan = Plan::new(policies_standard::standard())
+        let compiled = CompiledConfig::new(policies_standard::standard())
             .install(&empty.with_ops(&ops))
             .unwrap();
 
-        let subjects: Vec<String> = find(&plan)
+        let subjects: Vec<String> = find(&compiled)
             .into_iter()
             .map(|problem| problem.subject)
             .collect();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use gateway_proxy::{Catalog, Plan};
+use gateway_proxy::{Catalog, CompiledConfig};
 use model::{
     Config, Kind, Name, Op, Owner, Violation,
     check::{VIOLATIONS_MAX, outside_references},
@@ -114,8 +114,8 @@ fn find_warnings(
     ops: &[Op],
     parse_errors: &[Violation],
 ) -> Vec<String> {
-    let plan = Plan::new(catalog.clone());
-    let mut warnings = plan.warnings(config, ops);
+    let compiled = CompiledConfig::new(catalog.clone());
+    let mut warnings = compiled.warnings(config, ops);
 
     let mut complete = Vec::new();
     let mut deletions = Vec::new();
@@ -137,7 +137,7 @@ fn find_warnings(
     }
 
     if !deletions.is_empty() {
-        let independent = plan.warnings(&config.with_ops(&deletions), &complete);
+        let independent = compiled.warnings(&config.with_ops(&deletions), &complete);
         warnings.retain(|warning| independent.contains(warning));
     }
     warnings

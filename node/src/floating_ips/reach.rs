@@ -19,7 +19,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use gateway_proxy::{Gateway, Plan};
+use gateway_proxy::{CompiledConfig, Gateway};
 use model::{Name, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
@@ -74,17 +74,17 @@ pub(crate) fn add_responders(responders: &mut Responders, node: &Arc<Node>) {
 
 /// Tries to connect to each upstream of the query, concurrently.
 async fn probe(node: Arc<Node>, query: Probe) -> Result<Vec<Reach>, String> {
-    let plan = node.with_gateway(Gateway::plan)?;
+    let compiled = node.with_gateway(Gateway::compiled_config)?;
     let mut attempts = Vec::new();
     for name in query.0.iter().take(UPSTREAMS_MAX) {
-        let endpoints = plan
+        let endpoints = compiled
             .upstream(name)
             .into_iter()
             .flat_map(|upstream| upstream.endpoints.all());
         let addresses = endpoints
             .filter(|endpoint| endpoint.weight > 0)
             .map(|endpoint| endpoint.address);
-        let served_ago = plan
+        let served_ago = compiled
             .upstream(name)
             .and_then(|upstream| upstream.served_ago());
         attempts.push(reach_any(addresses.take(TARGETS_MAX).collect(), served_ago));
@@ -192,8 +192,8 @@ fn choose_peers(node: &Node) -> Vec<u64> {
     }
 }
 
-fn has_only_failing_targets(plan: &Plan, name: &Name) -> bool {
-    let Some(upstream) = plan.upstream(name) else {
+fn has_only_failing_targets(compiled: &CompiledConfig, name: &Name) -> bool {
+    let Some(upstream) = compiled.upstream(name) else {
         return false;
     };
     let total = upstream
@@ -212,13 +212,13 @@ fn has_only_failing_targets(plan: &Plan, name: &Name) -> bool {
 /// list, because a node that has lost its addresses gets no requests that could fail. In that case
 /// the healthy upstreams are probed too, because the peer must not be worse at any of them.
 fn choose_upstreams(node: &Node, unreached: &[Name]) -> Vec<Name> {
-    let Ok(plan) = node.with_gateway(Gateway::plan) else {
+    let Ok(compiled) = node.with_gateway(Gateway::compiled_config) else {
         return Vec::new();
     };
-    let config = plan.config();
+    let config = compiled.config();
 
     let is_suspect =
-        |name: &&Name| unreached.contains(name) || has_only_failing_targets(&plan, name);
+        |name: &&Name| unreached.contains(name) || has_only_failing_targets(&compiled, name);
     let (mut names, others): (Vec<&Name>, Vec<&Name>) =
         config.upstreams.keys().partition(is_suspect);
     if names.is_empty() {
@@ -289,12 +289,12 @@ async fn discard_failures_if_connected(node: &Node, names: &[Name], ours: &mut [
     let answering = tokio::task::spawn_blocking(answering_peers)
         .await
         .unwrap_or_default();
-    let Ok(plan) = node.with_gateway(Gateway::plan) else {
+    let Ok(compiled) = node.with_gateway(Gateway::compiled_config) else {
         return;
     };
 
     for (name, reach) in names.iter().zip(ours) {
-        let mut endpoints = plan
+        let mut endpoints = compiled
             .upstream(name)
             .into_iter()
             .flat_map(|upstream| upstream.endpoints.all());

@@ -23,8 +23,10 @@ impl Cluster for Node {
     }
 
     fn explain(&self, request: &ExplainRequest) -> Result<Explanation, NodeStopping> {
-        let plan = self.with_gateway(Gateway::plan).map_err(|_| NodeStopping)?;
-        Ok(plan.explain(request))
+        let compiled = self
+            .with_gateway(Gateway::compiled_config)
+            .map_err(|_| NodeStopping)?;
+        Ok(compiled.explain(request))
     }
 
     fn members(&self) -> Option<Members> {

@@ -113,12 +113,12 @@ async fn until_revoked(
 
 /// True if the data plane serves all of this state that applies to this node.
 fn is_served(node: &Node, Past { config, history }: Past) -> Result<bool, String> {
-    let plan = node.with_gateway(Gateway::plan)?;
+    let compiled = node.with_gateway(Gateway::compiled_config)?;
     // While a change is tried on one node, it is correct that the others hold it back.
     let is_on_one_node = history
         .unconfirmed()
         .is_some_and(|open| open.first_node().is_some());
-    let served = plan.config();
+    let served = compiled.config();
     Ok(served.revision >= config.revision
         && served.canaries == config.canaries
         && (served.held_back.is_none() || is_on_one_node))

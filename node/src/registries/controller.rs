@@ -188,16 +188,16 @@ impl Cluster for Leader {
 
     fn lost_requests(&self) -> BoxFuture<'_, BTreeMap<Name, String>> {
         Box::pin(async move {
-            let Ok(plan) = self.node.with_gateway(Gateway::plan) else {
+            let Ok(compiled) = self.node.with_gateway(Gateway::compiled_config) else {
                 return BTreeMap::new();
             };
             let finding = panics::spawn_blocking(move || {
-                let generated = plan
+                let generated = compiled
                     .config()
                     .routes
                     .keys()
                     .filter(|name| name.belongs_to_controller());
-                plan.lost_requests(generated)
+                compiled.lost_requests(generated)
             });
             finding.await.unwrap_or_default()
         })

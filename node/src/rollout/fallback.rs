@@ -184,12 +184,12 @@ async fn find_ways(
         .await
         .answers;
     let requests: Vec<RecentRequest> = answers.into_values().flatten().collect();
-    let plan = node.with_gateway(Gateway::plan).ok()?;
+    let compiled = node.with_gateway(Gateway::compiled_config).ok()?;
     let catalog = node.catalog.clone();
 
     // On a blocking thread, because it reads all routes.
     let comparing = panics::spawn_blocking(move || {
-        let reroutes = plan.reroutes(&old, &new, &requests);
+        let reroutes = compiled.reroutes(&old, &new, &requests);
         [
             WayBack::of_change(&old, &new, &reroutes, &catalog),
             WayBack::of_change(&new, &old, &[], &catalog),

@@ -227,7 +227,7 @@ pub(super) async fn respond(
         .consensus
         .unconfirmed()
         .map(|open| open.change.revision);
-    let plan = node.with_gateway(Gateway::plan).ok();
+    let compiled = node.with_gateway(Gateway::compiled_config).ok();
 
     let reading = node.traffic.run_blocking(move |traffic| {
         let served = rollouts.served.borrow().clone();
@@ -238,7 +238,7 @@ pub(super) async fn respond(
         let mut open_requests = 0;
         for upstream in upstreams
             .iter()
-            .filter_map(|name| plan.as_ref()?.upstream(name))
+            .filter_map(|name| compiled.as_ref()?.upstream(name))
         {
             has_waiting_requests |= upstream.has_silent_target();
             open_requests += upstream.open_requests();

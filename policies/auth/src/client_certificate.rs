@@ -420,8 +420,8 @@ mod tests {
     #[test]
     fn the_certificate_can_identify_the_consumer() {
         let certificate = new_certificate("Acme", "b.example", "uri:a");
-        let plan = KIT
-            .plan()
+        let compiled = KIT
+            .compiled_config()
             .install(&config(&[
                 (Kind::Group, "gold", "{}"),
                 (Kind::Consumer, "acme", r#"{"groups":["gold"]}"#),
@@ -436,7 +436,7 @@ mod tests {
                 .unwrap();
             let mut who = None;
             let ran = run_in(
-                &plan,
+                &compiled,
                 &built,
                 |exchange| exchange.certificate = Some(certificate),
                 |exchange| {

@@ -42,8 +42,8 @@ struct ForwardAuth {
     decisions: Option<Decisions>,
 }
 
-/// A shared handle to the policy. A waiting request holds it, because the Plan may be dropped
-/// first.
+/// A shared handle to the policy. A waiting request holds it, because the compiled config may be
+/// dropped first.
 #[derive(Debug)]
 pub(crate) struct ForwardAuthPolicy(Arc<ForwardAuth>);
 

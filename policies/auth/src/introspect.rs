@@ -65,8 +65,8 @@ struct Introspect {
     reports: LogLimit,
 }
 
-/// A shared handle to the policy. A waiting request holds it, because the Plan may be dropped
-/// first.
+/// A shared handle to the policy. A waiting request holds it, because the compiled config may be
+/// dropped first.
 #[derive(Debug)]
 pub(crate) struct IntrospectPolicy(Arc<Introspect>);
 

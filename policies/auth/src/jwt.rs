@@ -56,8 +56,8 @@ struct Jwt {
     waits_for_keys: bool,
 }
 
-/// A shared handle to the policy. A waiting request holds it, because the Plan may be dropped
-/// first.
+/// A shared handle to the policy. A waiting request holds it, because the compiled config may be
+/// dropped first.
 #[derive(Debug)]
 pub(crate) struct JwtPolicy(Arc<Jwt>);
 

@@ -106,8 +106,8 @@ struct Warnings {
     logout: LogLimit,
 }
 
-/// A shared handle to the policy. A waiting request holds it, because the Plan may be dropped
-/// first.
+/// A shared handle to the policy. A waiting request holds it, because the compiled config may be
+/// dropped first.
 #[derive(Debug)]
 pub(crate) struct LoginPolicy(Arc<Login>);
 

@@ -164,8 +164,8 @@ mod tests {
         let text =
             |value: Option<&HeaderValue>| value.map(|value| value.to_str().unwrap().to_owned());
         let mut target = None;
-        let plan = KIT.plan().install(&config(&[])).unwrap();
-        run_in(&plan, &policy, prepare, |exchange| {
+        let compiled = KIT.compiled_config().install(&config(&[])).unwrap();
+        run_in(&compiled, &policy, prepare, |exchange| {
             target = text(exchange.headers.get(header))
         })
         .unwrap();

@@ -119,7 +119,7 @@ impl Waf {
             None
         };
 
-        // Cloned, because the inspection may outlive the Plan that owns the policy.
+        // Cloned, because the inspection may outlive the compiled config that owns the policy.
         let policy = Arc::new(self.clone());
         Ok(Verdict::wait(async move {
             let outcome = inspection.complete(policy.clone(), unstarted_part).await;

@@ -5,7 +5,7 @@
 
 use std::{fs, path::Path};
 
-use gateway_proxy::Plan;
+use gateway_proxy::CompiledConfig;
 use import::{Imported, IncludedFile, Options};
 use model::Kind;
 
@@ -62,7 +62,7 @@ fn check_document(name: &str, imported: &Imported) {
 
 fn check_routes(name: &str, imported: &Imported) {
     let config = config(&imported.document, &REFERENCES);
-    let plan = Plan::new(policies_standard::standard())
+    let compiled = CompiledConfig::new(policies_standard::standard())
         .install(&config)
         .unwrap();
     let requests = fs::read_to_string(Path::new(CASES).join(format!("{name}.requests"))).unwrap();
@@ -70,7 +70,7 @@ fn check_routes(name: &str, imported: &Imported) {
         let (request, want) = line.split_once(" -> ").unwrap();
         let (method, url) = request.split_once(' ').unwrap();
         assert_eq!(
-            route(&plan, method, url).as_deref().unwrap_or("-"),
+            route(&compiled, method, url).as_deref().unwrap_or("-"),
             want,
             "{name}: {request}"
         );

@@ -1,6 +1,6 @@
 //! A protection that is not translated completely closes its route.
 
-use gateway_proxy::Plan;
+use gateway_proxy::CompiledConfig;
 use import::{Effect, Imported, Options};
 use model::Kind;
 use serde_json::{Value, json};
@@ -131,10 +131,10 @@ fn traefik(names: &str, middleware: &str) -> Imported {
 fn matched_route(imported: &Imported, path: &str) -> Value {
     // An import of OpenAPI only refers to its upstream.
     let api = (Kind::Upstream, "api", r#"{"targets":[{"address":"a:80"}]}"#);
-    let plan = Plan::new(policies_standard::standard())
+    let compiled = CompiledConfig::new(policies_standard::standard())
         .install(&config(&imported.document, &[api]))
         .unwrap();
-    let name = route(&plan, "GET", &format!("https://a.example{path}")).unwrap();
+    let name = route(&compiled, "GET", &format!("https://a.example{path}")).unwrap();
     imported.value["routes"][name.as_str()].clone()
 }
 

@@ -1,6 +1,6 @@
 //! Configs for which a naive translation would do something else than the old gateway.
 
-use gateway_proxy::Plan;
+use gateway_proxy::CompiledConfig;
 use import::{Imported, Options};
 use model::document;
 use serde_json::{Value, json};
@@ -28,11 +28,11 @@ fn traefik(routers: &str, rest: &str) -> Imported {
 
 /// Returns the route for a request such as `GET /a`, or null.
 fn matched_route(imported: &Imported, request: &str) -> Value {
-    let plan = Plan::new(policies_standard::standard())
+    let compiled = CompiledConfig::new(policies_standard::standard())
         .install(&config(&imported.document, &[]))
         .unwrap();
     let (method, path) = request.split_once(' ').unwrap();
-    let name = route(&plan, method, &format!("http://a.example{path}"));
+    let name = route(&compiled, method, &format!("http://a.example{path}"));
     name.map_or(Value::Null, |name| {
         imported.value["routes"][name.as_str()].clone()
     })

@@ -15,7 +15,7 @@ mod raw_paths;
 mod traefik_setups;
 mod usual_setups;
 
-use gateway_proxy::Plan;
+use gateway_proxy::CompiledConfig;
 use model::{Change, Config, Kind, Name, Op, api::ExplainRequest, document::Document};
 
 /// Returns the config of a valid document. Objects that the document only refers to are created.
@@ -47,11 +47,14 @@ fn config(document: &str, references: &[(Kind, &str, &str)]) -> Config {
 }
 
 /// Returns the name of the route for a request.
-fn route(plan: &Plan, method: &str, url: &str) -> Option<String> {
+fn route(compiled: &CompiledConfig, method: &str, url: &str) -> Option<String> {
     let request = ExplainRequest {
         method: method.to_owned(),
         url: url.to_owned(),
         ..ExplainRequest::default()
     };
-    plan.explain(&request).route.map(|name| name.to_string())
+    compiled
+        .explain(&request)
+        .route
+        .map(|name| name.to_string())
 }

@@ -1,6 +1,6 @@
 //! Compares the routes of random locations with the location that nginx chooses.
 
-use gateway_proxy::Plan;
+use gateway_proxy::CompiledConfig;
 use import::Options;
 use proptest::prelude::*;
 
@@ -73,11 +73,11 @@ fn check(locations: &[Location], paths: &[String]) -> Result<(), TestCaseError> 
         &Options::default(),
     )
     .unwrap();
-    let plan = Plan::new(policies_standard::standard())
+    let compiled = CompiledConfig::new(policies_standard::standard())
         .install(&config(&imported.document, &[]))
         .unwrap();
     for path in paths {
-        let route = route(&plan, "GET", &format!("http://a.example{path}"));
+        let route = route(&compiled, "GET", &format!("http://a.example{path}"));
         let got = route
             .as_ref()
             .map(|name| &imported.value["routes"][name.as_str()]);

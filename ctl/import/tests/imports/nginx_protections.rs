@@ -3,7 +3,7 @@
 //! `cargo xtask bench import_protections` compares generated configs with the real nginx.
 
 use gateway_core::message::headers::{is_credential_header, is_protected};
-use gateway_proxy::Plan;
+use gateway_proxy::CompiledConfig;
 use import::{Effect, Imported, Options};
 use serde_json::{Value, json};
 
@@ -31,10 +31,10 @@ fn with_old_gateway(text: &str) -> Imported {
 
 /// Returns the route for a path.
 fn get(imported: &Imported, path: &str) -> Value {
-    let plan = Plan::new(policies_standard::standard())
+    let compiled = CompiledConfig::new(policies_standard::standard())
         .install(&config(&imported.document, &[]))
         .unwrap();
-    let name = route(&plan, "GET", &format!("http://a.example{path}")).unwrap();
+    let name = route(&compiled, "GET", &format!("http://a.example{path}")).unwrap();
     imported.value["routes"][name.as_str()].clone()
 }
 

@@ -1,6 +1,6 @@
 //! Common lines in configs of nginx, which must neither close a site nor change it silently.
 
-use gateway_proxy::Plan;
+use gateway_proxy::CompiledConfig;
 use import::{Effect, Imported, Options};
 use serde_json::{Value, json};
 
@@ -23,10 +23,10 @@ fn site(more: &str) -> Imported {
 
 /// Returns the route for a URL without its scheme, or null.
 fn get(imported: &Imported, url: &str) -> Value {
-    let plan = Plan::new(policies_standard::standard())
+    let compiled = CompiledConfig::new(policies_standard::standard())
         .install(&config(&imported.document, &[]))
         .unwrap();
-    let name = route(&plan, "GET", &format!("http://{url}"));
+    let name = route(&compiled, "GET", &format!("http://{url}"));
     name.map_or(Value::Null, |name| {
         imported.value["routes"][name.as_str()].clone()
     })

@@ -1,6 +1,6 @@
 //! Encoded and double slashes reach the target as they did before, or the report says why not.
 
-use gateway_proxy::Plan;
+use gateway_proxy::CompiledConfig;
 use import::{Effect, Finding, Imported, Options};
 
 use crate::{config, route};
@@ -12,10 +12,10 @@ fn nginx(locations: &str, options: &Options) -> Imported {
 
 /// Returns the name of the route that takes a path, or `None` if the path is refused.
 fn route_for(imported: &Imported, path: &str) -> Option<String> {
-    let plan = Plan::new(policies_standard::standard())
+    let compiled = CompiledConfig::new(policies_standard::standard())
         .install(&config(&imported.document, &[]))
         .unwrap();
-    route(&plan, "GET", &format!("http://a.example{path}"))
+    route(&compiled, "GET", &format!("http://a.example{path}"))
 }
 
 fn upstream_for<'i>(imported: &'i Imported, path: &str) -> Option<&'i str> {

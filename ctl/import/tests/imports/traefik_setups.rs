@@ -258,11 +258,11 @@ fn a_router_with_a_higher_priority_wins_against_a_more_specific_regex() {
     c: {loadBalancer: {servers: [{url: 'http://c'}]}}
 ";
     let imported = import::traefik(&[("a.yml", text)], &|_| None, &Options::default()).unwrap();
-    let plan = gateway_proxy::Plan::new(policies_standard::standard())
+    let compiled = gateway_proxy::CompiledConfig::new(policies_standard::standard())
         .install(&config(&imported.document, &[]))
         .unwrap();
     for (method, expected) in [("POST", "posts"), ("PUT", "puts"), ("GET", "items")] {
-        let found = crate::route(&plan, method, "http://a.example/a/b/7");
+        let found = crate::route(&compiled, method, "http://a.example/a/b/7");
         assert_eq!(found.as_deref(), Some(expected), "{}", imported.document);
     }
 }

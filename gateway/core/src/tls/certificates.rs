@@ -503,7 +503,7 @@ mod tests {
         assert_eq!(
             name_for(&before, Some("a.example")).as_deref(),
             Some("exact"),
-            "an earlier Plan does not change"
+            "an earlier compiled config does not change"
         );
     }
 

@@ -16,7 +16,7 @@ use policy::{
     host::{Compiler, GroupedPolicy},
 };
 
-use crate::compiled::{Plan, required, route::PolicyKinds};
+use crate::compiled::{CompiledConfig, required, route::PolicyKinds};
 
 /// The routes that a change affects, and access to their compiled policies.
 pub(super) struct Affected<'c> {
@@ -29,23 +29,27 @@ pub(super) struct Affected<'c> {
 }
 
 impl<'c> Affected<'c> {
-    /// Finds the routes that `ops` affect. Unchanged policies are reused from `plan`, if there is
-    /// one, instead of being compiled again.
-    pub(super) fn new(kinds: PolicyKinds<'c>, ops: &[Op], plan: Option<&Plan>) -> Self {
+    /// Finds the routes that `ops` affect. Unchanged policies are reused from `compiled`, if there
+    /// is one, instead of being compiled again.
+    pub(super) fn new(
+        kinds: PolicyKinds<'c>,
+        ops: &[Op],
+        compiled: Option<&CompiledConfig>,
+    ) -> Self {
         let changed_policies = find_changed_policies(kinds.catalog, kinds.config, ops);
         let routes = find_affected_routes(kinds.config, ops, &changed_policies);
 
-        let reusable = plan
+        let reusable = compiled
             .iter()
-            .flat_map(|plan| &plan.policies)
+            .flat_map(|compiled| &compiled.policies)
             .filter(|(name, _)| !changed_policies.contains(name));
-        let compiled = reusable
+        let policies = reusable
             .map(|(name, policy)| (name.clone(), Some(policy.clone())))
             .collect();
         Self {
             kinds,
             routes,
-            compiled: RefCell::new(compiled),
+            compiled: RefCell::new(policies),
         }
     }
 

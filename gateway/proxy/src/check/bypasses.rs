@@ -27,7 +27,7 @@ use super::{
     upstream_mapping::{UpstreamMapping, target_paths},
     warnings::hosts_to_examine,
 };
-use crate::compiled::{Matched, Plan};
+use crate::compiled::{CompiledConfig, Matched};
 
 /// The cost of a mapping or a probe, in the steps of a [`Search`].
 const STEPS_PER_PROBE: usize = 25;
@@ -62,14 +62,14 @@ pub(super) fn find(
     selection: &Selection<'_>,
     search: &Search<'_>,
 ) -> Vec<Unprotected> {
-    let plan = view.plan;
-    let config = &plan.config;
+    let compiled = view.compiled;
+    let config = &compiled.config;
     if !has_avoidable_requirement(config) {
         return Vec::new();
     }
 
     let is_new = &|kind: Kind, name: &Name| selection.contains(&(kind, name));
-    let all_mappings = UpstreamMapping::by_upstream(plan, is_new);
+    let all_mappings = UpstreamMapping::by_upstream(compiled, is_new);
     let tcp_routes = tcp_routes_by_upstream(config);
     let prefixes = requirement_prefixes(config);
 
@@ -106,7 +106,7 @@ pub(super) fn find(
                 probes.extend(
                     mappings_to_path
                         .clone()
-                        .flat_map(|mapping| invent_probes(plan, mapping, &path)),
+                        .flat_map(|mapping| invent_probes(compiled, mapping, &path)),
                 );
             }
             // Changed mappings come first, because `compare` looks only at the first guarded
@@ -194,7 +194,7 @@ impl Report<'_> {
     /// Compares the requests that reach one path of a target. `tcp_route` leads to the same target.
     fn compare(&mut self, probes: &[Probe<'_>], path: &str, tcp_route: Option<&Name>) {
         let view = self.view;
-        for ((requirement, policy), guarded) in by_required_policy(view.plan, probes) {
+        for ((requirement, policy), guarded) in by_required_policy(view.compiled, probes) {
             let describe = |guarded: &Probe<'_>, subject: &str| {
                 let Probe {
                     mapping, request, ..
@@ -250,7 +250,7 @@ impl Report<'_> {
                     && !view.routed(host, *matched).has_policy(view, policy)
                 {
                     let route = &matched.route.name;
-                    if is_foreign_path(view.plan, [bypassed, open], path) {
+                    if is_foreign_path(view.compiled, [bypassed, open], path) {
                         let message = format!(
                             "requirement {requirement}: route {route} reaches paths of upstream \
                              {} without policy {policy}, which they need on route {}",
@@ -282,18 +282,19 @@ impl Report<'_> {
 /// True if both probes take routes of one team, and their path at the target comes from neither
 /// these routes nor the team's host prefixes. It is then the path of a route or a requirement that
 /// the team can't read.
-fn is_foreign_path(plan: &Plan, probes: [&Probe<'_>; 2], path: &str) -> bool {
+fn is_foreign_path(compiled: &CompiledConfig, probes: [&Probe<'_>; 2], path: &str) -> bool {
     let [team, other_team] = probes.map(|probe| probe.matched.route.team());
     if team.is_none() || team != other_team {
         return false;
     }
 
     let mut prefixes = BTreeSet::from([""]);
-    let requirements = plan.config.requirements.values();
+    let requirements = compiled.config.requirements.values();
     for host_prefix in requirements.flat_map(|entry| entry.spec.listed_host_prefixes()) {
         let is_own = probes.iter().any(|probe| {
             HostPattern::new(host_prefix.host).contains(probe.host)
-                && plan.router.owner_of(probe.host, host_prefix.prefix) == Owner::from_team(team)
+                && compiled.router.owner_of(probe.host, host_prefix.prefix)
+                    == Owner::from_team(team)
         });
         if is_own {
             prefixes.insert(host_prefix.prefix);
@@ -305,7 +306,7 @@ fn is_foreign_path(plan: &Plan, probes: [&Probe<'_>; 2], path: &str) -> bool {
 
 /// Invents a request for each host on which this mapping leads to a path of the target.
 fn invent_probes<'p>(
-    plan: &'p Plan,
+    compiled: &'p CompiledConfig,
     mapping: &'p UpstreamMapping<'p>,
     target_path: &str,
 ) -> Vec<Probe<'p>> {
@@ -327,13 +328,13 @@ fn invent_probes<'p>(
     else {
         return Vec::new();
     };
-    let mut hosts = hosts_to_examine(&plan.config, &route.name, mapping.spec);
+    let mut hosts = hosts_to_examine(&compiled.config, &route.name, mapping.spec);
     hosts.retain(|host| {
         route
             .hosts()
             .any(|pattern| HostPattern::new(pattern).contains(host))
     });
-    hosts.retain(|host| route.serves(plan.router.owner_of(host, &path)));
+    hosts.retain(|host| route.serves(compiled.router.owner_of(host, &path)));
 
     let mut probes = Vec::new();
     for host in hosts {
@@ -347,7 +348,7 @@ fn invent_probes<'p>(
                 headers: &headers,
                 arrival,
             };
-            let matched = plan.matched(&head)?;
+            let matched = compiled.matched(&head)?;
             let uses_mapping = Arc::ptr_eq(matched.route, route) && matched.index == index;
             uses_mapping.then(|| Probe {
                 mapping,
@@ -364,13 +365,17 @@ fn invent_probes<'p>(
 
 /// Groups the requests that need a policy by the requirement and the policy.
 fn by_required_policy<'p>(
-    plan: &Plan,
+    compiled: &CompiledConfig,
     probes: &'p [Probe<'p>],
 ) -> BTreeMap<(Name, &'p Name), Vec<&'p Probe<'p>>> {
     let mut required = BTreeMap::<_, Vec<_>>::new();
     for probe in probes.iter().filter(|probe| probe.mapping.is_forwarded) {
-        for policy in plan.protections(probe.matched).filter_map(|own| own.policy) {
-            if let Some(name) = plan.required_by(probe.matched, policy, probe.host, &probe.path) {
+        for policy in compiled
+            .protections(probe.matched)
+            .filter_map(|own| own.policy)
+        {
+            if let Some(name) = compiled.required_by(probe.matched, policy, probe.host, &probe.path)
+            {
                 required.entry((name, policy)).or_default().push(probe);
             }
         }

@@ -14,7 +14,7 @@ use super::{
     moves::Moves,
     restarted_quotas, warnings,
 };
-use crate::compiled::{Plan, teams::visible_name};
+use crate::compiled::{CompiledConfig, teams::visible_name};
 
 /// The maximum number of (old route, new route) pairs in each list of a report.
 pub(super) const PAIRS_MAX: usize = 100;
@@ -32,11 +32,12 @@ pub struct Effects {
     pub warnings: Vec<String>,
 }
 
-impl Plan {
+impl CompiledConfig {
     /// Returns the effects of the valid `ops`, which turn `before` into `after`. It counts only the
     /// visible recent `requests`, and hides the names of other objects.
     ///
-    /// Only the routes and policies that differ from this Plan are compiled. Nothing is started.
+    /// Only the routes and policies that differ from this compiled config are compiled. Nothing is
+    /// started.
     pub fn effects(
         &self,
         visibility: &Visibility,
@@ -45,9 +46,10 @@ impl Plan {
         ops: &[Op],
         requests: &[RecentRequest],
     ) -> Effects {
-        let [old_plan, new_plan] = [before, after].map(|config| self.with_routes_of(config));
-        let old = View::new(&old_plan, ops);
-        let mut new = View::new(&new_plan, ops);
+        let [old_compiled, new_compiled] =
+            [before, after].map(|config| self.with_routes_of(config));
+        let old = View::new(&old_compiled, ops);
+        let mut new = View::new(&new_compiled, ops);
         new.affected = new.affected.with_routes_moved_by_teams(before);
         let moves = Moves::new(&old, &new);
 
@@ -93,8 +95,8 @@ impl Plan {
         after: &Config,
         requests: &[RecentRequest],
     ) -> Vec<Reroute> {
-        let plans = [before, after].map(|config| self.with_routes_of(config));
-        let [old, new] = plans.each_ref().map(|plan| View::new(plan, &[]));
+        let versions = [before, after].map(|config| self.with_routes_of(config));
+        let [old, new] = versions.each_ref().map(|compiled| View::new(compiled, &[]));
         Report::new(&Visibility::ALL, &old, &new, requests)
             .into_effects()
             .reroutes
@@ -135,7 +137,7 @@ impl<'s> Report<'s> {
         };
         for request in requests {
             if visibility.is_all()
-                || request.with_head(|head| old.plan.is_visible(head, visibility)) == Some(true)
+                || request.with_head(|head| old.compiled.is_visible(head, visibility)) == Some(true)
             {
                 report.sampled_weight += request.weight();
                 request.with_head(|head| report.compare(old, new, head, request));
@@ -151,7 +153,7 @@ impl<'s> Report<'s> {
         head: &Head<'_>,
         request: &RecentRequest,
     ) {
-        let routes = [old, new].map(|view| view.plan.matched(head));
+        let routes = [old, new].map(|view| view.compiled.matched(head));
         let names = routes.map(|matched| Some(&matched?.route.name));
         // A team gets no real requests that the route of another owner may have served.
         let is_shown = names

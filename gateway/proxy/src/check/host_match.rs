@@ -19,7 +19,7 @@ use crate::{
         invented::{example_path, with_other_segments},
         path_search,
     },
-    compiled::{CompiledRoute, Matched, Plan, router},
+    compiled::{CompiledConfig, CompiledRoute, Matched, router},
 };
 
 /// The methods that are tried for a match without methods, the most common first. `TRACE` stands
@@ -39,7 +39,7 @@ const COMMON_METHODS: usize = 4;
 /// One match of a route, combined with one host of the route.
 #[derive(Clone)]
 pub(super) struct HostMatch<'p> {
-    plan: &'p Plan,
+    compiled: &'p CompiledConfig,
     pub(super) route: &'p Arc<CompiledRoute>,
     /// The index of the match in its route.
     pub(super) index: usize,
@@ -53,13 +53,13 @@ pub(super) struct HostMatch<'p> {
 impl<'p> HostMatch<'p> {
     /// Returns all host matches of a route.
     pub(super) fn list(
-        plan: &'p Plan,
+        compiled: &'p CompiledConfig,
         route: &'p Arc<CompiledRoute>,
     ) -> impl Iterator<Item = Self> {
         let matches = route.spec().matches_or_any().enumerate();
         matches.flat_map(move |(index, spec)| {
             route.hosts().map(move |host| Self {
-                plan,
+                compiled,
                 route,
                 index,
                 spec,
@@ -79,9 +79,9 @@ impl<'p> HostMatch<'p> {
 
     /// Returns the host matches whose paths may overlap with this one's, on any host.
     pub(super) fn rivals(&self) -> impl Iterator<Item = Self> {
-        let routes = self.plan.routes.values();
+        let routes = self.compiled.routes.values();
         routes
-            .flat_map(|route| Self::list(self.plan, route))
+            .flat_map(|route| Self::list(self.compiled, route))
             .filter(|other| other.path().may_overlap(self.path()))
     }
 
@@ -90,15 +90,16 @@ impl<'p> HostMatch<'p> {
         Arc::ptr_eq(self.route, matched.route) && self.index == matched.index
     }
 
-    /// Returns the host match in another Plan that has the same requests and the same precedence.
-    pub(super) fn counterpart(&self, plan: &'p Plan) -> Option<Self> {
-        let route = plan.routes.get(&self.route.name)?;
+    /// Returns the host match in another compiled config that has the same requests and the same
+    /// precedence.
+    pub(super) fn counterpart(&self, compiled: &'p CompiledConfig) -> Option<Self> {
+        let route = compiled.routes.get(&self.route.name)?;
         let is_alike = route.created == self.route.created
             && route.raw_path == self.route.raw_path
             && route.https_redirect == self.route.https_redirect
             && route.team() == self.route.team()
             && route.kubernetes() == self.route.kubernetes();
-        Self::list(plan, route)
+        Self::list(compiled, route)
             .find(|other| is_alike && other.host == self.host && other.spec == self.spec)
     }
 
@@ -141,7 +142,7 @@ impl<'p> HostMatch<'p> {
     /// False if the host prefixes of the teams keep the requests for this host and path from the
     /// route.
     pub(super) fn serves(&self, host: &str, path: &str) -> bool {
-        self.route.serves(self.plan.router.owner_of(host, path))
+        self.route.serves(self.compiled.router.owner_of(host, path))
     }
 
     /// Returns the hosts on which both host matches may get requests.
@@ -149,7 +150,13 @@ impl<'p> HostMatch<'p> {
         let Some(host) = HostPattern::new(self.host).intersection(other.host) else {
             return Vec::new();
         };
-        let team = |host_match: &Self| host_match.plan.config.teams.get(host_match.route.team()?);
+        let team = |host_match: &Self| {
+            host_match
+                .compiled
+                .config
+                .teams
+                .get(host_match.route.team()?)
+        };
         let Some(team) = team(self).or_else(|| team(other)) else {
             return vec![host];
         };

@@ -101,7 +101,7 @@ mod tests {
     };
     use serde_json::json;
 
-    use crate::compiled::Plan;
+    use crate::compiled::CompiledConfig;
 
     /// A user's type without a declaration.
     #[derive(Debug)]
@@ -163,7 +163,7 @@ mod tests {
                 .change(&config);
             config.apply(&change);
 
-            let found = Plan::new(policies_standard::standard().with::<Silent>())
+            let found = CompiledConfig::new(policies_standard::standard().with::<Silent>())
                 .warnings(&config, &change.ops)
                 .concat();
             assert!(

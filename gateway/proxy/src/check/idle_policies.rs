@@ -51,7 +51,7 @@ mod tests {
     use model::{Config, document::Document};
     use serde_json::{Value, json};
 
-    use crate::compiled::Plan;
+    use crate::compiled::CompiledConfig;
 
     fn assert_warning(routes: &Value, expected: &str) {
         let document = json!({
@@ -70,7 +70,7 @@ mod tests {
             .change(&config)
             .ops;
 
-        let found = Plan::new(policies_standard::standard())
+        let found = CompiledConfig::new(policies_standard::standard())
             .warnings(&config.with_ops(&ops), &ops)
             .concat();
         assert!(

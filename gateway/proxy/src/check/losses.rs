@@ -22,7 +22,7 @@ use super::{
     search::{Attempt, Search},
     wider_routes,
 };
-use crate::compiled::{Matched, Plan, route::PolicyKinds, teams::visible_name};
+use crate::compiled::{CompiledConfig, Matched, route::PolicyKinds, teams::visible_name};
 
 /// The objects whose problems are reported.
 pub(super) type Selection<'n> = BTreeSet<(Kind, &'n Name)>;
@@ -30,7 +30,7 @@ pub(super) type Selection<'n> = BTreeSet<(Kind, &'n Name)>;
 /// One version of the config.
 pub(super) struct View<'p> {
     /// Only its routes and its config belong to this version.
-    pub(super) plan: &'p Plan,
+    pub(super) compiled: &'p CompiledConfig,
     pub(super) affected: Affected<'p>,
     /// The certificates, if any of them has mTLS.
     pub(super) mtls: Option<Hosts<'p>>,
@@ -46,7 +46,7 @@ pub(super) struct Routed<'v> {
     matched: Matched<'v>,
 }
 
-impl Plan {
+impl CompiledConfig {
     /// Returns the requests that get past a protection which the config states.
     pub fn unprotected(&self) -> Vec<Unprotected> {
         let routes = self.routes.keys().map(|name| (Kind::Route, name));
@@ -88,12 +88,16 @@ impl Plan {
 }
 
 impl<'p> View<'p> {
-    /// The compiled policies of `plan` are reused, unless `ops` change them.
-    pub(super) fn new(plan: &'p Plan, ops: &[Op]) -> Self {
-        let config = &plan.config;
+    /// The compiled policies of `compiled` are reused, unless `ops` change them.
+    pub(super) fn new(compiled: &'p CompiledConfig, ops: &[Op]) -> Self {
+        let config = &compiled.config;
         Self {
-            plan,
-            affected: Affected::new(PolicyKinds::new(&plan.catalog, config), ops, Some(plan)),
+            compiled,
+            affected: Affected::new(
+                PolicyKinds::new(&compiled.catalog, config),
+                ops,
+                Some(compiled),
+            ),
             mtls: has_mtls(config).then(|| Hosts::new(config)),
             members: RefCell::default(),
         }
@@ -110,16 +114,16 @@ impl<'p> View<'p> {
     /// Returns the host matches of the selected routes.
     pub(super) fn host_matches(&self, selection: &Selection<'_>) -> Vec<HostMatch<'p>> {
         let names = selection.iter().filter(|(kind, _)| *kind == Kind::Route);
-        let routes = names.filter_map(|(_, name)| self.plan.routes.get(*name));
+        let routes = names.filter_map(|(_, name)| self.compiled.routes.get(*name));
         routes
-            .flat_map(|route| HostMatch::list(self.plan, route))
+            .flat_map(|route| HostMatch::list(self.compiled, route))
             .collect()
     }
 
     /// Returns the ways in which the selected objects let requests past a protection that this
     /// version states.
     pub(super) fn find_gaps(&self, selection: &Selection<'_>) -> Vec<Unprotected> {
-        let search = Search::new(&[&self.plan.config], self.plan.routes.len());
+        let search = Search::new(&[&self.compiled.config], self.compiled.routes.len());
         let mut gaps = bypasses::find(self, selection, &search);
         gaps.extend(outranked::find(self, selection, &search));
         gaps.extend(wider_routes::find(self, selection, &search));
@@ -164,7 +168,7 @@ impl Routed<'_> {
 
         let mut is_refusal_lost = false;
         let mut policies = Vec::new();
-        for protection in self.view.plan.protections(self.matched) {
+        for protection in self.view.compiled.protections(self.matched) {
             match protection.policy {
                 _ if !protection.is_certain => {}
                 None => is_refusal_lost = !self.is_fallback_beside(open),
@@ -214,11 +218,11 @@ impl Routed<'_> {
     fn is_fallback_beside(self, open: Routed<'_>) -> bool {
         let Matched { route, index, .. } = self.matched;
         route.name != open.matched.route.name
-            && HostMatch::list(self.view.plan, route).any(|host_match| {
+            && HostMatch::list(self.view.compiled, route).any(|host_match| {
                 host_match.index == index
                     && host_match.is_fallback()
                     && HostPattern::new(host_match.host).contains(open.host)
-                    && host_match.counterpart(open.view.plan).is_some()
+                    && host_match.counterpart(open.view.compiled).is_some()
             })
     }
 }

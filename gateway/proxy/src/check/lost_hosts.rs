@@ -3,7 +3,7 @@
 use base::clock::Timestamp;
 use model::{HostPattern, Name};
 
-use crate::compiled::Plan;
+use crate::compiled::CompiledConfig;
 
 /// A host of a route that has lost its certificate.
 #[derive(Debug)]
@@ -16,7 +16,7 @@ pub struct UncoveredHost<'p> {
     pub routes: Vec<Name>,
 }
 
-impl Plan {
+impl CompiledConfig {
     /// Returns the hosts of routes that had a certificate in this process and have none now. Unless
     /// `since` is the epoch, a client must have asked for the host since that time.
     pub fn lost_hosts(&self, since: Timestamp) -> impl Iterator<Item = UncoveredHost<'_>> {
@@ -93,7 +93,7 @@ mod tests {
             ops,
         });
 
-        let plan = Plan::empty().install(&before).unwrap();
+        let compiled = CompiledConfig::empty().install(&before).unwrap();
         let warning =
             "host a.example of route shop has lost certificate shop, and no other covers it";
         for (op, expected) in [
@@ -114,9 +114,9 @@ mod tests {
                 ops: vec![op],
             };
             after.apply(&change);
-            assert_eq!(plan.warnings(&after, &change.ops), expected);
+            assert_eq!(compiled.warnings(&after, &change.ops), expected);
             // The node may have installed the change before it looks for warnings.
-            let installed = plan.install(&after).unwrap();
+            let installed = compiled.install(&after).unwrap();
             assert_eq!(installed.warnings(&after, &change.ops), expected);
             assert_eq!(
                 installed.lost_hosts(Timestamp::from_secs(1)).count(),

@@ -18,7 +18,7 @@ use super::{
     path_search::Spelling,
     search::{Attempt, Search},
 };
-use crate::compiled::{CompiledRoute, Plan};
+use crate::compiled::{CompiledConfig, CompiledRoute};
 
 /// The losses in the other spellings of the requests that a search has tried, by their two routes.
 type NearbyLosses = BTreeMap<[Name; 2], Unprotected>;
@@ -43,8 +43,8 @@ pub(super) struct Moves<'p> {
 
 impl<'p> Moves<'p> {
     pub(super) fn new(old: &'p View<'p>, new: &'p View<'p>) -> Self {
-        let before = &old.plan.config;
-        let after = &new.plan.config;
+        let before = &old.compiled.config;
+        let after = &new.compiled.config;
         let certificates = old.mtls.iter().chain(&new.mtls);
         let hosts = certificates.flat_map(|hosts| hosts.by_host.keys().map(String::as_str));
         let mut requirements = before.requirements.diff(&after.requirements);
@@ -72,25 +72,26 @@ impl<'p> Moves<'p> {
             touched.extend(before.routes.keys());
         }
         for name in touched {
-            let host_matches = |plan: &'p Plan| {
-                plan.routes
+            let host_matches = |compiled: &'p CompiledConfig| {
+                compiled
+                    .routes
                     .get(name)
                     .into_iter()
-                    .flat_map(move |route| HostMatch::list(plan, route))
+                    .flat_map(move |route| HostMatch::list(compiled, route))
             };
-            for host_match in host_matches(old.plan) {
+            for host_match in host_matches(old.compiled) {
                 match moves.counterpart(&host_match, new) {
                     Some(kept) => moves.kept.push([host_match, kept]),
                     None => moves.gone.push(host_match),
                 }
             }
-            for host_match in host_matches(new.plan) {
+            for host_match in host_matches(new.compiled) {
                 if moves.counterpart(&host_match, old).is_none() {
                     moves.added.push(host_match);
                 }
             }
         }
-        moves.heirs = HostMatchIndex::near(new.plan, &moves.gone, |_| true);
+        moves.heirs = HostMatchIndex::near(new.compiled, &moves.gone, |_| true);
         moves
     }
 
@@ -103,7 +104,7 @@ impl<'p> Moves<'p> {
                         .path()
                         .may_overlap(&PathPattern::Prefix(host_prefix.prefix.into()))
             });
-        host_match.counterpart(other.plan).filter(|_| !is_moved)
+        host_match.counterpart(other.compiled).filter(|_| !is_moved)
     }
 
     /// Returns the routes that may get requests of other routes, although they need not change.
@@ -115,10 +116,10 @@ impl<'p> Moves<'p> {
 
     /// True if a gone redirect or fixed success may have answered the requests of this overlap.
     pub(super) fn uncovers(&self, overlap: &Unprotected) -> bool {
-        let plan = self.new.plan;
+        let compiled = self.new.compiled;
         let overlaps = |name: &Name, gone: &HostMatch<'_>| {
-            let routes = plan.routes.get(name).into_iter();
-            let mut host_matches = routes.flat_map(|route| HostMatch::list(plan, route));
+            let routes = compiled.routes.get(name).into_iter();
+            let mut host_matches = routes.flat_map(|route| HostMatch::list(compiled, route));
             host_matches.any(|host_match| host_match.may_overlap(gone))
         };
         self.gone.iter().any(|gone| {
@@ -132,8 +133,8 @@ impl<'p> Moves<'p> {
     /// Returns an invented example for each pair of host matches between which requests lose a
     /// protection.
     pub(super) fn find_losses(&self) -> Vec<Unprotected> {
-        let old = self.old.plan;
-        let new = self.new.plan;
+        let old = self.old.compiled;
+        let new = self.new.compiled;
         let search = Search::new(
             &[&old.config, &new.config],
             old.routes.len().max(new.routes.len()),
@@ -211,8 +212,8 @@ impl<'p> Moves<'p> {
         let mut find = |to: &HostMatch<'p>| {
             let mut attempt = |head: &Head<'_>| {
                 self.compare_spellings(head, [from, to], nearby);
-                old.plan.if_routed_to(from, head, |guarded| {
-                    new.plan.if_routed_to(to, head, |open| {
+                old.compiled.if_routed_to(from, head, |guarded| {
+                    new.compiled.if_routed_to(to, head, |open| {
                         old.routed(head.host, guarded)
                             .loss_with_example(new.routed(head.host, open), head)
                             .map_or(Attempt::Missed, Attempt::Found)
@@ -272,7 +273,9 @@ impl<'p> Moves<'p> {
             }
             search.find::<()>(guard, Spelling::Any, host_match, |head| {
                 self.compare_spellings(head, [guard, host_match], nearby);
-                self.old.plan.if_routed_to(guard, head, |_| Attempt::Missed)
+                self.old
+                    .compiled
+                    .if_routed_to(guard, head, |_| Attempt::Missed)
             });
         }
     }
@@ -299,7 +302,7 @@ impl<'p> Moves<'p> {
         for path in &paths {
             let head = &Head { path, ..*head };
             let [Some(guarded), Some(open)] = [self.old, self.new]
-                .map(|view| Some(view.routed(head.host, view.plan.matched(head)?)))
+                .map(|view| Some(view.routed(head.host, view.compiled.matched(head)?)))
             else {
                 continue;
             };

@@ -17,7 +17,7 @@ use policy::{
 
 use crate::{
     check::affected::Affected,
-    compiled::{CompiledRoute, Plan},
+    compiled::{CompiledConfig, CompiledRoute},
 };
 
 /// Refuses a route that names a policy whose rule would let all requests pass. A required policy
@@ -49,18 +49,18 @@ pub(super) fn check(
 }
 
 /// Returns a warning for each policy or route that needs a fact about the caller which no policy
-/// provides. Routes are compiled only if `plan` has not installed the change yet.
-pub(super) fn missing_facts(affected: &Affected<'_>, plan: &Plan) -> Vec<String> {
+/// provides. Routes are compiled only if `compiled` has not installed the change yet.
+pub(super) fn missing_facts(affected: &Affected<'_>, compiled: &CompiledConfig) -> Vec<String> {
     let config = affected.kinds.config;
     let mut warnings = Vec::new();
-    let is_installed = plan.config.routes.ptr_eq(&config.routes)
-        && plan.config.policies.ptr_eq(&config.policies)
-        && plan.config.requirements.ptr_eq(&config.requirements);
+    let is_installed = compiled.config.routes.ptr_eq(&config.routes)
+        && compiled.config.policies.ptr_eq(&config.policies)
+        && compiled.config.requirements.ptr_eq(&config.requirements);
     // This visits all routes, so it is lazy.
     let on_authenticated_routes = LazyCell::new(|| policies_on_authenticated_routes(affected));
 
     for &(name, entry) in &affected.routes {
-        let route = if is_installed && let Some(route) = plan.routes.get(name) {
+        let route = if is_installed && let Some(route) = compiled.routes.get(name) {
             route.clone()
         } else {
             match CompiledRoute::compile(name, entry, &config.requirements, &affected.kinds) {

@@ -17,7 +17,7 @@ use super::{
     path_search::Spelling,
     search::{Attempt, Search},
 };
-use crate::compiled::Plan;
+use crate::compiled::CompiledConfig;
 
 /// Returns an example for each protected host match of `old` that an `added` host match of `new`
 /// gets around.
@@ -32,7 +32,7 @@ pub(super) fn find<'p>(
         .iter()
         .filter(|host_match| host_match.route.reaches_target())
     {
-        let Some(route) = old.plan.routes.get(&alias.route.name) else {
+        let Some(route) = old.compiled.routes.get(&alias.route.name) else {
             continue;
         };
         let Some(host) = alias.common_hosts(alias).into_iter().find(|host| {
@@ -41,7 +41,7 @@ pub(super) fn find<'p>(
         }) else {
             continue;
         };
-        for original in HostMatch::list(old.plan, route) {
+        for original in HostMatch::list(old.compiled, route) {
             if search.spend(route, 1) && original.path().may_overlap(alias.path()) {
                 originals.push(original);
                 aliases.push((alias, example_host(host)));
@@ -49,7 +49,7 @@ pub(super) fn find<'p>(
         }
     }
 
-    let index = HostMatchIndex::near(old.plan, &originals, |route| {
+    let index = HostMatchIndex::near(old.compiled, &originals, |route| {
         old.mtls.is_some() || !route.policies.is_empty() || route.may_protect()
     });
     let mut losses = Vec::new();
@@ -61,8 +61,8 @@ pub(super) fn find<'p>(
         for guard in guards {
             let guarded = old.routed(guard.host, guard.matched());
             let open = new.routed(&host, alias.matched().stated());
-            if guards_target(old.plan, guard, original)
-                && !follows(new.plan, guard, alias)
+            if guards_target(old.compiled, guard, original)
+                && !follows(new.compiled, guard, alias)
                 && guarded.loss(open).is_some()
             {
                 losses.extend(search.find(guard, Spelling::Exact, original, |head| {
@@ -75,18 +75,23 @@ pub(super) fn find<'p>(
 }
 
 /// True if `guard` may get requests with which `original` would reach the same target.
-fn guards_target(plan: &Plan, guard: &HostMatch<'_>, original: &HostMatch<'_>) -> bool {
+fn guards_target(
+    compiled: &CompiledConfig,
+    guard: &HostMatch<'_>,
+    original: &HostMatch<'_>,
+) -> bool {
     let is_ahead = guard.is_winner(original.matched()) || guard.may_take_from(original);
     is_ahead
-        && (guard.route.fixed_error().is_some() || plan.share_target(guard.route, original.route))
+        && (guard.route.fixed_error().is_some()
+            || compiled.share_target(guard.route, original.route))
 }
 
 /// True if the route of `guard` has its match on the new host too, ahead of `alias`.
-fn follows(plan: &Plan, guard: &HostMatch<'_>, alias: &HostMatch<'_>) -> bool {
-    let Some(route) = plan.routes.get(&guard.route.name) else {
+fn follows(compiled: &CompiledConfig, guard: &HostMatch<'_>, alias: &HostMatch<'_>) -> bool {
+    let Some(route) = compiled.routes.get(&guard.route.name) else {
         return false;
     };
-    HostMatch::list(plan, route).any(|host_match| {
+    HostMatch::list(compiled, route).any(|host_match| {
         host_match.host == alias.host
             && host_match.spec == guard.spec
             && route.team() == alias.route.team()
@@ -103,8 +108,8 @@ fn attempt<'p>(
     host: &str,
 ) -> Attempt<'p, Unprotected> {
     let on_new_host = &Head { host, ..*head };
-    old.plan.if_routed_to(guard, head, |guarded| {
-        new.plan.if_routed_to(alias, on_new_host, |open| {
+    old.compiled.if_routed_to(guard, head, |guarded| {
+        new.compiled.if_routed_to(alias, on_new_host, |open| {
             let Some(loss) = old
                 .routed(head.host, guarded)
                 .loss_with_example(new.routed(host, open), on_new_host)

@@ -20,7 +20,7 @@ use super::{
     losses::{Selection, View},
     warnings::{HOSTS_MAX, ROUTES_MAX, hosts_to_examine},
 };
-use crate::compiled::{Matched, Plan};
+use crate::compiled::{CompiledConfig, Matched};
 
 /// Returns the less protected addresses that involve a selected route.
 pub(super) fn find(view: &View<'_>, selection: &Selection<'_>) -> Vec<Unprotected> {
@@ -28,12 +28,12 @@ pub(super) fn find(view: &View<'_>, selection: &Selection<'_>) -> Vec<Unprotecte
     if !selection.iter().any(|(kind, _)| *kind == Kind::Route) {
         return losses;
     }
-    for name in view.plan.config.policies.keys() {
+    for name in view.compiled.config.policies.keys() {
         if let Some(policy) = transforming_policy(&view.affected, name)
             && let Some(operations) = policy.for_groups(&[]).inner().operations()
         {
             let search = Search {
-                plan: view.plan,
+                compiled: view.compiled,
                 view,
                 selection,
                 policy: name,
@@ -84,7 +84,7 @@ fn transforming_policy(affected: &Affected<'_>, name: &Name) -> Option<Arc<Group
 
 /// Finds the ways in which clients can use the operations of one policy to avoid other policies.
 struct Search<'s> {
-    plan: &'s Plan,
+    compiled: &'s CompiledConfig,
     view: &'s View<'s>,
     selection: &'s Selection<'s>,
     /// The policy that offers the operations.
@@ -123,7 +123,7 @@ impl Probe<'_> {
 
 impl Search<'_> {
     fn run(&self) -> Vec<Unprotected> {
-        let config = &self.plan.config;
+        let config = &self.compiled.config;
         let required_hosts: BTreeSet<&str> = config
             .requirements
             .values()
@@ -220,10 +220,10 @@ impl Search<'_> {
     ) -> Option<Unprotected> {
         let content_type = HeaderValue::from_static("application/grpc");
         let headers = HeaderMap::from_iter([(CONTENT_TYPE, content_type)]);
-        let plan = self.plan;
+        let compiled = self.compiled;
 
         for (operation, addresses) in self.operations.addresses() {
-            let Some(matched) = plan.route_for(grpc_host, &Method::POST, operation, &headers)
+            let Some(matched) = compiled.route_for(grpc_host, &Method::POST, operation, &headers)
             else {
                 continue;
             };
@@ -261,7 +261,7 @@ impl Search<'_> {
         Some(Probe {
             label: "JSON requests",
             matched: self
-                .plan
+                .compiled
                 .route_for(host, &method, path, &HeaderMap::new())?,
             method,
             host,
@@ -313,7 +313,7 @@ impl Search<'_> {
     }
 
     fn required_by(&self, probe: &Probe<'_>, policy: &Name, path: &str) -> Option<Name> {
-        self.plan
+        self.compiled
             .required_by(probe.matched, policy, probe.host, path)
     }
 
@@ -325,7 +325,7 @@ impl Search<'_> {
 
     /// True if two routes of the config call the same upstream.
     fn share_upstream(&self, first: &Name, second: &Name) -> bool {
-        let routes = &self.plan.config.routes;
+        let routes = &self.compiled.config.routes;
         let Some(first) = routes.get(first) else {
             return false;
         };

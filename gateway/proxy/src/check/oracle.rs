@@ -18,7 +18,7 @@ use self::{
     },
     world::{CERTIFICATE, Dice, IMPOSSIBLE, Needs, PATHS, Request, Rule, WITHIN_LIMIT, World},
 };
-use crate::compiled::{Action, Plan, paths::Unrouted};
+use crate::compiled::{Action, CompiledConfig, paths::Unrouted};
 
 /// The number of changes that each run of the tests generates.
 const CHANGES: u64 = 100;
@@ -85,7 +85,7 @@ type Faults = BTreeMap<&'static str, String>;
 
 impl Trial {
     /// Returns `None` if a config is invalid, or nothing changes.
-    fn new(empty: &Plan, old: World, new: World) -> Option<Self> {
+    fn new(empty: &CompiledConfig, old: World, new: World) -> Option<Self> {
         let old_ops = old.ops();
         let new_ops = new.ops();
         let mut ops = new_ops.clone();
@@ -100,21 +100,21 @@ impl Trial {
             return None;
         }
 
-        let install = |world: World, plan: &Plan, ops: &[Op]| {
-            let plan = plan.install(&plan.config.with_ops(ops)).ok()?;
+        let install = |world: World, compiled: &CompiledConfig, ops: &[Op]| {
+            let compiled = compiled.install(&compiled.config.with_ops(ops)).ok()?;
             // An invalid route from Kubernetes answers 500.
-            let has_closed_route = plan.routes.values().any(
+            let has_closed_route = compiled.routes.values().any(
                 |route| matches!(&route.action, Action::Respond(fixed) if fixed.status == 500),
             );
-            (!has_closed_route).then_some(State { world, plan })
+            (!has_closed_route).then_some(State { world, compiled })
         };
         let before = install(old, empty, &old_ops)?;
-        let after = install(new, &before.plan, &ops)?;
+        let after = install(new, &before.compiled, &ops)?;
         Some(Self { before, after, ops })
     }
 
     /// Describes a fault, without the routes that it does not need.
-    fn describe(&self, empty: &Plan, kind: &str) -> Option<String> {
+    fn describe(&self, empty: &CompiledConfig, kind: &str) -> Option<String> {
         let example = self.run().remove(kind)?;
         let worlds = [&self.before.world, &self.after.world];
         let mut rules = worlds.iter().flat_map(|world| &world.rules);
@@ -128,9 +128,9 @@ impl Trial {
 
     /// Returns `unprotected` and the warnings, as `gwctl plan` gets them.
     fn plan(&self, visibility: &Visibility) -> (Vec<Value>, Vec<String>) {
-        let plan = &self.before.plan;
-        let after: &Config = &self.after.plan.config;
-        let effects = plan.effects(visibility, &plan.config, after, &self.ops, &[]);
+        let compiled = &self.before.compiled;
+        let after: &Config = &self.after.compiled.config;
+        let effects = compiled.effects(visibility, &compiled.config, after, &self.ops, &[]);
         let losses = effects.unprotected.iter();
         let losses = losses.map(|loss| serde_json::json!(loss)).collect();
         (losses, effects.warnings)
@@ -181,7 +181,9 @@ impl Trial {
 
         // `gwnode check` and `doctor` must name each gap. A new gap is also a loss by the change.
         let old_gaps = before.gaps(&sent_before);
-        let warnings = after.plan.warnings(&after.plan.config, &after.world.ops());
+        let warnings = after
+            .compiled
+            .warnings(&after.compiled.config, &after.world.ops());
         for ((from, to), request) in after.gaps(&sent_after) {
             let names = |text: &str, name: &str| text.contains(&format!("route {name} "));
             let is_said = warnings.iter().any(|text| {
@@ -413,7 +415,7 @@ impl Trial {
         all_warnings: &[String],
         faults: &mut Faults,
     ) {
-        let plan = &self.before.plan;
+        let compiled = &self.before.compiled;
         let is_of_team = |op: &Op| {
             let rules = [&self.before, &self.after].map(|state| state.rule(op.name().as_str()));
             let mut rules = rules.into_iter().flatten();
@@ -423,10 +425,10 @@ impl Trial {
             return;
         }
         let change = Change {
-            base: plan.revision(),
+            base: compiled.revision(),
             ops: self.ops.clone(),
         };
-        let errors = crate::check(&plan.catalog, &plan.config, &change);
+        let errors = crate::check(&compiled.catalog, &compiled.config, &change);
         if let Some(request) = takeover
             && errors.is_empty()
         {
@@ -460,7 +462,7 @@ impl Trial {
             }
         }
 
-        let Some(team) = plan.config.team_of_change(&self.ops) else {
+        let Some(team) = compiled.config.team_of_change(&self.ops) else {
             return;
         };
         let (losses, warnings) = self.plan(&Visibility::new(Some(team.clone())));
@@ -488,7 +490,7 @@ impl Trial {
 fn no_protection_is_lost_silently_and_each_report_is_true() {
     let changes = std::env::var("PROPTEST_CASES").map_or(CHANGES, |count| count.parse().unwrap());
     let mut dice = Dice(proptest::selected_seed().unwrap_or_default());
-    let empty = Plan::empty();
+    let empty = CompiledConfig::empty();
 
     let mut counts = BTreeMap::<&str, usize>::new();
     for _ in 0..changes {

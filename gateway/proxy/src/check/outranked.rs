@@ -34,7 +34,7 @@ pub(super) fn find(
     let selected = view.host_matches(selection);
     let is_selected =
         |host_match: &HostMatch<'_>| selection.contains(&(Kind::Route, &host_match.route.name));
-    let index = HostMatchIndex::near(view.plan, &selected, |_| true);
+    let index = HostMatchIndex::near(view.compiled, &selected, |_| true);
 
     // The host matches of a group have the same competitors, so each group needs only one look-up.
     let mut groups = BTreeMap::<_, Vec<&HostMatch<'_>>>::new();
@@ -121,13 +121,13 @@ fn find_example<'p>(
         if let Some(exception) = exceptions.iter().find(|exception| exception.fits(head)) {
             return Attempt::TakenBy(exception.matched());
         }
-        let attempt = view.plan.if_routed_to(competitor, head, |winner| {
+        let attempt = view.compiled.if_routed_to(competitor, head, |winner| {
             describe(view, host_match, winner, head).map_or(Attempt::Missed, Attempt::Found)
         });
         if let Attempt::TakenBy(third) = attempt
             && third.is_respelled
             && respelled.is_none()
-            && !HostMatch::list(view.plan, third.route)
+            && !HostMatch::list(view.compiled, third.route)
                 .any(|other| other.is_exception_to(host_match))
         {
             respelled = describe(view, host_match, third, head);
@@ -148,7 +148,7 @@ fn describe(
     let loss = guarded.loss_with_example(view.routed(head.host, winner), head);
     let loss = loss.filter(|_| host_match.fits(head))?;
     let competitor =
-        HostMatch::list(view.plan, winner.route).find(|other| other.is_winner(winner))?;
+        HostMatch::list(view.compiled, winner.route).find(|other| other.is_winner(winner))?;
 
     let policies: Vec<&str> = loss.policies.iter().map(Name::as_str).collect();
     let (lack, advice) = match loss.kind {

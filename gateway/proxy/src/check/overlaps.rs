@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use model::HostPattern;
 
 use super::host_match::HostMatch;
-use crate::compiled::{CompiledRoute, Plan};
+use crate::compiled::{CompiledConfig, CompiledRoute};
 
 /// With more host matches, it is cheaper to index all routes than to find the ones near them.
 const COMPARED_MAX: usize = 64;
@@ -17,7 +17,7 @@ pub(super) struct HostMatchIndex<'p>(BTreeMap<String, BTreeMap<&'p str, Vec<Host
 impl<'p> HostMatchIndex<'p> {
     /// Indexes at least the host matches of the wanted routes that may overlap one of `others`.
     pub(super) fn near(
-        plan: &'p Plan,
+        compiled: &'p CompiledConfig,
         others: &[HostMatch<'_>],
         is_wanted: impl Fn(&CompiledRoute) -> bool,
     ) -> Self {
@@ -27,7 +27,7 @@ impl<'p> HostMatchIndex<'p> {
         }
 
         let takes_all = others.len() > COMPARED_MAX;
-        for route in plan.routes.values() {
+        for route in compiled.routes.values() {
             // Paths come first, because the rest of a route is rarely in the CPU cache.
             let mut paths = route.matches.iter().map(|matcher| &matcher.path);
             let is_near = takes_all
@@ -35,7 +35,7 @@ impl<'p> HostMatchIndex<'p> {
             if !is_near || !is_wanted(route) {
                 continue;
             }
-            for host_match in HostMatch::list(plan, route) {
+            for host_match in HostMatch::list(compiled, route) {
                 if takes_all || others.iter().any(|other| other.may_overlap(&host_match)) {
                     let start = host_match.path().start().to_ascii_lowercase();
                     let hosts = index.0.entry(start).or_default();

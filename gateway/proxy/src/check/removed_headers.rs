@@ -13,21 +13,21 @@ use policy::host::GroupedPolicy;
 use crate::{
     check::affected::Affected,
     compiled::{
-        CompiledRoute, Plan,
+        CompiledConfig, CompiledRoute,
         protected_headers::{DropReason, ProtectedHeaders},
     },
 };
 
-/// Returns the warnings about the affected routes. `plan` has the routes of the new config.
-pub(super) fn warnings(affected: &Affected<'_>, plan: &Plan) -> BTreeSet<String> {
+/// Returns the warnings about the affected routes. `compiled` has the routes of the new config.
+pub(super) fn warnings(affected: &Affected<'_>, compiled: &CompiledConfig) -> BTreeSet<String> {
     let check = HeaderCheck {
         affected,
-        plan,
+        compiled,
         with_new_policies: OnceCell::new(),
     };
     let mut warnings = BTreeSet::new();
     for (name, _) in &affected.routes {
-        if let Some(route) = plan.routes.get(*name) {
+        if let Some(route) = compiled.routes.get(*name) {
             warnings.extend(check.route_warnings(route));
         }
     }
@@ -37,7 +37,7 @@ pub(super) fn warnings(affected: &Affected<'_>, plan: &Plan) -> BTreeSet<String>
 /// Finds out which headers never reach the parts of a route.
 struct HeaderCheck<'a, 'c> {
     affected: &'a Affected<'c>,
-    plan: &'a Plan,
+    compiled: &'a CompiledConfig,
     /// Computed at its first use, because it needs all policies of the new config.
     with_new_policies: OnceCell<ProtectedHeaders>,
 }
@@ -92,7 +92,7 @@ impl HeaderCheck<'_, '_> {
 
     /// Returns why admission removes the header, or `None` if any peer may send it.
     fn reason_at_admission(&self, header: &HeaderName) -> Option<DropReason> {
-        let protected = &self.plan.protected_headers;
+        let protected = &self.compiled.protected_headers;
         let is_removed = headers::must_not_send(header.as_str(), protected.proxies)
             && !protected.is_exception(header);
         is_removed.then(|| DropReason::at_admission(header.as_str()))
@@ -119,7 +119,7 @@ impl HeaderCheck<'_, '_> {
             return None;
         }
 
-        let protected = &self.plan.protected_headers;
+        let protected = &self.compiled.protected_headers;
         if protected.proxies.identity || !protected.is_exception(header) {
             return self.reason_at_admission(header);
         }
@@ -221,7 +221,8 @@ mod tests {
                 put(Kind::Policy, "setter", &setter),
                 put(Kind::Route, "r", &route),
             ];
-            let mut found = Plan::empty().warnings(&Config::default().with_ops(&ops), &ops);
+            let mut found =
+                CompiledConfig::empty().warnings(&Config::default().with_ops(&ops), &ops);
             found.retain(|warning| warning.contains("which the gateway removes"));
             let found = found.concat();
             assert!(

@@ -12,10 +12,10 @@ use super::losses::View;
 pub(super) fn replaces(new_view: &View<'_>, new: &Name, old_view: &View<'_>, old: &Name) -> bool {
     if new == old
         && new_view
-            .plan
+            .compiled
             .config
             .policies
-            .ptr_eq(&old_view.plan.config.policies)
+            .ptr_eq(&old_view.compiled.config.policies)
     {
         return true;
     }
@@ -68,11 +68,11 @@ fn is_as_strict(
     old_view: &View<'_>,
     old_name: &Name,
 ) -> bool {
-    let config = &new_view.plan.config;
+    let config = &new_view.compiled.config;
     let entries = config
         .policies
         .get(new_name)
-        .zip(old_view.plan.config.policies.get(old_name));
+        .zip(old_view.compiled.config.policies.get(old_name));
     let Some((new, old)) = entries.map(|(new, old)| (&new.spec, &old.spec)) else {
         return false;
     };
@@ -83,7 +83,7 @@ fn is_as_strict(
     if new == old {
         return true;
     }
-    let Some(schema) = new_view.plan.catalog.schema(&new.kind) else {
+    let Some(schema) = new_view.compiled.catalog.schema(&new.kind) else {
         return false;
     };
 

@@ -234,7 +234,7 @@ fn stored_counts(
     policy: &Name,
     group: Option<&Name>,
 ) -> Option<StoredCounts> {
-    // A policy that is reused from the Plan may have a variant that this config lacks.
+    // A policy that is reused from the compiled config may have a variant that this config lacks.
     let overriding = group.filter(|group| {
         let entry = affected.kinds.config.groups.get(*group);
         entry.is_some_and(|entry| entry.spec.policies.contains_key(policy))

@@ -54,7 +54,7 @@ mod tests {
     use model::{Change, Config, Op};
 
     use super::*;
-    use crate::compiled::Plan;
+    use crate::compiled::CompiledConfig;
 
     #[test]
     fn a_limit_without_by_causes_a_warning() {
@@ -93,7 +93,7 @@ mod tests {
                 ops: ops.to_vec(),
             });
 
-            let found = Plan::new(policies_standard::standard())
+            let found = CompiledConfig::new(policies_standard::standard())
                 .warnings(&config, &ops)
                 .concat();
             assert!(

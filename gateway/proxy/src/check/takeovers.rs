@@ -17,7 +17,7 @@ use super::{
     path_search::Spelling,
     search::{Attempt, Search},
 };
-use crate::compiled::{CompiledRoute, Plan};
+use crate::compiled::{CompiledConfig, CompiledRoute};
 
 const ADVICE: &str = "Narrow `match`: a prefix leaves longer paths on the same hosts to the \
     platform. Or ask the platform to narrow its route, or to use a requirement instead. A \
@@ -49,8 +49,9 @@ pub(super) fn check(
         return;
     };
 
-    // Only the teams' routes differ between these Plans, even if `ops` also create the platform's.
-    let new = Plan::new(catalog.clone()).with_routes_of(&config);
+    // Only the teams' routes differ between these compiled configs, even if `ops` also create the
+    // platform's.
+    let new = CompiledConfig::new(catalog.clone()).with_routes_of(&config);
     for &name in &changed {
         config.remove(Kind::Route, name);
         if let Some(stored) = before.get(Kind::Route, name) {
@@ -99,23 +100,24 @@ pub(super) fn check(
     }
 }
 
-/// Returns the host matches that these routes have in `plan`, but not in `other`.
+/// Returns the host matches that these routes have in `compiled`, but not in `other`.
 fn host_matches_missing_in<'p>(
-    other: &'p Plan,
-    plan: &'p Plan,
+    other: &'p CompiledConfig,
+    compiled: &'p CompiledConfig,
     names: &[&Name],
 ) -> Vec<HostMatch<'p>> {
-    let routes = names.iter().filter_map(|name| plan.routes.get(*name));
-    let host_matches = routes.flat_map(|route| HostMatch::list(plan, route));
+    let routes = names.iter().filter_map(|name| compiled.routes.get(*name));
+    let host_matches = routes.flat_map(|route| HostMatch::list(compiled, route));
     host_matches
         .filter(|host_match| !is_in(other, host_match))
         .collect()
 }
 
-/// True if `plan` has this host match too. A fixed response that gets a target is a new host match.
-fn is_in<'p>(plan: &'p Plan, host_match: &HostMatch<'p>) -> bool {
+/// True if `compiled` has this host match too. A fixed response that gets a target is a new host
+/// match.
+fn is_in<'p>(compiled: &'p CompiledConfig, host_match: &HostMatch<'p>) -> bool {
     host_match
-        .counterpart(plan)
+        .counterpart(compiled)
         .is_some_and(|same| same.route.reaches_target() || !host_match.route.reaches_target())
 }
 
@@ -150,13 +152,14 @@ fn relevant_part(config: &Config, teams: &BTreeSet<&Name>) -> Option<Config> {
 /// Succeeds if `host_match` takes the request from `rival`, or if a policy would be enough to take
 /// it as another spelling of the host match's own paths.
 fn attempt<'p>(
-    [old, new]: [&'p Plan; 2],
+    [old, new]: [&'p CompiledConfig; 2],
     rival: &HostMatch<'_>,
     host_match: &HostMatch<'_>,
     head: &Head<'_>,
 ) -> Attempt<'p, String> {
     // A refused request counts too. Otherwise such examples could hide the others.
-    let winners = [old, new].map(|plan| plan.matched(head).or_else(|| plan.route(head)));
+    let winners =
+        [old, new].map(|compiled| compiled.matched(head).or_else(|| compiled.route(head)));
     let [before, Some(after)] = winners else {
         return Attempt::Missed;
     };
@@ -176,7 +179,7 @@ fn attempt<'p>(
     }
 
     let [old_spellings, new_spellings] =
-        [old, new].map(|plan| plan.other_spellings(head, before, &Reading::default()));
+        [old, new].map(|compiled| compiled.other_spellings(head, before, &Reading::default()));
     let had_spelling = old_spellings
         .iter()
         .any(|other| other.route.team() == host_match.route.team());
@@ -196,7 +199,7 @@ fn attempt<'p>(
 /// True if a request is another spelling of a page that `rival` serves, `host_match` tells both
 /// spellings apart, and its team had no such route before.
 fn names_other_spelling(
-    old: &Plan,
+    old: &CompiledConfig,
     rival: &HostMatch<'_>,
     host_match: &HostMatch<'_>,
     head: &Head<'_>,

@@ -13,14 +13,14 @@ use super::{
     path_search::Spelling,
     search::{Attempt, Search},
 };
-use crate::compiled::{Plan, teams::visible_name};
+use crate::compiled::{CompiledConfig, teams::visible_name};
 
 /// At most this many unchanged routes are tested for whether they still get any request.
 const UNCHANGED_ROUTES_MAX: usize = 100;
 /// What to do about a regex that seems to be meant as a prefix.
 const REGEX_END_ADVICE: &str = "append `.*` to take longer paths too, or `$` if the path ends here";
 
-impl Plan {
+impl CompiledConfig {
     /// Returns a warning for each of these routes that loses requests to another route, or takes
     /// requests from a protected route.
     pub fn lost_requests<'n>(
@@ -44,8 +44,8 @@ pub(super) fn find(
     selection: &Selection<'_>,
     visibility: &Visibility,
 ) -> Vec<(Name, String)> {
-    let plan = view.plan;
-    let search = Search::new(&[&plan.config], selection.len());
+    let compiled = view.compiled;
+    let search = Search::new(&[&compiled.config], selection.len());
     let mut host_matches = view.host_matches(selection);
     let mut warnings = Vec::new();
     for host_match in &host_matches {
@@ -58,7 +58,7 @@ pub(super) fn find(
     warnings.dedup();
 
     let is_selected = |name: &Name| selection.contains(&(Kind::Route, name));
-    let others = HostMatchIndex::near(plan, &host_matches, |route| {
+    let others = HostMatchIndex::near(compiled, &host_matches, |route| {
         !is_selected(&route.name) && visibility.includes(route.name.as_str())
     });
     let outranked = others.host_matches().filter(|other| {
@@ -78,8 +78,11 @@ pub(super) fn find(
         let name = &host_matches[0].route.name;
         let mut example = None;
         let is_reached = host_matches.iter().any(|host_match| {
-            let reached = search.find(host_match, Spelling::Exact, host_match, |head| {
-                match plan.route(head) {
+            let reached = search.find(
+                host_match,
+                Spelling::Exact,
+                host_match,
+                |head| match compiled.route(head) {
                     Some(winner) if winner.route.name != *name => {
                         let other = &winner.route.name;
                         if example.is_none()
@@ -92,8 +95,8 @@ pub(super) fn find(
                         Attempt::TakenBy(winner)
                     }
                     _ => Attempt::Found(()),
-                }
-            });
+                },
+            );
             reached.is_some() || search.unfinished().is_some()
         });
         if !is_reached && let Some((request, winner)) = example {
@@ -129,7 +132,7 @@ fn find_open_subpath(
         if host_match.path().matches(path) || !host_match.serves(head.host, path) {
             return None;
         }
-        let winner = view.plan.matched(&Head { path, ..*head })?;
+        let winner = view.compiled.matched(&Head { path, ..*head })?;
         let guarded = view.routed(head.host, host_match.matched().stated());
         let loss = guarded.loss(view.routed(head.host, winner))?;
         let policy = loss.policies.first()?;

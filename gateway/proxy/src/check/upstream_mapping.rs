@@ -13,7 +13,7 @@ use model::{
 
 use crate::{
     check::invented::{ANY_VALUE, paths_with_prefix},
-    compiled::{Matched, Plan},
+    compiled::{CompiledConfig, Matched},
 };
 
 /// The variable for all segments after a prefix.
@@ -41,12 +41,12 @@ pub(super) struct UpstreamMapping<'p> {
 impl<'p> UpstreamMapping<'p> {
     /// Returns the mappings of all routes, by their upstream.
     pub(super) fn by_upstream(
-        plan: &'p Plan,
+        compiled: &'p CompiledConfig,
         is_new: &dyn Fn(Kind, &Name) -> bool,
     ) -> BTreeMap<&'p Name, Vec<Self>> {
         let mut mappings = BTreeMap::<&Name, Vec<Self>>::new();
-        for (name, entry) in &plan.config.routes {
-            let Some(route) = plan.routes.get(name) else {
+        for (name, entry) in &compiled.config.routes {
+            let Some(route) = compiled.routes.get(name) else {
                 continue;
             };
             let matchers = entry.spec.matches_or_any().take(route.matches.len());

@@ -17,7 +17,7 @@ use crate::{
         needs, operations, removed_headers, shared_keys, shared_limits, target_hosts,
         undone_policies, unreachable,
     },
-    compiled::{Matched, Plan},
+    compiled::{CompiledConfig, Matched},
 };
 
 /// The maximum number of routes that one check examines or reports.
@@ -28,12 +28,12 @@ pub(super) const HOSTS_MAX: usize = 32;
 /// The objects that a change puts or deletes.
 type Changed<'c> = BTreeSet<(Kind, &'c Name)>;
 
-impl Plan {
+impl CompiledConfig {
     /// Returns warning messages for a valid change. `after` is the config with the change applied.
     /// The most important warnings come first, because callers show only the first few.
     pub fn warnings(&self, after: &Config, ops: &[Op]) -> Vec<String> {
-        let plan = self.with_routes_of(after);
-        let view = View::new(&plan, ops);
+        let compiled = self.with_routes_of(after);
+        let view = View::new(&compiled, ops);
         let gaps = view.find_gaps(&select(&view, ops));
         self.all_warnings(&view, ops, gaps, Vec::new(), &Visibility::ALL)
     }
@@ -48,7 +48,7 @@ impl Plan {
         restarts: Vec<String>,
         visibility: &Visibility,
     ) -> Vec<String> {
-        let after = &view.plan.config;
+        let after = &view.compiled.config;
         let changed: Changed<'_> = ops.iter().map(Op::target).collect();
 
         // Not capped: before an upgrade, `gwnode check` must name every lost protection.
@@ -101,7 +101,7 @@ impl Plan {
         warnings.extend(capped(needs::missing_facts(affected, self)));
         warnings.extend(capped(needs::missing_http2(affected, ops)));
         warnings.extend(capped(shared_limits::warnings(affected, changed)));
-        warnings.extend(capped(removed_headers::warnings(affected, view.plan)));
+        warnings.extend(capped(removed_headers::warnings(affected, view.compiled)));
         warnings.extend(capped(idle_policies::warnings(affected)));
         warnings.extend(capped(operations::bypassed_policies(affected)));
         warnings

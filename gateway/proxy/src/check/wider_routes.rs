@@ -31,7 +31,7 @@ pub(super) fn find(
     };
     let mut mtls_hosts: Vec<&str> = certificates.by_host.keys().map(String::as_str).collect();
     mtls_hosts.retain(|host| view.requires_certificate(host));
-    let routes = view.plan.routes.values();
+    let routes = view.compiled.routes.values();
     let named_hosts: BTreeSet<&str> = routes.flat_map(|route| route.hosts()).collect();
 
     for host_matches in view
@@ -90,7 +90,7 @@ fn find_mtls_host(
         if is_plain || !view.requires_certificate(head.host) {
             return Attempt::Missed;
         }
-        view.plan
+        view.compiled
             .if_routed_to(host_match, head, |_| Attempt::Found(head.host.to_owned()))
     })
 }
@@ -102,7 +102,7 @@ fn attempt<'p>(
     mtls_host: &str,
     head: &Head<'_>,
 ) -> Attempt<'p, Unprotected> {
-    view.plan.if_routed_to(host_match, head, |winner| {
+    view.compiled.if_routed_to(host_match, head, |winner| {
         let is_anonymous = !authenticates(view, winner) && !view.requires_certificate(head.host);
         let loss = view
             .routed(mtls_host, winner)

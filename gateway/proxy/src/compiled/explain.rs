@@ -27,7 +27,7 @@ use model::{
 };
 
 use crate::compiled::{
-    CompiledRoute, Matched, Plan, paths::Unrouted, protected_headers::DropReason, router,
+    CompiledConfig, CompiledRoute, Matched, paths::Unrouted, protected_headers::DropReason, router,
     teams::visible_name,
 };
 
@@ -65,7 +65,7 @@ pub(crate) struct ParsedRequest {
     pub(crate) arrival: Arrival,
 }
 
-impl Plan {
+impl CompiledConfig {
     /// Explains how the gateway would handle a request, without the decisions of policies. This
     /// examines every route, so it is too slow for real traffic.
     pub fn explain(&self, request: &ExplainRequest) -> Explanation {

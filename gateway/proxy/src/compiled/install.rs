@@ -1,5 +1,4 @@
-//! Creates the next Plan from the current one. Only the differences between their configs are
-//! compiled.
+//! Creates the next compiled config from the current one. Only their differences are compiled.
 
 mod proxied;
 mod routes;
@@ -19,9 +18,9 @@ pub(crate) use self::{
     routes::{compile_route, missing_upstreams},
     stale::{names_any, routes_with_secrets},
 };
-use crate::compiled::{Plan, own_routes::OwnRoutes};
+use crate::compiled::{CompiledConfig, own_routes::OwnRoutes};
 
-/// A config can't be compiled. The current Plan stays in use.
+/// A config can't be compiled. The current compiled config stays in use.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("can't compile revision {revision}: {}", summary(.violations))]
 pub struct CompileError {
@@ -40,9 +39,9 @@ fn summary(violations: &[Violation]) -> String {
     }
 }
 
-impl Plan {
-    /// Creates the Plan of `config`, and reuses everything that has not changed. The time is
-    /// proportional to the changes, with these exceptions:
+impl CompiledConfig {
+    /// Compiles `config`, and reuses everything that has not changed. The time is proportional to
+    /// the changes, with these exceptions:
     ///
     /// - All routes are examined if a policy or upstream was deleted, a policy has a new type or
     ///   stage, or a requirement, secret or team has changed.
@@ -52,7 +51,7 @@ impl Plan {
     ///
     /// # Errors
     /// Returns all violations if any object can't be compiled, or was written by another version.
-    pub fn install(&self, config: &Config) -> Result<Plan, CompileError> {
+    pub fn install(&self, config: &Config) -> Result<CompiledConfig, CompileError> {
         let mut next = self.clone();
         if config.revision != self.config.revision {
             next.revision_at = Timestamp::now().truncate_to_millis();
@@ -198,18 +197,18 @@ impl Plan {
         self.certificates.tickets = self.certificates.tickets.with_secret(ticket_secret);
     }
 
-    /// Returns a Plan that finds the routes of `config`, but can't serve requests. Routes that
-    /// can't be compiled stay unchanged.
-    pub(crate) fn with_routes_of(&self, config: &Config) -> Plan {
+    /// Returns a compiled config that finds the routes of `config`, but can't serve requests.
+    /// Routes that can't be compiled stay unchanged.
+    pub(crate) fn with_routes_of(&self, config: &Config) -> CompiledConfig {
         let mut next = self.clone();
         next.install_routes(config, &mut Violations::default());
         next.config = config.clone();
         next
     }
 
-    /// Returns a Plan in which these upstreams are compiled again, with the current results of
-    /// service discovery.
-    pub(crate) fn refreshed(&self, outdated: &BTreeSet<Name>) -> Plan {
+    /// Returns a compiled config in which these upstreams are compiled again, with the current
+    /// results of service discovery.
+    pub(crate) fn refreshed(&self, outdated: &BTreeSet<Name>) -> CompiledConfig {
         let mut next = self.clone();
         next.recompile_named(outdated);
         next

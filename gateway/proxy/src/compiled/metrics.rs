@@ -1,4 +1,4 @@
-//! Metrics of the objects in the current Plan.
+//! Metrics of the objects in the current compiled config.
 
 mod compose;
 mod routes;
@@ -11,18 +11,18 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use gateway_core::observe::metrics::{Family, Registry};
 
-use crate::compiled::Plan;
+use crate::compiled::CompiledConfig;
 pub(crate) use routes::{CounterIndex, RouteCounts};
 
 /// The maximum number of certificates with a metric.
 const CERTIFICATES_MAX: usize = 1_000;
 
-/// Registers the metrics of all objects in the current Plan.
+/// Registers the metrics of all objects in the current compiled config.
 pub(crate) fn register(
     registry: &Registry,
-    plan: &Arc<ArcSwap<Plan>>,
+    compiled: &Arc<ArcSwap<CompiledConfig>>,
 ) -> Result<(), prometheus::Error> {
-    let collectors: [fn(&Plan) -> Vec<Family>; 7] = [
+    let collectors: [fn(&CompiledConfig) -> Vec<Family>; 7] = [
         collect_policies,
         routes::collect,
         sinks::collect,
@@ -32,13 +32,13 @@ pub(crate) fn register(
         tcp::collect,
     ];
     for collect in collectors {
-        let plan = plan.clone();
-        registry.add_families(move || collect(&plan.load()))?;
+        let compiled = compiled.clone();
+        registry.add_families(move || collect(&compiled.load()))?;
     }
     Ok(())
 }
 
-fn collect_policies(plan: &Plan) -> Vec<Family> {
+fn collect_policies(compiled: &CompiledConfig) -> Vec<Family> {
     let mut requests = Family::counter(
         "phalanx_policy_requests_total",
         &["policy", "outcome"],
@@ -59,7 +59,7 @@ fn collect_policies(plan: &Plan) -> Vec<Family> {
          only deletes the cookies of the browser.",
     );
 
-    for (name, stats) in plan.stats() {
+    for (name, stats) in compiled.stats() {
         for (reason, value) in stats.reasons() {
             refusals.add(&[name.as_str(), reason.as_str()], value);
         }
@@ -68,11 +68,11 @@ fn collect_policies(plan: &Plan) -> Vec<Family> {
             requests.add(&[name.as_str(), outcome], value);
         }
     }
-    revocations.add(&[], plan.config.revocations.len() as u64);
+    revocations.add(&[], compiled.config.revocations.len() as u64);
     vec![requests, refusals, revocations]
 }
 
-fn collect_certificates(plan: &Plan) -> Vec<Family> {
+fn collect_certificates(compiled: &CompiledConfig) -> Vec<Family> {
     let mut expiry = Family::gauge(
         "phalanx_certificate_expiry_timestamp_seconds",
         &["certificate"],
@@ -80,7 +80,7 @@ fn collect_certificates(plan: &Plan) -> Vec<Family> {
          certificates that expire first.",
     );
 
-    let mut by_expiry: Vec<_> = plan
+    let mut by_expiry: Vec<_> = compiled
         .certificates
         .expiry_times()
         .map(|(name, expires_at)| (expires_at, name))

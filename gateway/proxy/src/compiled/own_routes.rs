@@ -7,7 +7,7 @@ use gateway_core::message::{matcher::Head, reading::Reading};
 use model::{Config, Entry, Name, Objects, Violation};
 use policy::{Catalog, PolicyRoute};
 
-use crate::compiled::{CompiledRoute, Matched, Plan, route::PolicyKinds, router::Router};
+use crate::compiled::{CompiledConfig, CompiledRoute, Matched, route::PolicyKinds, router::Router};
 
 /// The routes of all policies.
 #[derive(Clone)]
@@ -67,7 +67,7 @@ fn attribute_to_policy(mut violations: Vec<Violation>, policy: &Name) -> Vec<Vio
     violations
 }
 
-impl Plan {
+impl CompiledConfig {
     /// Returns the configured route whose early limits also apply to this request, because a
     /// policy's [limited](PolicyRoute::is_limited) route has intercepted it.
     pub(crate) fn limiting_route(&self, head: &Head<'_>) -> Option<Matched<'_>> {

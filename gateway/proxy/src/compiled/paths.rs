@@ -24,7 +24,7 @@ use gateway_core::message::{
 use http::Method;
 use model::Owner;
 
-use crate::compiled::{Action, CompiledRoute, Matched, Plan};
+use crate::compiled::{Action, CompiledConfig, CompiledRoute, Matched};
 
 /// The time after which no further regex searches a request. Other requests wait for the worker.
 const REGEX_TIME_MAX: Duration = Duration::from_millis(250);
@@ -113,7 +113,7 @@ fn intended_method(head: &Head<'_>) -> Method {
         .unwrap_or_else(|| head.method.clone())
 }
 
-impl Plan {
+impl CompiledConfig {
     /// Finds the route of a request. `sent` is the path as the client has sent it. Also returns the
     /// path for the target. `reading` must be the first reading of the request.
     pub(crate) fn find<'h>(
@@ -548,7 +548,7 @@ mod tests {
 
     use super::*;
 
-    fn plan() -> Plan {
+    fn compiled_config() -> CompiledConfig {
         let mut config = Config::default();
         for (kind, name, doc) in [
             (Kind::Upstream, "u", r#"{"targets":[{"address":"a:1"}]}"#),
@@ -611,12 +611,12 @@ mod tests {
                 },
             );
         }
-        Plan::empty().install(&config).unwrap()
+        CompiledConfig::empty().install(&config).unwrap()
     }
 
     #[test]
     fn a_refused_path_has_an_intended_route_unless_it_could_lead_anywhere() {
-        let plan = plan();
+        let compiled = compiled_config();
         let headers = HeaderMap::new();
         for (path, expected) in [
             ("/plain/a%2Fb", Some("plain")),
@@ -636,14 +636,14 @@ mod tests {
                 headers: &headers,
                 arrival: Arrival::PLAIN,
             };
-            let route = plan.intended_route(&head);
+            let route = compiled.intended_route(&head);
             assert_eq!(route.map(|route| route.name.as_str()), expected, "{path}");
         }
     }
 
     #[test]
     fn only_routes_with_raw_path_get_unchanged_paths() {
-        let plan = plan();
+        let compiled = compiled_config();
         let headers = HeaderMap::new();
         let head = Head {
             method: &Method::GET,
@@ -691,7 +691,7 @@ mod tests {
             ("/bucket/../two.txt", Err(Unrouted::Path(BadPath::Dots))),
             ("/bucket/./two.txt", Err(Unrouted::Path(BadPath::Dots))),
         ] {
-            let found_route = plan.find(&head, sent, &mut Reading::default());
+            let found_route = compiled.find(&head, sent, &mut Reading::default());
             let shown = found_route
                 .as_ref()
                 .map(|(matched, path)| (matched.route.name.as_str(), &**path));

@@ -3,12 +3,12 @@
 use gateway_core::message::{forwarded, matcher::Head};
 use model::route::{Listener, Scheme};
 
-use crate::compiled::{Action, Matched, Plan};
+use crate::compiled::{Action, CompiledConfig, Matched};
 
 /// The path of HTTP-01 challenges, before the token (RFC 8555, section 8.3).
 const CHALLENGE_PREFIX: &str = "/.well-known/acme-challenge/";
 
-impl Plan {
+impl CompiledConfig {
     /// True if a request must be refused, because it would get around the mTLS of its host. A
     /// trusted proxy that has ended TLS is responsible for the client certificate.
     pub(crate) fn bypasses_mtls(&self, head: &Head<'_>, matched: Matched<'_>) -> bool {

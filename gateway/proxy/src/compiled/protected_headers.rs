@@ -13,7 +13,7 @@ use imbl::OrdMap;
 use model::{Config, Name, Owner, Visibility};
 use policy::Declaration;
 
-use crate::compiled::{Action, CompiledRoute, Matched, Plan};
+use crate::compiled::{Action, CompiledConfig, CompiledRoute, Matched};
 
 /// Stands for the headers of a policy that lets another service choose their names.
 const ANY_NAME: &str = "*";
@@ -243,7 +243,7 @@ fn is_consumed<'p>(
     is_read && is_removed
 }
 
-impl Plan {
+impl CompiledConfig {
     /// Drops the protected headers that admission has kept, if the config sets them. Returns their
     /// names.
     pub(crate) fn drop_set_headers(

@@ -4,7 +4,7 @@ use http::StatusCode;
 use model::Name;
 use policy::Stage;
 
-use crate::compiled::{Action, CompiledRoute, Matched, Plan, required::RequirementSet};
+use crate::compiled::{Action, CompiledConfig, CompiledRoute, Matched, required::RequirementSet};
 
 /// A path that only a pattern for all paths matches.
 const RARE_PATH: &str = "/x-1.y/x-1.y/x-1.y";
@@ -20,7 +20,7 @@ pub(crate) struct Protection<'p> {
     pub(crate) is_certain: bool,
 }
 
-impl Plan {
+impl CompiledConfig {
     /// Returns the protections of a request.
     pub(crate) fn protections<'p>(
         &self,
@@ -120,7 +120,8 @@ impl CompiledRoute {
         }
     }
 
-    /// False if the route itself states no protection. This is a quick test that needs no Plan.
+    /// False if the route itself states no protection. This is a quick test that needs no compiled
+    /// config.
     pub(crate) fn may_protect(&self) -> bool {
         !self.spec().policies.is_empty() || self.fixed_error().is_some()
     }

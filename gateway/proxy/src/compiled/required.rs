@@ -20,7 +20,7 @@ use model::{
 };
 use siphasher::sip::SipHasher13;
 
-use crate::compiled::{Matched, Plan, paths::Unrouted, route::PolicyKinds};
+use crate::compiled::{CompiledConfig, Matched, paths::Unrouted, route::PolicyKinds};
 
 /// A set of a route's partial requirements, with one bit for each. The sum of distinct bits is
 /// their union.
@@ -255,7 +255,7 @@ impl<'p> Matched<'p> {
     }
 }
 
-impl Plan {
+impl CompiledConfig {
     /// Returns the first requirement that needs this policy for a request.
     pub(crate) fn required_by(
         &self,

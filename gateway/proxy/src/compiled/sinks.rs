@@ -1,5 +1,5 @@
-//! Compiles the sinks of a Plan. A sink is a destination for traces, log lines, audit records or
-//! notifications: an OTLP collector, a syslog server or a webhook.
+//! Compiles the sinks of a compiled config. A sink is a destination for traces, log lines, audit
+//! records or notifications: an OTLP collector, a syslog server or a webhook.
 
 use std::{fmt, sync::Arc};
 
@@ -45,7 +45,7 @@ const IN_FLIGHT_BYTES_MAX: usize = 2 << 20;
 /// Requests in flight may use at most the size of a sink's buffer divided by this number.
 const IN_FLIGHT_DIVISOR: usize = 8;
 
-/// All sinks of a Plan.
+/// All sinks of a compiled config.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sinks {
     /// The sinks that have a queue, which excludes webhooks.

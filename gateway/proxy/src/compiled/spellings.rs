@@ -7,7 +7,9 @@ use gateway_core::message::{matcher::Head, path, pattern::PathPattern, reading::
 use model::{HostPattern, Name};
 use policy::Stage;
 
-use crate::compiled::{Action, CompiledRoute, Matched, Plan, paths::Unrouted, route::PolicyKinds};
+use crate::compiled::{
+    Action, CompiledConfig, CompiledRoute, Matched, paths::Unrouted, route::PolicyKinds,
+};
 
 /// The maximum number of patterns that are compared if they differ only in case.
 const RESPELLINGS_MAX: usize = 4;
@@ -27,7 +29,7 @@ impl Matched<'_> {
     }
 }
 
-impl Plan {
+impl CompiledConfig {
     /// Returns the route that serves a request which the router has given to `matched`. That is
     /// `matched`, unless the route of another spelling has more protections.
     ///

@@ -1,4 +1,4 @@
-//! The TCP routes of a Plan, and route selection for a connection.
+//! The TCP routes of a compiled config, and route selection for a connection.
 
 use std::sync::{
     Arc,
@@ -31,7 +31,7 @@ pub(crate) struct CompiledTcpRoute {
     pub(crate) team: Option<Name>,
     /// The upstreams that get the connections.
     pub(crate) to: Weighted,
-    /// State that is kept when the Plan changes.
+    /// State that is kept when the compiled config changes.
     pub(crate) state: Arc<TcpState>,
 }
 
@@ -118,7 +118,7 @@ impl Drop for ConnectionSlot {
     }
 }
 
-/// All TCP routes of a Plan. Clones share their data.
+/// All TCP routes of a compiled config. Clones share their data.
 #[derive(Clone)]
 pub(crate) struct TcpRoutes {
     by_name: OrdMap<Name, Arc<CompiledTcpRoute>>,

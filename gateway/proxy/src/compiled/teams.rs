@@ -3,9 +3,9 @@
 use gateway_core::message::{matcher::Head, path};
 use model::{Config, Kind, Name, Violation, Visibility, api::ExplainRequest};
 
-use crate::compiled::{Plan, explain::ParsedRequest};
+use crate::compiled::{CompiledConfig, explain::ParsedRequest};
 
-impl Plan {
+impl CompiledConfig {
     /// False if the visibility is limited to a team, and the request has another owner. An invalid
     /// request has no owner.
     pub fn may_explain(&self, request: &ExplainRequest, visibility: &Visibility) -> bool {

@@ -1,4 +1,4 @@
-//! Helpers for the tests of plans.
+//! Helpers for the tests of compiled configs.
 
 use model::{Kind, Name, Op, document::canonical};
 use serde_json::Value;

@@ -9,9 +9,9 @@ use model::{
 };
 use policy::Declaration;
 
-use crate::compiled::{Action, CompiledRoute, Matched, Plan, route::CompiledCanary};
+use crate::compiled::{Action, CompiledConfig, CompiledRoute, Matched, route::CompiledCanary};
 
-impl Plan {
+impl CompiledConfig {
     /// Drops the headers with punctuation in their names, and returns these names. Keeps headers
     /// that the route, its policies or its upstreams name, and the metadata of gRPC calls to an
     /// HTTP/2 upstream.

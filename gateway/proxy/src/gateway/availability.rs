@@ -17,7 +17,7 @@ use upstream::{
 };
 
 use super::Gateway;
-use crate::compiled::Plan;
+use crate::compiled::CompiledConfig;
 
 /// The maximum number of upstreams that are checked at the same time.
 const CONCURRENCY: usize = 32;
@@ -30,25 +30,25 @@ impl Gateway {
         specs: Objects<Upstream>,
         checks: BTreeMap<Name, DefaultCheck>,
     ) -> impl Future<Output = BTreeSet<Name>> + use<> {
-        let plan = self.plan();
+        let compiled = self.compiled_config();
         let checking = panics::spawn_blocking(move || {
             let runtime = Builder::new_current_thread()
                 .enable_all()
                 .build_local(LocalOptions::default())
                 .ok()?;
-            Some(runtime.block_on(find_down(&plan, &specs, &checks)))
+            Some(runtime.block_on(find_down(&compiled, &specs, &checks)))
         });
         async move { checking.await.ok().flatten().unwrap_or_default() }
     }
 }
 
 async fn find_down(
-    plan: &Plan,
+    compiled: &CompiledConfig,
     specs: &Objects<Upstream>,
     checks: &BTreeMap<Name, DefaultCheck>,
 ) -> BTreeSet<Name> {
     timer::refresh();
-    let limits = Limits::clone(&plan.limits);
+    let limits = Limits::clone(&compiled.limits);
     let shared = SharedState::new(&limits);
     let worker_index = 0;
     let worker_count = 1;
@@ -64,7 +64,7 @@ async fn find_down(
     let checking = stream::iter(checks).map(|(name, default_check)| async move {
         let compile = || {
             let spec = &specs.get(name)?.spec;
-            plan.compile_upstream(name, spec, None).ok()
+            compiled.compile_upstream(name, spec, None).ok()
         };
         let is_down = availability::is_down(client, compile, default_check).await;
         is_down.then(|| name.clone())

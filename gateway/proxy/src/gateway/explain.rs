@@ -32,7 +32,7 @@ use tokio::{runtime::Handle, time::Instant};
 use traffic::Variant;
 
 use crate::{
-    compiled::{Matched, Plan, explain::ParsedRequest, protected_headers::DropReason},
+    compiled::{CompiledConfig, Matched, explain::ParsedRequest, protected_headers::DropReason},
     proxy::authorize::run_policies,
     settings::Settings,
 };
@@ -45,19 +45,19 @@ const PEER: [u8; 4] = [127, 0, 0, 1];
 /// Explains which route matches a request, why the others do not, and what the route's policies
 /// decide. Must run on a thread that may block.
 pub(super) fn explain(
-    plan: &Plan,
+    compiled: &CompiledConfig,
     settings: &Settings,
     request: &ExplainRequest,
     role: Role,
     visibility: &Visibility,
 ) -> Explanation {
-    let mut explanation = plan.explain_for(request, role, visibility);
+    let mut explanation = compiled.explain_for(request, role, visibility);
     let is_route_visible = explanation
         .route
         .as_ref()
         .is_some_and(|name| visibility.includes(name.as_str()));
     if is_route_visible && explanation.tcp_route.is_none() && explanation.refused.is_none() {
-        explain_policies(plan, settings, request, &mut explanation);
+        explain_policies(compiled, settings, request, &mut explanation);
     }
 
     // About a policy of the platform, a team learns only the decision.
@@ -82,34 +82,36 @@ pub(super) fn explain(
 
 /// Adds the dropped headers, the decisions of the policies, and the choice of a canary.
 fn explain_policies(
-    plan: &Plan,
+    compiled: &CompiledConfig,
     settings: &Settings,
     request: &ExplainRequest,
     explanation: &mut Explanation,
 ) {
-    let Ok(mut parsed) = ParsedRequest::read(request, &plan.limits) else {
+    let Ok(mut parsed) = ParsedRequest::read(request, &compiled.limits) else {
         return;
     };
     let mut hooks = HookQueue::default();
-    if let Some(cookies) = take_private_cookies(&mut parsed.headers, &plan.private_cookies) {
+    if let Some(cookies) = take_private_cookies(&mut parsed.headers, &compiled.private_cookies) {
         hooks.notes.insert(cookies);
     }
-    plan.protected_headers.clean_simulated(&mut parsed.headers);
-    let Ok((matched, path)) = plan.find(&parsed.head(), &parsed.path, &mut Reading::default())
+    compiled
+        .protected_headers
+        .clean_simulated(&mut parsed.headers);
+    let Ok((matched, path)) = compiled.find(&parsed.head(), &parsed.path, &mut Reading::default())
     else {
         return;
     };
     // Paths that a policy type serves itself are not dry-run.
-    if plan.catalog.has_path(&path) {
+    if compiled.catalog.has_path(&path) {
         return;
     }
 
     let path = matched.path_for_policies(&path).into_owned();
-    for name in plan.drop_set_headers(matched, &mut parsed.headers) {
+    for name in compiled.drop_set_headers(matched, &mut parsed.headers) {
         explanation.add_dropped_header(name.as_str(), DropReason::SetByConfig.describe());
     }
     if !settings.limits.underscores_in_headers {
-        for name in plan.drop_punctuated(matched, &parsed.method, &mut parsed.headers) {
+        for name in compiled.drop_punctuated(matched, &parsed.method, &mut parsed.headers) {
             explanation.add_dropped_header(name.as_str(), DropReason::Punctuation.describe());
         }
     }
@@ -123,7 +125,7 @@ fn explain_policies(
     }
 
     let dry_run = PolicyDryRun {
-        plan,
+        compiled,
         settings,
         body: &request.body,
         deadline: Instant::now() + POLICIES_TIMEOUT,
@@ -131,13 +133,13 @@ fn explain_policies(
     let running = dry_run.run(&parsed, &path, matched, hooks, &mut explanation.policies);
     let variant = Handle::current().block_on(running);
     if let Some(canary) = canary {
-        explanation.action = Some(canary.describe(plan, variant, &route.action.describe()));
+        explanation.action = Some(canary.describe(compiled, variant, &route.action.describe()));
     }
 }
 
 /// Runs the policies of one request.
 struct PolicyDryRun<'p> {
-    plan: &'p Plan,
+    compiled: &'p CompiledConfig,
     settings: &'p Settings,
     body: &'p str,
     deadline: Instant,
@@ -178,7 +180,7 @@ impl Outbound for NullOutbound {
 
 /// A chain that shows the declarations of a request's policies, and runs nothing.
 struct DeclaredChain<'p> {
-    plan: &'p Plan,
+    compiled: &'p CompiledConfig,
     matched: Matched<'p>,
 }
 
@@ -188,7 +190,7 @@ impl RemainingChain for DeclaredChain<'_> {
     }
 
     fn for_each_declaration(&self, visit: &mut dyn FnMut(&Declaration)) {
-        for declaration in self.plan.declarations(self.matched) {
+        for declaration in self.compiled.declarations(self.matched) {
             visit(declaration);
         }
     }
@@ -240,14 +242,14 @@ impl PolicyDryRun<'_> {
             certificate: None,
         };
         let environment = Environment {
-            directory: self.plan,
+            directory: self.compiled,
             outbound: &NullOutbound,
             freshness: &self.settings.freshness,
             rates: &self.settings.rate_limits,
             memory: &memory,
         };
         let remaining = DeclaredChain {
-            plan: self.plan,
+            compiled: self.compiled,
             matched,
         };
         let mut exchange = Exchange::new(environment, routed, &mut hooks);
@@ -255,7 +257,7 @@ impl PolicyDryRun<'_> {
 
         self.check_all(policies, &mut exchange).await;
         match matched.route.canary() {
-            Some(canary) => canary.choose_for(self.plan, &exchange),
+            Some(canary) => canary.choose_for(self.compiled, &exchange),
             None => Variant::None,
         }
     }
@@ -269,7 +271,12 @@ impl PolicyDryRun<'_> {
                 policy.result = PolicyResult::NotReached;
                 continue;
             }
-            match self.plan.catalog.get(&policy.kind).map(|kind| kind.explain) {
+            match self
+                .compiled
+                .catalog
+                .get(&policy.kind)
+                .map(|kind| kind.explain)
+            {
                 Some(Explain::Run) => self.check(policy, exchange).await,
                 Some(Explain::Unable(why)) => policy.why = Some(why.to_owned()),
                 Some(Explain::Skip) | None => continue,
@@ -353,10 +360,10 @@ impl PolicyDryRun<'_> {
 
     /// Compiles a separate instance of a policy, so that the live counters are not affected.
     fn compile(&self, name: &Name) -> Option<GroupedPolicy> {
-        let config = self.plan.config();
+        let config = self.compiled.config();
         let compiler = Compiler {
             purpose: Purpose::Explain,
-            ..self.plan.compiler(config)
+            ..self.compiled.compiler(config)
         };
         GroupedPolicy::build(name, &config.policies.get(name)?.spec, None, compiler).ok()
     }

@@ -6,22 +6,24 @@ use model::{Config, Kind, objects::Diff};
 use tokio::{sync::watch, time::timeout};
 
 use super::Installer;
-use crate::compiled::{Plan, install::CompileError};
+use crate::compiled::{CompiledConfig, install::CompileError};
 
 /// How often the installer looks for revocations during a compilation.
 const INTERVAL: Duration = Duration::from_millis(100);
 
 impl Installer {
     /// Like [`Self::install`], but runs `compile` on another thread. Until that ends, the active
-    /// Plan gets the revocations of the newest of `configs`.
+    /// compiled config gets the revocations of the newest of `configs`.
     pub(super) async fn install_while_revoking(
         &self,
         config: Arc<Config>,
         configs: &watch::Receiver<Arc<Config>>,
-        compile: impl FnOnce(&Plan, &Config) -> Result<Plan, CompileError> + Send + 'static,
+        compile: impl FnOnce(&CompiledConfig, &Config) -> Result<CompiledConfig, CompileError>
+        + Send
+        + 'static,
     ) {
         let mut compiling = pin!(panics::spawn_blocking({
-            let old = self.plan.load_full();
+            let old = self.compiled.load_full();
             let config = config.clone();
             move || panics::catch(|| compile(&old, &config))
         }));
@@ -41,7 +43,7 @@ impl Installer {
 
             let revoked = overtaking.as_ref().unwrap_or(&*config);
             let revoked = revoked.with_revocations_of(&newest);
-            let active = self.plan.load_full();
+            let active = self.compiled.load_full();
             let mut served = active.config().with_revocations_of(&newest);
             // If `config` moves an alias of a consumer, its later deletion looks like a renaming.
             for diff in config.consumers.diff(&revoked.consumers) {
@@ -58,25 +60,31 @@ impl Installer {
         };
 
         // The task only fails if the runtime stops.
-        if let Ok(compiled) = joined {
-            self.finish_install(&config, compiled, overtaking.as_ref());
+        if let Ok(result) = joined {
+            self.finish_install(&config, result, overtaking.as_ref());
         }
     }
 }
 
-/// Returns the Plan for `config`, or `None` if it can't be compiled.
-fn try_install(plan: &Plan, config: &Config) -> Option<Plan> {
-    panics::catch(|| plan.install(config)).ok()?.ok()
+/// Compiles `config`, or returns `None` if that fails.
+fn try_install(compiled: &CompiledConfig, config: &Config) -> Option<CompiledConfig> {
+    panics::catch(|| compiled.install(config)).ok()?.ok()
 }
 
-/// Returns `new` with the revocations that the `active` Plan has got from `overtaking`, if any.
-pub(super) fn carry_over(active: &Plan, new: Plan, overtaking: Option<&Config>) -> Plan {
+/// Returns `new` with the revocations that the `active` compiled config has got from `overtaking`,
+/// if any.
+pub(super) fn carry_over(
+    active: &CompiledConfig,
+    new: CompiledConfig,
+    overtaking: Option<&Config>,
+) -> CompiledConfig {
     let Some(overtaking) = overtaking else {
         return new;
     };
     let revoked = try_install(&new, &new.config().with_revocations_of(overtaking));
     let mut next = revoked.unwrap_or(new);
-    // Both Plans have counted on from the same version, so they could have the same number.
+    // Both compiled configs have counted on from the same version, so they could have the same
+    // number.
     next.access_version = active.access_version + 1;
     next
 }
@@ -95,16 +103,16 @@ mod tests {
     /// Installs `slow` over `first`, and publishes the `later` configs during its compilation.
     /// Returns the served configs at the end of that compilation, and after it.
     async fn overtake(first: &Config, slow: &Config, later: &[Config]) -> [Config; 2] {
-        let plan = Plan::empty().install(first).unwrap();
-        let plan = Arc::new(ArcSwap::from_pointee(plan));
+        let compiled = CompiledConfig::empty().install(first).unwrap();
+        let compiled = Arc::new(ArcSwap::from_pointee(compiled));
         let (sources, _unresolved) = Sources::new();
-        let installer = Installer::new(plan.clone(), sources, &Registry::new()).unwrap();
-        let served = || Config::clone(plan.load().config());
+        let installer = Installer::new(compiled.clone(), sources, &Registry::new()).unwrap();
+        let served = || Config::clone(compiled.load().config());
 
         let slow = Arc::new(slow.clone());
         let (publish, configs) = watch::channel(slow.clone());
         let (release, released) = std::sync::mpsc::channel::<()>();
-        let compile = move |old: &Plan, config: &Config| {
+        let compile = move |old: &CompiledConfig, config: &Config| {
             released.recv().unwrap();
             old.install(config)
         };
@@ -122,7 +130,7 @@ mod tests {
         };
 
         let ((), during) = tokio::join!(installing, observing);
-        assert_eq!(plan.load().revision(), slow.revision);
+        assert_eq!(compiled.load().revision(), slow.revision);
         [during, served()]
     }
 

@@ -41,7 +41,7 @@ use self::{
 };
 use super::Gateway;
 use crate::{
-    compiled::{Plan, explain::ParsedRequest, protected_headers::ProtectedHeaders},
+    compiled::{CompiledConfig, explain::ParsedRequest, protected_headers::ProtectedHeaders},
     settings::Settings,
 };
 
@@ -192,15 +192,15 @@ async fn find_route(
     request: ExplainRequest,
 ) -> Result<(Option<Name>, ProtectedHeaders), TrialError> {
     let limits = Arc::new(settings.limits.clone());
-    let mut empty = Plan::new(catalog.clone());
+    let mut empty = CompiledConfig::new(catalog.clone());
     empty.protected_headers.listed = settings.options.pass_headers.as_slice().into();
     let compiling = panics::spawn_blocking(move || {
-        let mut plan = empty
+        let mut compiled = empty
             .install(&config)
             .map_err(|error| TrialError::Config(error.to_string()))?;
-        plan.limits = limits;
-        let route = plan.explain(&request).route;
-        Ok((route, plan.protected_headers))
+        compiled.limits = limits;
+        let route = compiled.explain(&request).route;
+        Ok((route, compiled.protected_headers))
     });
     compiling.await.map_err(failed)?
 }

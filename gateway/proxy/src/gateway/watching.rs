@@ -50,11 +50,11 @@ impl Gateway {
     ) -> impl Future<Output = Result<TapBatch, TapError>> + use<> {
         let taps = self.server.shared.taps.clone();
         let opening = taps.open(id.to_owned(), filter.clone());
-        let plan = self.plan.load_full();
+        let compiled = self.compiled.load_full();
         let has_headers = filter.headers;
         let read = move |tap: &Tap| {
             let credentials = if has_headers {
-                plan.credential_headers()
+                compiled.credential_headers()
             } else {
                 Vec::new()
             };
@@ -92,7 +92,7 @@ impl Gateway {
 
     /// Returns the state of each sink, except for webhooks.
     pub fn sinks(&self) -> Vec<SinkState> {
-        self.plan
+        self.compiled
             .load()
             .sinks
             .queued
@@ -103,7 +103,7 @@ impl Gateway {
 
     /// Returns the webhooks of the served config.
     pub fn webhooks(&self) -> Arc<[Webhook]> {
-        self.plan.load().sinks.webhooks.clone()
+        self.compiled.load().sinks.webhooks.clone()
     }
 
     /// Sends a JSON body to a webhook of the served config.

@@ -42,7 +42,7 @@ impl<'a> Flow<'a> {
             identity: self.connection.is_identity_trusted,
         };
         // A trusted proxy needs no exception, and `drop_set_headers` must not see its headers.
-        let protected = &self.plan.protected_headers;
+        let protected = &self.compiled.protected_headers;
         let is_exception = |name: &HeaderName| !trust.identity && protected.is_exception(name);
         let hop = headers::clean_request_into(&mut head.headers, trust, is_exception, removed);
         if hop.has_unknown_expectation {
@@ -67,7 +67,10 @@ impl<'a> Flow<'a> {
             self.services.metrics.count_limit(Limit::BodyBytes);
             return Err(ErrorResponse::body_too_large(error.bytes_max).into());
         }
-        if !self.connection.may_request(host, &self.plan.certificates) {
+        if !self
+            .connection
+            .may_request(host, &self.compiled.certificates)
+        {
             // Close the connection, so that the client reconnects with a handshake for the right
             // host. That handshake also tells a client that its certificate is revoked.
             self.connection.finish();
@@ -94,7 +97,7 @@ impl<'a> Flow<'a> {
         };
         let mut reading = Reading::new(self.upload.is_some());
         let (matched, path) = self
-            .plan
+            .compiled
             .find(&request, raw_path, &mut reading)
             .map_err(|why| {
                 match why {
@@ -112,7 +115,7 @@ impl<'a> Flow<'a> {
 
         self.sample_routed(&request, &matched.route.name);
         self.record_route(matched.route, &head.headers);
-        if self.plan.bypasses_mtls(&request, matched) {
+        if self.compiled.bypasses_mtls(&request, matched) {
             self.record_client(&head.headers);
             return Err(ErrorResponse::MTLS_REQUIRED.into());
         }
@@ -141,8 +144,8 @@ impl<'a> Flow<'a> {
             headers: &head.headers,
             arrival: self.connection.arrival(),
         };
-        let plan = self.plan;
-        match plan.intended_route(&request) {
+        let compiled = self.compiled;
+        match compiled.intended_route(&request) {
             Some(route) => self.record_route(route, &head.headers),
             None => self.record_owner(&request),
         }
@@ -150,7 +153,7 @@ impl<'a> Flow<'a> {
 
     /// Attributes a request without a route to the team in whose host prefix it lies.
     fn record_owner(&mut self, head: &Head<'_>) {
-        let owner = self.plan.intended_owner(head);
+        let owner = self.compiled.intended_owner(head);
         self.ending.record.summary.set_owner(owner);
     }
 
@@ -174,8 +177,8 @@ impl<'a> Flow<'a> {
         let label = services.client.traffic.route_label(&route.name);
         self.ending.record.summary.set_route(&route.name, label);
 
-        let counts = &self.plan.route_counts;
-        self.counted.counts = Some(counts.for_worker(self.plan, route, services.client.number));
+        let counts = &self.compiled.route_counts;
+        self.counted.counts = Some(counts.for_worker(self.compiled, route, services.client.number));
     }
 
     /// Applies the route's `access_log`, which overrides the setting of the node.
@@ -185,11 +188,11 @@ impl<'a> Flow<'a> {
         let record = &mut self.ending.record;
         match route.access_log {
             // Sinks and taps need the details even if the access log does not.
-            LogRule::Off if !self.plan.sinks.wants_requests && !services.taps.is_active() => {
+            LogRule::Off if !self.compiled.sinks.wants_requests && !services.taps.is_active() => {
                 record.details = None;
             }
             LogRule::On if record.details.is_none() => {
-                services.add_details(record, self.plan, self.connection, headers);
+                services.add_details(record, self.compiled, self.connection, headers);
             }
             _ => {}
         }
@@ -215,7 +218,7 @@ impl<'a> Flow<'a> {
         // Revision 0 alone does not show that the node has no config: a new cluster's empty config
         // has it too. But that config has an age, because a majority has confirmed it.
         let lacks_config =
-            self.plan.revision().0 == 0 && self.services.settings.freshness.age().is_none();
+            self.compiled.revision().0 == 0 && self.services.settings.freshness.age().is_none();
         match why {
             Unrouted::NoRoute if lacks_config => ErrorResponse::NO_CONFIG,
             Unrouted::NoRoute => ErrorResponse::NO_ROUTE,

@@ -29,7 +29,7 @@ use super::{
     Flow, Rejection, RequestTarget, Start, background::RouteChain, client_body::Ending,
     decoded_size, owned_streams::CallerId,
 };
-use crate::compiled::{Action, Matched, Plan};
+use crate::compiled::{Action, CompiledConfig, Matched};
 
 /// The timeout for each wait of a policy.
 const POLICY_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -89,7 +89,7 @@ impl Flow<'_> {
         let remaining = RouteChain {
             services: self.services,
             connection: self.connection,
-            plan: self.plan,
+            compiled: self.compiled,
             matched,
             target,
             version: head.version,
@@ -111,10 +111,10 @@ impl Flow<'_> {
             client,
             certificate: self
                 .connection
-                .certificate_for(&target.host, &self.plan.certificates),
+                .certificate_for(&target.host, &self.compiled.certificates),
         };
         let mut exchange = Exchange::new(
-            self.services.environment(self.plan),
+            self.services.environment(self.compiled),
             request,
             &mut self.hooks,
         );
@@ -122,10 +122,10 @@ impl Flow<'_> {
         exchange.caller = start.caller.map(|caller| *caller);
         exchange.received = remaining.received.as_deref();
 
-        let policies = policies_to_run(self.plan, matched, start.after.as_ref(), &exchange);
+        let policies = policies_to_run(self.compiled, matched, start.after.as_ref(), &exchange);
         let deadlines = &self.services.deadlines;
         let outcome = run_policies(deadlines, policies, &mut exchange, |policy, decided, _| {
-            record_decision(&mut self.ending, self.plan, policy.name(), decided);
+            record_decision(&mut self.ending, self.compiled, policy.name(), decided);
         })
         .await;
 
@@ -165,7 +165,7 @@ impl Flow<'_> {
     pub(super) fn blame_running_policy(&mut self) {
         let Some(matched) = self.matched else { return };
         for name in matched.policies() {
-            if let Some(policy) = self.plan.policies.get(name)
+            if let Some(policy) = self.compiled.policies.get(name)
                 && policy_id(policy) == self.hooks.running
             {
                 self.ending.record.summary.set_policy(name);
@@ -181,8 +181,8 @@ pub(super) fn replace_method(head: &mut Parts, method: Method) {
     head.extensions.insert(ClientMethod(client_method));
 }
 
-/// Identifies a policy within its Plan by its address, which is stable while the request holds the
-/// Plan. A clone of the name would contend on its reference count.
+/// Identifies a policy within its compiled config by its address, which is stable while the request
+/// holds the compiled config. A clone of the name would contend on its reference count.
 fn policy_id(policy: &GroupedPolicy) -> usize {
     ptr::from_ref(policy).addr()
 }
@@ -191,7 +191,7 @@ fn policy_id(policy: &GroupedPolicy) -> usize {
 #[inline]
 fn record_decision(
     ending: &mut Ending,
-    plan: &Plan,
+    compiled: &CompiledConfig,
     policy: &Name,
     decided: &Result<Verdict, Refusal>,
 ) {
@@ -206,7 +206,7 @@ fn record_decision(
         Ok(Verdict::Deny(reason, _)) => ending.denial = Some(*reason),
         Ok(Verdict::Wait(_)) => {
             // A cache waits for the target, so that time is not attributed to the policy.
-            if let Some(waiting) = plan.policies.get(policy)
+            if let Some(waiting) = compiled.policies.get(policy)
                 && waiting.stage != Stage::Cache
             {
                 ending.wait_began = Some(timer::last());
@@ -254,15 +254,15 @@ fn record_chain(ending: &mut Ending, exchange: &mut Exchange<'_>, refused: Optio
 }
 
 /// Returns a request's policies in order, or only the ones after `after`. A route added by the
-/// gateway itself can inherit the early limits of another route. An item is `None` if the Plan
-/// lacks the policy.
+/// gateway itself can inherit the early limits of another route. An item is `None` if the compiled
+/// config lacks the policy.
 fn policies_to_run<'p>(
-    plan: &'p Plan,
+    compiled: &'p CompiledConfig,
     matched: Matched<'p>,
     after: Option<&Name>,
     exchange: &Exchange<'_>,
 ) -> impl Iterator<Item = Option<&'p GroupedPolicy>> + use<'p> {
-    let limiting_route = plan.limiting_route(&Head {
+    let limiting_route = compiled.limiting_route(&Head {
         method: exchange.method,
         host: exchange.host,
         path: exchange.path,
@@ -274,8 +274,8 @@ fn policies_to_run<'p>(
         .into_iter()
         .flat_map(Matched::policies)
         // A team must not be able to block the logins and token requests of the platform.
-        .filter(move |name| plan.config.owner(name.as_str()).team().is_none())
-        .filter_map(move |name| plan.policies.get(name))
+        .filter(move |name| compiled.config.owner(name.as_str()).team().is_none())
+        .filter_map(move |name| compiled.policies.get(name))
         .filter(|policy| policy.stage == Stage::EarlyLimit)
         .map(|policy| Some(&**policy));
 
@@ -286,7 +286,7 @@ fn policies_to_run<'p>(
     let route_policies = matched
         .policies()
         .skip(skipped)
-        .map(move |name| plan.policies.get(name).map(|policy| &**policy));
+        .map(move |name| compiled.policies.get(name).map(|policy| &**policy));
     inherited_limits.chain(route_policies)
 }
 

@@ -19,7 +19,7 @@ use super::{
     Flow, RequestTarget, ResponseForm, Start,
     client_body::Ending,
     forward::origin_form,
-    services::{PinnedPlan, Services},
+    services::{PinnedConfig, Services},
 };
 use crate::compiled::{CompiledRoute, Matched, required::RequirementSet};
 
@@ -27,7 +27,7 @@ use crate::compiled::{CompiledRoute, Matched, required::RequirementSet};
 pub(super) struct RouteChain<'f> {
     pub(super) services: &'f Rc<Services>,
     pub(super) connection: &'f Rc<Connection>,
-    pub(super) plan: &'f Rc<PinnedPlan>,
+    pub(super) compiled: &'f Rc<PinnedConfig>,
     pub(super) matched: Matched<'f>,
     pub(super) target: &'f RequestTarget<'f>,
     /// The version of HTTP that the client speaks.
@@ -52,7 +52,7 @@ impl RouteChain<'_> {
             return stable;
         };
         if self.variant.get() == Variant::None {
-            self.variant.set(canary.choose_for(self.plan, exchange));
+            self.variant.set(canary.choose_for(self.compiled, exchange));
         }
         match self.variant.get() {
             Variant::Canary => stable.and(Effect {
@@ -76,7 +76,7 @@ impl RemainingChain for RouteChain<'_> {
         let step_policies = route.steps().iter().flat_map(|step| &step.policies);
         later
             .chain(step_policies)
-            .filter_map(|name| self.plan.policies.get(name)?.effect(groups))
+            .filter_map(|name| self.compiled.policies.get(name)?.effect(groups))
             .fold(self.action_effect(exchange), Effect::and)
     }
 
@@ -85,12 +85,12 @@ impl RemainingChain for RouteChain<'_> {
         provenance.targets().all(|target| {
             route
                 .serving_upstreams()
-                .any(|name| self.plan.has_target(name, target))
+                .any(|name| self.compiled.has_target(name, target))
         })
     }
 
     fn for_each_declaration(&self, visit: &mut dyn FnMut(&Declaration)) {
-        for declaration in self.plan.declarations(self.matched) {
+        for declaration in self.compiled.declarations(self.matched) {
             visit(declaration);
         }
     }
@@ -98,13 +98,15 @@ impl RemainingChain for RouteChain<'_> {
     fn body_bytes_max(&self, groups: &[Name]) -> Option<u64> {
         self.matched
             .policies()
-            .filter_map(|name| self.plan.policies.get(name))
+            .filter_map(|name| self.compiled.policies.get(name))
             .filter_map(|policy| policy.for_groups(groups).declaration().body_bytes_max)
             .min()
     }
 
     fn owns(&self, address: &Address, head: &Head<'_>) -> bool {
-        self.plan.router.is_owner(self.matched.route, address, head)
+        self.compiled
+            .router
+            .is_owner(self.matched.route, address, head)
             && !self.matched.evades_requirement(head.host, &address.paths)
     }
 
@@ -122,7 +124,7 @@ impl RemainingChain for RouteChain<'_> {
         let detached = Detached {
             services: self.services.clone(),
             connection: self.connection.clone(),
-            plan: self.plan.clone(),
+            compiled: self.compiled.clone(),
             route: route.clone(),
             index,
             exempt,
@@ -147,7 +149,7 @@ struct Detached {
     services: Rc<Services>,
     /// The connection of the client that caused the request. Targets get its address.
     connection: Rc<Connection>,
-    plan: Rc<PinnedPlan>,
+    compiled: Rc<PinnedConfig>,
     route: Arc<CompiledRoute>,
     index: usize,
     exempt: RequirementSet,
@@ -163,7 +165,7 @@ impl Detached {
         let Self {
             services,
             connection,
-            plan,
+            compiled,
             route,
             index,
             exempt,
@@ -196,7 +198,7 @@ impl Detached {
 
         let id = services.ids.create();
         let ending = Ending::without_client(&services, &connection);
-        let mut flow = Flow::new(&services, &connection, &plan, &id, ending);
+        let mut flow = Flow::new(&services, &connection, &compiled, &id, ending);
         flow.variant = variant;
         flow.hooks.share_response();
         flow.hooks.on_boxed_response(hook);

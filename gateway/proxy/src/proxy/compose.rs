@@ -147,7 +147,7 @@ impl Flow<'_> {
         let upstreams = Upstreams {
             services: self.services,
             connection: self.connection,
-            plan: self.plan,
+            compiled: self.compiled,
             composition,
             route,
             route_label: self.ending.record.summary.route_label,
@@ -200,15 +200,15 @@ impl Flow<'_> {
         // A step gets a credential only if its `send` names it.
         let describes_caller = |name: &HeaderName| {
             let is_identity = self
-                .plan
+                .compiled
                 .declarations(matched)
                 .any(|policy| policy.identity_headers.contains(name));
             is_identity && !model::credential::is_credential(name.as_str())
         };
         let is_clients_credential = |name: &HeaderName| {
-            self.plan.protected_headers.is_exception(name)
+            self.compiled.protected_headers.is_exception(name)
                 && !self.connection.is_identity_trusted
-                && !self.plan.declarations(matched).any(|policy| {
+                && !self.compiled.declarations(matched).any(|policy| {
                     policy.changes_any_request_header || policy.set_headers().any(|set| set == name)
                 })
         };

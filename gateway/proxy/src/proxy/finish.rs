@@ -115,7 +115,12 @@ impl Flow<'_> {
         }
 
         if let Some(matched) = self.matched {
-            outer_caches::describe(self.plan, matched, self.hooks.notes.get(), &mut response);
+            outer_caches::describe(
+                self.compiled,
+                matched,
+                self.hooks.notes.get(),
+                &mut response,
+            );
         }
         // This comes after the hooks, so that they see the same handshake for all versions of HTTP.
         if form.is_websocket && response.status() == StatusCode::SWITCHING_PROTOCOLS {

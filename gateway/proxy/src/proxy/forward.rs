@@ -399,7 +399,7 @@ impl Flow<'_> {
         }
 
         if let Some(certificate) =
-            connection.certificate_for(&request_target.host, &self.plan.certificates)
+            connection.certificate_for(&request_target.host, &self.compiled.certificates)
         {
             certificate.add_headers(headers, |name| !overrides.contains(name));
         }

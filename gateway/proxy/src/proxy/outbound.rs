@@ -48,7 +48,7 @@ impl Services {
         Box::pin(async move {
             let services = services.ok_or(Reason::NoTarget)?;
             let compiled = services
-                .plan()
+                .compiled_config()
                 .upstream(&upstream)
                 .cloned()
                 .ok_or(Reason::NoTarget)?;

@@ -14,7 +14,7 @@ use policy::{
     notes::PersonalChanges,
 };
 
-use crate::compiled::{Matched, Plan};
+use crate::compiled::{CompiledConfig, Matched};
 
 /// The clients that may get a stored copy of a response, by the response's headers.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -71,7 +71,7 @@ impl Audience {
 ///
 /// `changes` are the changes of policies that no declaration covers. They count as personal.
 pub(super) fn describe<B>(
-    plan: &Plan,
+    compiled: &CompiledConfig,
     matched: Matched<'_>,
     changes: Option<&PersonalChanges>,
     response: &mut Response<B>,
@@ -91,13 +91,13 @@ pub(super) fn describe<B>(
         return;
     }
 
-    for policy in plan.declarations(matched) {
+    for policy in compiled.declarations(matched) {
         for name in &policy.varies_by {
             vary::add(headers, name);
         }
     }
 
-    let by_policies = policy_dependence(plan, matched);
+    let by_policies = policy_dependence(compiled, matched);
     let by_route = route.dependence();
     // Only an explicit `public` says that all callers get the same response.
     let is_per_caller = !is_public || by_policies.max(by_route) != Dependence::None;
@@ -105,27 +105,35 @@ pub(super) fn describe<B>(
     let is_per_request =
         by_policies == Dependence::Request || (by_route == Dependence::Request && !is_public);
     let is_personalised = is_per_caller && changes.is_some();
-    if is_per_request || is_personalised || varies_by_computed(plan, matched, changes, headers) {
+    if is_per_request || is_personalised || varies_by_computed(compiled, matched, changes, headers)
+    {
         make_private(response);
         return;
     }
 
     if is_per_caller {
-        for policy in plan.declarations(matched) {
+        for policy in compiled.declarations(matched) {
             vary_by_credentials(policy, headers);
         }
     }
 }
 
 /// Returns the strongest dependence among the policies of a route and of its steps.
-fn policy_dependence(plan: &Plan, matched: Matched<'_>) -> Dependence {
+fn policy_dependence(compiled: &CompiledConfig, matched: Matched<'_>) -> Dependence {
     let step_dependences = matched
         .route
         .steps()
         .iter()
         .flat_map(|step| &step.policies)
-        .filter_map(|name| plan.policies.get(name)?.declaration().assumed_dependence());
-    plan.declarations(matched)
+        .filter_map(|name| {
+            compiled
+                .policies
+                .get(name)?
+                .declaration()
+                .assumed_dependence()
+        });
+    compiled
+        .declarations(matched)
         .map(|policy| policy.dependence)
         .chain(step_dependences)
         .max()
@@ -134,14 +142,14 @@ fn policy_dependence(plan: &Plan, matched: Matched<'_>) -> Dependence {
 
 /// True if `Vary` names a request header that the gateway computes. Outer caches never see it.
 fn varies_by_computed(
-    plan: &Plan,
+    compiled: &CompiledConfig,
     matched: Matched<'_>,
     changes: Option<&PersonalChanges>,
     headers: &HeaderMap,
 ) -> bool {
     let varies_by = |name: &HeaderName| vary::contains(headers, name);
     let route_changes = &matched.route.request;
-    let mut identity_headers = plan
+    let mut identity_headers = compiled
         .declarations(matched)
         .flat_map(|declaration| &declaration.identity_headers);
 

@@ -27,7 +27,7 @@ use policy::{
     directory::Directory,
 };
 
-use crate::compiled::Plan;
+use crate::compiled::CompiledConfig;
 
 /// The credentials with which a caller was accepted, so that an open stream can check them again.
 #[derive(Debug, Clone)]
@@ -82,15 +82,15 @@ pub(super) struct Owner {
 }
 
 impl Owner {
-    fn has_access(&self, plan: &Plan, now: Timestamp) -> bool {
+    fn has_access(&self, compiled: &CompiledConfig, now: Timestamp) -> bool {
         if let Some(caller) = &self.caller
-            && !caller.has_access(plan, now)
+            && !caller.has_access(compiled, now)
         {
             return false;
         }
         self.chain
             .as_ref()
-            .is_none_or(|chain| !plan.certificates.is_revoked(chain))
+            .is_none_or(|chain| !compiled.certificates.is_revoked(chain))
     }
 }
 
@@ -98,7 +98,7 @@ impl Owner {
 #[derive(Default)]
 pub(crate) struct OwnedStreams {
     open: RefCell<Vec<Weak<OwnedStream>>>,
-    /// The `Plan::access_version` at which the streams were last checked.
+    /// The `CompiledConfig::access_version` at which the streams were last checked.
     checked_version: Cell<u64>,
 }
 
@@ -113,9 +113,14 @@ pub(crate) struct OwnedStream {
 
 impl OwnedStreams {
     /// Watches a stream until the returned value is dropped.
-    pub(super) fn open(&self, owner: Owner, plan: &Plan, now: Timestamp) -> Rc<OwnedStream> {
+    pub(super) fn open(
+        &self,
+        owner: Owner,
+        compiled: &CompiledConfig,
+        now: Timestamp,
+    ) -> Rc<OwnedStream> {
         // The caller may have lost access before the target responded.
-        let is_revoked = Cell::new(!owner.has_access(plan, now));
+        let is_revoked = Cell::new(!owner.has_access(compiled, now));
         let stream = Rc::new(OwnedStream {
             owner,
             is_revoked,
@@ -132,17 +137,17 @@ impl OwnedStreams {
     }
 
     /// Ends the streams of callers who have lost their access.
-    pub(crate) fn end_revoked(&self, plan: &Plan, now: Timestamp) {
-        if self.checked_version.get() == plan.access_version {
+    pub(crate) fn end_revoked(&self, compiled: &CompiledConfig, now: Timestamp) {
+        if self.checked_version.get() == compiled.access_version {
             return;
         }
-        self.checked_version.set(plan.access_version);
+        self.checked_version.set(compiled.access_version);
 
         self.open.borrow_mut().retain(|stream| {
             let Some(stream) = stream.upgrade() else {
                 return false;
             };
-            let has_access = stream.owner.has_access(plan, now);
+            let has_access = stream.owner.has_access(compiled, now);
             if !has_access {
                 stream.revoke();
             }

@@ -42,8 +42,8 @@ impl Flow<'_> {
     }
 
     fn is_required_processor(&self, name: &Name) -> bool {
-        let policy = self.plan.policies.get(name);
-        let mut requirements = self.plan.config.requirements.values();
+        let policy = self.compiled.policies.get(name);
+        let mut requirements = self.compiled.config.requirements.values();
         policy.is_some_and(|policy| policy.declaration().changes_any_request_header)
             && requirements.any(|entry| entry.spec.policies.contains(name))
     }

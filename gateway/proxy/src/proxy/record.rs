@@ -16,28 +16,32 @@ use gateway_core::{
 use http::{HeaderMap, request::Parts};
 
 use super::{client_address, services::Services};
-use crate::compiled::Plan;
+use crate::compiled::CompiledConfig;
 
 impl Services {
     /// True if the access log, a sink or a tap may want any request. Routes can also switch the log
     /// on.
     #[inline]
-    pub(crate) fn records_all(&self, plan: &Plan) -> bool {
-        self.taps.records_all_requests() || plan.sinks.wants_requests
+    pub(crate) fn records_all(&self, compiled: &CompiledConfig) -> bool {
+        self.taps.records_all_requests() || compiled.sinks.wants_requests
     }
 
     /// Adds the details for a log line to a record, and returns them.
     pub(crate) fn add_details<'r>(
         &self,
         record: &'r mut ExchangeRecord,
-        plan: &Plan,
+        compiled: &CompiledConfig,
         connection: &Connection,
         headers: &HeaderMap,
     ) -> &'r mut Details {
         record.summary.client = Some(client_address(self, connection, headers).nearest());
         let details = record.details.get_or_insert_default();
         details.is_logged = self.logs_requests();
-        details.read_headers(headers, &plan.sinks.headers, &plan.sinks.hidden_headers);
+        details.read_headers(
+            headers,
+            &compiled.sinks.headers,
+            &compiled.sinks.hidden_headers,
+        );
         details
     }
 
@@ -47,16 +51,16 @@ impl Services {
     pub(super) fn begin_details(
         &self,
         record: &mut ExchangeRecord,
-        plan: &Plan,
+        compiled: &CompiledConfig,
         connection: &Connection,
         head: &mut Parts,
         upload: Option<&Upload>,
     ) {
-        let details = self.add_details(record, plan, connection, &head.headers);
+        let details = self.add_details(record, compiled, connection, &head.headers);
         if self.taps.is_active() {
             // The bodies of requests to the routes of policies carry passwords and tokens.
             let is_policy_route =
-                path::normalise(head.uri.path()).is_ok_and(|path| plan.catalog.has_path(&path));
+                path::normalise(head.uri.path()).is_ok_and(|path| compiled.catalog.has_path(&path));
             details.capture = self.taps.capture(&head.headers, !is_policy_route);
             if let Some(capture) = &details.capture
                 && let Some(copy) = capture.request_body()
@@ -65,7 +69,7 @@ impl Services {
                 upload.progress().copy_to(copy);
             }
         }
-        if let Some(percent) = plan.sinks.trace_percent {
+        if let Some(percent) = compiled.sinks.trace_percent {
             details.trace = Some(Trace::begin(&mut head.headers, connection.trusted, percent));
         }
     }
@@ -99,7 +103,7 @@ impl Services {
         if let Some(line) = Line::new(record, outcome) {
             self.access.write(&line);
             self.sinks
-                .record(&self.plan().sinks, &self.settings.name, &line);
+                .record(&self.compiled_config().sinks, &self.settings.name, &line);
             self.taps.record(&line);
         }
     }

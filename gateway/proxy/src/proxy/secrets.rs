@@ -67,7 +67,7 @@ impl Flow<'_> {
         let client = &self.services.client;
         let mut copies = Copies::prepare(
             client,
-            |name| self.plan.upstream(name),
+            |name| self.compiled.upstream(name),
             route.mirrors(),
             request,
             prepare_copy,

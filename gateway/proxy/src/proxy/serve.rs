@@ -198,7 +198,8 @@ impl<'a> Flow<'a> {
         {
             let headers = hidden.restore_headers(&head.headers);
             let query = hidden.restore_query(query);
-            self.variant = canary.choose(self.plan, &headers, query.as_deref(), client.nearest());
+            self.variant =
+                canary.choose(self.compiled, &headers, query.as_deref(), client.nearest());
         }
     }
 
@@ -234,24 +235,24 @@ impl<'a> Flow<'a> {
         }
 
         let picked = weighted.pick_among(candidates, self.services.next_turn())?;
-        let sticky = weighted.find_session(self.plan, picked, candidates, &head.headers);
+        let sticky = weighted.find_session(self.compiled, picked, candidates, &head.headers);
         Some(sticky.unwrap_or(picked))
     }
 
     /// True if the upstream exists, and has the target with this id.
     fn has_target(&self, upstream: Option<&Name>, target: u64) -> bool {
         upstream
-            .and_then(|name| self.plan.upstream(name))
+            .and_then(|name| self.compiled.upstream(name))
             .is_some_and(|upstream| upstream.endpoints.index_of_target(target).is_some())
     }
 
     /// Returns the chosen upstream, once its targets are known.
     async fn upstream(&self, name: Option<&Name>) -> Result<UpstreamRef<'a>, ErrorResponse> {
-        // Borrow from the pinned Plan instead of cloning: all cores contend on an upstream's
-        // reference count.
-        let plan = self.plan;
+        // Borrow from the pinned compiled config instead of cloning: all cores contend on an
+        // upstream's reference count.
+        let compiled = self.compiled;
         let name = name.ok_or_else(|| ErrorResponse::unavailable(Reason::Internal))?;
-        let upstream = plan
+        let upstream = compiled
             .upstream(name)
             .ok_or_else(|| ErrorResponse::unavailable(Reason::Internal))?;
         if upstream.is_resolving {
@@ -265,7 +266,7 @@ impl<'a> Flow<'a> {
         let summary = &mut self.ending.record.summary;
         summary.side = self.variant;
         summary.set_upstream(&upstream.name);
-        summary.has_new_targets = upstream.targets_changed_at >= self.plan.revision_at;
+        summary.has_new_targets = upstream.targets_changed_at >= self.compiled.revision_at;
     }
 }
 

@@ -42,7 +42,7 @@ use super::{
     owned_streams::{CallerId, OwnedStream, OwnedStreams, Owner},
     sinks::SinkBuffers,
 };
-use crate::{compiled::Plan, settings::Settings};
+use crate::{compiled::CompiledConfig, settings::Settings};
 
 /// The per-worker services that exchanges use.
 pub(crate) struct Services {
@@ -66,7 +66,7 @@ pub(crate) struct Services {
     /// A separate budget for response bodies, so that slow readers can't starve requests of memory.
     pub(crate) response_memory: Arc<Memory>,
     cancellations: Arc<CancellationsByAddress>,
-    plan: RefCell<CurrentPlan>,
+    compiled: RefCell<CurrentConfig>,
     /// The counter of [`Self::next_turn`].
     turn: Cell<u64>,
     pub(crate) owned_streams: OwnedStreams,
@@ -83,7 +83,7 @@ pub(crate) struct WorkerCounts {
 #[derive(Debug, Clone)]
 pub(crate) struct Shared {
     pub(crate) settings: Arc<Settings>,
-    pub(crate) plan: Arc<ArcSwap<Plan>>,
+    pub(crate) compiled: Arc<ArcSwap<CompiledConfig>>,
     /// The number of cancelled HTTP/2 requests per client address.
     pub(crate) cancellations: Arc<CancellationsByAddress>,
     /// Writes the access log.
@@ -95,28 +95,28 @@ pub(crate) struct Shared {
     pub(crate) response_memory: Arc<Memory>,
 }
 
-/// The current Plan, and a pin on it that requests share.
-struct CurrentPlan {
-    cache: Cache<Arc<ArcSwap<Plan>>, Arc<Plan>>,
-    pinned: Rc<PinnedPlan>,
+/// The current compiled config, and a pin on it that requests share.
+struct CurrentConfig {
+    cache: Cache<Arc<ArcSwap<CompiledConfig>>, Arc<CompiledConfig>>,
+    pinned: Rc<PinnedConfig>,
 }
 
-impl CurrentPlan {
-    fn new(plan: Arc<ArcSwap<Plan>>) -> Self {
-        let mut cache = Cache::new(plan);
-        let pinned = Rc::new(PinnedPlan(cache.load().clone()));
+impl CurrentConfig {
+    fn new(compiled: Arc<ArcSwap<CompiledConfig>>) -> Self {
+        let mut cache = Cache::new(compiled);
+        let pinned = Rc::new(PinnedConfig(cache.load().clone()));
         Self { cache, pinned }
     }
 }
 
-/// A worker's handle to a Plan. Requests clone it with a thread-local reference count, because all
-/// cores contend on the Plan's own count.
-pub(crate) struct PinnedPlan(Arc<Plan>);
+/// A worker's handle to a compiled config. Requests clone it with a thread-local reference count,
+/// because all cores contend on the compiled config's own count.
+pub(crate) struct PinnedConfig(Arc<CompiledConfig>);
 
-impl std::ops::Deref for PinnedPlan {
-    type Target = Plan;
+impl std::ops::Deref for PinnedConfig {
+    type Target = CompiledConfig;
 
-    fn deref(&self) -> &Plan {
+    fn deref(&self) -> &CompiledConfig {
         &self.0
     }
 }
@@ -126,7 +126,7 @@ impl Services {
     pub(crate) fn new(number: usize, shared: Shared, counts: WorkerCounts) -> Rc<Self> {
         let Shared {
             settings,
-            plan,
+            compiled,
             cancellations,
             access,
             taps,
@@ -172,19 +172,19 @@ impl Services {
             body_memory,
             response_memory,
             cancellations,
-            plan: RefCell::new(CurrentPlan::new(plan)),
+            compiled: RefCell::new(CurrentConfig::new(compiled)),
             turn: Cell::new(0),
             owned_streams: OwnedStreams::default(),
             settings,
         })
     }
 
-    /// Returns the current Plan. A request keeps the same Plan until it ends.
-    pub(crate) fn plan(&self) -> Rc<PinnedPlan> {
-        let CurrentPlan { cache, pinned } = &mut *self.plan.borrow_mut();
+    /// Returns the current compiled config. A request keeps it until it ends.
+    pub(crate) fn compiled_config(&self) -> Rc<PinnedConfig> {
+        let CurrentConfig { cache, pinned } = &mut *self.compiled.borrow_mut();
         let newest = cache.load();
         if !Arc::ptr_eq(newest, &pinned.0) {
-            *pinned = Rc::new(PinnedPlan(newest.clone()));
+            *pinned = Rc::new(PinnedConfig(newest.clone()));
         }
         pinned.clone()
     }
@@ -202,20 +202,20 @@ impl Services {
         if owner.caller.is_none() && owner.chain.is_none() {
             return None;
         }
-        let plan = self.plan();
-        Some(self.owned_streams.open(owner, &plan, Timestamp::now()))
+        let compiled = self.compiled_config();
+        Some(self.owned_streams.open(owner, &compiled, Timestamp::now()))
     }
 
     /// Ends the streams of callers who have lost their access.
     pub(crate) fn end_revoked_streams(&self) {
         self.owned_streams
-            .end_revoked(&self.plan(), Timestamp::now());
+            .end_revoked(&self.compiled_config(), Timestamp::now());
     }
 
-    /// Returns the environment in which the policies of this Plan run.
-    pub(super) fn environment<'a>(&'a self, plan: &'a Plan) -> Environment<'a> {
+    /// Returns the environment in which the policies of this compiled config run.
+    pub(super) fn environment<'a>(&'a self, compiled: &'a CompiledConfig) -> Environment<'a> {
         Environment {
-            directory: plan,
+            directory: compiled,
             outbound: self,
             freshness: &self.settings.freshness,
             rates: &self.settings.rate_limits,
@@ -282,8 +282,8 @@ impl Services {
         Ok(())
     }
 
-    /// Waits until an upstream's targets are resolved. Returns the upstream from the updated Plan,
-    /// or `upstream` itself after the connect timeout.
+    /// Waits until an upstream's targets are resolved. Returns the upstream from the updated
+    /// compiled config, or `upstream` itself after the connect timeout.
     pub(crate) async fn wait_until_resolved(
         &self,
         upstream: Arc<CompiledUpstream>,
@@ -291,9 +291,10 @@ impl Services {
         let waiting = async {
             loop {
                 let mut resolved = pin!(upstream.state.resolved.notified());
-                // Enabled before the Plan is read, so that no notification is lost in between.
+                // Enabled before the compiled config is read, so that no notification is lost in
+                // between.
                 resolved.as_mut().enable();
-                match self.plan().upstream(&upstream.name) {
+                match self.compiled_config().upstream(&upstream.name) {
                     Some(newest) if newest.is_resolving => {}
                     newest => return newest.cloned(),
                 }

@@ -26,7 +26,7 @@ impl Flow<'_> {
         }
 
         let dropped = self
-            .plan
+            .compiled
             .drop_punctuated(matched, &head.method, &mut head.headers);
         for name in dropped {
             let name = name.as_str();

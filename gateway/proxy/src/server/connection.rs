@@ -82,20 +82,20 @@ pub(super) fn refuse_head(
     services.metrics.count_refusal(error.reason);
 
     let id = services.ids.create();
-    let plan = services.plan();
+    let compiled = services.compiled_config();
     let mut record = ExchangeRecord::default();
     services.summary_buffers.begin(
         &mut record.summary,
         &id,
         connection.peer.ip(),
-        plan.revision(),
+        compiled.revision(),
     );
     record.summary.verdict = Verdict::Refused;
     if error.reason == Reason::Invalid {
         record.summary.set_cause(error.text());
     }
-    if services.records_all(&plan) {
-        services.add_details(&mut record, &plan, connection, &HeaderMap::new());
+    if services.records_all(&compiled) {
+        services.add_details(&mut record, &compiled, connection, &HeaderMap::new());
     }
 
     let outcome = Outcome {

@@ -132,9 +132,9 @@ async fn handshake(
     }
 
     let server_certificate = {
-        let plan = services.plan();
-        let server_certificate = plan.certificates.for_client(&start.client_hello());
-        if plan.certificates.is_empty() {
+        let compiled = services.compiled_config();
+        let server_certificate = compiled.certificates.for_client(&start.client_hello());
+        if compiled.certificates.is_empty() {
             // A listener that only passes TLS through needs no certificate. The Gateway API expects
             // that it closes the connections for other hosts, without an alert.
             if has_tcp_routes {

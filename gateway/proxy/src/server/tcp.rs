@@ -58,7 +58,11 @@ pub(crate) async fn serve(
 async fn find_route(session: &mut TcpSession, stream: &mut TcpStream) -> Option<Routed> {
     let services = session.services.clone();
     let connection = session.connection.clone();
-    match services.plan().tcp.for_listener(session.listener.as_str()) {
+    match services
+        .compiled_config()
+        .tcp
+        .for_listener(session.listener.as_str())
+    {
         None => {
             session.end = End::NoRoute;
             return None;
@@ -83,8 +87,8 @@ async fn find_route(session: &mut TcpSession, stream: &mut TcpStream) -> Option<
     };
 
     // The config may have changed while the ClientHello was read.
-    let plan = services.plan();
-    let routes = plan.tcp.for_listener(session.listener.as_str());
+    let compiled = services.compiled_config();
+    let routes = compiled.tcp.for_listener(session.listener.as_str());
     match hello {
         Ok(accepted) => {
             session.sni = server_name(&accepted);
@@ -171,10 +175,10 @@ async fn decide_tls(
     };
 
     let host = server_name(&accepted);
-    let plan = services.plan();
-    let route = plan
+    let compiled = services.compiled_config();
+    let route = compiled
         .tcp
-        .for_tls(host.as_deref(), &plan.certificates, &plan.router);
+        .for_tls(host.as_deref(), &compiled.certificates, &compiled.router);
     let Some(route) = route.cloned() else {
         let stream = Watched::new(stream, connection.watch.clone());
         let start = Box::new(StartHandshake::from_parts(accepted, stream));
@@ -235,11 +239,11 @@ async fn forward(
     }
 
     let upstream = {
-        let plan = services.plan();
+        let compiled = services.compiled_config();
         route
             .to
             .pick(services.next_turn())
-            .and_then(|name| plan.upstream(name))
+            .and_then(|name| compiled.upstream(name))
             .cloned()
     };
     let Some(upstream) = upstream else {

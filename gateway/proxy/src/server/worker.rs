@@ -41,7 +41,7 @@ use tokio::{
 use upstream::health::active;
 
 use crate::{
-    compiled::Plan,
+    compiled::CompiledConfig,
     proxy::services::{self, Services, WorkerCounts},
     server::{
         admission::{Connections, OpenConnection},
@@ -298,9 +298,9 @@ impl Worker {
             .iter()
             .any(|range| range.contains(peer.ip()));
 
-        let plan = self.services.plan();
+        let compiled = self.services.compiled_config();
         // The local address costs a system call, so it is read only if something needs it.
-        if plan.proxy_protocol_upstreams > 0 || self.local_connections.is_some() {
+        if compiled.proxy_protocol_upstreams > 0 || self.local_connections.is_some() {
             connection.local = stream.local_addr().ok();
         }
         connection.port = listener.port;
@@ -310,7 +310,8 @@ impl Worker {
 
         let connection = Rc::new(connection);
         let id = guard.id;
-        let task = self.spawn_connection(guard, stream, connection.clone(), &listener.kind, &plan);
+        let task =
+            self.spawn_connection(guard, stream, connection.clone(), &listener.kind, &compiled);
         if let Some(local_connections) = &self.local_connections {
             local_connections.insert(id, connection.clone(), task.abort_handle());
         }
@@ -325,12 +326,12 @@ impl Worker {
         stream: TcpStream,
         connection: Rc<Connection>,
         kind: &ListenerKind,
-        plan: &Plan,
+        compiled: &CompiledConfig,
     ) -> JoinHandle<()> {
         let services = self.services.clone();
         match kind {
             ListenerKind::Plain => spawn(guard, connection::serve(services, stream, connection)),
-            ListenerKind::Tls if plan.tcp.for_listener(PROXY_TLS).is_some() => {
+            ListenerKind::Tls if compiled.tcp.for_listener(PROXY_TLS).is_some() => {
                 spawn(guard, tcp::serve_tls(services, stream, connection))
             }
             ListenerKind::Tls => spawn(guard, connection::serve_tls(services, stream, connection)),
@@ -390,10 +391,10 @@ impl Worker {
         services.metrics.connections_evicted.add(evicted);
         services.failures.flush();
         services.client.traffic.flush();
-        services.sinks.flush(&services.plan().sinks);
+        services.sinks.flush(&services.compiled_config().sinks);
         services.taps.close_unread(timer::now());
 
-        // Also releases an old Plan that a worker without requests would keep.
+        // Also releases an old compiled config that a worker without requests would keep.
         services.end_revoked_streams();
     }
 
@@ -612,7 +613,7 @@ async fn serve_listeners(
 
 /// Runs the active health checks of the node.
 async fn check_targets(services: &Services) {
-    let checked_upstreams = || services.plan().checked().cloned().collect();
+    let checked_upstreams = || services.compiled_config().checked().cloned().collect();
     active::run(
         services.client.clone(),
         services.settings.checks.clone(),

@@ -1,6 +1,6 @@
 //! Fields of policies that would not do what they say are refused, or cause a warning.
 
-use gateway_proxy::Plan;
+use gateway_proxy::CompiledConfig;
 use model::{Change, Config, document::Document};
 
 const LOGIN: &str = "type: login, issuer: 'https://a.example', client: {id: a, secret: s}";
@@ -178,7 +178,8 @@ sinks:
 "#;
     let config = Config::default();
     let ops = change(&config, yaml).ops;
-    let warnings = Plan::new(policies_standard::standard()).warnings(&config.with_ops(&ops), &ops);
+    let warnings =
+        CompiledConfig::new(policies_standard::standard()).warnings(&config.with_ops(&ops), &ops);
     let paths: Vec<&str> = warnings
         .iter()
         .filter(|warning| warning.contains("never matches"))
@@ -251,7 +252,7 @@ fn only_the_policies_and_overrides_that_a_change_puts_are_reviewed() {
 
     config.apply(&change(&config, &stored));
     assert!(
-        Plan::new(policies_standard::standard())
+        CompiledConfig::new(policies_standard::standard())
             .install(&config)
             .is_ok()
     );

@@ -186,10 +186,13 @@ impl Policy for Hasty {
 fn a_refused_request_passes_without_a_caller_also_for_the_type_of_a_user() {
     static KIT: testkit::Kit = testkit::Kit::new(|catalog| catalog.with::<Hasty>());
     let policy = KIT.policy(r#"{"type": "hasty", "shadow": true}"#).unwrap();
-    let plan = KIT.plan().install(&testkit::config(&[])).unwrap();
+    let compiled = KIT
+        .compiled_config()
+        .install(&testkit::config(&[]))
+        .unwrap();
     let is_anonymous =
         |exchange: &Exchange<'_>| assert!(exchange.caller.is_none() && exchange.headers.is_empty());
-    testkit::run_in(&plan, &policy, |_| (), is_anonymous).unwrap();
+    testkit::run_in(&compiled, &policy, |_| (), is_anonymous).unwrap();
     assert_eq!(policy.stats().sums(), [0, 0, 1]);
     assert!(!policy.declaration().requires_caller());
     let errors = KIT

@@ -483,7 +483,7 @@ fn a_change_warns_of_rules_that_clients_can_bypass() {
             ),
         ],
     );
-    let plan = gateway_proxy::Plan::new(policies_standard::standard())
+    let compiled = gateway_proxy::CompiledConfig::new(policies_standard::standard())
         .install(&config)
         .unwrap();
     for (prefix, policies, expected) in [
@@ -523,7 +523,7 @@ fn a_change_warns_of_rules_that_clients_can_bypass() {
             name: Name::new("new").unwrap(),
             doc: model::document::canonical(&route),
         };
-        let warnings = plan.warnings(&with(&config, &[(Kind::Route, "new", route)]), &[op]);
+        let warnings = compiled.warnings(&with(&config, &[(Kind::Route, "new", route)]), &[op]);
         assert_eq!(
             warnings.len(),
             usize::from(expected.is_some()),
@@ -557,7 +557,7 @@ fn a_change_warns_of_rules_that_clients_can_bypass() {
             name: Name::new("k").unwrap(),
             doc,
         };
-        let warnings = plan.warnings(&with(&config, &[(kind, "k", spec)]), &[op]);
+        let warnings = compiled.warnings(&with(&config, &[(kind, "k", spec)]), &[op]);
         assert_eq!(
             warnings.len(),
             usize::from(expected.is_some()),
@@ -591,7 +591,7 @@ fn a_change_warns_of_rules_that_clients_can_bypass() {
             doc,
         };
         let after = with(&config, &[(kind, "k", spec), (Kind::Route, "calls", calls)]);
-        let warnings = plan.warnings(&after, &[op]).concat();
+        let warnings = compiled.warnings(&after, &[op]).concat();
         assert!(warnings.contains(expected), "{warnings}");
     }
 }

@@ -36,8 +36,8 @@ pub struct TargetState {
     pub failure_window: AtomicU64,
     /// Why it was ejected or found unhealthy, or else why its last request failed.
     pub problem: ArcSwapOption<String>,
-    /// True while the target is drained. The current Plan leaves such a target out, but a request
-    /// may still use an older Plan.
+    /// True while the target is drained. The current compiled config leaves such a target out, but
+    /// a request may still use an older compiled config.
     pub(crate) is_drained: AtomicBool,
     /// Its requests in flight.
     pub(crate) open_requests: OpenRequests,

@@ -177,7 +177,7 @@ impl Cluster {
     /// Returns how a node would treat a request with this path and content type.
     pub(crate) fn explain(&self, path: &str, content_type: &str) -> model::api::Explanation {
         let config = self.config();
-        let plan = gateway_proxy::Plan::new(policies_standard::standard())
+        let compiled = gateway_proxy::CompiledConfig::new(policies_standard::standard())
             .install(&config)
             .unwrap();
         let request = model::api::ExplainRequest {
@@ -186,7 +186,7 @@ impl Cluster {
             headers: [("content-type".to_owned(), content_type.to_owned())].into(),
             ..Default::default()
         };
-        plan.explain(&request)
+        compiled.explain(&request)
     }
 
     /// Returns the name of the route that takes a request with this content type.

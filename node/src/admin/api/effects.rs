@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use gateway_proxy::{Effects, Gateway, MatchedNames, Plan, RecentRequest};
+use gateway_proxy::{CompiledConfig, Effects, Gateway, MatchedNames, RecentRequest};
 use model::{
     Config, Kind, Op, Revision, Visibility,
     api::{LossKind, Unprotected},
@@ -38,10 +38,10 @@ pub(crate) async fn find(
         requests.extend(answers.into_values().flatten());
     }
 
-    let plan = node
-        .with_gateway(Gateway::plan)
+    let compiled = node
+        .with_gateway(Gateway::compiled_config)
         .map_err(|_| ApiError::draining())?;
-    if let Some(revision) = plan.config().held_back {
+    if let Some(revision) = compiled.config().held_back {
         if !needs_requests {
             return Ok(Effects::default());
         }
@@ -57,7 +57,7 @@ pub(crate) async fn find(
     }
 
     let configs = [config.clone(), after].map(Arc::new);
-    Ok(compute(plan, visibility, configs, ops, requests).await)
+    Ok(compute(compiled, visibility, configs, ops, requests).await)
 }
 
 /// Returns the effects of the [`routing_ops`] that were applied to `before`, and have created
@@ -69,8 +69,8 @@ pub(super) async fn find_applied(
     ops: Vec<Op>,
     revision: Revision,
 ) -> Option<Effects> {
-    let plan = node.with_gateway(Gateway::plan).ok()?;
-    if ops.is_empty() || plan.config().held_back.is_some() {
+    let compiled = node.with_gateway(Gateway::compiled_config).ok()?;
+    if ops.is_empty() || compiled.config().held_back.is_some() {
         return None;
     }
 
@@ -86,7 +86,7 @@ pub(super) async fn find_applied(
 
     // Most writes remove no protection, and must not wait for the requests of other nodes.
     let effects = compute(
-        plan,
+        compiled,
         visibility,
         [before.clone(), new],
         ops.clone(),
@@ -103,9 +103,9 @@ pub(super) async fn find_applied(
     )
 }
 
-/// Runs [`Plan::effects`] on a thread of its own.
+/// Runs [`CompiledConfig::effects`] on a thread of its own.
 async fn compute(
-    plan: Arc<Plan>,
+    compiled: Arc<CompiledConfig>,
     visibility: &Visibility,
     [before, after]: [Arc<Config>; 2],
     ops: Vec<Op>,
@@ -114,8 +114,9 @@ async fn compute(
     let visibility = visibility.clone();
     let first_name = ops.first().map(Op::name);
     let unknown = first_name.map(|name| Unprotected::new(name, name, LossKind::Unknown));
-    let finding =
-        panics::spawn_blocking(move || plan.effects(&visibility, &before, &after, &ops, &requests));
+    let finding = panics::spawn_blocking(move || {
+        compiled.effects(&visibility, &before, &after, &ops, &requests)
+    });
 
     // After a panic, a pipeline must not take an empty list for safety.
     let mut effects = finding.await.unwrap_or_else(|_| Effects {

@@ -94,10 +94,10 @@ async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
     let _explanation_permit = EXPLANATIONS.acquire().await;
 
     let visibility = call.caller.visibility.clone();
-    let plan = node
-        .with_gateway(Gateway::plan)
+    let compiled = node
+        .with_gateway(Gateway::compiled_config)
         .map_err(|_| ApiError::draining())?;
-    if !plan.may_explain(&request, &visibility) {
+    if !compiled.may_explain(&request, &visibility) {
         return Err(ApiError::denied(format!(
             "this request does not belong to {}: choose a host and a path in its `owns`",
             visibility.owner()

@@ -270,8 +270,8 @@ pub(crate) async fn submit(
     // While a guarded change is served by one other node first, only that node may compile it.
     // Decide before the write, because the write may be the revert of that change.
     let may_compile = node
-        .with_gateway(Gateway::plan)
-        .is_ok_and(|plan| plan.config().held_back.is_none());
+        .with_gateway(Gateway::compiled_config)
+        .is_ok_and(|compiled| compiled.config().held_back.is_none());
     // A large change gets extra time, which is added to the timeout of each step.
     let allowance = ALLOWANCES.for_objects(edit.ops.len());
     let mut result = Box::pin(commit_and_wait(node, call, edit, &allowance)).await?;

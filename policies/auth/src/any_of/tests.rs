@@ -98,8 +98,8 @@ fn a_certificate_can_be_one_of_the_credentials() {
     let certificate = policy::support::ClientCertificate::from_der(made.cert.der(), true).unwrap();
     let certificate: &'static _ = Box::leak(Box::new(certificate));
     let allow = json!({"names": ["dns:b.example"]}).to_string();
-    let plan = KIT
-        .plan()
+    let compiled = KIT
+        .compiled_config()
         .install(&config(&[
             (
                 Kind::Policy,
@@ -125,9 +125,9 @@ fn a_certificate_can_be_one_of_the_credentials() {
         ]))
         .unwrap();
     let send = |policy: &str, certificate| {
-        let policy = plan.policies.get(policy).unwrap().for_groups(&[]);
+        let policy = compiled.policies.get(policy).unwrap().for_groups(&[]);
         let sent = run_in(
-            &plan,
+            &compiled,
             policy,
             |exchange| exchange.certificate = certificate,
             |_| (),

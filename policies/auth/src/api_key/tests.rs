@@ -1,6 +1,6 @@
 //! Tests of API keys: which requests pass, and what the target gets.
 
-use gateway_proxy::Plan;
+use gateway_proxy::CompiledConfig;
 use http::HeaderName;
 use http::HeaderValue;
 use model::{Code, Config, Kind, Name, config::Secrets, key};
@@ -46,7 +46,11 @@ fn config_with_keys() -> Config {
     config
 }
 
-fn run(plan: &Plan, doc: &str, headers: &[(&'static str, &str)]) -> Result<(), (Code, Reason)> {
+fn run(
+    compiled: &CompiledConfig,
+    doc: &str,
+    headers: &[(&'static str, &str)],
+) -> Result<(), (Code, Reason)> {
     let built = KIT.policy(doc).unwrap();
     let prepare = |exchange: &mut Exchange<'_>| {
         for (name, value) in headers {
@@ -59,19 +63,19 @@ fn run(plan: &Plan, doc: &str, headers: &[(&'static str, &str)]) -> Result<(), (
                 .unwrap();
         }
     };
-    run_in(plan, &built, prepare, |_| ()).map_err(|refusal| (refusal.code, refusal.reason))
+    run_in(compiled, &built, prepare, |_| ()).map_err(|refusal| (refusal.code, refusal.reason))
 }
 
 #[test]
 fn deny_on_partition_refuses_all_requests_of_an_isolated_node() {
-    let plan = KIT.plan().install(&config_with_keys()).unwrap();
+    let compiled = KIT.compiled_config().install(&config_with_keys()).unwrap();
     let closed = r#"{"type":"api-key","on_partition":"deny","partition_after":"1h"}"#;
     let key = credential(1);
     let isolated = Err((Code::Unavailable, Reason::Isolated));
-    assert_eq!(run(&plan, closed, &[("x-api-key", &key)]), isolated);
+    assert_eq!(run(&compiled, closed, &[("x-api-key", &key)]), isolated);
 
     // Requests without a key get the same response.
-    assert_eq!(run(&plan, closed, &[]), isolated);
+    assert_eq!(run(&compiled, closed, &[]), isolated);
     let world = World::default();
     let freshness = &world.freshness;
     freshness.confirm(Moment::now());
@@ -82,7 +86,7 @@ fn deny_on_partition_refuses_all_requests_of_an_isolated_node() {
         let prepare = |exchange: &mut Exchange<'_>| {
             exchange.headers.try_append("x-api-key", value).unwrap();
         };
-        run_under(&world, &plan, &built, prepare, |_| ())
+        run_under(&world, &compiled, &built, prepare, |_| ())
             .map_err(|refusal| (refusal.code, refusal.reason))
     };
     assert_eq!(when_confirmed(closed), Ok(()));
@@ -99,14 +103,16 @@ fn deny_on_partition_refuses_all_requests_of_an_isolated_node() {
 
 #[test]
 fn a_refusal_says_where_the_key_belongs_but_not_whether_it_exists() {
-    let plan = KIT.plan().install(&config_with_keys()).unwrap();
+    let compiled = KIT.compiled_config().install(&config_with_keys()).unwrap();
     let built = KIT.policy(r#"{"type":"api-key"}"#).unwrap();
     let detail = |name: &'static str, text: &str| {
         let value = HeaderValue::from_str(text).unwrap();
         let prepare = |exchange: &mut Exchange<'_>| {
             exchange.headers.try_append(name, value).unwrap();
         };
-        run_in(&plan, &built, prepare, |_| ()).unwrap_err().detail
+        run_in(&compiled, &built, prepare, |_| ())
+            .unwrap_err()
+            .detail
     };
 
     assert_eq!(
@@ -125,11 +131,11 @@ fn a_refusal_says_where_the_key_belongs_but_not_whether_it_exists() {
 
 #[test]
 fn only_valid_keys_of_permitted_consumers_pass() {
-    let plan = KIT.plan().install(&config_with_keys()).unwrap();
+    let compiled = KIT.compiled_config().install(&config_with_keys()).unwrap();
     let any = r#"{"type":"api-key"}"#;
     let gold = r#"{"type":"api-key","allow":{"groups":["gold"]}}"#;
     let named = r#"{"type":"api-key","allow":{"consumers":["plain"]}}"#;
-    let with = |doc: &str, key: &str| run(&plan, doc, &[("x-api-key", key)]);
+    let with = |doc: &str, key: &str| run(&compiled, doc, &[("x-api-key", key)]);
     assert_eq!(with(any, &credential(1)), Ok(()));
     assert_eq!(with(gold, &credential(1)), Ok(()));
     assert_eq!(with(named, &credential(3)), Ok(()));
@@ -159,25 +165,29 @@ fn only_valid_keys_of_permitted_consumers_pass() {
         Err((Code::Unauthenticated, reasons::KEY_MALFORMED))
     );
     assert_eq!(
-        run(&plan, any, &[]),
+        run(&compiled, any, &[]),
         Err((Code::Unauthenticated, reasons::KEY_MISSING))
     );
 
     let one = credential(1);
     let other = credential(3);
-    let twice = run(&plan, any, &[("x-api-key", &one), ("x-api-key", &other)]);
+    let twice = run(
+        &compiled,
+        any,
+        &[("x-api-key", &one), ("x-api-key", &other)],
+    );
     assert_eq!(twice, Err((Code::Unauthenticated, reasons::KEY_REPEATED)));
 }
 
 #[test]
 fn a_revoked_key_is_refused_after_the_next_config() {
     let mut config = config_with_keys();
-    let plan = KIT.plan().install(&config).unwrap();
+    let compiled = KIT.compiled_config().install(&config).unwrap();
     config.remove(Kind::Key, &Name::new("k1").unwrap());
-    let next = plan.install(&config).unwrap();
+    let next = compiled.install(&config).unwrap();
     let key = credential(1);
     assert_eq!(
-        run(&plan, r#"{"type":"api-key"}"#, &[("x-api-key", &key)]),
+        run(&compiled, r#"{"type":"api-key"}"#, &[("x-api-key", &key)]),
         Ok(())
     );
     assert!(run(&next, r#"{"type":"api-key"}"#, &[("x-api-key", &key)]).is_err());
@@ -185,7 +195,7 @@ fn a_revoked_key_is_refused_after_the_next_config() {
 
 #[test]
 fn the_target_gets_the_consumer_but_not_the_key() {
-    let plan = KIT.plan().install(&config_with_keys()).unwrap();
+    let compiled = KIT.compiled_config().install(&config_with_keys()).unwrap();
     let key = credential(1);
     for (doc, header, value) in [
         (r#"{"type":"api-key"}"#, "x-api-key", key.clone()),
@@ -229,7 +239,7 @@ fn the_target_gets_the_consumer_but_not_the_key() {
             );
         };
         assert_eq!(
-            run_in(&plan, &KIT.policy(doc).unwrap(), prepare, seen),
+            run_in(&compiled, &KIT.policy(doc).unwrap(), prepare, seen),
             Ok(())
         );
     }
@@ -239,13 +249,13 @@ fn the_target_gets_the_consumer_but_not_the_key() {
         |exchange: &mut Exchange<'_>| exchange.query = Some(format!("a=1&%6b={key}&b").into());
     let seen = |exchange: &Exchange<'_>| assert_eq!(exchange.query.as_deref(), Some("a=1&b"));
     assert_eq!(
-        run_in(&plan, &KIT.policy(doc).unwrap(), prepare, seen),
+        run_in(&compiled, &KIT.policy(doc).unwrap(), prepare, seen),
         Ok(())
     );
 
     let twice =
         |exchange: &mut Exchange<'_>| exchange.query = Some(format!("k={key}&%6b=x").into());
-    let refusal = run_in(&plan, &KIT.policy(doc).unwrap(), twice, |_| ()).unwrap_err();
+    let refusal = run_in(&compiled, &KIT.policy(doc).unwrap(), twice, |_| ()).unwrap_err();
     assert_eq!(refusal.reason, reasons::KEY_REPEATED);
 }
 
@@ -253,13 +263,13 @@ fn the_target_gets_the_consumer_but_not_the_key() {
 fn basic_accepts_only_the_keys_that_allow_names_and_none_if_it_has_users() {
     use base64::{Engine, engine::general_purpose::STANDARD};
 
-    let plan = KIT.plan().install(&config_with_keys()).unwrap();
+    let compiled = KIT.compiled_config().install(&config_with_keys()).unwrap();
     let with = |doc: &str, user: &str, seed: u8| {
         let value = format!(
             "Basic {}",
             STANDARD.encode(format!("{user}:{}", credential(seed)))
         );
-        run(&plan, doc, &[("authorization", &value)])
+        run(&compiled, doc, &[("authorization", &value)])
     };
     let gold = r#"{"type":"basic","allow":{"groups":["gold"]}}"#;
     assert_eq!(with(gold, "acme", 1), Ok(()));

@@ -153,7 +153,7 @@ fn the_cause_names_the_rule_and_tells_a_failure_from_a_match() {
         let policy = KIT.policy(&spec.to_string()).unwrap();
         let mut cause = None;
         let result = run_in(
-            &KIT.plan(),
+            &KIT.compiled_config(),
             &policy,
             |exchange| exchange.caller = Some(caller()),
             |exchange| {

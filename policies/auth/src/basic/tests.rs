@@ -27,14 +27,14 @@ fn log_in(exchange: &mut Exchange<'_>, credential: &str) {
 #[test]
 fn a_user_needs_the_own_password_and_a_hash_is_computed_once() {
     let policy = build(&format!("# staff\r\nann:{HASH}\r\n\r\nbob:a:b")).unwrap();
-    let plan = KIT.plan().install(&config(&[])).unwrap();
+    let compiled = KIT.compiled_config().install(&config(&[])).unwrap();
     assert!(waits(&policy, |exchange| log_in(
         exchange,
         "ann:open-sesame"
     )));
 
     run_in(
-        &plan,
+        &compiled,
         &policy,
         |exchange| log_in(exchange, "ann:open-sesame"),
         |_| (),
@@ -72,7 +72,7 @@ fn a_user_needs_the_own_password_and_a_hash_is_computed_once() {
             );
         };
         let refusal = run_in(
-            &plan,
+            &compiled,
             &policy,
             |exchange| log_in(exchange, credential),
             seen,

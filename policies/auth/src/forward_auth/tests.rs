@@ -35,7 +35,7 @@ fn compile(fields: &str) -> ForwardAuth {
 
 #[test]
 fn the_service_decides_and_its_headers_replace_those_of_the_client() {
-    let plan = KIT.plan().install(&config(&[])).unwrap();
+    let compiled = KIT.compiled_config().install(&config(&[])).unwrap();
     let any = KIT
         .policy(r#"{"type": "authorize", "deny": [{"methods": ["TRACE"]}]}"#)
         .unwrap();
@@ -104,7 +104,7 @@ fn the_service_decides_and_its_headers_replace_those_of_the_client() {
             ));
             assert!(exchange.headers.is_empty(), "{:?}", exchange.headers);
         };
-        run_in(&plan, &any, prepare, |_| ()).unwrap();
+        run_in(&compiled, &any, prepare, |_| ()).unwrap();
     }
 }
 
@@ -117,7 +117,7 @@ fn copy(response: &Response<ResponseBody>) -> Response<ResponseBody> {
 
 #[test]
 fn an_acceptance_counts_for_equal_requests_only() {
-    let plan = KIT.plan().install(&config(&[])).unwrap();
+    let compiled = KIT.compiled_config().install(&config(&[])).unwrap();
     let any = KIT
         .policy(r#"{"type": "authorize", "deny": [{"methods": ["TRACE"]}]}"#)
         .unwrap();
@@ -136,7 +136,7 @@ fn an_acceptance_counts_for_equal_requests_only() {
             exchange.query = query.map(Into::into);
             digest = policy.decisions.as_ref().unwrap().digest(exchange, &[]);
         };
-        run_in(&plan, &any, prepare, |_| ()).unwrap();
+        run_in(&compiled, &any, prepare, |_| ()).unwrap();
         digest
     };
     let ann = digest(&[("cookie", "ann")], None);

@@ -240,7 +240,7 @@ fn a_token_is_found_in_its_source_and_removed() {
         json!(["bearer", {"header": "x-token"}, {"cookie": "t"}, {"query": "access_token"}]);
     let policy = signer.policy(json!({"in": sources}));
     let token = signer.token(json!({}));
-    let plan = KIT.plan().install(&config(&[])).unwrap();
+    let compiled = KIT.compiled_config().install(&config(&[])).unwrap();
     let send = |headers: &[(HeaderName, &str)], query: &str| {
         let prepare = |exchange: &mut Exchange<'_>| {
             for (name, value) in headers {
@@ -254,7 +254,7 @@ fn a_token_is_found_in_its_source_and_removed() {
         let mut left = String::new();
         let inspect =
             |exchange: &Exchange<'_>| left = format!("{:?} {:?}", exchange.headers, exchange.query);
-        run_in(&plan, &policy, prepare, inspect).map_err(|refusal| refusal.reason)?;
+        run_in(&compiled, &policy, prepare, inspect).map_err(|refusal| refusal.reason)?;
         Ok(left)
     };
     let bearer = format!("bearer {token}");
@@ -300,8 +300,8 @@ fn claims_become_consumers_groups_and_headers() {
         "groups": "claims.realm.roles",
         "headers": {"x-mail": "<{claims.mail}>", "x-none": "{claims.none}"},
     }));
-    let plan = KIT
-        .plan()
+    let compiled = KIT
+        .compiled_config()
         .install(&config(&[
             (Kind::Group, "ops", r#"{"aliases": ["Shop Admins"]}"#),
             (Kind::Group, "team", "{}"),
@@ -340,7 +340,7 @@ fn claims_become_consumers_groups_and_headers() {
                 format!("{:?}", exchange.headers),
             ));
         };
-        run_in(&plan, &policy, prepare, inspect).map_err(|refusal| refusal.reason)?;
+        run_in(&compiled, &policy, prepare, inspect).map_err(|refusal| refusal.reason)?;
         Ok(found.unwrap())
     };
     let (consumer, groups, headers) = send(

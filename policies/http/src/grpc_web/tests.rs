@@ -39,7 +39,9 @@ fn requests_are_converted_to_grpc() {
     ] {
         let is_web = kind != grpc;
         testkit::run_in(
-            &KIT.plan().install(&testkit::config(&[])).unwrap(),
+            &KIT.compiled_config()
+                .install(&testkit::config(&[]))
+                .unwrap(),
             &web(),
             |exchange| prepare_request(exchange, kind, None),
             |exchange| {

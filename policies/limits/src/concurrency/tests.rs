@@ -1,5 +1,5 @@
 use base::clock::Timestamp;
-use gateway_proxy::Plan;
+use gateway_proxy::CompiledConfig;
 use policy::{
     CompiledPolicy,
     host::{Compiler, HookQueue},
@@ -12,7 +12,7 @@ use crate::KIT;
 
 struct Node {
     world: World,
-    plan: Plan,
+    compiled: CompiledConfig,
 }
 
 impl Node {
@@ -23,7 +23,7 @@ impl Node {
         };
         Self {
             world,
-            plan: KIT.plan().install(&config(&[])).unwrap(),
+            compiled: KIT.compiled_config().install(&config(&[])).unwrap(),
         }
     }
 
@@ -34,7 +34,7 @@ impl Node {
         prepare: impl FnOnce(&mut Exchange<'_>),
     ) -> Result<HookQueue, Refusal> {
         let mut hooks = HookQueue::default();
-        run_under(&self.world, &self.plan, policy, prepare, |exchange| {
+        run_under(&self.world, &self.compiled, policy, prepare, |exchange| {
             std::mem::swap(exchange.hooks, &mut hooks);
         })?;
         Ok(hooks)

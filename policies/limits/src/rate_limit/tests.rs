@@ -1,6 +1,6 @@
 use std::net::IpAddr;
 
-use gateway_proxy::Plan;
+use gateway_proxy::CompiledConfig;
 use http::{HeaderMap, Response};
 use model::{Kind, Violation};
 use policy::{
@@ -19,7 +19,7 @@ const MINUTE_US: u64 = 60_000_000;
 /// A node with counters, on which policies run.
 struct Node {
     world: World,
-    plan: Plan,
+    compiled: CompiledConfig,
     now_us: u64,
 }
 
@@ -47,10 +47,10 @@ impl Node {
             rates: Some(RateLimits::standalone()),
             ..World::default()
         };
-        let plan = KIT.plan().install(&config(&[])).unwrap();
+        let compiled = KIT.compiled_config().install(&config(&[])).unwrap();
         Self {
             world,
-            plan,
+            compiled,
             now_us: 20_000 * 86_400_000_000,
         }
     }
@@ -75,7 +75,7 @@ impl Node {
             exchange.now = Timestamp::from_micros(self.now_us);
             prepare(exchange);
         };
-        let refused = run_under(&self.world, &self.plan, policy, prepared, |exchange| {
+        let refused = run_under(&self.world, &self.compiled, policy, prepared, |exchange| {
             std::mem::swap(exchange.hooks, &mut hooks);
         });
         Outcome {
@@ -488,29 +488,32 @@ fn groups_have_their_own_limits_and_config_changes_keep_the_counts() {
             .map(|(kind, name, doc)| (*kind, *name, doc.as_str()));
         config(&objects)
     };
-    let admits = |plan: &Plan, groups: &[&str], times: u32| {
+    let admits = |compiled: &CompiledConfig, groups: &[&str], times: u32| {
         let groups: Vec<Name> = groups.iter().map(|group| name(group)).collect();
-        let policy: &GroupedPolicy = &plan.policies[&name("p")];
+        let policy: &GroupedPolicy = &compiled.policies[&name("p")];
         let form = policy.for_groups(&groups);
         node.admits(form, times, |exchange| {
             exchange.caller = caller(if groups.is_empty() { "a" } else { "b" })
         })
     };
-    let plan = KIT.plan().install(&of(3, 5)).unwrap();
-    assert_eq!(admits(&plan, &[], 9), 3);
-    assert_eq!(admits(&plan, &["silver", "gold"], 9), 5);
+    let compiled = KIT.compiled_config().install(&of(3, 5)).unwrap();
+    assert_eq!(admits(&compiled, &[], 9), 3);
+    assert_eq!(admits(&compiled, &["silver", "gold"], 9), 5);
 
-    let plan = plan.install(&of(4, 8)).unwrap();
-    assert_eq!(admits(&plan, &[], 9), 1);
-    assert_eq!(admits(&plan, &["gold"], 9), 3);
+    let compiled = compiled.install(&of(4, 8)).unwrap();
+    assert_eq!(admits(&compiled, &[], 9), 1);
+    assert_eq!(admits(&compiled, &["gold"], 9), 3);
     let without = config(&[(
         Kind::Policy,
         "p",
         r#"{"type":"rate-limit","by":"consumer","limit":{"requests":6,"per":"1m"}}"#,
     )]);
-    let plan = plan.install(&without).unwrap();
-    assert_eq!((admits(&plan, &[], 9), admits(&plan, &["gold"], 9)), (2, 0));
-    let (_, stats) = plan.stats().next().unwrap();
+    let compiled = compiled.install(&without).unwrap();
+    assert_eq!(
+        (admits(&compiled, &[], 9), admits(&compiled, &["gold"], 9)),
+        (2, 0)
+    );
+    let (_, stats) = compiled.stats().next().unwrap();
     assert_eq!(stats.sums()[0], 14, "of all forms, before and after");
 }
 
@@ -529,8 +532,8 @@ fn variants_for_groups_have_separate_counters_unless_consumers_are_counted() {
             r#"{"policies":{"p":{"limits":{"minute":{"requests":5,"per":"1m"}}}}}"#,
         ),
     ];
-    let plan = KIT.plan().install(&config(&objects)).unwrap();
-    let policy: &GroupedPolicy = &plan.policies[&name("p")];
+    let compiled = KIT.compiled_config().install(&config(&objects)).unwrap();
+    let policy: &GroupedPolicy = &compiled.policies[&name("p")];
     assert_eq!(
         node.admits(policy.for_groups(&[name("gold")]), 9, |_| ()),
         5,

@@ -17,7 +17,7 @@ fn run(
     header: (&'static str, &str),
     body: &[u8],
 ) -> Option<(Reason, u16)> {
-    let plan = KIT.plan().install(&config(&[])).unwrap();
+    let compiled = KIT.compiled_config().install(&config(&[])).unwrap();
     let mut upload = (!body.is_empty()).then(|| Upload::from_bytes(Bytes::copy_from_slice(body)));
     let prepare = |exchange: &mut Exchange<'_>| {
         exchange.query = Some(Cow::Owned(query.to_owned()));
@@ -26,7 +26,7 @@ fn run(
             .insert(header.0, HeaderValue::from_str(header.1).unwrap());
         std::mem::swap(exchange.body, &mut upload);
     };
-    let refusal = run_under(&World::default(), &plan, policy, prepare, |_| ()).err()?;
+    let refusal = run_under(&World::default(), &compiled, policy, prepare, |_| ()).err()?;
     let status = refusal
         .form
         .and_then(|form| form.status)

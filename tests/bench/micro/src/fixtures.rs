@@ -1,6 +1,6 @@
 //! Inputs of several benchmarks: the request of a browser, configs with many routes, and JSON.
 
-use gateway_proxy::Plan;
+use gateway_proxy::CompiledConfig;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use model::{Config, Kind, Name, config::StoredObject};
 use serde_json::{Value, json};
@@ -58,8 +58,8 @@ pub(crate) fn put(config: &mut Config, kind: Kind, name: &str, spec: &Value) {
 }
 
 /// Compiles a config.
-pub(crate) fn compile(config: &Config) -> Plan {
-    Plan::new(policies_standard::standard())
+pub(crate) fn compile(config: &Config) -> CompiledConfig {
+    CompiledConfig::new(policies_standard::standard())
         .install(config)
         .expect("the config compiles")
 }

@@ -3,7 +3,7 @@
 
 use std::{fmt::Debug, sync::OnceLock};
 
-use gateway_proxy::{Plan, path::normalise};
+use gateway_proxy::{CompiledConfig, path::normalise};
 use model::{
     Config, Kind, Violation, api, cluster,
     document::{self, Document},
@@ -74,17 +74,17 @@ fn check_round_trip<T: DeserializeOwned + Serialize + PartialEq + Debug>(data: &
 }
 
 fn explain(request: &api::ExplainRequest) {
-    static PLAN: OnceLock<Plan> = OnceLock::new();
-    let plan = PLAN.get_or_init(|| {
+    static COMPILED: OnceLock<CompiledConfig> = OnceLock::new();
+    let compiled = COMPILED.get_or_init(|| {
         let document = Document::read(CONFIG).expect("the config can be read");
         let mut config = Config::default();
         config.apply(&document.change(&config));
-        Plan::new(policies_standard::standard())
+        CompiledConfig::new(policies_standard::standard())
             .install(&config)
             .expect("the config compiles")
     });
-    let explanation = plan.explain(request);
-    assert_eq!(explanation.revision, plan.revision());
+    let explanation = compiled.explain(request);
+    assert_eq!(explanation.revision, compiled.revision());
 
     if explanation.refused.is_some() {
         return assert!(

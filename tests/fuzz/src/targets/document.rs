@@ -1,7 +1,7 @@
 //! Config documents in YAML or JSON. A valid document must round-trip through storage and export,
 //! and must compile if validation finds no violations.
 
-use gateway_proxy::Plan;
+use gateway_proxy::CompiledConfig;
 use model::{
     Config,
     document::{self, Document},
@@ -67,12 +67,12 @@ pub(super) fn fuzz(data: &[u8]) {
     );
 
     if violations.is_empty() {
-        let plan = Plan::new(policies_standard::standard()).install(&config);
-        let plan = plan.unwrap_or_else(|error| {
+        let compiled = CompiledConfig::new(policies_standard::standard()).install(&config);
+        let compiled = compiled.unwrap_or_else(|error| {
             panic!("the config passed the checks, but does not compile: {error}")
         });
         assert!(
-            plan.install(&Config::default()).is_ok(),
+            compiled.install(&Config::default()).is_ok(),
             "the empty config can't be installed"
         );
     }

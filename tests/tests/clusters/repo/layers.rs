@@ -572,7 +572,7 @@ fn layers_of_the_data_plane_use_only_layers_below_them() {
 #[test]
 fn an_import_from_a_higher_layer_is_found() {
     let imports = imports::find(
-        "mod proxy { use crate::{compiled::Plan, server::Server}; }",
+        "mod proxy { use crate::{compiled::CompiledConfig, server::Server}; }",
         Path::new(""),
     );
     assert_eq!(

@@ -3,7 +3,7 @@
 use model::{Config, document::Document};
 use serde_json::{Value, json};
 
-use crate::compiled::Plan;
+use crate::compiled::CompiledConfig;
 
 /// Adds the objects of a document to a config. Returns the warnings about requirements.
 fn apply(config: &mut Config, mut document: Value) -> Vec<String> {
@@ -12,7 +12,7 @@ fn apply(config: &mut Config, mut document: Value) -> Vec<String> {
         .unwrap()
         .change(config);
     config.apply(&change);
-    let mut warnings = Plan::empty()
+    let mut warnings = CompiledConfig::empty()
         .install(config)
         .unwrap()
         .warnings(config, &change.ops);

@@ -2,7 +2,7 @@ use model::Name;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{Plan, compiled::testing::put};
+use crate::{CompiledConfig, compiled::testing::put};
 
 fn delete(name: &str) -> Op {
     Op::Delete {
@@ -58,7 +58,8 @@ fn expect(config: &Config, op: Op, outcome: Outcome) -> Config {
         .map(ToString::to_string)
         .collect();
     let after = config.with_ops(&change.ops);
-    let effects = Plan::empty().effects(&model::Visibility::ALL, config, &after, &change.ops, &[]);
+    let effects =
+        CompiledConfig::empty().effects(&model::Visibility::ALL, config, &after, &change.ops, &[]);
     let mut warnings = certificate_warnings(&catalog, config, &change.ops).concat();
     warnings.extend(effects.unprotected.into_iter().map(|loss| loss.message));
     let is_met = match outcome {
@@ -169,7 +170,7 @@ fn the_checks_and_the_data_plane_agree_about_the_hosts_with_mtls() {
         ),
     ] {
         config = config.with_ops(&[op]);
-        let plan = Plan::empty().install(&config).unwrap();
+        let compiled = CompiledConfig::empty().install(&config).unwrap();
         let hosts = hosts::Hosts::new(&config);
         for host in [
             "a.example",
@@ -181,7 +182,7 @@ fn the_checks_and_the_data_plane_agree_about_the_hosts_with_mtls() {
         ] {
             assert_eq!(
                 hosts.requiring(host).is_some(),
-                plan.certificates.requires_client(host),
+                compiled.certificates.requires_client(host),
                 "{host}"
             );
         }
@@ -258,7 +259,7 @@ fn a_route_with_more_hosts_than_its_mtls_gets_a_warning() {
         let api = certificate("api", "*.example", &mtls(&new_ca()));
         let config = expect(&Config::default().with_ops(&ops), api, Warned(warning));
         assert!(
-            Plan::empty()
+            CompiledConfig::empty()
                 .warnings(&config, &ops)
                 .concat()
                 .contains(warning)

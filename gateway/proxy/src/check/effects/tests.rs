@@ -20,12 +20,13 @@ fn effects(before: &Value, after: &Value, requests: &[RecentRequest]) -> Effects
     };
     let (before, _) = apply(&Config::default(), before);
     let (after, ops) = apply(&before, after);
-    let plan = Plan::empty().install(&before).unwrap();
-    let found = plan.effects(&Visibility::ALL, &before, &after, &ops, requests);
+    let compiled = CompiledConfig::empty().install(&before).unwrap();
+    let found = compiled.effects(&Visibility::ALL, &before, &after, &ops, requests);
 
     // After a write, the node may already serve the new routes.
     assert_eq!(
-        plan.with_routes_of(&after)
+        compiled
+            .with_routes_of(&after)
             .effects(&Visibility::ALL, &before, &after, &ops, requests),
         found
     );

@@ -7,7 +7,7 @@ use policy::{
 };
 use serde_json::{Value, json};
 
-use crate::compiled::Plan;
+use crate::compiled::CompiledConfig;
 
 /// A type of a user that declares nothing, or that it needs the consumer.
 #[derive(Debug)]
@@ -153,11 +153,11 @@ fn assert_says(config: &Config, change: &Change, expected: &str) {
     if found.is_empty() {
         let mut after = config.clone();
         after.apply(change);
-        found = Plan::new(catalog())
+        found = CompiledConfig::new(catalog())
             .warnings(&after, &change.ops)
             .join("\n");
         // After a write, the node may already serve the new routes.
-        let installed = Plan::new(catalog()).with_routes_of(&after);
+        let installed = CompiledConfig::new(catalog()).with_routes_of(&after);
         assert_eq!(installed.warnings(&after, &change.ops).join("\n"), found);
     }
     assert!(

@@ -12,7 +12,7 @@ use model::route::Listener;
 use super::world::{
     CERTIFICATE, CREDENTIAL, IMPOSSIBLE, Needs, PATHS, Request, Rule, WITHIN_LIMIT, World,
 };
-use crate::compiled::{Plan, paths::Unrouted};
+use crate::compiled::{CompiledConfig, paths::Unrouted};
 
 pub(super) const HOST_PREFIXES_RESPECT_CASE: &str = "the host prefixes of teams respect case";
 pub(super) const SLASH_MATTERS: &str =
@@ -28,10 +28,10 @@ pub(super) const LIMITS_STAY: &str =
 pub(super) const REDIRECTS_KEEP_SPELLING: &str =
     "a redirect often leads to another spelling of its own path";
 
-/// A config, and its Plan.
+/// A config, and its compiled form.
 pub(super) struct State {
     pub(super) world: World,
-    pub(super) plan: Plan,
+    pub(super) compiled: CompiledConfig,
 }
 
 /// What the gateway does with a request.
@@ -51,7 +51,8 @@ pub(super) type Gap<'s> = (&'s str, Option<&'s str>);
 impl State {
     pub(super) fn send(&self, request: Request<'_>) -> Result<Outcome<'_>, Unrouted> {
         let (matched, _) = with_head(request, |head| {
-            self.plan.find(head, request.path, &mut Reading::default())
+            self.compiled
+                .find(head, request.path, &mut Reading::default())
         })?;
 
         let rule = self.rule(matched.route.name.as_str()).unwrap();
@@ -126,7 +127,7 @@ impl State {
                 match self.send(request) {
                     Ok(winner) => winner.rule.name != rule.name,
                     // Two other routes dispute the path.
-                    Err(_) => with_head(request, |head| self.plan.route(head))
+                    Err(_) => with_head(request, |head| self.compiled.route(head))
                         .is_some_and(|winner| winner.route.name.as_str() != rule.name),
                 }
             })

@@ -3,7 +3,7 @@
 use model::{Config, Op, document::Document};
 use serde_json::{Value, json};
 
-use crate::Plan;
+use crate::CompiledConfig;
 
 /// Reads a route from words such as `prefix=/admin method=POST policy=keys`.
 fn route(words: &str) -> Value {
@@ -43,11 +43,11 @@ fn create(routes: &[&str]) -> Vec<Op> {
 fn warnings(routes: &[&str]) -> String {
     let ops = create(routes);
     let config = Config::default().with_ops(&ops);
-    let mut found = Plan::empty().warnings(&config, &ops);
+    let mut found = CompiledConfig::empty().warnings(&config, &ops);
     // The two policies get warnings of their own.
     found.retain(|warning| !warning.starts_with("policy "));
 
-    let installed = Plan::empty().install(&config).unwrap();
+    let installed = CompiledConfig::empty().install(&config).unwrap();
     for op in ops
         .iter()
         .filter(|op| ["r0", "r1"].contains(&op.name().as_str()))
@@ -214,7 +214,7 @@ fn a_route_is_unreachable_only_if_it_loses_all_requests() {
 #[test]
 fn a_protected_regex_that_leaves_longer_paths_open_gets_a_warning() {
     let ops = create(&["regex=/v[0-9]+/admin policy=keys", ""]);
-    let found = Plan::empty()
+    let found = CompiledConfig::empty()
         .warnings(&Config::default().with_ops(&ops), &ops)
         .concat();
     assert!(

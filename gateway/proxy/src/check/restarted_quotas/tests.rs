@@ -4,7 +4,7 @@ use model::{Config, Owner, document::Document};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::compiled::Plan;
+use crate::compiled::CompiledConfig;
 
 /// Returns the warnings about quotas if the document `after` replaces `before`.
 fn restarts(before: &Value, after: &Value, visibility: &Visibility) -> String {
@@ -23,8 +23,8 @@ fn restarts(before: &Value, after: &Value, visibility: &Visibility) -> String {
 
     // After a write, the node may already serve the new config.
     let [planned, applied] = [&before, &after].map(|served| {
-        let plan = Plan::empty().install(served).unwrap();
-        let mut warnings = plan
+        let compiled = CompiledConfig::empty().install(served).unwrap();
+        let mut warnings = compiled
             .effects(visibility, &before, &after, &ops, &[])
             .warnings;
         warnings.retain(|warning| warning.contains("starts again at 0"));

@@ -3,7 +3,7 @@ use std::slice;
 use model::{Change, Config, Kind, Op};
 use serde_json::{Value, json};
 
-use crate::compiled::{Plan, testing::put};
+use crate::compiled::{CompiledConfig, testing::put};
 
 fn set(header: &str) -> Value {
     json!({"headers": {"set": {header: "a"}}})
@@ -152,7 +152,7 @@ fn errors(stored: &[Op], new: &Op) -> String {
 fn warnings(stored: &[Op], new: &Op) -> String {
     let ops = slice::from_ref(new);
     let after = base().with_ops(stored).with_ops(ops);
-    let mut warnings = Plan::empty().warnings(&after, ops);
+    let mut warnings = CompiledConfig::empty().warnings(&after, ops);
     warnings.retain(|warning| warning.contains("can undo policy"));
     warnings.concat()
 }

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::*;
 use crate::compiled::testing::put;
 
-fn plan(routes: &[(&str, &str)]) -> Plan {
+fn compiled_config(routes: &[(&str, &str)]) -> CompiledConfig {
     let mut config = Config::default();
     for (name, doc) in routes {
         let stored = StoredObject {
@@ -25,11 +25,11 @@ fn plan(routes: &[(&str, &str)]) -> Plan {
     };
     config.insert(Kind::Upstream, Name::new("u").unwrap(), upstream);
     config.revision = Revision(9);
-    Plan::empty().install(&config).unwrap()
+    CompiledConfig::empty().install(&config).unwrap()
 }
 
-fn explain_url(plan: &Plan, url: &str) -> Explanation {
-    plan.explain(&ExplainRequest {
+fn explain_url(compiled: &CompiledConfig, url: &str) -> Explanation {
+    compiled.explain(&ExplainRequest {
         method: "GET".into(),
         url: url.into(),
         ..ExplainRequest::default()
@@ -39,14 +39,14 @@ fn explain_url(plan: &Plan, url: &str) -> Explanation {
 #[test]
 fn utf8_in_a_path_is_encoded_as_in_a_real_request() {
     let route = r#"{"match":[{"path":{"prefix":"/caf%C3%A9"}}],"respond":{"status":200}}"#;
-    let plan = plan(&[("cafe", route)]);
-    let explanation = explain_url(&plan, "http://a.example/caf\u{e9}");
+    let compiled = compiled_config(&[("cafe", route)]);
+    let explanation = explain_url(&compiled, "http://a.example/caf\u{e9}");
     assert_eq!(explanation.route, Some(Name::new("cafe").unwrap()));
 }
 
 #[test]
 fn candidates_are_ordered_and_explained() {
-    let plan = plan(&[
+    let compiled = compiled_config(&[
         (
             "beta",
             r#"{"hosts":["a.example"],"match":[{"path":{"prefix":"/o"},"headers":{"x-beta":{"exact":"1"}}}],"respond":{"status":200}}"#,
@@ -64,7 +64,7 @@ fn candidates_are_ordered_and_explained() {
             r#"{"hosts":["b.example"],"respond":{"status":200}}"#,
         ),
     ]);
-    let explanation = explain_url(&plan, "http://A.example:80//o/%31?x=1");
+    let explanation = explain_url(&compiled, "http://A.example:80//o/%31?x=1");
     assert_eq!(
         (&*explanation.host, &*explanation.path, explanation.revision),
         ("a.example", "/o/1", Revision(9))
@@ -95,7 +95,7 @@ fn candidates_are_ordered_and_explained() {
         ("/x", "invalid"),
         ("http://c.test/", "no_route"),
     ] {
-        let explanation = explain_url(&plan, url);
+        let explanation = explain_url(&compiled, url);
         assert_eq!(
             (explanation.reason.as_deref(), explanation.route),
             (Some(reason), None),
@@ -106,7 +106,7 @@ fn candidates_are_ordered_and_explained() {
 
 #[test]
 fn other_readings_count_as_in_the_proxy() {
-    let plan = plan(&[
+    let compiled = compiled_config(&[
         ("open", r#"{"upstream":"u"}"#),
         (
             "drop",
@@ -118,7 +118,7 @@ fn other_readings_count_as_in_the_proxy() {
         ),
     ]);
     let explain = |method: &str, url: &str| {
-        plan.explain(&ExplainRequest {
+        compiled.explain(&ExplainRequest {
             method: method.into(),
             url: url.into(),
             ..ExplainRequest::default()
@@ -149,7 +149,7 @@ fn other_readings_count_as_in_the_proxy() {
 
 #[test]
 fn the_scheme_comes_from_the_url_or_a_proxy() {
-    let plan = plan(&[
+    let compiled = compiled_config(&[
         (
             "shop",
             r#"{"hosts":["a.example"],"https_redirect":true,"respond":{"status":200}}"#,
@@ -168,7 +168,7 @@ fn the_scheme_comes_from_the_url_or_a_proxy() {
             .iter()
             .map(|(name, value)| ((*name).into(), (*value).into()))
             .collect();
-        let explanation = plan.explain(&ExplainRequest {
+        let explanation = compiled.explain(&ExplainRequest {
             method: "GET".into(),
             url: url.into(),
             headers,
@@ -192,7 +192,7 @@ fn the_scheme_comes_from_the_url_or_a_proxy() {
 
 #[test]
 fn a_path_that_matches_another_route_without_parameters_is_rejected() {
-    let plan = plan(&[
+    let compiled = compiled_config(&[
         (
             "admin",
             r#"{"match":[{"path":{"prefix":"/admin"}}],"respond":{"status":200}}"#,
@@ -208,7 +208,7 @@ fn a_path_that_matches_another_route_without_parameters_is_rejected() {
         ("rest", r#"{"respond":{"status":200}}"#),
     ]);
     let routed = |url: &str| {
-        let explanation = explain_url(&plan, &format!("http://{url}"));
+        let explanation = explain_url(&compiled, &format!("http://{url}"));
         assert_eq!(
             explanation.route.is_none(),
             explanation.refused.is_some(),
@@ -243,7 +243,7 @@ fn only_the_closest_candidates_are_returned() {
         })
         .collect();
     let routes: Vec<(&str, &str)> = docs.iter().map(|(name, doc)| (&**name, &**doc)).collect();
-    let explanation = explain_url(&plan(&routes), "http://h/p250/x");
+    let explanation = explain_url(&compiled_config(&routes), "http://h/p250/x");
     assert_eq!(
         (
             explanation.candidates.len(),
@@ -269,7 +269,10 @@ fn only_the_closest_candidates_are_returned() {
 
 #[test]
 fn a_target_has_the_same_limit_as_on_the_proxy() {
-    let explanation = explain_url(&plan(&[]), &format!("http://a{}", "/a".repeat(10_000)));
+    let explanation = explain_url(
+        &compiled_config(&[]),
+        &format!("http://a{}", "/a".repeat(10_000)),
+    );
     assert_eq!(
         explanation.reason.as_deref(),
         Some(Reason::TargetTooLong.as_str())
@@ -282,14 +285,14 @@ fn a_disputed_spelling_is_explained_with_both_routes() {
         let matcher = json!({"path": {"prefix": prefix}});
         json!({"match": [matcher], "policies": [policy], "upstream": "u"})
     };
-    let config = plan(&[]).config().with_ops(&[
+    let config = compiled_config(&[]).config().with_ops(&[
         put(Kind::Policy, "keys", &json!({"type": "api-key"})),
         put(Kind::Policy, "basic", &json!({"type": "basic"})),
         put(Kind::Route, "site", &route("basic", "/")),
         put(Kind::Route, "admin", &route("keys", "/admin")),
     ]);
-    let plan = Plan::empty().install(&config).unwrap();
-    let refused = explain_url(&plan, "http://a/Admin").refused.unwrap();
+    let compiled = CompiledConfig::empty().install(&config).unwrap();
+    let refused = explain_url(&compiled, "http://a/Admin").refused.unwrap();
     assert!(
         refused.contains("Route site matches this spelling, and route admin protects another"),
         "{refused}"

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use model::{Config, Name, check::upstreams_only_for_sinks};
 
-use crate::compiled::Plan;
+use crate::compiled::CompiledConfig;
 
-impl Plan {
+impl CompiledConfig {
     /// Lets the upstreams that only sinks use connect through the HTTP proxy, and no others.
     /// Returns the upstreams for which this has changed.
     pub(super) fn select_proxied_upstreams(&mut self, config: &Config) -> BTreeSet<Name> {

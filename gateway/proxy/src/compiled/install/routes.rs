@@ -7,12 +7,12 @@ use model::{Config, Entry, Name, Violation, objects::Diff};
 use policy::Catalog;
 
 use crate::compiled::{
-    Action, CompiledRoute, Plan, required,
+    Action, CompiledConfig, CompiledRoute, required,
     route::{PolicyKinds, generated},
     tcp::CompiledTcpRoute,
 };
 
-impl Plan {
+impl CompiledConfig {
     /// Compiles the changed routes, and the routes that a changed requirement or team concerns.
     pub(super) fn install_routes(&mut self, config: &Config, violations: &mut Violations) {
         let old = self.config.routes.clone();

@@ -1,4 +1,4 @@
-//! Tests of successive Plans: which parts are reused, and which configs are rejected.
+//! Tests of successive compiled configs: which parts are reused, and which configs are rejected.
 
 use model::{
     Kind, Revision,
@@ -49,7 +49,7 @@ fn unchanged_objects_are_reused() {
         r#"{"upstream":"u","hosts":["s"]}"#,
     );
 
-    let old = Plan::empty().install(&config).unwrap();
+    let old = CompiledConfig::empty().install(&config).unwrap();
     put(
         &mut config,
         Kind::Upstream,
@@ -84,17 +84,19 @@ fn unchanged_objects_are_reused() {
         "10.0.0.2:1"
     );
 
-    let policy = |plan: &Plan| {
+    let policy = |compiled: &CompiledConfig| {
         format!(
             "{:?}",
-            plan.policies(&plan.routes[&name("r")]).collect::<Vec<_>>()
+            compiled
+                .policies(&compiled.routes[&name("r")])
+                .collect::<Vec<_>>()
         )
     };
     assert_ne!(policy(&old), policy(&new));
 }
 
 #[test]
-fn an_invalid_config_does_not_change_the_plan() {
+fn an_invalid_config_does_not_change_the_compiled_config() {
     let mut config = Config::default();
     put(
         &mut config,
@@ -104,11 +106,11 @@ fn an_invalid_config_does_not_change_the_plan() {
     );
     put(&mut config, Kind::Route, "r", r#"{"upstream":"u"}"#);
 
-    let plan = Plan::empty().install(&config).unwrap();
+    let compiled = CompiledConfig::empty().install(&config).unwrap();
     let mut dangling = config.clone();
     dangling.remove(Kind::Upstream, &name("u"));
     assert_eq!(
-        plan.install(&dangling).unwrap_err().violations[0].path,
+        compiled.install(&dangling).unwrap_err().violations[0].path,
         "routes.r"
     );
 
@@ -120,7 +122,7 @@ fn an_invalid_config_does_not_change_the_plan() {
         r#"{"upstream":{"by":"magic"}}"#,
     );
 
-    let error = plan.install(&newer).unwrap_err();
+    let error = compiled.install(&newer).unwrap_err();
     assert!(
         error
             .to_string()
@@ -131,10 +133,10 @@ fn an_invalid_config_does_not_change_the_plan() {
     let mut unknown = config.clone();
     put(&mut unknown, Kind::Policy, "p", r#"{"type":"nope"}"#);
     assert_eq!(
-        plan.install(&unknown).unwrap_err().violations[0].path,
+        compiled.install(&unknown).unwrap_err().violations[0].path,
         "policies.p.type"
     );
-    assert_eq!(plan.routes.len(), 1);
+    assert_eq!(compiled.routes.len(), 1);
 }
 
 #[test]
@@ -154,15 +156,15 @@ fn a_policy_with_a_new_type_moves_to_its_new_position() {
         r#"{"policies":["a","b"],"respond":{"status":200}}"#,
     );
 
-    let plan = Plan::empty().install(&config).unwrap();
-    let order = |plan: &Plan| {
-        plan.routes[&name("r")]
+    let compiled = CompiledConfig::empty().install(&config).unwrap();
+    let order = |compiled: &CompiledConfig| {
+        compiled.routes[&name("r")]
             .policies
             .iter()
             .map(Name::to_string)
             .collect::<Vec<_>>()
     };
-    assert_eq!(order(&plan), ["b", "a"]);
+    assert_eq!(order(&compiled), ["b", "a"]);
 
     put(
         &mut config,
@@ -171,17 +173,17 @@ fn a_policy_with_a_new_type_moves_to_its_new_position() {
         r#"{"type":"ip","deny":["::/0"]}"#,
     );
     put(&mut config, Kind::Policy, "b", r#"{"type":"api-key"}"#);
-    assert_eq!(order(&plan.install(&config).unwrap()), ["a", "b"]);
+    assert_eq!(order(&compiled.install(&config).unwrap()), ["a", "b"]);
 }
 
 #[test]
 fn only_the_rate_secret_comes_from_the_rate_pepper() {
-    let install = |plan: &Plan, secrets: Secrets| {
-        let mut config = plan.config.clone();
+    let install = |compiled: &CompiledConfig, secrets: Secrets| {
+        let mut config = compiled.config.clone();
         config.cluster_secrets = Some(Arc::new(secrets));
-        plan.install(&config).unwrap()
+        compiled.install(&config).unwrap()
     };
-    let first = install(&Plan::empty(), Secrets::single([1; 32]));
+    let first = install(&CompiledConfig::empty(), Secrets::single([1; 32]));
     let pinned = Secrets {
         rate_pepper: [1; 32],
         ..Secrets::single([2; 32])
@@ -196,9 +198,9 @@ fn only_the_rate_secret_comes_from_the_rate_pepper() {
         restarted.compile_context.secret
     );
 
-    let digests = |plan: &Plan| -> Vec<Vec<u8>> {
+    let digests = |compiled: &CompiledConfig| -> Vec<Vec<u8>> {
         let digest = |pepper: &hmac::Key| hmac::sign(pepper, b"key").as_ref().to_vec();
-        plan.peppers.iter().map(digest).collect()
+        compiled.peppers.iter().map(digest).collect()
     };
     assert_eq!(digests(&kept), digests(&restarted));
 }

@@ -6,14 +6,14 @@ use gateway_core::observe::metrics::{histogram, responses::BOUNDS};
 
 use super::Family;
 use crate::compiled::{
-    Action, Plan,
+    Action, CompiledConfig,
     compose::counts::{RequestOutcome, StepOutcome},
 };
 
 /// The maximum number of steps with their own metrics.
 const STEPS_MAX: usize = 1_000;
 
-pub(super) fn collect(plan: &Plan) -> Vec<Family> {
+pub(super) fn collect(compiled: &CompiledConfig) -> Vec<Family> {
     let mut requests = Family::counter(
         "phalanx_compose_requests_total",
         &["route", "outcome"],
@@ -32,7 +32,7 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
         "Histogram of the time of a step, with all its requests. Only for the first 1,000 steps.",
     );
 
-    for route in plan.routes.values() {
+    for route in compiled.routes.values() {
         let Action::Compose(composition) = &route.action else {
             continue;
         };

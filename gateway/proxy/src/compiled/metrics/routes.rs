@@ -17,7 +17,7 @@ use model::Name;
 use parking_lot::Mutex;
 
 use super::Family;
-use crate::compiled::{CompiledRoute, Plan};
+use crate::compiled::{CompiledConfig, CompiledRoute};
 
 /// The maximum number of routes with their own metrics.
 const ROUTES_MAX: u32 = 1_000;
@@ -65,9 +65,9 @@ struct Indexes {
     full_at: Option<u64>,
 }
 
-/// True if the Plan has a route with this name and index.
-fn is_current(plan: &Plan, name: &Name, index: usize) -> bool {
-    let route_index = plan
+/// True if the compiled config has a route with this name and index.
+fn is_current(compiled: &CompiledConfig, name: &Name, index: usize) -> bool {
+    let route_index = compiled
         .routes
         .get(name)
         .and_then(|route| route.counter_index.get());
@@ -85,14 +85,14 @@ impl RouteCounts {
     /// Returns the counters of this route for this worker.
     pub(crate) fn for_worker(
         &self,
-        plan: &Plan,
+        compiled: &CompiledConfig,
         route: &CompiledRoute,
         worker: usize,
     ) -> &ResponseCounts {
         let index = route
             .counter_index
             .get()
-            .unwrap_or_else(|| self.assign_index(plan, route));
+            .unwrap_or_else(|| self.assign_index(compiled, route));
         let table = self.by_worker[worker % self.by_worker.len()].get_or_init(|| {
             (0..=ROUTES_MAX)
                 .map(|_| ResponseCounts::default())
@@ -102,14 +102,14 @@ impl RouteCounts {
     }
 
     /// Assigns an index to the route, at its first request.
-    fn assign_index(&self, plan: &Plan, route: &CompiledRoute) -> u32 {
+    fn assign_index(&self, compiled: &CompiledConfig, route: &CompiledRoute) -> u32 {
         let mut indexes = self.indexes.lock();
         // Another worker may have assigned the index while this one waited for the lock.
         if let Some(index) = route.counter_index.get() {
             return index;
         }
 
-        let index = indexes.find_free(plan);
+        let index = indexes.find_free(compiled);
         if index != OTHERS_INDEX {
             let assigned = (route.name.clone(), self.sum(index));
             match indexes.assigned.get_mut(index as usize) {
@@ -131,27 +131,27 @@ impl RouteCounts {
 }
 
 impl Indexes {
-    /// Returns an index that no route of the Plan uses, or [`OTHERS_INDEX`].
-    fn find_free(&mut self, plan: &Plan) -> u32 {
+    /// Returns an index that no route of the compiled config uses, or [`OTHERS_INDEX`].
+    fn find_free(&mut self, compiled: &CompiledConfig) -> u32 {
         let next = u32::try_from(self.assigned.len()).unwrap_or(OTHERS_INDEX);
         if next < ROUTES_MAX {
             return next;
         }
-        if self.full_at == Some(plan.routes_version) {
+        if self.full_at == Some(compiled.routes_version) {
             return OTHERS_INDEX;
         }
 
         for (index, (name, _)) in (0_u32..).zip(&self.assigned) {
-            if !is_current(plan, name, index as usize) {
+            if !is_current(compiled, name, index as usize) {
                 return index;
             }
         }
-        self.full_at = Some(plan.routes_version);
+        self.full_at = Some(compiled.routes_version);
         OTHERS_INDEX
     }
 }
 
-pub(super) fn collect(plan: &Plan) -> Vec<Family> {
+pub(super) fn collect(compiled: &CompiledConfig) -> Vec<Family> {
     let mut requests = Family::counter(
         "phalanx_route_requests_total",
         &["route", "class"],
@@ -163,10 +163,10 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
         "Histogram of the time from the request head to the response head.",
     );
 
-    let counts = &plan.route_counts;
+    let counts = &compiled.route_counts;
     let assigned = counts.indexes.lock().assigned.clone();
     for (index, (name, baseline)) in (0_u32..).zip(&assigned) {
-        if is_current(plan, name, index as usize) {
+        if is_current(compiled, name, index as usize) {
             let responses = counts.sum(index).since(baseline);
             requests.add_responses(&mut durations, name.as_str(), &responses);
         }
@@ -213,14 +213,15 @@ mod tests {
             put(&mut config, number);
         }
 
-        let plan = Arc::new(ArcSwap::from_pointee(
-            Plan::empty().install(&config).unwrap(),
+        let compiled = Arc::new(ArcSwap::from_pointee(
+            CompiledConfig::empty().install(&config).unwrap(),
         ));
         let request = |number: u32| {
-            let plan = plan.load();
-            let route = &plan.routes[&name(number)];
-            plan.route_counts
-                .for_worker(&plan, route, 1)
+            let compiled = compiled.load();
+            let route = &compiled.routes[&name(number)];
+            compiled
+                .route_counts
+                .for_worker(&compiled, route, 1)
                 .add(StatusCode::OK, Duration::ZERO);
         };
         for number in 0..ROUTES_MAX + 2 {
@@ -228,7 +229,7 @@ mod tests {
         }
 
         let registry = Registry::new();
-        crate::compiled::metrics::register(&registry, &plan).unwrap();
+        crate::compiled::metrics::register(&registry, &compiled).unwrap();
         let text = || {
             prometheus::TextEncoder::new()
                 .encode_to_string(&registry.gather())
@@ -246,7 +247,7 @@ mod tests {
 
         config.remove(Kind::Route, &name(7));
         put(&mut config, 5_000);
-        plan.store(Arc::new(plan.load().install(&config).unwrap()));
+        compiled.store(Arc::new(compiled.load().install(&config).unwrap()));
         assert!(!text().contains("route=\"r7\""));
         request(5_000);
         assert!(text().contains("phalanx_route_requests_total{route=\"r5000\",class=\"2xx\"} 1\n"));

@@ -3,9 +3,9 @@
 use gateway_core::observe::metrics::gauge;
 
 use super::Family;
-use crate::compiled::Plan;
+use crate::compiled::CompiledConfig;
 
-pub(super) fn collect(plan: &Plan) -> Vec<Family> {
+pub(super) fn collect(compiled: &CompiledConfig) -> Vec<Family> {
     let by_sink = &["sink"];
     let mut sent = Family::counter(
         "phalanx_sink_sent_total",
@@ -33,7 +33,7 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
         "The size of the spool of a sink on this node.",
     );
 
-    for sink in &*plan.sinks.queued {
+    for sink in &*compiled.sinks.queued {
         let name = &[sink.name.as_str()];
         let state = sink.queue.state(&sink.name);
         sent.add(name, state.sent);

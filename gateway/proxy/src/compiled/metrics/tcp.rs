@@ -1,12 +1,12 @@
-//! Metrics of each TCP route in the current Plan.
+//! Metrics of each TCP route in the current compiled config.
 
 use super::Family;
-use crate::compiled::Plan;
+use crate::compiled::CompiledConfig;
 
 /// The maximum number of TCP routes with their own metrics. The first ones by name are chosen.
 const ROUTES_MAX: usize = 1_000;
 
-pub(super) fn collect(plan: &Plan) -> Vec<Family> {
+pub(super) fn collect(compiled: &CompiledConfig) -> Vec<Family> {
     let mut open = Family::gauge(
         "phalanx_tcp_route_connections",
         &["tcp_route"],
@@ -23,7 +23,10 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
         "Bytes from clients (`in`) and from targets (`out`), by TCP route.",
     );
 
-    let used = plan.tcp.all().filter(|route| route.state.stats.is_used());
+    let used = compiled
+        .tcp
+        .all()
+        .filter(|route| route.state.stats.is_used());
     for route in used.take(ROUTES_MAX) {
         let name = route.name.as_str();
         let stats = &route.state.stats;

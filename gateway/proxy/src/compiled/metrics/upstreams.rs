@@ -1,4 +1,4 @@
-//! Metrics of each upstream in the current Plan.
+//! Metrics of each upstream in the current compiled config.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -15,7 +15,7 @@ use upstream::{
 };
 
 use super::Family;
-use crate::compiled::Plan;
+use crate::compiled::CompiledConfig;
 
 /// The maximum number of upstreams with their own metrics. All others are added up.
 const UPSTREAMS_MAX: usize = 1_000;
@@ -94,12 +94,12 @@ const COUNTERS: [(&str, &str, SelectCount); 13] = [
 
 /// Returns the upstreams with traffic or health checks, in the order of their names. The first
 /// [`UPSTREAMS_MAX`] have their own entries, and all others share one.
-fn group_active_upstreams(plan: &Plan) -> Vec<(&str, Vec<&CompiledUpstream>)> {
-    let mut active = plan
+fn group_active_upstreams(compiled: &CompiledConfig) -> Vec<(&str, Vec<&CompiledUpstream>)> {
+    let mut active = compiled
         .config()
         .upstreams
         .keys()
-        .filter_map(|name| plan.upstream(name))
+        .filter_map(|name| compiled.upstream(name))
         .map(|upstream| &**upstream)
         .filter(|upstream| upstream.state.stats.is_used() || upstream.spec.health.active.is_some());
 
@@ -153,7 +153,7 @@ impl TargetCounts {
 }
 
 /// Returns the metric families of all active upstreams.
-pub(super) fn collect(plan: &Plan) -> Vec<Family> {
+pub(super) fn collect(compiled: &CompiledConfig) -> Vec<Family> {
     let mut retries = Family::counter(
         "phalanx_upstream_retries_total",
         &["upstream", "reason"],
@@ -184,7 +184,7 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
 
     // The health of targets is evaluated with this thread's cached time.
     timer::refresh();
-    for (name, upstreams) in group_active_upstreams(plan) {
+    for (name, upstreams) in group_active_upstreams(compiled) {
         for (counter, (_, _, select)) in counters.iter_mut().zip(COUNTERS) {
             counter.add(&[name], sum(&upstreams, |stats| select(stats).get()));
         }

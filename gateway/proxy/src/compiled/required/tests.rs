@@ -33,13 +33,13 @@ fn config(routes: Value, requirements: Value) -> Config {
 }
 
 /// Returns the policies of a request, or `None` if no route takes it.
-fn policies(plan: &Plan, url: &str) -> Option<String> {
+fn policies(compiled: &CompiledConfig, url: &str) -> Option<String> {
     let request = ExplainRequest {
         method: "GET".into(),
         url: url.into(),
         ..ExplainRequest::default()
     };
-    let explanation = plan.explain(&request);
+    let explanation = compiled.explain(&request);
     let names = explanation
         .policies
         .iter()
@@ -57,20 +57,20 @@ fn routes_follow_changes_of_requirements() {
         json!({"r": {"policies": ["keys"], "upstream": "u"}}),
         json!({}),
     );
-    let plan = Plan::empty().install(&config).unwrap();
+    let compiled = CompiledConfig::empty().install(&config).unwrap();
     let admin = json!({"admin": {"for": ["a/admin"], "policies": ["keys", "ip"]}});
     config.apply(&change(&config, json!({}), admin));
 
-    let plan = plan.install(&config).unwrap();
+    let compiled = compiled.install(&config).unwrap();
     assert_eq!(
-        policies(&plan, "http://a/admin").unwrap(),
+        policies(&compiled, "http://a/admin").unwrap(),
         "ip:admin keys:admin"
     );
-    assert_eq!(policies(&plan, "http://a/shop").unwrap(), "keys");
+    assert_eq!(policies(&compiled, "http://a/shop").unwrap(), "keys");
 
     config.remove(Kind::Requirement, &Name::new("admin").unwrap());
     assert_eq!(
-        policies(&plan.install(&config).unwrap(), "http://a/admin").unwrap(),
+        policies(&compiled.install(&config).unwrap(), "http://a/admin").unwrap(),
         "keys"
     );
 }
@@ -96,12 +96,12 @@ fn a_request_never_has_two_policies_of_a_type_that_allows_one() {
         "api": {"for": ["a/api"], "policies": ["short"]},
         "rest": {"except": ["a/api"], "policies": ["long"]},
     });
-    let plan = Plan::empty()
+    let compiled = CompiledConfig::empty()
         .install(&config(json!({"r": {"upstream": "u"}}), apart))
         .unwrap();
-    assert_eq!(policies(&plan, "http://a/api").unwrap(), "short:api");
-    assert_eq!(policies(&plan, "http://a/").unwrap(), "long:rest");
-    assert_eq!(policies(&plan, "http://a/API"), None);
+    assert_eq!(policies(&compiled, "http://a/api").unwrap(), "short:api");
+    assert_eq!(policies(&compiled, "http://a/").unwrap(), "long:rest");
+    assert_eq!(policies(&compiled, "http://a/API"), None);
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn a_required_policy_can_not_be_deleted_or_get_a_type_that_needs_no_route() {
 fn host_prefixes_without_effect_get_a_warning() {
     let route = json!({"hosts": ["a.x"], "match": [{"path": {"prefix": "/api"}}], "upstream": "u"});
     let before = config(json!({"r": route}), json!({}));
-    let plan = Plan::empty().install(&before).unwrap();
+    let compiled = CompiledConfig::empty().install(&before).unwrap();
     for (host_prefixes, except, expected) in [
         (vec![], vec!["b.x"], vec![]),
         (vec!["*.x", "a.x/api/admin"], vec!["a.x/api/open"], vec![]),
@@ -155,7 +155,7 @@ fn host_prefixes_without_effect_get_a_warning() {
         let change = change(&before, json!({}), json!({"q": spec}));
         let mut after = before.clone();
         after.apply(&change);
-        let warnings = plan.warnings(&after, &change.ops);
+        let warnings = compiled.warnings(&after, &change.ops);
         assert_eq!(warnings.len(), expected.len(), "{warnings:?}");
         assert!(
             warnings
@@ -216,11 +216,11 @@ proptest! {
         });
         let spec = json!({"for": included, "except": except, "policies": ["ip"]});
         let requirement: Requirement = serde_json::from_value(spec.clone()).unwrap();
-        let plan = Plan::empty()
+        let compiled = CompiledConfig::empty()
             .install(&config(json!({"r": route}), json!({"q": spec})))
             .unwrap();
         for sent in [pattern.to_owned(), format!("{start}{rest}/")] {
-            if let Some(found) = policies(&plan, &format!("http://{host}{sent}")) {
+            if let Some(found) = policies(&compiled, &format!("http://{host}{sent}")) {
                 let holds =
                     with_readings(&sent, |readings| requirement.holds(host, readings)).unwrap();
                 prop_assert_eq!(found, if holds { "ip:q" } else { "" }, "{}", sent);

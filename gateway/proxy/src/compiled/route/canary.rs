@@ -11,10 +11,9 @@ use siphasher::sip::SipHasher13;
 use traffic::Variant;
 use upstream::compiled::affinity::Key;
 
-use crate::compiled::Plan;
+use crate::compiled::CompiledConfig;
 
-/// The canary of a route. Its percentage is read from the Plan's config, so a new step compiles
-/// nothing.
+/// The canary of a route. Its percentage is read from the config, so a new step compiles nothing.
 #[derive(Debug)]
 pub(crate) struct CompiledCanary {
     route: Name,
@@ -67,25 +66,25 @@ impl CompiledCanary {
     /// get requests.
     pub(crate) fn choose(
         &self,
-        plan: &Plan,
+        compiled: &CompiledConfig,
         headers: &HeaderMap,
         query: Option<&str>,
         client: IpAddr,
     ) -> Variant {
-        let percent = self.percent(plan);
+        let percent = self.percent(compiled);
         let is_split = (1..100).contains(&percent);
         if is_split {
-            if plan.has_session(self.upstream(), headers) {
+            if compiled.has_session(self.upstream(), headers) {
                 return Variant::Canary;
             }
             if let Some(stable) = &self.stable
-                && plan.has_session(stable, headers)
+                && compiled.has_session(stable, headers)
             {
                 return Variant::Stable;
             }
         }
 
-        let bucket = self.bucket(plan.compile_context.secret, headers, query, client);
+        let bucket = self.bucket(compiled.compile_context.secret, headers, query, client);
         if bucket < u64::from(percent) {
             Variant::Canary
         } else {
@@ -94,17 +93,27 @@ impl CompiledCanary {
     }
 
     /// Chooses the version for a request whose policies are running.
-    pub(crate) fn choose_for(&self, plan: &Plan, exchange: &Exchange<'_>) -> Variant {
+    pub(crate) fn choose_for(&self, compiled: &CompiledConfig, exchange: &Exchange<'_>) -> Variant {
         let headers = exchange.headers_with_credentials();
         let query = exchange.query_with_credentials();
-        self.choose(plan, &headers, query.as_deref(), exchange.client.nearest())
+        self.choose(
+            compiled,
+            &headers,
+            query.as_deref(),
+            exchange.client.nearest(),
+        )
     }
 
     /// Describes the destination of a request for this version. `stable` describes the route's own
     /// action.
-    pub(crate) fn describe(&self, plan: &Plan, variant: Variant, stable: &str) -> String {
+    pub(crate) fn describe(
+        &self,
+        compiled: &CompiledConfig,
+        variant: Variant,
+        stable: &str,
+    ) -> String {
         let upstream = self.upstream();
-        let percent = self.percent(plan);
+        let percent = self.percent(compiled);
         match variant {
             Variant::Canary => {
                 format!("forward to {upstream} (the canary, for {percent} % of the clients)")
@@ -113,8 +122,8 @@ impl CompiledCanary {
         }
     }
 
-    fn percent(&self, plan: &Plan) -> u8 {
-        plan.config.canaries.percent(&self.route, &self.spec)
+    fn percent(&self, compiled: &CompiledConfig) -> u8 {
+        compiled.config.canaries.percent(&self.route, &self.spec)
     }
 
     /// Returns the client's number from 0 to 99. All nodes must compute the same number, also if

@@ -30,7 +30,7 @@ impl CompiledRoute {
 /// Compiles a route that answers the requests of a generated route with 500. It replaces a route
 /// that does not fit a requirement, so that an object in Kubernetes can neither block nor avoid
 /// one.
-pub(in crate::plan) fn compile_closed(
+pub(in crate::compiled) fn compile_closed(
     name: &Name,
     entry: &Entry<Route>,
     kinds: &PolicyKinds<'_>,
@@ -63,14 +63,14 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::compiled::{Plan, testing::put};
+    use crate::compiled::{CompiledConfig, testing::put};
 
-    fn apply(config: &mut Config, ops: Vec<Op>) -> Plan {
+    fn apply(config: &mut Config, ops: Vec<Op>) -> CompiledConfig {
         config.apply(&Change {
             base: config.revision,
             ops,
         });
-        Plan::empty().install(config).unwrap()
+        CompiledConfig::empty().install(config).unwrap()
     }
 
     /// Returns a route that is attached to a listener for all hosts.
@@ -86,7 +86,11 @@ mod tests {
         json!({"respond": {"status": 200}, "kubernetes": origin})
     }
 
-    fn route_for<'p>(plan: &'p Plan, listener: Listener, host: &str) -> Option<&'p CompiledRoute> {
+    fn route_for<'p>(
+        compiled: &'p CompiledConfig,
+        listener: Listener,
+        host: &str,
+    ) -> Option<&'p CompiledRoute> {
         let headers = HeaderMap::new();
         let arrival = Arrival {
             listener,
@@ -100,7 +104,7 @@ mod tests {
             headers: &headers,
             arrival,
         };
-        plan.route(&head).map(|matched| &**matched.route)
+        compiled.route(&head).map(|matched| &**matched.route)
     }
 
     #[test]
@@ -116,9 +120,9 @@ mod tests {
             ("k8s.p.b", generated(5)),
             ("own", own),
         ] {
-            let plan = apply(&mut config, vec![put(Kind::Route, name, &spec)]);
+            let compiled = apply(&mut config, vec![put(Kind::Route, name, &spec)]);
             assert_eq!(
-                route_for(&plan, Listener::Proxy, "h")
+                route_for(&compiled, Listener::Proxy, "h")
                     .unwrap()
                     .name
                     .as_str(),
@@ -154,7 +158,7 @@ mod tests {
             &json!({"targets": [{"address": "127.0.0.1:1"}]}),
         );
         let mut config = Config::default();
-        let mut plan = apply(
+        let mut compiled = apply(
             &mut config,
             vec![upstream, put(Kind::TcpRoute, "k8s.p.t", &tls_route)],
         );
@@ -177,10 +181,12 @@ mod tests {
                 base: config.revision,
                 ops: vec![op],
             });
-            plan = plan.install(&config).unwrap();
-            let found = plan
-                .tcp
-                .for_tls(Some("a.corp.test"), &plan.certificates, &plan.router);
+            compiled = compiled.install(&config).unwrap();
+            let found = compiled.tcp.for_tls(
+                Some("a.corp.test"),
+                &compiled.certificates,
+                &compiled.router,
+            );
             assert_eq!(found.is_some(), is_passed_through, "{step}");
         }
     }
@@ -196,7 +202,7 @@ mod tests {
             {"listener": "proxy-tls", "hostname": "a.example", "attached": true},
         ]);
 
-        let plan = apply(
+        let compiled = apply(
             &mut Config::default(),
             vec![put(Kind::Route, "k8s.p.a", &route)],
         );
@@ -209,7 +215,7 @@ mod tests {
             (Listener::ProxyTls, "example", false),
         ] {
             assert_eq!(
-                route_for(&plan, listener, host).is_some(),
+                route_for(&compiled, listener, host).is_some(),
                 is_routed,
                 "{listener:?} {host}"
             );

@@ -4,7 +4,7 @@ use http::HeaderMap;
 use model::{Name, Route};
 use smallvec::SmallVec;
 
-use crate::compiled::Plan;
+use crate::compiled::CompiledConfig;
 
 /// Describes an entry that has `respond` instead of an upstream.
 pub(super) const FIXED_RESPONSE: &str = "a fixed response";
@@ -152,7 +152,7 @@ impl Weighted {
     /// one.
     pub(crate) fn find_session(
         &self,
-        plan: &Plan,
+        compiled: &CompiledConfig,
         picked: usize,
         candidates: Option<Candidates>,
         headers: &HeaderMap,
@@ -163,14 +163,14 @@ impl Weighted {
 
         // An entry that sets no cookie keeps its share. Otherwise it would lose all its clients.
         let picked_upstream = self.upstream(picked)?;
-        let is_sticky = plan.upstream(picked_upstream)?.spec.sticky.is_some();
+        let is_sticky = compiled.upstream(picked_upstream)?.spec.sticky.is_some();
         if !is_sticky {
             return None;
         }
 
         for index in self.entries_among(candidates) {
             if let Some(name) = self.upstream(index)
-                && plan.has_session(name, headers)
+                && compiled.has_session(name, headers)
             {
                 return (name != picked_upstream).then_some(index);
             }

@@ -11,7 +11,7 @@ use model::{
 use proptest::prelude::*;
 
 use super::*;
-use crate::compiled::Plan;
+use crate::compiled::CompiledConfig;
 
 fn put(config: &mut Config, name: &str, created: u64, doc: &str) {
     let stored = StoredObject {
@@ -22,7 +22,7 @@ fn put(config: &mut Config, name: &str, created: u64, doc: &str) {
     config.insert(Kind::Route, Name::new(name).unwrap(), stored);
 }
 
-fn plan(routes: &[(&str, &str)]) -> Plan {
+fn compiled_config(routes: &[(&str, &str)]) -> CompiledConfig {
     let mut config = Config::default();
     for (created, (name, spec)) in (1..).zip(routes) {
         put(
@@ -32,11 +32,11 @@ fn plan(routes: &[(&str, &str)]) -> Plan {
             &format!(r#"{{{spec},"respond":{{"status":200}}}}"#),
         );
     }
-    Plan::empty().install(&config).unwrap()
+    CompiledConfig::empty().install(&config).unwrap()
 }
 
 fn route_for(
-    plan: &Plan,
+    compiled: &CompiledConfig,
     method: &str,
     host: &str,
     path: &str,
@@ -56,7 +56,8 @@ fn route_for(
         headers: &map,
         arrival: Arrival::PLAIN,
     };
-    plan.route(&head)
+    compiled
+        .route(&head)
         .map(|matched| matched.route.name.to_string())
 }
 
@@ -110,7 +111,7 @@ fn more_specific_routes_have_precedence() {
         ),
     ];
     let routes: Vec<(&str, &str)> = rows.iter().map(|(name, spec)| (*name, &**spec)).collect();
-    let plan = plan(&routes);
+    let compiled = compiled_config(&routes);
     for (method, host, path, headers, route) in [
         ("GET", "h", "/a/b/c/d", &["x"][..], "exact"),
         ("POST", "h", "/a/b/c", &["x"], "template"),
@@ -132,7 +133,7 @@ fn more_specific_routes_have_precedence() {
         ("GET", "xh", "/", &[], "any"),
     ] {
         assert_eq!(
-            route_for(&plan, method, host, path, headers).as_deref(),
+            route_for(&compiled, method, host, path, headers).as_deref(),
             Some(route),
             "{method} {host} {path}"
         );
@@ -146,8 +147,11 @@ fn among_equal_routes_the_older_one_wins_and_then_the_name() {
     put(&mut config, "b", 5, doc);
     put(&mut config, "c", 5, doc);
     put(&mut config, "a", 6, doc);
-    let plan = Plan::empty().install(&config).unwrap();
-    assert_eq!(route_for(&plan, "GET", "h", "/", &[]).as_deref(), Some("b"));
+    let compiled = CompiledConfig::empty().install(&config).unwrap();
+    assert_eq!(
+        route_for(&compiled, "GET", "h", "/", &[]).as_deref(),
+        Some("b")
+    );
 }
 
 /// A simple implementation for comparison: tries every route, one after another.
@@ -347,7 +351,7 @@ proptest! {
         ),
     ) {
         let mut config = Config::default();
-        let mut incremental = Plan::empty();
+        let mut incremental = CompiledConfig::empty();
         for (name, created, route) in changes {
             let name = format!("r{name}");
             match route {
@@ -364,7 +368,7 @@ proptest! {
             config.revision = config.revision.next();
             incremental = incremental.install(&config).unwrap();
         }
-        let complete = Plan::empty().install(&config).unwrap();
+        let complete = CompiledConfig::empty().install(&config).unwrap();
         prop_assert_eq!(
             incremental.router.buckets.len(),
             complete.router.buckets.len()
@@ -390,8 +394,8 @@ proptest! {
                 arrival,
             };
             let want = naive(&config, &head);
-            let name = |plan: &Plan| {
-                plan.route(&head)
+            let name = |compiled: &CompiledConfig| {
+                compiled.route(&head)
                     .map(|matched| matched.route.name.to_string())
             };
             prop_assert_eq!(&name(&complete), &want, "complete {} {}", host, path);
@@ -412,13 +416,13 @@ proptest! {
             let doc = serde_json::json!({"hosts": hosts, "respond": {"status": 200}});
             put(&mut config, &format!("r{created}"), created, &doc.to_string());
         }
-        let plan = Plan::empty().install(&config).unwrap();
+        let compiled = CompiledConfig::empty().install(&config).unwrap();
 
         let expected = (1_u64..)
             .zip(&patterns)
             .filter(|(_, pattern)| HostPattern::new(pattern).contains(&host))
             .min_by_key(|(_, pattern)| Reverse(HostPattern::new(pattern).specificity()))
             .map(|(created, _)| format!("r{created}"));
-        prop_assert_eq!(route_for(&plan, "GET", &host, "/", &[]), expected);
+        prop_assert_eq!(route_for(&compiled, "GET", &host, "/", &[]), expected);
     }
 }

@@ -18,17 +18,19 @@ fn route(name: &str, prefix: &str, policies: &[&str]) -> Op {
     put(Kind::Route, name, &spec)
 }
 
-fn apply(plan: &Plan, ops: &[Op]) -> Plan {
-    plan.install(&plan.config.with_ops(ops)).unwrap()
+fn apply(compiled: &CompiledConfig, ops: &[Op]) -> CompiledConfig {
+    compiled.install(&compiled.config.with_ops(ops)).unwrap()
 }
 
-/// Returns a Plan with two teams on one host, and with these objects.
-fn plan_with(ops: &[Op]) -> Plan {
+/// Returns a compiled config with two teams on one host, and with these objects.
+fn compile_with(ops: &[Op]) -> CompiledConfig {
     let teams = Config::default().with_ops(&[
         put(Kind::Team, "pay", &json!({"owns": ["api.example/pay"]})),
         put(Kind::Team, "web", &json!({"owns": ["api.example"]})),
     ]);
-    Plan::empty().install(&teams.with_ops(ops)).unwrap()
+    CompiledConfig::empty()
+        .install(&teams.with_ops(ops))
+        .unwrap()
 }
 
 fn pay() -> Visibility {
@@ -46,9 +48,10 @@ fn get(url: &str) -> ExplainRequest {
 #[test]
 fn no_spelling_of_a_path_leaves_its_host_prefix() {
     let raw = json!({"raw_path": true, "respond": {"status": 200}});
-    let plan = plan_with(&[put(Kind::Route, "web.raw", &raw)]);
+    let compiled = compile_with(&[put(Kind::Route, "web.raw", &raw)]);
     let is_routed = |path: &str| {
-        plan.explain(&get(&format!("api.example{path}")))
+        compiled
+            .explain(&get(&format!("api.example{path}")))
             .route
             .is_some()
     };
@@ -67,7 +70,7 @@ fn a_refused_request_for_a_route_of_the_platform_is_not_recorded_for_a_team() {
         "match": [{"path": {"template": "/pay/files/{name}"}}],
         "respond": {"status": 200},
     });
-    let without_own_route = plan_with(&[
+    let without_own_route = compile_with(&[
         put(Kind::Policy, "keys", &json!({"type": "api-key"})),
         put(Kind::Route, "file", &file),
         route("inner", "/pay/inner", &["keys"]),
@@ -81,7 +84,7 @@ fn a_refused_request_for_a_route_of_the_platform_is_not_recorded_for_a_team() {
         ],
     );
     let headers = HeaderMap::new();
-    let is_for_pay = |plan: &Plan, path: &str| {
+    let is_for_pay = |compiled: &CompiledConfig, path: &str| {
         let head = Head {
             method: &Method::GET,
             host: "api.example",
@@ -90,18 +93,18 @@ fn a_refused_request_for_a_route_of_the_platform_is_not_recorded_for_a_team() {
             headers: &headers,
             arrival: Arrival::PLAIN,
         };
-        match plan.intended_route(&head) {
+        match compiled.intended_route(&head) {
             Some(route) => route.team().is_some(),
-            None => plan.intended_owner(&head) == Owner::Team("pay"),
+            None => compiled.intended_owner(&head) == Owner::Team("pay"),
         }
     };
 
-    for plan in [&without_own_route, &with_own_route] {
+    for compiled in [&without_own_route, &with_own_route] {
         for path in ["/pay/inner%2Fa", "/pay%2Finner", "/pay/inner;session=1"] {
-            assert!(!is_for_pay(plan, path), "{path}");
+            assert!(!is_for_pay(compiled, path), "{path}");
         }
         for path in ["/pay/other", "/pay/other%2Fa", "/pay/other;session=1"] {
-            assert!(is_for_pay(plan, path), "{path}");
+            assert!(is_for_pay(compiled, path), "{path}");
         }
     }
     assert!(!is_for_pay(&with_own_route, "/pay/Inner"));
@@ -123,7 +126,7 @@ fn a_refused_request_for_a_route_of_the_platform_is_not_recorded_for_a_team() {
 
 #[test]
 fn a_host_prefix_with_capitals_loses_no_request_to_a_protected_route_around_it() {
-    let plan = plan_with(&[
+    let compiled = compile_with(&[
         put(Kind::Team, "pay", &json!({"owns": ["api.example/Pay"]})),
         put(
             Kind::Upstream,
@@ -134,7 +137,7 @@ fn a_host_prefix_with_capitals_loses_no_request_to_a_protected_route_around_it()
         put(Kind::Policy, "web.keys", &json!({"type": "api-key"})),
         route("web.all", "/", &["web.keys"]),
     ]);
-    let route = plan.explain(&get("api.example/Pay/cards")).route;
+    let route = compiled.explain(&get("api.example/Pay/cards")).route;
     assert_eq!(route.unwrap().as_str(), "pay.all");
 }
 
@@ -145,7 +148,7 @@ fn routes_from_kubernetes_follow_the_team_of_their_namespace() {
         "listeners": [{"listener": "proxy-tls", "attached": true}],
     });
     let spec = json!({"hosts": ["*.example"], "upstream": "u", "kubernetes": origin});
-    let before = plan_with(&[
+    let before = compile_with(&[
         put(
             Kind::Upstream,
             "u",
@@ -157,7 +160,7 @@ fn routes_from_kubernetes_follow_the_team_of_their_namespace() {
     let team = json!({"owns": ["api.example/pay", "pay.example"], "namespaces": ["prod/cards"]});
     let after = apply(&before, &[put(Kind::Team, "pay", &team)]);
 
-    for (plan, url, has_route, has_tcp_route) in [
+    for (compiled, url, has_route, has_tcp_route) in [
         (&before, "free.example/", true, true),
         (&before, "api.example/pay", false, false),
         (&after, "free.example/", false, false),
@@ -165,7 +168,7 @@ fn routes_from_kubernetes_follow_the_team_of_their_namespace() {
         (&after, "api.example/pay", true, false),
         (&after, "pay.example/", true, true),
     ] {
-        let explanation = plan.explain(&get(url));
+        let explanation = compiled.explain(&get(url));
         assert_eq!(explanation.route.is_some(), has_route, "{url}");
         assert_eq!(explanation.tcp_route.is_some(), has_tcp_route, "{url}");
     }
@@ -174,7 +177,7 @@ fn routes_from_kubernetes_follow_the_team_of_their_namespace() {
 #[test]
 fn equal_routes_of_other_teams_cause_no_warning() {
     let keys = json!({"type": "api-key"});
-    let plan = plan_with(&[
+    let compiled = compile_with(&[
         put(Kind::Policy, "web.keys", &keys),
         route("web.all", "/", &["web.keys"]),
         route("old", "/pay/cards", &[]),
@@ -184,10 +187,10 @@ fn equal_routes_of_other_teams_cause_no_warning() {
         route("pay.all", "/", &[]),
         route("pay.cards", "/pay/cards", &["pay.keys"]),
     ];
-    let after = apply(&plan, &ops);
+    let after = apply(&compiled, &ops);
 
     // Only the copy that waits for its handover has a problem.
-    let effects = plan.effects(&pay(), &plan.config, &after.config, &ops, &[]);
+    let effects = compiled.effects(&pay(), &compiled.config, &after.config, &ops, &[]);
     let [warning] = &effects.warnings[..] else {
         panic!("{effects:?}");
     };
@@ -213,13 +216,13 @@ fn require_marker(host_prefix: &str) -> Op {
 }
 
 /// True if the change passes the check, which must agree with the installation.
-fn is_accepted(plan: &Plan, op: Op) -> bool {
+fn is_accepted(compiled: &CompiledConfig, op: Op) -> bool {
     let change = Change {
-        base: plan.revision(),
+        base: compiled.revision(),
         ops: vec![op],
     };
-    let violations = crate::check(&plan.catalog, &plan.config, &change);
-    let installed = plan.install(&plan.config.with_ops(&change.ops));
+    let violations = crate::check(&compiled.catalog, &compiled.config, &change);
+    let installed = compiled.install(&compiled.config.with_ops(&change.ops));
     assert_eq!(violations.is_empty(), installed.is_ok(), "{violations:?}");
     violations.is_empty()
 }
@@ -237,15 +240,15 @@ fn a_requirement_conflicts_only_with_routes_that_can_get_its_requests() {
         ("platform", "/", "api.example/pay", false),
     ] {
         let policy = format!("{team}.cors");
-        let plan = plan_with(&[cors("marker"), cors(&policy)]);
+        let compiled = compile_with(&[cors("marker"), cors(&policy)]);
         let own = || route(&format!("{team}.all"), prefix, &[&policy]);
         for [first, second] in [
             [own(), require_marker(host_prefix)],
             [require_marker(host_prefix), own()],
         ] {
-            let plan = apply(&plan, &[first]);
+            let compiled = apply(&compiled, &[first]);
             assert_eq!(
-                is_accepted(&plan, second),
+                is_accepted(&compiled, second),
                 fits,
                 "{team} {prefix} {host_prefix}"
             );
@@ -256,7 +259,7 @@ fn a_requirement_conflicts_only_with_routes_that_can_get_its_requests() {
 #[test]
 fn no_spelling_and_no_smaller_host_prefix_evades_the_requirement_of_another_team() {
     let shrink = || put(Kind::Team, "pay", &json!({"owns": ["api.example/pay/v2"]}));
-    let plain = plan_with(&[
+    let plain = compile_with(&[
         cors("marker"),
         require_marker("api.example/pay"),
         route("web.all", "/", &[]),
@@ -281,7 +284,7 @@ fn a_route_from_kubernetes_is_closed_only_while_the_host_prefixes_expose_it_to_a
         "listeners": [{"listener": "proxy-tls", "attached": true}],
     });
     let spec = json!({"policies": ["own"], "respond": {"status": 200}, "kubernetes": origin});
-    let mut plan = plan_with(&[
+    let mut compiled = compile_with(&[
         cors("marker"),
         cors("own"),
         require_marker("pay.example"),
@@ -289,9 +292,9 @@ fn a_route_from_kubernetes_is_closed_only_while_the_host_prefixes_expose_it_to_a
     ]);
     for (host_prefix, is_closed) in [("pay.example", false), ("pay.example/v2", true)] {
         let team = || put(Kind::Team, "pay", &json!({"owns": [host_prefix]}));
-        assert!(is_accepted(&plan, team()));
-        plan = apply(&plan, &[team()]);
-        let policies = plan.explain(&get("free.example/")).policies;
+        assert!(is_accepted(&compiled, team()));
+        compiled = apply(&compiled, &[team()]);
+        let policies = compiled.explain(&get("free.example/")).policies;
         assert_eq!(policies.is_empty(), is_closed, "{host_prefix}");
     }
 }
@@ -305,14 +308,14 @@ fn effects_count_only_requests_of_the_team_and_hide_other_names() {
         });
         serde_json::from_value::<RecentRequest>(request).unwrap()
     });
-    let plan = plan_with(&[
+    let compiled = compile_with(&[
         put(Kind::Policy, "marker", &json!({"type": "api-key"})),
         route("marker", "/", &["marker"]),
     ]);
     let ops = [route("pay.cards", "/pay/cards", &[])];
-    let after = plan.config.with_ops(&ops);
+    let after = compiled.config.with_ops(&ops);
 
-    let effects = plan.effects(&pay(), &plan.config, &after, &ops, &requests);
+    let effects = compiled.effects(&pay(), &compiled.config, &after, &ops, &requests);
     assert_eq!(effects.reroutes[0].share, 0.5);
     assert_eq!(effects.unprotected[0].from.as_str(), "platform");
     assert!(!format!("{effects:?}").contains("marker"), "{effects:?}");
@@ -320,17 +323,17 @@ fn effects_count_only_requests_of_the_team_and_hide_other_names() {
 
 #[test]
 fn a_smaller_host_prefix_can_remove_a_protection() {
-    let plan = plan_with(&[
+    let compiled = compile_with(&[
         put(Kind::Policy, "pay.keys", &json!({"type": "api-key"})),
         route("pay.all", "/", &["pay.keys"]),
         route("web.all", "/", &[]),
     ]);
     let team = put(Kind::Team, "pay", &json!({"owns": ["api.example/pay/v2"]}));
     let ops = [team];
-    let effects = plan.effects(
+    let effects = compiled.effects(
         &Visibility::ALL,
-        &plan.config,
-        &plan.config.with_ops(&ops),
+        &compiled.config,
+        &compiled.config.with_ops(&ops),
         &ops,
         &[],
     );
@@ -342,23 +345,23 @@ fn a_smaller_host_prefix_can_remove_a_protection() {
 
 #[test]
 fn a_team_explains_only_its_own_requests_and_routes() {
-    let plan = plan_with(&[
+    let compiled = compile_with(&[
         route("marker", "/pay", &[]),
         route("pay.all", "/pay", &[]),
         route("web.marker", "/", &[]),
     ]);
     let request = get("api.example/pay");
-    assert!(plan.may_explain(&request, &pay()));
-    assert!(!plan.may_explain(&get("api.example/pay/../web"), &pay()));
+    assert!(compiled.may_explain(&request, &pay()));
+    assert!(!compiled.may_explain(&get("api.example/pay/../web"), &pay()));
 
-    let for_team = plan.explain_for(&request, Role::Operator, &pay());
+    let for_team = compiled.explain_for(&request, Role::Operator, &pay());
     assert!(!format!("{for_team:?}").contains("marker"), "{for_team:?}");
     assert_eq!(
         for_team.candidates[0].failed.as_deref(),
         Some("outranked by platform")
     );
 
-    let for_platform = plan.explain(&request);
+    let for_platform = compiled.explain(&request);
     assert_eq!(
         for_platform.candidates[2].failed.as_deref(),
         Some("the request belongs to team pay")
@@ -370,12 +373,12 @@ fn a_team_protects_a_path_in_another_case_and_with_a_slash() {
     let upstream = json!({"targets": [{"address": "a:1"}]});
     let open = json!({"match": [{"path": {"regex": ".*/old/.*"}}], "upstream": "u"});
     let closed = json!({"match": [{"path": {"exact": "/pay/old"}}], "respond": {"status": 403}});
-    let plan = plan_with(&[
+    let compiled = compile_with(&[
         put(Kind::Upstream, "u", &upstream),
         put(Kind::Route, "open", &open),
         put(Kind::Route, "pay.closed", &closed),
     ]);
-    let route = plan.explain(&get("api.example/PAY/old/")).route;
+    let route = compiled.explain(&get("api.example/PAY/old/")).route;
     assert_eq!(route.unwrap().as_str(), "pay.closed");
 }
 
@@ -383,7 +386,7 @@ fn a_team_protects_a_path_in_another_case_and_with_a_slash() {
 fn a_protected_path_of_the_platform_goes_to_no_other_target_of_a_team() {
     let upstream = |address: &str| json!({"targets": [{"address": address}]});
     let office = json!({"type": "ip", "allow": ["10.0.0.0/8"]});
-    let plan = plan_with(&[
+    let compiled = compile_with(&[
         put(Kind::Upstream, "u", &upstream("a:1")),
         put(Kind::Upstream, "web.u", &upstream("b:1")),
         put(Kind::Policy, "keys", &json!({"type": "api-key"})),
@@ -409,7 +412,7 @@ fn a_protected_path_of_the_platform_goes_to_no_other_target_of_a_team() {
             forward("bill", platform, &["keys"], "u"),
             forward("web.r", team, &["keys", "web.office"], upstream),
         ];
-        let explanation = apply(&plan, &routes).explain(&get(&format!("api.example{path}")));
+        let explanation = apply(&compiled, &routes).explain(&get(&format!("api.example{path}")));
         assert_eq!(
             explanation.route.as_ref().map(Name::as_str),
             Some(winner),

@@ -24,7 +24,7 @@ use crate::{
     compiled::{Action, CompiledRoute},
     proxy::{
         forward::origin_form,
-        services::{PinnedPlan, Services},
+        services::{PinnedConfig, Services},
     },
 };
 
@@ -39,7 +39,7 @@ pub(super) struct StepChain<'f> {
 impl RemainingChain for StepChain<'_> {
     fn effect(&self, after: &Name, exchange: &Exchange<'_>) -> Effect {
         let step = &self.upstreams.composition.steps[self.step];
-        let policies = &self.upstreams.plan.policies;
+        let policies = &self.upstreams.compiled.policies;
 
         // The step's expressions have already run, so the request contains all their results.
         let step_effect = Effect {
@@ -55,7 +55,7 @@ impl RemainingChain for StepChain<'_> {
     fn try_reuse(&self, provenance: &Provenance) -> bool {
         let name = &self.upstreams.composition.steps[self.step].upstream;
         for target in provenance.targets() {
-            if !self.upstreams.plan.has_target(name, target) {
+            if !self.upstreams.compiled.has_target(name, target) {
                 return false;
             }
             self.upstreams.provenance.borrow_mut().add(target);
@@ -64,8 +64,10 @@ impl RemainingChain for StepChain<'_> {
     }
 
     fn for_each_declaration(&self, visit: &mut dyn FnMut(&Declaration)) {
-        let Upstreams { plan, route, .. } = self.upstreams;
-        for policy in plan.policies(route).flatten() {
+        let Upstreams {
+            compiled, route, ..
+        } = self.upstreams;
+        for policy in compiled.policies(route).flatten() {
             visit(policy.declaration());
         }
     }
@@ -83,7 +85,7 @@ impl RemainingChain for StepChain<'_> {
         let detached = Detached {
             services: self.upstreams.services.clone(),
             connection: self.upstreams.connection.clone(),
-            plan: self.upstreams.plan.clone(),
+            compiled: self.upstreams.compiled.clone(),
             route: self.upstreams.route.clone(),
             client: self.upstreams.client,
             secret_headers: self.upstreams.secret_headers.into(),
@@ -99,7 +101,7 @@ struct Detached {
     services: Rc<Services>,
     /// The connection of the client that caused the request.
     connection: Rc<Connection>,
-    plan: Rc<PinnedPlan>,
+    compiled: Rc<PinnedConfig>,
     route: Arc<CompiledRoute>,
     client: ClientAddress,
     secret_headers: Box<[HeaderName]>,
@@ -112,7 +114,7 @@ impl Detached {
         let Self {
             services,
             connection,
-            plan,
+            compiled,
             route,
             client,
             secret_headers,
@@ -153,7 +155,7 @@ impl Detached {
         let upstreams = Upstreams {
             services: &services,
             connection: &connection,
-            plan: &plan,
+            compiled: &compiled,
             composition,
             route: &route,
             id: &id,

@@ -174,7 +174,7 @@ impl Upstreams<'_> {
             certificate: self.connection.certificate(),
         };
         let mut exchange = Exchange::new(
-            self.services.environment(self.plan),
+            self.services.environment(self.compiled),
             request,
             &mut start.hooks,
         );
@@ -190,7 +190,7 @@ impl Upstreams<'_> {
         let names = self.composition.steps[step].policies_after(start.after.as_ref());
         let policies = names
             .iter()
-            .map(|name| self.plan.policies.get(name).map(|policy| &**policy));
+            .map(|name| self.compiled.policies.get(name).map(|policy| &**policy));
         let deadlines = &self.services.deadlines;
         let answered = run_policies(deadlines, policies, &mut exchange, |_, _, _| ()).await;
         if let Some(response) = answered.map_err(|refused| Cause::Policy(refused.refusal.reason))? {

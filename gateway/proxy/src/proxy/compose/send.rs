@@ -33,7 +33,7 @@ use crate::{
     proxy::{
         UpstreamRef,
         forward::origin_form,
-        services::{PinnedPlan, Services},
+        services::{PinnedConfig, Services},
     },
 };
 
@@ -48,7 +48,7 @@ const ERROR_BYTES_MAX: u64 = 16 << 10;
 pub(super) struct Upstreams<'f> {
     pub(super) services: &'f Rc<Services>,
     pub(super) connection: &'f Rc<Connection>,
-    pub(super) plan: &'f Rc<PinnedPlan>,
+    pub(super) compiled: &'f Rc<PinnedConfig>,
     pub(super) composition: &'f Composition,
     pub(super) route: &'f Arc<CompiledRoute>,
     /// The route in the traffic statistics.
@@ -172,7 +172,9 @@ impl Upstreams<'_> {
 
     /// Returns the upstream of a step, as soon as its targets are known.
     pub(super) async fn upstream(&self, step: usize) -> Result<UpstreamRef<'_>, StepFailure> {
-        let planned = self.plan.upstream(&self.composition.steps[step].upstream);
+        let planned = self
+            .compiled
+            .upstream(&self.composition.steps[step].upstream);
         let planned = planned.ok_or(Cause::Gateway(Reason::Internal))?;
         if planned.is_resolving {
             let resolved = Box::pin(self.services.wait_until_resolved(planned.clone())).await;

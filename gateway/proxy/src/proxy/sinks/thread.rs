@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{QUIET_TICK, disk, sender::Sender, webhook::Post};
 use crate::{
-    compiled::Plan,
+    compiled::CompiledConfig,
     proxy::services::{Services, Shared, WorkerCounts},
 };
 
@@ -108,12 +108,12 @@ impl Senders {
         self.services.client.traffic.flush();
     }
 
-    /// Brings the senders and their spools in line with the current Plan.
+    /// Brings the senders and their spools in line with the current compiled config.
     fn reconcile(&mut self) {
-        let plan = self.services.plan();
-        let has_deleted = self.sync_with(&plan);
+        let compiled = self.services.compiled_config();
+        let has_deleted = self.sync_with(&compiled);
         if has_deleted || self.cleaned_at.elapsed() >= CLEANING_INTERVAL {
-            self.remove_orphaned_spools(&plan);
+            self.remove_orphaned_spools(&compiled);
             self.cleaned_at = Instant::now();
         }
     }
@@ -134,9 +134,10 @@ impl Senders {
         }
     }
 
-    /// Starts, updates and stops senders to match the Plan. Returns true if a sink was deleted.
-    fn sync_with(&mut self, plan: &Plan) -> bool {
-        for sink in &*plan.sinks.queued {
+    /// Starts, updates and stops senders to match the compiled config. Returns true if a sink was
+    /// deleted.
+    fn sync_with(&mut self, compiled: &CompiledConfig) -> bool {
+        for sink in &*compiled.sinks.queued {
             if let Some(running) = self.by_sink.get(&sink.name) {
                 running.sender.sync_with(sink);
                 continue;
@@ -159,7 +160,7 @@ impl Senders {
         }
 
         let before = self.by_sink.len();
-        let exists = |name: &Name| plan.sinks.queued.iter().any(|sink| sink.name == *name);
+        let exists = |name: &Name| compiled.sinks.queued.iter().any(|sink| sink.name == *name);
         for (_, removed) in self.by_sink.extract_if(.., |name, _| !exists(name)) {
             removed.task.abort();
         }
@@ -167,9 +168,9 @@ impl Senders {
     }
 
     /// Deletes the spools of sinks that no longer exist, in the background.
-    fn remove_orphaned_spools(&self, plan: &Plan) {
+    fn remove_orphaned_spools(&self, compiled: &CompiledConfig) {
         // Without a revision, the node has no config that it can use, and does not know its sinks.
-        if plan.revision() > Revision::default()
+        if compiled.revision() > Revision::default()
             && let Some(spools) = self.spools.clone()
         {
             let sinks: Vec<Name> = self.by_sink.keys().cloned().collect();

@@ -102,7 +102,7 @@ pub(super) async fn send(services: &Rc<Services>, sink: &CompiledSink, batch: &[
 /// Sends syslog messages over a new connection. Syslog has no responses, but a receiver closes the
 /// connection when it has read everything.
 async fn send_syslog(services: &Rc<Services>, sink: &CompiledSink, buffers: &[&[u8]]) -> Answer {
-    let Some(upstream) = services.plan().upstream(&sink.upstream).cloned() else {
+    let Some(upstream) = services.compiled_config().upstream(&sink.upstream).cloned() else {
         return Answer::failed(Reason::NoTarget.as_str());
     };
     let upstream = if upstream.is_resolving {

@@ -65,7 +65,7 @@ async fn send(services: &Services, sink: &Name, body: String) -> Result<(), Webh
     timer::refresh();
 
     let webhook = services
-        .plan()
+        .compiled_config()
         .sinks
         .webhooks
         .iter()

@@ -7,14 +7,14 @@ use model::{
 };
 
 use crate::compiled::{
-    Plan,
+    CompiledConfig,
     tcp::{self, CompiledTcpRoute},
 };
 
 /// The maximum number of candidates in a response.
 const CANDIDATES_MAX: usize = 100;
 
-impl Plan {
+impl CompiledConfig {
     /// Explains how a connection is routed. It checks every TCP route, so it is too slow for
     /// traffic.
     pub fn explain_tcp(&self, request: &TcpExplainRequest) -> TcpExplanation {
@@ -121,7 +121,7 @@ mod tests {
 
     use super::*;
 
-    fn plan() -> Plan {
+    fn compiled_config() -> CompiledConfig {
         let mut config = Config::default();
         let mut put = |kind, name: &str, doc: &str| {
             let stored = StoredObject {
@@ -158,14 +158,14 @@ mod tests {
             serde_json::json!({"chain": made.cert.pem(), "key": made.signing_key.serialize_pem()});
         put(Kind::Certificate, "c", &certificate.to_string());
         config.revision = Revision(3);
-        Plan::empty().install(&config).unwrap()
+        CompiledConfig::empty().install(&config).unwrap()
     }
 
     #[test]
     fn each_rejected_candidate_has_a_reason() {
-        let plan = plan();
+        let compiled = compiled_config();
         let explain = |listener: Option<&str>, host: Option<&str>| {
-            plan.explain_tcp(&TcpExplainRequest {
+            compiled.explain_tcp(&TcpExplainRequest {
                 listener: listener.map(str::to_owned),
                 host: host.map(str::to_owned),
             })

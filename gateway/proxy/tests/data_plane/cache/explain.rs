@@ -32,11 +32,13 @@ async fn each_obstacle_has_its_reason() {
     ];
     let gateway = cached_with(&origin, json!({}), &objects);
     let explain = async |path: &str| {
-        let plan = gateway.inner.plan();
+        let compiled = gateway.inner.compiled_config();
         let url = format!("a.example{path}");
         let pages = gateway
             .cache()
-            .explain_url(url, plan.config(), |request| Ok(plan.explain(request)))
+            .explain_url(url, compiled.config(), |request| {
+                Ok(compiled.explain(request))
+            })
             .unwrap();
         pages
             .first()

@@ -62,7 +62,7 @@ async fn parameters_can_not_replace_those_of_the_gateway() {
     ] {
         let changed = objects(&provider, &target, &json!({"parameters": {name: "x"}}));
         let config = crate::support::with(&gateway.config.borrow(), &changed);
-        let error = gateway_proxy::Plan::new(policies_standard::standard())
+        let error = gateway_proxy::CompiledConfig::new(policies_standard::standard())
             .install(&config)
             .unwrap_err();
         assert_eq!(

@@ -87,7 +87,7 @@ fn a_drained_target_shows_its_open_requests_also_after_it_has_left() {
 }
 
 #[test]
-fn a_drain_holds_for_cookies_retries_a_panic_and_older_plans() {
+fn a_drain_holds_for_cookies_retries_a_panic_and_older_configs() {
     let targets = json!([{"address": "10.0.0.1:80"}, {"address": "10.0.0.2:80"}]);
     let spec = json!({"targets": targets, "sticky": {"cookie": "c"}, "panic_percent": 100});
     let old = install(&spec, None, &context(&[]));

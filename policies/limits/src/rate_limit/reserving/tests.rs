@@ -10,7 +10,7 @@ use std::{
 
 use base::clock::Timestamp;
 use bytes::Bytes;
-use gateway_proxy::Plan;
+use gateway_proxy::CompiledConfig;
 use http::{HeaderValue, Response};
 use http_body::{Body, Frame};
 use model::Code;
@@ -83,7 +83,7 @@ fn total(tokens: &str) -> Response<ResponseBody> {
 /// A node with a monthly quota of 1,000 tokens.
 struct Node {
     world: World,
-    plan: Plan,
+    compiled: CompiledConfig,
     policy: Arc<CompiledPolicy>,
 }
 
@@ -104,7 +104,7 @@ impl Node {
                 rates: Some(RateLimits::standalone()),
                 ..World::default()
             },
-            plan: KIT.plan().install(&config(&[])).unwrap(),
+            compiled: KIT.compiled_config().install(&config(&[])).unwrap(),
             policy: KIT.policy(&spec.to_string()).unwrap(),
         }
     }
@@ -115,9 +115,15 @@ impl Node {
             exchange.now = Timestamp::now();
             *exchange.body = Some(Upload::from_bytes(body.into()));
         };
-        run_under(&self.world, &self.plan, &self.policy, prepare, |exchange| {
-            std::mem::swap(exchange.hooks, &mut hooks);
-        })?;
+        run_under(
+            &self.world,
+            &self.compiled,
+            &self.policy,
+            prepare,
+            |exchange| {
+                std::mem::swap(exchange.hooks, &mut hooks);
+            },
+        )?;
         Ok(hooks)
     }
 

@@ -37,8 +37,8 @@ pub(super) fn run(bench: &Bench) {
                 "u",
                 &json!({"balance": balance, "targets": targets}),
             );
-            let plan = compile(&config);
-            let upstream = plan
+            let compiled = compile(&config);
+            let upstream = compiled
                 .upstream(&"u".parse().expect("a name"))
                 .expect("an upstream");
             bench.measure(&format!("{name}, {count} targets"), || {

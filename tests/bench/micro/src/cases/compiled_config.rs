@@ -16,9 +16,9 @@ pub(super) fn run(bench: &Bench) {
         &format!("memory of a config with {count} routes"),
         with_config.saturating_sub(empty),
     );
-    let (time, plan) = time_fastest(1, || compile(&config));
+    let (time, compiled) = time_fastest(1, || compile(&config));
     print_bytes(
-        "memory of its Plan",
+        "memory of the compiled config",
         resident_bytes().saturating_sub(with_config),
     );
     print_time("compile all routes", time);
@@ -40,6 +40,6 @@ pub(super) fn run(bench: &Bench) {
     });
     put(&mut config, Kind::Route, "added", &added);
     bench.measure("install a new route", || {
-        plan.install(&config).expect("the config compiles")
+        compiled.install(&config).expect("the config compiles")
     });
 }

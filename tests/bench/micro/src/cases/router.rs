@@ -2,7 +2,7 @@
 
 use std::hint::black_box;
 
-use gateway_proxy::{Arrival, Head, Plan, path};
+use gateway_proxy::{Arrival, CompiledConfig, Head, path};
 use http::{HeaderMap, Method};
 
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// True if a route matches a GET request.
-fn has_route(plan: &Plan, host: &str, path: &str, headers: &HeaderMap) -> bool {
+fn has_route(compiled: &CompiledConfig, host: &str, path: &str, headers: &HeaderMap) -> bool {
     let head = Head {
         method: &Method::GET,
         host,
@@ -20,13 +20,13 @@ fn has_route(plan: &Plan, host: &str, path: &str, headers: &HeaderMap) -> bool {
         headers,
         arrival: Arrival::PLAIN,
     };
-    black_box(plan.route(black_box(&head))).is_some()
+    black_box(compiled.route(black_box(&head))).is_some()
 }
 
 pub(super) fn run(bench: &Bench) {
     let headers = header_map(&BROWSER_HEADERS);
     for count in bench.size(vec![10, 10_000, 100_000], vec![10, 100]) {
-        let plan = compile(&config_with_routes(count));
+        let compiled = compile(&config_with_routes(count));
         // The first route of the middle host.
         let first = count / 20 * 10;
         let middle = host(first);
@@ -40,12 +40,12 @@ pub(super) fn run(bench: &Bench) {
             ("fallback to /", "/anything/else".to_owned()),
         ] {
             bench.measure(&format!("{count} routes: {name}"), || {
-                assert!(has_route(&plan, &middle, &path, &headers));
+                assert!(has_route(&compiled, &middle, &path, &headers));
             });
         }
 
         bench.measure(&format!("{count} routes: unknown host"), || {
-            assert!(!has_route(&plan, "nobody.example", "/", &headers));
+            assert!(!has_route(&compiled, "nobody.example", "/", &headers));
         });
         // With many routes, each request causes CPU cache misses.
         let mut number = 0;
@@ -60,7 +60,7 @@ pub(super) fn run(bench: &Bench) {
             &format!("{count} routes: prefix, changing hosts"),
             next_request,
             |(host, path)| {
-                assert!(has_route(&plan, host, path, &headers));
+                assert!(has_route(&compiled, host, path, &headers));
             },
         );
     }

@@ -27,10 +27,16 @@ fn post(node: &Node, path: &'static str, body: &str) -> Result<(HookQueue, Strin
         exchange.path = path;
         *exchange.body = Some(Upload::from_bytes(body.to_owned().into()));
     };
-    run_under(&node.world, &node.plan, &node.policy, prepare, |exchange| {
-        std::mem::swap(exchange.hooks, &mut hooks);
-        sent = exchange.raw_body().unwrap();
-    })?;
+    run_under(
+        &node.world,
+        &node.compiled,
+        &node.policy,
+        prepare,
+        |exchange| {
+            std::mem::swap(exchange.hooks, &mut hooks);
+            sent = exchange.raw_body().unwrap();
+        },
+    )?;
     if let Some(delivery) = hooks.delivery() {
         delivery.add_attempt();
     }
@@ -259,7 +265,7 @@ fn calls_that_cannot_be_counted_are_refused_unless_in_shadow_mode() {
             HeaderValue::from_static("13"),
         );
     };
-    assert!(run_under(&node.world, &node.plan, &node.policy, upgrade, |_| ()).is_err());
+    assert!(run_under(&node.world, &node.compiled, &node.policy, upgrade, |_| ()).is_err());
 }
 
 #[test]
@@ -329,15 +335,21 @@ fn every_spelling_of_a_path_asks_for_the_usage() {
                 .insert("anthropic-version", HeaderValue::from_static("1"));
             *exchange.body = Some(Upload::from_bytes(r#"{"stream":true}"#.into()));
         };
-        run_under(&node.world, &node.plan, &node.policy, prepare, |exchange| {
-            assert!(
-                exchange
-                    .raw_body()
-                    .unwrap()
-                    .ends_with(br#"{"include_usage":true}}"#),
-                "{path}"
-            );
-        })
+        run_under(
+            &node.world,
+            &node.compiled,
+            &node.policy,
+            prepare,
+            |exchange| {
+                assert!(
+                    exchange
+                        .raw_body()
+                        .unwrap()
+                        .ends_with(br#"{"include_usage":true}}"#),
+                    "{path}"
+                );
+            },
+        )
         .unwrap();
     }
     assert_eq!(reservation("/v1/messages/Count_Tokens", "{}"), 4_096);
@@ -378,9 +390,15 @@ fn only_calls_that_are_surely_free_pass_an_overdrawn_budget() {
             exchange.query = Some("a=1".into());
             *exchange.body = Some(Upload::from_bytes(Bytes::new()));
         };
-        run_under(&node.world, &node.plan, &node.policy, prepare, |exchange| {
-            is_metered = exchange.hooks.cost().is_some();
-        })
+        run_under(
+            &node.world,
+            &node.compiled,
+            &node.policy,
+            prepare,
+            |exchange| {
+                is_metered = exchange.hooks.cost().is_some();
+            },
+        )
         .unwrap();
         is_metered
     };
