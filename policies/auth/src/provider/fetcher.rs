@@ -1,6 +1,6 @@
 //! The thread that talks to identity providers. It fetches their keys and endpoints regularly, and
 //! sends the requests of policies ([ADR
-//! 0039](../../../../docs/adr/0039-key-sets-outside-the-plan.md)).
+//! 0039](../../../../docs/adr/0039-key-sets.md)).
 
 mod document;
 mod http;
