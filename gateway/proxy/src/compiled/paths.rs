@@ -151,8 +151,8 @@ impl CompiledConfig {
         Some(matched.route)
     }
 
-    /// Returns the team in whose share a request without a route lies, or else the platform. `head`
-    /// has the path as the client has sent it.
+    /// Returns the team in whose host prefix a request without a route lies, or else the platform.
+    /// `head` has the path as the client has sent it.
     #[cold]
     pub(crate) fn intended_owner(&self, head: &Head<'_>) -> Owner<'_> {
         if self.config.teams.is_empty() {
