@@ -11,6 +11,7 @@ use std::{
 use base::clock::Timestamp;
 use bytes::Bytes;
 use gateway_core::{
+    client::client_address::ClientAddress,
     message::{
         body::ResponseBody, error::ErrorResponse, matcher::Arrival, pattern::PathPattern,
         reason::Reason, refusal::Refusal,
@@ -153,6 +154,13 @@ pub fn caller(consumer: &str) -> Option<Caller<'static>> {
         consumer: Some(Name::new(consumer).unwrap()),
         ..Caller::default()
     })
+}
+
+/// Returns the address of a client that a trusted proxy reports as `unknown`.
+pub fn unreadable_client_address() -> ClientAddress {
+    let mut headers = HeaderMap::new();
+    headers.insert("x-forwarded-for", HeaderValue::from_static("unknown"));
+    ClientAddress::behind(IpAddr::from([127, 0, 0, 1]), &headers, &[])
 }
 
 /// The state of a process that policies use besides the config.
@@ -321,7 +329,7 @@ fn decide(
 }
 
 /// Calls a function with the exchange for `GET /`.
-fn with_exchange<T>(
+pub fn with_exchange<T>(
     world: &World,
     compiled: &CompiledConfig,
     call: impl FnOnce(&mut Exchange<'_>) -> T,

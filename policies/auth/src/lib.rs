@@ -31,6 +31,8 @@ mod provider;
 mod reasons;
 mod routes;
 mod sentence;
+#[cfg(test)]
+mod test_request;
 mod token;
 mod token_issuer;
 

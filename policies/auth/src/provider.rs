@@ -12,6 +12,8 @@ mod own_token;
 pub(crate) mod refresh;
 pub(crate) mod refresh_owner;
 #[cfg(test)]
+pub(crate) mod test_thread;
+#[cfg(test)]
 mod tests;
 mod tls;
 

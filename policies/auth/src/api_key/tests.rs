@@ -3,48 +3,15 @@
 use gateway_proxy::CompiledConfig;
 use http::HeaderName;
 use http::HeaderValue;
-use model::{Code, Config, Kind, Name, config::Secrets, key};
+use model::{Code, Kind, Name};
 use policy::host::Moment;
-use testkit::{World, config, run_in, run_under};
+use testkit::{World, run_in, run_under};
 
 use super::*;
-use crate::KIT;
-
-fn credential(seed: u8) -> String {
-    key::generate(&[seed; 40]).unwrap()
-}
-
-fn config_with_keys() -> Config {
-    let secrets = Secrets::single([7; 32]);
-    let hmac = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, &secrets.pepper);
-    let doc = |seed: u8, consumer: &str, more: &str| {
-        let tag = aws_lc_rs::hmac::sign(&hmac, credential(seed).as_bytes());
-        let digest: String = tag
-            .as_ref()
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect();
-        format!(
-            r#"{{"consumer":"{consumer}","digest":"{digest}","hint":"abcd","issued_at_s":1{more}}}"#
-        )
-    };
-    let mut config = config(&[
-        (Kind::Consumer, "acme", r#"{"groups":["gold"]}"#),
-        (
-            Kind::Consumer,
-            "off",
-            r#"{"groups":["gold"],"disabled":true}"#,
-        ),
-        (Kind::Consumer, "plain", "{}"),
-        (Kind::Key, "k1", &doc(1, "acme", "")),
-        (Kind::Key, "k2", &doc(2, "off", "")),
-        (Kind::Key, "k3", &doc(3, "plain", "")),
-        (Kind::Key, "k4", &doc(4, "acme", r#","expires_at_s":1000"#)),
-        (Kind::Key, "k5", &doc(5, "acme", r#","expires_at_s":1001"#)),
-    ]);
-    config.cluster_secrets = Some(Arc::new(secrets));
-    config
-}
+use crate::{
+    KIT,
+    test_request::{config_with_keys, credential},
+};
 
 fn run(
     compiled: &CompiledConfig,

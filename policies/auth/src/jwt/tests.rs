@@ -1,6 +1,8 @@
 //! Tests of the policy with tokens of a made-up provider.
 
+mod cache;
 mod keys;
+mod rotation;
 
 use aws_lc_rs::{
     rand::SystemRandom,
@@ -15,10 +17,16 @@ use serde_json::{Value, json};
 use testkit::{caller, config, run, run_in, waits};
 
 use super::*;
-use crate::KIT;
+use crate::{
+    KIT,
+    test_request::{fit, with_request},
+    token::Token,
+};
 
 /// The time of all requests here, in seconds.
 const NOW_S: u64 = 1_000;
+/// A time in the year 2100. Only tokens that are valid by the real clock are cached.
+const FAR_S: u64 = 4_102_444_800;
 
 fn encode(bytes: impl AsRef<[u8]>) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
@@ -99,7 +107,7 @@ fn forged_tokens_are_refused() {
     let signer = Signer::new();
     let other = Signer::new();
     let policy = signer.policy(json!({}));
-    let good = signer.token(json!({}));
+    let good = signer.token(json!({"exp": FAR_S}));
     assert_eq!(send(&policy, &good), Ok(()));
     assert_eq!(send(&policy, &good), Ok(()), "the token is known now");
 
@@ -155,7 +163,7 @@ fn a_known_token_counts_only_for_the_policy_that_has_checked_it() {
     let signer = Signer::new();
     let shop = signer.policy(json!({}));
     let bank = signer.policy(json!({"audience": ["bank"]}));
-    let token = signer.token(json!({}));
+    let token = signer.token(json!({"exp": FAR_S}));
     // The token is checked, found in the cache of the node, and then among the recent ones.
     for _ in 0..3 {
         assert_eq!(send(&shop, &token), Ok(()));
@@ -175,6 +183,8 @@ fn the_head_of_a_token_must_be_that_of_an_access_token() {
             json!({"typ": "logout+jwt"}),
             Err(reasons::TOKEN_UNSUPPORTED),
         ),
+        (json!({"typ": "text/jwt"}), Err(reasons::TOKEN_UNSUPPORTED)),
+        (json!({"typ": "dpop+jwt"}), Err(reasons::TOKEN_UNSUPPORTED)),
         (json!({"kid": "x"}), Err(reasons::TOKEN_KEY_UNKNOWN)),
         (json!({"alg": "none"}), Err(reasons::TOKEN_UNSUPPORTED)),
         (json!({"alg": "HS256"}), Err(reasons::TOKEN_UNSUPPORTED)),
@@ -212,7 +222,16 @@ fn the_claims_must_fit_the_policy_and_the_time() {
     for (more, want) in [
         (json!({"iss": "https://idp/"}), Err(reasons::TOKEN_ISSUER)),
         (json!({"iss": null}), Err(reasons::TOKEN_ISSUER)),
+        (json!({"iss": "https://id"}), Err(reasons::TOKEN_ISSUER)),
+        (json!({"iss": "https://IDP"}), Err(reasons::TOKEN_ISSUER)),
+        (json!({"iss": ["https://idp"]}), Err(reasons::TOKEN_ISSUER)),
         (json!({"aud": "shop"}), Ok(())),
+        (json!({"aud": "Shop"}), Err(reasons::TOKEN_AUDIENCE)),
+        (json!({"aud": "sho"}), Err(reasons::TOKEN_AUDIENCE)),
+        (json!({"aud": "shop2"}), Err(reasons::TOKEN_AUDIENCE)),
+        (json!({"aud": 7}), Err(reasons::TOKEN_AUDIENCE)),
+        (json!({"aud": []}), Err(reasons::TOKEN_AUDIENCE)),
+        (json!({"aud": ["other"]}), Err(reasons::TOKEN_AUDIENCE)),
         (json!({"aud": "other"}), Err(reasons::TOKEN_AUDIENCE)),
         (json!({"aud": null}), Err(reasons::TOKEN_AUDIENCE)),
         // As Cognito does it.
@@ -221,16 +240,88 @@ fn the_claims_must_fit_the_policy_and_the_time() {
             json!({"aud": "other", "client_id": "shop"}),
             Err(reasons::TOKEN_AUDIENCE),
         ),
+        (
+            json!({"aud": ["other"], "client_id": "shop"}),
+            Err(reasons::TOKEN_AUDIENCE),
+        ),
+        (
+            json!({"aud": null, "client_id": "other"}),
+            Err(reasons::TOKEN_AUDIENCE),
+        ),
+        (
+            json!({"aud": null, "azp": "shop"}),
+            Err(reasons::TOKEN_AUDIENCE),
+        ),
         (json!({"exp": NOW_S - 29}), Ok(())),
         (json!({"exp": NOW_S - 30}), Err(reasons::TOKEN_EXPIRED)),
         (json!({"exp": 2000.5}), Ok(())),
         (json!({"exp": null}), Err(reasons::TOKEN_EXPIRED)),
         (json!({"exp": "2000"}), Err(reasons::TOKEN_MALFORMED)),
+        (json!({"exp": -1}), Err(reasons::TOKEN_MALFORMED)),
+        (json!({"nbf": "2000"}), Err(reasons::TOKEN_MALFORMED)),
         (json!({"nbf": NOW_S + 30}), Ok(())),
         (json!({"nbf": NOW_S + 31}), Err(reasons::TOKEN_TOO_EARLY)),
     ] {
         assert_eq!(send(&policy, &signer.token(more.clone())), want, "{more}");
     }
+}
+
+#[test]
+fn refresh_tokens_and_event_tokens_are_refused() {
+    let signer = Signer::new();
+    let policy = signer.policy(json!({}));
+    let refused = Err(reasons::TOKEN_UNSUPPORTED);
+    assert_eq!(send(&policy, &signer.token(json!({"events": {}}))), refused);
+
+    for claim in ["typ", "token_use", "token_type"] {
+        for (kind, want) in [
+            ("Bearer", Ok(())),
+            ("Refresh", refused),
+            ("refresh_token", refused),
+            ("Offline", refused),
+        ] {
+            let token = signer.token(json!({claim: kind}));
+            assert_eq!(send(&policy, &token), want, "{claim}: {kind}");
+        }
+    }
+
+    let marked_last = signer.token(json!({"typ": "Bearer", "token_type": "refresh"}));
+    assert_eq!(send(&policy, &marked_last), refused);
+}
+
+#[test]
+fn a_token_may_have_16_kib() {
+    let message = format!("{}.e30.", encode(r#"{"alg":"ES256"}"#));
+    for (bytes, want) in [(16_384, None), (16_385, Some(reasons::TOKEN_MALFORMED))] {
+        let text = format!("{message}{}", "A".repeat(bytes - message.len()));
+        assert_eq!(Token::read(&text).err(), want, "{bytes}");
+    }
+}
+
+#[test]
+fn a_token_fits_a_policy_by_its_issuer_and_audience() {
+    let signer = Signer::new();
+    let policy = signer.policy(json!({}));
+    for (token, want) in [
+        (signer.token(json!({})), Fit::Good),
+        (signer.token(json!({"aud": "other"})), Fit::Related),
+        (signer.token(json!({"iss": "https://eve"})), Fit::Foreign),
+        // A more lenient policy must not get a damaged token.
+        ("eyJ.damaged".to_owned(), Fit::Good),
+        ("eyJ-opaque".to_owned(), Fit::Foreign),
+        ("opaque.token".to_owned(), Fit::Foreign),
+    ] {
+        let head = format!("GET /\nauthorization: Bearer {token}");
+        assert_eq!(
+            with_request(&head, |exchange| fit(&policy, exchange)),
+            want,
+            "{token}"
+        );
+    }
+    assert_eq!(
+        with_request("GET /", |exchange| fit(&policy, exchange)),
+        Fit::Foreign
+    );
 }
 
 #[test]
@@ -487,6 +578,10 @@ fn violations_name_their_fields() {
             "policies.p.internal_url",
         ),
         (json!({"audience": []}), "policies.p.audience"),
+        (
+            json!({"issuer": {"policy": "own"}, "keys": {"url": "https://b"}}),
+            "policies.p.keys",
+        ),
         (json!({"keys": {"url": "ftp://a"}}), "policies.p.keys.url"),
         (
             json!({"keys": {"set": {"keys": []}}}),

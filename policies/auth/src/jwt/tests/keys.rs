@@ -1,6 +1,7 @@
 //! Tests of key sets and signatures.
 
 use aws_lc_rs::{
+    hmac,
     rand::SystemRandom,
     rsa,
     signature::{KeyPair, RSA_PKCS1_SHA256, RsaPublicKeyComponents},
@@ -13,9 +14,13 @@ use jsonwebtoken::Algorithm;
 use serde_json::{Value, json};
 
 use super::{Signer, encode};
-use crate::token::{
-    Token,
-    key_set::{KeySet, Signature},
+use crate::{
+    KIT,
+    token::{
+        Token,
+        key_set::{KeySet, Signature},
+        verify::may_verify,
+    },
 };
 
 /// The examples of RFC 7515 (appendix A) and RFC 7519 (sections 3.1 and 6.1).
@@ -146,7 +151,20 @@ fn unsafe_keys_are_left_out() {
         (json!({"kty": "oct", "k": "AA"}), "symmetric"),
         (rsa(255, "AQAB"), "2,048"),
         (rsa(2_000, "AQAB"), "8,192"),
+        (rsa(1_025, "AQAB"), "8,192"),
+        // 2,047 bits.
+        (
+            json!({"kty": "RSA", "n": encode([127; 256]), "e": "AQAB"}),
+            "2,048",
+        ),
         (rsa(256, "AQ"), "exponent"),
+        (rsa(256, "AA"), "exponent"),
+        (rsa(256, "AQAA"), "exponent"),
+        (with("crv", json!("P-384")), "not a point"),
+        (
+            json!({"kty": "OKP", "crv": "Ed25519", "x": encode([1; 31])}),
+            "not a key of Ed25519",
+        ),
         (json!(7), "wrong type"),
     ] {
         let set = json!({"keys": [key, signer.jwk("k")]}).to_string();
@@ -208,5 +226,90 @@ fn keys_with_padding_or_a_leading_zero_can_be_used() {
             Signature::Valid,
             "{n}"
         );
+    }
+
+    let set = json!({"keys": [{"kty": "RSA", "alg": "PS256", "n": encode(&modulus), "e": "AQAB"}]});
+    let (keys, _) = KeySet::read(set.to_string().as_bytes()).unwrap();
+    assert_eq!(
+        keys.verify(Algorithm::RS256, None, b"text", &signature),
+        Signature::UnknownKey,
+        "the key is for another algorithm"
+    );
+}
+
+#[test]
+fn a_token_is_tried_with_the_key_that_it_names_or_with_the_first_four() {
+    let signers = [(); 5].map(|()| Signer::new());
+    let keys: Vec<Value> = signers
+        .iter()
+        .enumerate()
+        .map(|(index, signer)| signer.jwk(&index.to_string()))
+        .collect();
+    let (keys, _) = KeySet::read(json!({"keys": keys}).to_string().as_bytes()).unwrap();
+
+    for (signer, id, want) in [
+        (&signers[4], Some("4"), Signature::Valid),
+        (&signers[0], Some("4"), Signature::Invalid),
+        (&signers[0], Some("5"), Signature::UnknownKey),
+        (&signers[3], None, Signature::Valid),
+        (&signers[4], None, Signature::UnknownKey),
+    ] {
+        let text = signer.token(json!({}));
+        let token = Token::read(&text).unwrap();
+        let found = keys.verify(token.algorithm, id, token.message, &token.signature);
+        assert_eq!(found, want, "{id:?}");
+    }
+}
+
+#[test]
+fn a_shared_secret_must_be_as_long_as_the_hash() {
+    for (algorithm, hmac_algorithm, bytes_min) in [
+        (Algorithm::HS256, hmac::HMAC_SHA256, 32),
+        (Algorithm::HS384, hmac::HMAC_SHA384, 48),
+        (Algorithm::HS512, hmac::HMAC_SHA512, 64),
+    ] {
+        for bytes in [bytes_min - 1, bytes_min] {
+            let secret = vec![7_u8; bytes];
+            let tag = hmac::sign(&hmac::Key::new(hmac_algorithm, &secret), b"text");
+            let found = KeySet::shared(&secret)
+                .map(|keys| keys.verify(algorithm, None, b"text", tag.as_ref()));
+            assert_eq!(
+                found == Some(Signature::Valid),
+                bytes == bytes_min,
+                "{algorithm:?} {bytes}"
+            );
+        }
+    }
+}
+
+#[test]
+fn only_a_shared_secret_may_verify_hmac_and_nothing_else() {
+    let shared = KeySet::shared(&[7; 64]).unwrap();
+    let set = json!({"keys": [Signer::new().jwk("k")]}).to_string();
+    let (public, _) = KeySet::read(set.as_bytes()).unwrap();
+    for (algorithm, is_hmac) in [
+        (Algorithm::HS256, true),
+        (Algorithm::HS384, true),
+        (Algorithm::HS512, true),
+        (Algorithm::ES256, false),
+    ] {
+        let found = [Some(&shared), Some(&public), None].map(|keys| may_verify(keys, algorithm));
+        assert_eq!(found, [is_hmac, !is_hmac, !is_hmac], "{algorithm:?}");
+    }
+}
+
+#[test]
+fn a_policy_with_an_unsafe_key_or_a_short_secret_is_refused() {
+    let secret = json!({"value": "a".repeat(31)}).to_string();
+    let config = testkit::config(&[(model::Kind::Secret, "short", &secret)]);
+    let set = json!({"keys": [Signer::new().jwk("k"), {"kty": "oct", "k": "AA"}]});
+    for (keys, path) in [
+        (json!({"set": set}), "policies.p.keys.set"),
+        (json!({"secret": "short"}), "policies.p.keys.secret"),
+        (json!({"secret": "missing"}), "policies.p.keys.secret"),
+    ] {
+        let spec = json!({"type": "jwt", "issuer": "idp", "audience": ["shop"], "keys": keys});
+        let violations = KIT.policy_in(&config, &spec.to_string()).unwrap_err();
+        assert_eq!(violations[0].path, path);
     }
 }
