@@ -171,3 +171,6 @@ pub(super) fn denied(reason: Reason) -> Refusal {
         "This caller is not allowed to send this request.",
     )
 }
+
+#[cfg(test)]
+mod tests;

@@ -131,3 +131,51 @@ impl TokenCache {
         self.0.insert(digest(policy, token), checked, weight, ttl);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::identity::Identity;
+
+    fn checked(expires_s: u64, bytes: usize) -> Arc<CheckedToken> {
+        Arc::new(CheckedToken {
+            identity: Identity::with_fields(&json!({})).read_json(&json!({})),
+            expires_s,
+            key: None,
+            keys_version: 1,
+            bytes,
+        })
+    }
+
+    #[test]
+    fn a_token_is_found_only_with_its_policy_and_its_key_set() {
+        let cache = TokenCache::new();
+        cache.insert(1, "token", checked(u64::MAX, 5));
+        // The second round also searches the recent tokens of this thread.
+        for _ in 0..2 {
+            assert!(cache.get(2, "token", 1).is_none());
+            assert!(cache.get(1, "other", 1).is_none());
+            assert!(cache.get(1, "token", 2).is_none());
+            assert!(cache.get(1, "token", 1).is_some());
+        }
+    }
+
+    #[test]
+    fn a_token_is_cached_until_it_expires_but_at_most_for_a_day() {
+        assert_eq!(checked(1, 5).ttl(), Duration::ZERO);
+        assert_eq!(checked(u64::MAX, 5).ttl(), Duration::from_hours(24));
+    }
+
+    #[test]
+    fn the_recent_tokens_are_dropped_when_they_fill_their_memory() {
+        let mut recent = RecentTokens::default();
+        let large = checked(u64::MAX, RECENT_BYTES_MAX / 5);
+        let counts = ["a", "b", "c", "d"].map(|token| {
+            recent.insert(1, token, large.clone());
+            recent.tokens.len()
+        });
+        assert_eq!(counts, [1, 2, 1, 2]);
+    }
+}

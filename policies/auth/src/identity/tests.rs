@@ -1,0 +1,189 @@
+//! Tests of the rules that all authentication policies share.
+
+use aws_lc_rs::digest;
+use expression::Value;
+use model::Kind;
+use policy::{Violations, support::ClientCertificate};
+use serde_json::json;
+use testkit::{World, config, with_exchange};
+
+use super::{fields::SharedFields, *};
+use crate::{
+    KIT,
+    test_request::{changed, with_request, with_request_in},
+};
+
+impl Identity {
+    /// Compiles these shared fields.
+    pub(crate) fn with_fields(fields: &serde_json::Value) -> Self {
+        let fields: SharedFields = serde_json::from_str(&fields.to_string()).unwrap();
+        fields.compile(&Name::new("p").unwrap(), &mut Violations::default())
+    }
+
+    /// Returns the identity in these claims.
+    pub(crate) fn read_json(&self, claims: &serde_json::Value) -> ClaimedIdentity {
+        self.read(Value::from_json(claims.to_string()).unwrap(), "https://idp")
+    }
+}
+
+/// Returns a policy of each type that has the field `on_partition`, except `login`.
+fn policies() -> [serde_json::Value; 5] {
+    let client = json!({"id": "gw", "secret": "s"});
+    [
+        json!({"type": "api-key"}),
+        json!({"type": "basic"}),
+        json!({"type": "jwt", "issuer": "https://idp", "audience": ["shop"]}),
+        json!({"type": "introspect", "issuer": "https://idp", "client": client}),
+        json!({"type": "forward-auth", "upstream": "a"}),
+    ]
+}
+
+/// True if the policy refuses a request because of the state of the node.
+fn is_isolated(world: &World, spec: &serde_json::Value) -> bool {
+    let policy = KIT.policy(&spec.to_string()).unwrap();
+    let decision = with_exchange(world, &KIT.compiled_config(), |exchange| {
+        policy.inner().request(exchange)
+    });
+    decision.is_err_and(|refusal| refusal.reason == Reason::Isolated)
+}
+
+#[test]
+fn a_node_without_a_quorum_refuses_requests_only_with_deny_on_partition() {
+    let world = World::default();
+    for spec in policies() {
+        assert!(!is_isolated(&world, &spec), "{spec}");
+        let spec = changed(spec, &json!({"on_partition": "deny"}));
+        assert!(is_isolated(&world, &spec), "{spec}");
+    }
+
+    let identity = Identity::with_fields(&json!({"on_partition": "deny", "partition_after": "7s"}));
+    assert_eq!(identity.confirmed_within, Some(Duration::from_secs(7)));
+}
+
+#[test]
+fn a_removed_node_accepts_no_credential() {
+    let world = World::default();
+    world.freshness.set_removed(true);
+    for spec in policies().into_iter().chain([
+        json!({"type": "client-certificate"}),
+        json!({"type": "token-issuer", "host": "a.example", "audience": ["shop"]}),
+    ]) {
+        assert!(is_isolated(&world, &spec), "{spec}");
+    }
+}
+
+#[test]
+fn each_policy_refuses_a_forged_request() {
+    let [api_key, basic, jwt, introspect, _] = policies();
+    let [api_key, jwt, introspect] =
+        [api_key, jwt, introspect].map(|spec| changed(spec, &json!({"in": {"cookie": "t"}})));
+    let head = "POST /\nsec-fetch-site: cross-site\ncookie: t=a\nauthorization: Basic YTpi";
+    for spec in [api_key, basic, jwt, introspect] {
+        let policy = KIT.policy(&spec.to_string()).unwrap();
+        let refusal = with_request(head, |exchange| policy.inner().request(exchange).err());
+        assert_eq!(refusal.unwrap().reason, Reason::OriginDenied, "{spec}");
+    }
+}
+
+#[test]
+fn a_bound_token_needs_the_certificate_that_it_names() {
+    let made = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();
+    let certificate = ClientCertificate::from_der(made.cert.der(), false).unwrap();
+    // Leaked, because exchanges borrow the certificate.
+    let certificate: &'static ClientCertificate = Box::leak(Box::new(certificate));
+    let own = URL_SAFE_NO_PAD.encode(digest::digest(&digest::SHA256, made.cert.der()));
+    let other = URL_SAFE_NO_PAD.encode([1; 32]);
+
+    let identity = Identity::with_fields(&json!({}));
+    let refused = Err(reasons::TOKEN_BINDING);
+    for (confirmation, want) in [
+        (json!({"x5t#S256": own}), Ok(())),
+        (json!({"x5t#S256": other}), refused),
+        (json!({"x5t#S256": ""}), refused),
+        (json!({"jkt": own}), refused),
+        (json!({"x5t#S256": own, "z": 1}), refused),
+        (json!({}), refused),
+        (json!("text"), refused),
+    ] {
+        let claimed = identity.read_json(&json!({"cnf": confirmation}));
+        let accepted = with_request("GET /", |exchange| {
+            exchange.certificate = Some(certificate);
+            identity.accept(exchange, &claimed, &[])
+        });
+        assert_eq!(accepted, want, "{confirmation}");
+    }
+}
+
+#[test]
+fn omitted_groups_count_only_for_a_policy_that_reads_them() {
+    let distributed = json!({"_claim_names": {"groups": "src1"}});
+    for (expression, claims, want) in [
+        ("claims.groups", distributed.clone(), true),
+        ("claims.groups", json!({"hasgroups": true}), true),
+        ("claims.groups", json!({"hasgroups": "true"}), true),
+        ("claims.groups", json!({"hasgroups": false}), false),
+        (
+            "claims.groups",
+            json!({"hasgroups": true, "groups": []}),
+            false,
+        ),
+        (
+            "claims.groups",
+            json!({"_claim_names": {"address": "src1"}}),
+            false,
+        ),
+        ("claims.roles", distributed, false),
+    ] {
+        let claimed = Identity::with_fields(&json!({"groups": expression})).read_json(&claims);
+        assert_eq!(claimed.omits_groups, want, "{expression} {claims}");
+    }
+}
+
+#[test]
+fn groups_and_headers_from_claims_have_limits() {
+    let fields = json!({"groups": "claims.groups", "headers": {"x-user": "{claims.sub}"}});
+    let identity = Identity::with_fields(&fields);
+    let many = identity.read_json(&json!({"groups": vec!["g"; 1_001]}));
+    assert_eq!(many.groups.len(), 1_000);
+
+    for (subject, count) in [
+        ("a".repeat(8_192), 1),
+        ("a".repeat(8_193), 0),
+        ("a\r\nx-role: admin".to_owned(), 0),
+    ] {
+        let claimed = identity.read_json(&json!({"sub": subject}));
+        assert_eq!(claimed.headers.len(), count, "{}", subject.len());
+    }
+}
+
+#[test]
+fn a_second_credential_keeps_the_caller_of_the_first() {
+    let objects = [(Kind::Group, "ops", "{}"), (Kind::Consumer, "acme", "{}")];
+    let compiled = KIT.compiled_config().install(&config(&objects)).unwrap();
+    let first = Identity::with_fields(&json!({"groups": "claims.groups"}));
+    let second = Identity::with_fields(&json!({"consumer": "claims.sub"}));
+
+    with_request_in(&compiled, "GET /", |exchange| {
+        let ann = first.read_json(&json!({"sub": "ann", "groups": ["ops"]}));
+        first
+            .accept(exchange, &ann, &[CredentialSource::Bearer])
+            .unwrap();
+        let acme = second.read_json(&json!({"sub": "acme"}));
+        second.accept(exchange, &acme, &[]).unwrap();
+
+        let caller = exchange.caller.as_ref().unwrap();
+        assert_eq!(caller.consumer, Name::new("acme").ok());
+        assert_eq!(caller.groups.to_vec(), [Name::new("ops").unwrap()]);
+        assert!(Arc::ptr_eq(caller.token.as_ref().unwrap(), &ann.token));
+        assert!(caller.has_checked_authorization);
+    });
+}
+
+#[test]
+fn a_credential_in_another_header_leaves_authorization_unchecked() {
+    let sources = [CredentialSource::Header(HeaderName::from_static("x-key"))];
+    with_request("GET /\nx-key: a\nauthorization: Bearer b", |exchange| {
+        Identity::with_fields(&json!({})).admit(exchange, Caller::default(), &sources);
+        assert!(!exchange.caller.as_ref().unwrap().has_checked_authorization);
+    });
+}
