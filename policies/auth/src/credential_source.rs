@@ -459,3 +459,6 @@ fn remove_parameters(exchange: &mut Exchange<'_>, name: &str, is_selected: impl 
         exchange.query = (!remaining.is_empty()).then_some(Cow::Owned(remaining));
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -80,3 +80,107 @@ fn needs_preflight(exchange: &Exchange<'_>) -> bool {
         _ => true,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_request::with_request;
+
+    /// True if this request is refused, when it has a cookie and Basic credentials, and a page of
+    /// another site has sent it.
+    fn is_refused(source: CredentialSource, access: OriginAccess, head: &str) -> bool {
+        let credentials = "cookie: t=a\nauthorization: Basic YTpi\nx-key: a";
+        let head = format!("{head}\nsec-fetch-site: cross-site\n{credentials}");
+        with_request(&head, |exchange| {
+            exchange.hooks.notes.insert(access);
+            check(&[CredentialSource::Bearer, source], exchange).is_err()
+        })
+    }
+
+    #[test]
+    fn only_credentials_that_the_browser_has_added_can_be_forged() {
+        for (source, want) in [
+            (CredentialSource::Cookie("t".into()), true),
+            (CredentialSource::Basic, true),
+            (CredentialSource::Cookie("other".into()), false),
+            (CredentialSource::Header("x-key".parse().unwrap()), false),
+            (CredentialSource::Certificate, false),
+        ] {
+            let found = is_refused(source.clone(), OriginAccess::None, "POST /");
+            assert_eq!(found, want, "{source:?}");
+        }
+    }
+
+    #[test]
+    fn cors_without_credentials_permits_only_basic_after_a_preflight() {
+        let json = "content-type: Application/JSON; charset=utf-8";
+        for (head, changes_state, has_preflight) in [
+            ("GET /".to_owned(), false, false),
+            ("OPTIONS /".to_owned(), false, true),
+            ("GET /\nsec-websocket-key: a".to_owned(), true, false),
+            (format!("GET /?_method=PUT\n{json}"), true, false),
+            ("HEAD /?_method=PUT".to_owned(), true, false),
+            ("POST /".to_owned(), true, false),
+            (
+                "POST /\ncontent-type: application/reports+json".to_owned(),
+                true,
+                false,
+            ),
+            (
+                "POST /\ncontent-type: text/plain; application/json".to_owned(),
+                true,
+                false,
+            ),
+            (format!("POST /\n{json}"), true, true),
+            ("DELETE /".to_owned(), true, true),
+        ] {
+            let refusals = |source: CredentialSource| {
+                [
+                    OriginAccess::None,
+                    OriginAccess::WithoutCredentials,
+                    OriginAccess::WithCredentials,
+                ]
+                .map(|access| is_refused(source.clone(), access, &head))
+            };
+            let cookie = refusals(CredentialSource::Cookie("t".into()));
+            assert_eq!(cookie, [changes_state, changes_state, false], "{head}");
+            let basic = refusals(CredentialSource::Basic);
+            assert_eq!(
+                basic,
+                [changes_state, changes_state && !has_preflight, false],
+                "{head}"
+            );
+        }
+    }
+
+    #[test]
+    fn an_origin_must_have_the_scheme_host_and_port_of_the_request() {
+        for (headers, is_cross_origin) in [
+            ("sec-fetch-site: none", false),
+            ("sec-fetch-site: same-origin\norigin: null", false),
+            ("sec-fetch-site: same-site\norigin: http://a.example", true),
+            ("origin: http://a.example", false),
+            ("origin: https://a.example", false),
+            ("origin: http://a.example\nx-forwarded-proto: https", true),
+            ("origin: ftp://a.example", true),
+            ("origin: http://a.example:81", true),
+            ("origin: http://a.example.evil", true),
+            ("origin: http://b.a.example", true),
+            ("origin: http://a.exam", true),
+            ("origin: http://\u{e4}.example", true),
+            ("origin: null", true),
+            ("origin: http://b\nx-forwarded-host: b:80", false),
+            ("origin: http://b\nx-forwarded-host: b:443", true),
+            ("origin: https://b\nx-forwarded-host: b:80", true),
+        ] {
+            let found = with_request(&format!("POST /\nhost: a.example\n{headers}"), |exchange| {
+                exchange.arrival.is_trusted = true;
+                exchange.is_cross_origin()
+            });
+            assert_eq!(found, is_cross_origin, "{headers}");
+        }
+        assert!(with_request("POST /\norigin: http://h", |exchange| {
+            exchange.is_cross_origin()
+        }));
+    }
+}

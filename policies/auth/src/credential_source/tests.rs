@@ -1,0 +1,100 @@
+//! Tests of how credentials are found and removed.
+
+use super::{
+    NotFound::{Malformed, Missing, Repeated},
+    *,
+};
+use crate::test_request::with_request;
+
+/// Returns one source of each kind.
+fn sources() -> [CredentialSource; 7] {
+    [
+        CredentialSource::Bearer,
+        CredentialSource::Header("x-key".parse().unwrap()),
+        CredentialSource::Cookie("key".into()),
+        CredentialSource::Query("key".into()),
+        CredentialSource::Subprotocol(Subprotocol::Prefix("key.".into())),
+        CredentialSource::Subprotocol(Subprotocol::Base64url("b64.".into())),
+        CredentialSource::Subprotocol(Subprotocol::After("token".into())),
+    ]
+}
+
+#[test]
+fn a_request_must_have_exactly_one_credential() {
+    for (rest, want) in [
+        ("\nauthorization: BEARER  a", Ok("a")),
+        ("\nauthorization: Bearer\ta", Ok("a")),
+        ("\nauthorization: Bearer", Ok("")),
+        ("\nauthorization: Bearera", Err(Missing)),
+        (
+            "\nauthorization: Digest a\nauthorization: Basic b",
+            Err(Missing),
+        ),
+        (
+            "\nauthorization: Bearer a\nauthorization: Basic b",
+            Err(Repeated),
+        ),
+        (
+            "\nauthorization: Basic b\nauthorization: Bearer a",
+            Err(Repeated),
+        ),
+        ("\nx-key: a\nx-key: a", Err(Repeated)),
+        ("\ncookie: key=\"a\"; key2=b", Ok("a")),
+        ("\ncookie: key2=a; mykey=b; KEY=c", Err(Missing)),
+        ("\ncookie: key=a; key=b", Err(Repeated)),
+        ("\ncookie: key=a\ncookie: key=b", Err(Repeated)),
+        ("?key=a&key2=b", Ok("a")),
+        ("?key=a&key=a", Err(Repeated)),
+        ("?key=a&KEY=b", Err(Repeated)),
+        ("?key=a&key[]=b", Err(Repeated)),
+        ("?key=%ff", Err(Malformed)),
+        ("?key=a\nx-key: a", Err(Repeated)),
+        ("\nsec-websocket-protocol: chat, key.a", Ok("a")),
+        ("\nsec-websocket-protocol: mykey.a, token2, a", Err(Missing)),
+        ("\nsec-websocket-protocol: key.a, key.b", Err(Repeated)),
+        (
+            "\nsec-websocket-protocol: key.a\nsec-websocket-protocol: key.b",
+            Err(Repeated),
+        ),
+        ("\nsec-websocket-protocol: b64.YQ", Ok("a")),
+        ("\nsec-websocket-protocol: b64.!", Err(Malformed)),
+        ("\nsec-websocket-protocol: token, a, chat", Ok("a")),
+        (
+            "\nsec-websocket-protocol: token, a, token, b",
+            Err(Repeated),
+        ),
+    ] {
+        with_request(&format!("GET /{rest}"), |exchange| {
+            let found = find(&sources(), exchange);
+            assert_eq!(found, want.map(Cow::Borrowed), "{rest}");
+
+            let is_present = sources()
+                .iter()
+                .any(|source| has_credential(source, exchange));
+            assert_eq!(is_present, want != Err(Missing), "{rest}");
+        });
+    }
+}
+
+#[test]
+fn the_target_never_gets_the_lookalikes_of_a_credential() {
+    let head = "GET /?a=1&key=q&KEY=x\ncookie: key=c; KEY=x; a=1\nx-key: h\nx_key: x";
+    let describe = |exchange: &Exchange<'_>| {
+        let query = exchange.query.as_deref().unwrap_or_default();
+        let cookie = exchange.headers[header::COOKIE].to_str().unwrap();
+        assert!(!exchange.headers.contains_key("x_key"));
+        format!("{query} | {cookie} | {:?}", exchange.headers.get("x-key"))
+    };
+
+    with_request(head, |exchange| {
+        forward(&sources(), exchange);
+        assert_eq!(describe(exchange), r#"a=1&key=q | key=c; a=1 | Some("h")"#);
+    });
+    with_request(head, |exchange| {
+        let mut hidden = HiddenCredentials::default();
+        hide(&sources(), exchange, &mut hidden);
+        assert_eq!(describe(exchange), "a=1 | a=1 | None");
+        let values: Vec<_> = hidden.values().map(String::from_utf8_lossy).collect();
+        assert_eq!(values, ["h", "key=c", "key=q"]);
+    });
+}
