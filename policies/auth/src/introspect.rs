@@ -6,6 +6,8 @@
 
 mod answers;
 mod spec;
+#[cfg(test)]
+mod tests;
 
 use std::sync::{
     Arc,

@@ -39,6 +39,11 @@ impl TestThread {
         self.providers.watch(KeySource::new(issuer))
     }
 
+    /// Returns the number of requests to providers that have no answer.
+    pub(crate) fn queued(&self) -> usize {
+        self.tasks.requests.len()
+    }
+
     /// Answers the oldest request to a provider, and returns the form of that request.
     pub(crate) fn respond(&mut self, response: ProviderResponse) -> String {
         let (request, sender) = self.tasks.requests.try_recv().unwrap();
