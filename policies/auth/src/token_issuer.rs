@@ -6,6 +6,8 @@
 mod credentials;
 pub(crate) mod keys;
 mod spec;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 
