@@ -342,6 +342,8 @@ mod tests {
                 true,
             ),
             (r#","allow":{"subjects":["CN=Other"]}"#.into(), false),
+            (r#","allow":{"subjects":["CN=Acm"]}"#.into(), false),
+            (r#","allow":{"subjects":["CN=Acme,O=Other"]}"#.into(), false),
             (
                 format!(
                     r#","allow":{{"fingerprints":["{}"]}}"#,
@@ -364,6 +366,28 @@ mod tests {
                 (none.code, none.reason),
                 (Code::Denied, reasons::CERTIFICATE_MISSING)
             );
+        }
+    }
+
+    #[test]
+    fn a_wildcard_stands_for_one_label_or_the_end_of_a_uri() {
+        for (pattern, name, want) in [
+            ("dns:*.A.example", "dns:b.a.example", true),
+            ("dns:*.a.example", "dns:a.example", false),
+            ("dns:*.a.example", "dns:.a.example", false),
+            ("dns:*.a.example", "dns:b.evila.example", false),
+            ("dns:*.a.example", "dns:b.a.example.evil", false),
+            ("dns:*.a.example", "email:eve@b.a.example", false),
+            ("dns:a.example", "dns:a.example.evil", false),
+            ("dns:a*", "dns:ab", false),
+            ("uri:spiffe://a/*", "uri:spiffe://ab/c", false),
+            ("uri:spiffe://a/*", "uri:x:uri:spiffe://a/b", false),
+            ("uri:spiffe://a/B", "uri:spiffe://a/b", false),
+            ("email:a@b", "email:a@b", true),
+            ("email:a@b", "email:A@b", false),
+            ("email:a*", "email:a@b", false),
+        ] {
+            assert_eq!(pattern_matches(pattern, name), want, "{pattern} {name}");
         }
     }
 
@@ -410,7 +434,7 @@ mod tests {
     #[test]
     fn an_expired_certificate_is_refused() {
         let mut certificate = new_certificate("acme", "a.example", "uri:a").clone();
-        certificate.info.not_after_s = 1;
+        certificate.info.not_after_s = 1_000;
         let certificate: &'static _ = Box::leak(Box::new(certificate));
         let built = KIT.policy(r#"{"type":"client-certificate"}"#).unwrap();
         let refusal = run(&built, |exchange| exchange.certificate = Some(certificate)).unwrap_err();
@@ -454,6 +478,24 @@ mod tests {
         assert_eq!(run("common-name"), Ok(Some(("acme".to_owned(), 1))));
         assert_eq!(run("dns-name"), Err(Reason::ConsumerDisabled));
         assert_eq!(run("fingerprint"), Err(reasons::CONSUMER_UNKNOWN));
+
+        let policy = KIT
+            .policy(r#"{"type":"client-certificate","consumer":"common-name"}"#)
+            .unwrap();
+        let mut nameless = certificate.clone();
+        nameless.common_name = None;
+        let nameless: &'static ClientCertificate = Box::leak(Box::new(nameless));
+        for (certificate, want) in [
+            (certificate, Reason::ConsumerDiffers),
+            (nameless, reasons::CONSUMER_UNKNOWN),
+        ] {
+            let prepare = |exchange: &mut Exchange<'_>| {
+                exchange.certificate = Some(certificate);
+                exchange.caller = testkit::caller("other");
+            };
+            let refusal = run_in(&compiled, &policy, prepare, |_| ()).unwrap_err();
+            assert_eq!(refusal.reason, want);
+        }
     }
 
     #[test]

@@ -5,7 +5,10 @@ use serde_json::{Value, json};
 use testkit::{config, run_in};
 
 use super::*;
-use crate::KIT;
+use crate::{
+    KIT,
+    test_request::{config_with_keys, credential, decide, with_request_in},
+};
 
 fn put(name: &str, policy: Value) -> Op {
     Op::Put {
@@ -66,6 +69,10 @@ fn only_policies_that_check_credentials_can_be_in_the_list() {
         (
             list(json!(["may"])),
             "policies.x.policies[0]: may has the type authorize, which can't be in this list",
+        ),
+        (
+            vec![put("keys", json!({"type": "api-key", "shadow": true}))],
+            "policies.callers.policies[0]: keys has `shadow: true`",
         ),
         (
             list(json!(["callers"])),
@@ -151,4 +158,74 @@ fn a_certificate_can_be_one_of_the_credentials() {
         send("only", None),
         Err((Code::Denied, reasons::CREDENTIAL_MISSING, 0))
     );
+}
+
+#[test]
+fn the_first_of_the_policies_that_a_credential_fits_best_decides() {
+    let list = |policies: Value| json!({"type": "any-of", "policies": policies});
+    let config = config_with_keys().with_ops(&[
+        put("all", json!({"type": "api-key", "in": "bearer"})),
+        put(
+            "gold",
+            json!({"type": "api-key", "in": "bearer", "allow": {"groups": ["gold"]}}),
+        ),
+        put(
+            "jwt",
+            json!({"type": "jwt", "issuer": "https://idp", "audience": ["shop"]}),
+        ),
+        put("all-first", list(json!(["jwt", "all", "gold"]))),
+        put("gold-first", list(json!(["jwt", "gold", "all"]))),
+    ]);
+    let compiled = KIT.compiled_config().install(&config).unwrap();
+
+    for (name, token, want) in [
+        ("all-first", credential(3), Ok(())),
+        (
+            "gold-first",
+            credential(3),
+            Err(reasons::CONSUMER_NOT_ALLOWED),
+        ),
+        ("all-first", credential(6), Err(reasons::KEY_UNKNOWN)),
+        (
+            "all-first",
+            "unrecognized".to_owned(),
+            Err(reasons::TOKEN_MALFORMED),
+        ),
+    ] {
+        let policy = compiled.policies.get(name).unwrap().for_groups(&[]);
+        let head = format!("GET /\nauthorization: Bearer {token}");
+        let decision =
+            with_request_in(&compiled, &head, |exchange| decide(policy, exchange, || ()));
+        assert_eq!(decision, want, "{name} {token}");
+    }
+}
+
+#[test]
+fn the_target_gets_no_credential_that_the_chosen_policy_has_not_verified() {
+    let config = config_with_keys().with_ops(&[
+        put("header", json!({"type": "api-key"})),
+        put(
+            "cookie",
+            json!({"type": "api-key", "in": {"cookie": "key"}}),
+        ),
+        put("query", json!({"type": "api-key", "in": {"query": "key"}})),
+        put("basic", json!({"type": "basic"})),
+        put(
+            "all",
+            json!({"type": "any-of", "policies": ["header", "cookie", "query", "basic"]}),
+        ),
+    ]);
+    let compiled = KIT.compiled_config().install(&config).unwrap();
+    let policy = compiled.policies.get("all").unwrap().for_groups(&[]);
+
+    let others = "x_api_key: a\nauthorization: Basic YTpi";
+    let head = format!("GET /?key=a\ncookie: key={}\n{others}", credential(1));
+    with_request_in(&compiled, &head, |exchange| {
+        assert_eq!(decide(policy, exchange, || ()), Ok(()));
+        assert_eq!(
+            format!("{:?}", exchange.headers),
+            r#"{"x-consumer": "acme"}"#
+        );
+        assert_eq!(exchange.query, None);
+    });
 }

@@ -3,14 +3,14 @@
 use gateway_proxy::CompiledConfig;
 use http::HeaderName;
 use http::HeaderValue;
-use model::{Code, Kind, Name};
+use model::{Code, Kind, Name, config::Secrets};
 use policy::host::Moment;
 use testkit::{World, run_in, run_under};
 
 use super::*;
 use crate::{
     KIT,
-    test_request::{config_with_keys, credential},
+    test_request::{config_with_keys, credential, decide, fit, with_request_in},
 };
 
 fn run(
@@ -250,4 +250,85 @@ fn basic_accepts_only_the_keys_that_allow_names_and_none_if_it_has_users() {
         with(users, "acme", 1),
         Err((Code::Unauthenticated, reasons::PASSWORD_WRONG))
     );
+}
+
+#[test]
+fn a_key_counts_while_the_cluster_has_its_pepper() {
+    let mut config = config_with_keys();
+    let mut compiled = KIT.compiled_config().install(&config).unwrap();
+    let unknown = Err((Code::Unauthenticated, reasons::KEY_UNKNOWN));
+    for (old_peppers, want) in [(vec![[8; 32], [7; 32]], Ok(())), (vec![[8; 32]], unknown)] {
+        // The secrets for rate limits and tickets are still the pepper of the key.
+        config.cluster_secrets = Some(Arc::new(Secrets {
+            pepper: [9; 32],
+            old_peppers,
+            ..Secrets::single([7; 32])
+        }));
+        compiled = compiled.install(&config).unwrap();
+        let sent = run(
+            &compiled,
+            r#"{"type":"api-key"}"#,
+            &[("x-api-key", &credential(1))],
+        );
+        assert_eq!(sent, want);
+    }
+}
+
+#[test]
+fn a_key_needs_its_consumer_and_no_other_one() {
+    let mut config = config_with_keys();
+    let compiled = KIT.compiled_config().install(&config).unwrap();
+    config.remove(Kind::Consumer, &Name::new("plain").unwrap());
+    let compiled = compiled.install(&config).unwrap();
+    let policy = KIT.policy(r#"{"type":"api-key"}"#).unwrap();
+
+    for (earlier, seed, want) in [
+        (Some("acme"), 1, Ok(Some("k1".to_owned()))),
+        (Some("other"), 1, Err(Reason::ConsumerDiffers)),
+        (None, 3, Err(reasons::KEY_UNKNOWN)),
+    ] {
+        let head = format!("GET /\nx-api-key: {}", credential(seed));
+        let found = with_request_in(&compiled, &head, |exchange| {
+            exchange.caller = earlier.and_then(testkit::caller);
+            let decision = decide(&policy, exchange, || ());
+            decision.map(|()| exchange.caller.take()?.key.map(String::from))
+        });
+        assert_eq!(found, want, "{earlier:?}");
+    }
+}
+
+#[test]
+fn basic_checks_a_key_as_api_key_does() {
+    use base64::{Engine, engine::general_purpose::STANDARD};
+
+    let compiled = KIT.compiled_config().install(&config_with_keys()).unwrap();
+    let policy = KIT.policy(r#"{"type":"basic"}"#).unwrap();
+    for (user, seed, want_fit, want) in [
+        ("acme", 1, Fit::Good, Ok(())),
+        ("plain", 1, Fit::Good, Err(reasons::USER_DIFFERS)),
+        ("off", 2, Fit::Good, Err(Reason::ConsumerDisabled)),
+        ("acme", 4, Fit::Good, Err(reasons::KEY_EXPIRED)),
+        ("acme", 6, Fit::Foreign, Err(reasons::KEY_UNKNOWN)),
+    ] {
+        let credentials = STANDARD.encode(format!("{user}:{}", credential(seed)));
+        let head = format!("GET /\nauthorization: Basic {credentials}");
+        with_request_in(&compiled, &head, |exchange| {
+            assert_eq!(fit(&policy, exchange), want_fit, "{user} {seed}");
+            assert_eq!(decide(&policy, exchange, || ()), want, "{user} {seed}");
+        });
+    }
+}
+
+#[test]
+fn a_list_of_allowed_callers_must_name_somebody() {
+    for fields in [
+        r#""type":"api-key""#,
+        r#""type":"basic""#,
+        r#""type":"token-issuer","host":"a.example","audience":["shop"]"#,
+    ] {
+        let violations = KIT
+            .policy(&format!(r#"{{{fields},"allow":{{}}}}"#))
+            .unwrap_err();
+        assert_eq!(violations[0].path, "policies.p.allow", "{fields}");
+    }
 }

@@ -6,10 +6,13 @@ use serde_json::json;
 use testkit::{config, run_in, waits};
 
 use super::*;
-use crate::KIT;
+use crate::{
+    KIT,
+    test_request::{fit, with_request},
+};
 
 /// The bcrypt hash of `open-sesame`.
-const HASH: &str = "$2y$04$abcdefghijklmnopqrstuuXcjcm5avyCiJoD2uS24xa2lb6fjMB3G";
+pub(super) const HASH: &str = "$2y$04$abcdefghijklmnopqrstuuXcjcm5avyCiJoD2uS24xa2lb6fjMB3G";
 
 fn build(users: &str) -> CompileResult {
     let secret = json!({"value": users}).to_string();
@@ -101,6 +104,15 @@ fn errors_name_the_line_but_not_its_content() {
             &*format!("a:{}", HASH.replace("$04$", "$31$")),
             "cost from 4 to 14",
         ),
+        (
+            &*format!("a:{}", HASH.replace("$04$", "$03$")),
+            "cost from 4 to 14",
+        ),
+        (
+            &*format!("a:{}", HASH.replace("$04$", "$15$")),
+            "cost from 4 to 14",
+        ),
+        (":hush", "line 1 is not USER:PASSWORD"),
         ("# hush", "no line has a user"),
     ] {
         let violation = build(users).unwrap_err().remove(0);
@@ -112,4 +124,48 @@ fn errors_name_the_line_but_not_its_content() {
     }
     let both = KIT.policy(r#"{"type":"basic","users":{"secret":"s"},"allow":{"groups":["g"]}}"#);
     assert_eq!(both.unwrap_err()[0].path, "policies.p.allow");
+}
+
+#[test]
+fn no_hash_is_mistaken_for_a_password() {
+    let other_hashes = "$1$ $5$ $6$ $7$ $y$ $apr1$ $argon2id$ {SHA} {SHA256} {SSHA} {PLAIN}";
+    for prefix in other_hashes
+        .split(' ')
+        .chain(["$2a$", "$2b$", "$2x$", "$2y$"])
+    {
+        assert!(build(&format!("ann:{prefix}abc")).is_err(), "{prefix}");
+    }
+}
+
+#[test]
+fn passwords_in_plain_text_are_checked_at_once() {
+    let policy = build("ann:a\nbob:b\n#eve:c").unwrap();
+    let wrong = Some(reasons::PASSWORD_WRONG);
+    for (credential, want_fit, want) in [
+        ("ann:b", Fit::Good, wrong),
+        ("ann:A", Fit::Good, wrong),
+        ("ann:a", Fit::Good, None),
+        ("Ann:a", Fit::Foreign, wrong),
+        ("#eve:c", Fit::Foreign, wrong),
+    ] {
+        with_request("GET /", |exchange| {
+            log_in(exchange, credential);
+            assert_eq!(fit(&policy, exchange), want_fit, "{credential}");
+            let refusal = policy.inner().request(exchange).err();
+            assert_eq!(refusal.map(|refusal| refusal.reason), want, "{credential}");
+        });
+    }
+}
+
+#[test]
+fn one_network_can_not_fill_the_queue_for_hashes() {
+    let policy = build(&format!("ann:{HASH}")).unwrap();
+    with_request("GET /", |exchange| {
+        exchange.client = std::net::IpAddr::from([192, 0, 2, 1]).into();
+        // An unknown user waits too, so that the time of the refusal reveals nothing.
+        log_in(exchange, "eve:guess");
+        let decisions: Vec<_> = (0..33).map(|_| policy.inner().request(exchange)).collect();
+        assert!(matches!(decisions[1], Ok(Verdict::Wait(_))));
+        assert!(matches!(&decisions[32], Err(refusal) if refusal.reason == Reason::OverBudget));
+    });
 }

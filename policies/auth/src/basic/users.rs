@@ -281,3 +281,52 @@ fn is_valid_hash(text: &str) -> bool {
     text.parse::<bcrypt::HashParts>()
         .is_ok_and(|hash| COSTS.contains(&hash.get_cost()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::basic::tests::HASH;
+
+    fn users() -> Users {
+        let identity = Identity::with_fields(&json!({}));
+        Users::parse(&format!("bob:b\nann:{HASH}\ncid:c"), &identity).unwrap()
+    }
+
+    #[test]
+    fn only_a_right_password_is_remembered() {
+        let users = users();
+        assert!(!users.verify("ann", "guess"));
+        // Other users are checked against this hash too, but only to take the same time.
+        assert!(!users.verify("bob", "open-sesame"));
+        assert_eq!(users.decoy.as_deref(), Some(HASH));
+        assert_eq!(users.matches_digest("ann", "guess"), None);
+
+        assert!(users.verify("ann", "open-sesame"));
+        assert_eq!(users.matches_digest("ann", "open-sesame"), Some(true));
+        assert_eq!(users.matches_digest("ann", "guess"), Some(false));
+    }
+
+    #[test]
+    fn a_penalty_is_for_one_user_and_one_network_and_ends() {
+        let users = users();
+        let client = |text: &str| Some(text.parse::<IpAddr>().unwrap());
+        let guesser = client("2001:db8::1");
+        assert_eq!(users.check_without_hashing("bob", "b", guesser), Some(true));
+        assert_eq!(users.check_without_hashing("bob", "guess", guesser), None);
+        assert_eq!(
+            users.check_without_hashing("bob", "b", client("2001:db8::2")),
+            None
+        );
+
+        // A few users and networks share the slot by chance.
+        let slot = users.penalty_slot("bob", guesser).unwrap();
+        let is_free = |name: &str, client: Option<IpAddr>| {
+            users.penalty_slot(name, client).unwrap().load(Relaxed) == 0
+        };
+        assert!((1..9).any(|host| is_free("bob", client(&format!("192.0.2.{host}")))));
+        assert!((1..9).any(|number| is_free(&number.to_string(), guesser)));
+
+        slot.store(1, Relaxed);
+        assert_eq!(users.check_without_hashing("bob", "b", guesser), Some(true));
+    }
+}
