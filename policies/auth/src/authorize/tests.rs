@@ -8,7 +8,7 @@ use policy::{
 use serde_json::json;
 use testkit::{run, run_in};
 
-use crate::{KIT, reasons};
+use crate::{KIT, reasons, test_request::with_request};
 
 /// A caller in the group `ops` with a token that has the scope `orders.read`.
 fn caller() -> Caller<'static> {
@@ -37,6 +37,13 @@ fn a_rule_must_match_with_all_its_fields() {
         (json!({"groups": ["x", "ops"]}), true),
         (json!({"groups": ["x"]}), false),
         (json!({"consumers": ["acme"]}), true),
+        (json!({"consumers": ["other"]}), false),
+        (json!({"consumers": ["acme"], "groups": ["x"]}), false),
+        (
+            json!({"consumers": ["other"], "when": "caller.subject == 'ann'"}),
+            false,
+        ),
+        (json!({"addresses": ["10.0.0.0/8", "127.0.0.1"]}), true),
         (
             json!({"methods": ["GET", "HEAD"], "scopes": ["orders.read"]}),
             true,
@@ -119,6 +126,102 @@ fn in_doubt_a_request_is_refused() {
         ),
         Ok(())
     );
+}
+
+#[test]
+fn a_rule_needs_all_of_its_scopes() {
+    for (scopes, has_token, is_match) in [
+        (json!(["a", "orders.read"]), true, true),
+        (json!(["a", "b"]), true, false),
+        (json!(["orders"]), true, false),
+        (json!(["a"]), false, false),
+    ] {
+        let prepare = |exchange: &mut Exchange<'_>| exchange.caller = has_token.then(caller);
+        let allowed = decide(json!({"allow": [{"scopes": scopes}]}), prepare);
+        assert_eq!(
+            allowed.err(),
+            (!is_match).then_some(Reason::ScopeMissing),
+            "{scopes}"
+        );
+        let denied = decide(json!({"deny": [{"scopes": scopes}]}), prepare);
+        assert_eq!(
+            denied.err(),
+            is_match.then_some(Reason::RuleDenied),
+            "{scopes}"
+        );
+    }
+
+    let later_rule = json!({"deny": [{"scopes": ["b"]}, {"methods": ["GET"]}]});
+    assert_eq!(decide(later_rule, |_| ()), Err(Reason::RuleDenied));
+    let second_scope = json!({"allow": [{"scopes": ["b"]}, {"scopes": ["a"]}]});
+    assert_eq!(
+        decide(second_scope, |exchange| exchange.caller = Some(caller())),
+        Ok(())
+    );
+}
+
+#[test]
+fn an_unknown_caller_or_address_is_never_allowed() {
+    for rules in [
+        json!({"allow": [{"consumers": ["acme"]}]}),
+        json!({"allow": [{"addresses": ["0.0.0.0/0"]}]}),
+        json!({"deny": [{"addresses": ["10.0.0.0/8"]}]}),
+    ] {
+        let decision = decide(rules.clone(), |exchange| {
+            exchange.client = testkit::unreadable_client_address();
+        });
+        assert_eq!(decision, Err(Reason::RuleDenied), "{rules}");
+    }
+}
+
+#[test]
+fn the_rules_must_allow_each_method_that_a_target_might_use() {
+    let deny = |method: &str| json!({"type": "authorize", "deny": [{"methods": [method]}]});
+    let allow = |method: &str| json!({"type": "authorize", "allow": [{"methods": [method]}]});
+    let deny_when = |when: &str| json!({"type": "authorize", "deny": [{"when": when}]});
+    for (spec, head, passes) in [
+        (deny("DELETE"), "POST /?_method=delete", false),
+        (deny("POST"), "POST /?_method=GET", false),
+        (
+            allow("POST"),
+            "POST /\nx-http-method-override: DELETE",
+            false,
+        ),
+        (
+            deny_when("request.method == 'PUT'"),
+            "POST /?_method=PUT",
+            false,
+        ),
+        (deny("DELETE"), "POST /?_method=A,B,C", true),
+        (deny("DELETE"), "POST /?_method=A,B,C,D", false),
+        (deny("GET"), "HEAD /", false),
+        (deny("HEAD"), "GET /", true),
+        (allow("HEAD"), "HEAD /", true),
+        (allow("HEAD"), "GET /", false),
+        (allow("HEAD"), "HEAD /?_method=DELETE", false),
+        (deny_when("request.method == 'GET'"), "HEAD /", false),
+        (deny_when("request.method != 'HEAD'"), "HEAD /", true),
+    ] {
+        let policy = KIT.policy(&spec.to_string()).unwrap();
+        let refusal = with_request(head, |exchange| policy.inner().request(exchange).err());
+        assert_eq!(
+            refusal.map(|refusal| refusal.reason),
+            (!passes).then_some(Reason::RuleDenied),
+            "{spec} {head}"
+        );
+    }
+}
+
+#[test]
+fn the_groups_and_consumers_of_all_rules_must_exist() {
+    let rules = json!([{"groups": ["g"], "consumers": ["c"]}]);
+    let spec: super::Spec = serde_json::from_value(json!({"deny": rules, "allow": rules})).unwrap();
+    let references = <super::Authorize as policy::PolicyType>::references(&spec);
+    let names: Vec<&str> = references
+        .iter()
+        .map(|reference| reference.name.as_str())
+        .collect();
+    assert_eq!(names, ["g", "c", "g", "c"]);
 }
 
 #[test]
