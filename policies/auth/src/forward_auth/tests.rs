@@ -1,9 +1,14 @@
 //! Tests of the config, and of the service's decisions.
 
+mod service;
+
+use std::net::IpAddr;
+
+use policy::caller::HiddenCredentials;
 use testkit::{config, run_in};
 
 use super::*;
-use crate::KIT;
+use crate::{KIT, test_request::with_request};
 
 fn response(status: u16, headers: &[(&'static str, &'static str)]) -> Outcome {
     let mut response = Response::new(ResponseBody::empty());
@@ -161,6 +166,88 @@ fn an_acceptance_counts_for_equal_requests_only() {
 }
 
 #[test]
+fn each_part_of_the_key_separates_approvals() {
+    let by = r#"["cookie", "x-a", "method", "path", "address"]"#;
+    let policy = compile(&format!(
+        r#""send": ["cookie"], "cache": {{"by": {by}, "ttl": "10s"}}"#
+    ));
+    let decisions = policy.decisions.unwrap();
+    let digest = |head: &str, change: fn(&mut Exchange<'_>)| {
+        with_request(head, |exchange| {
+            change(exchange);
+            decisions.digest(exchange, &[])
+        })
+    };
+    let take_session: fn(&mut Exchange<'_>) = |exchange| {
+        let cookies = policy::host::take_private_cookies(exchange.headers, &["gw."]);
+        exchange.hooks.notes.insert(cookies.unwrap());
+    };
+
+    let head = "GET /ab\nx-a: 1\nx-forwarded-proto: https";
+    let digests = [
+        digest(head, |_| ()),
+        digest(head, |exchange| exchange.host = "other"),
+        digest(head, |exchange| exchange.arrival.is_trusted = true),
+        digest(head, |exchange| {
+            exchange.client = IpAddr::from([192, 0, 2, 1]).into()
+        }),
+        digest(head, |exchange| hidden(exchange).add_parameter("key=a")),
+        digest(head, |exchange| {
+            hidden(exchange).add_header(header::COOKIE, HeaderValue::from_static("key=a"));
+        }),
+        digest("PUT /ab\nx-a: 1", |_| ()),
+        digest("GET /ac\nx-a: 1", |_| ()),
+        digest("GET /a?b\nx-a: 1", |_| ()),
+        digest("GET /ab\nx-a: 1\nx-a: 2", |_| ()),
+        digest("GET /ab\nx-a: 1\nx-a: 3", |_| ()),
+        digest("GET /ab\ncookie: gw.session=ann", take_session),
+        digest("GET /ab\ncookie: gw.session=bob", take_session),
+    ];
+    for (index, digest) in digests.iter().enumerate() {
+        assert!(
+            digest.is_some() && !digests[..index].contains(digest),
+            "{index}"
+        );
+    }
+
+    let unknown = digest(head, |exchange| {
+        exchange.client = testkit::unreadable_client_address()
+    });
+    assert_eq!(unknown, None);
+}
+
+/// Returns the credentials that earlier policies have removed from the request.
+fn hidden<'e>(exchange: &'e mut Exchange<'_>) -> &'e mut HiddenCredentials {
+    &mut exchange.caller.get_or_insert_default().hidden
+}
+
+#[test]
+fn an_approval_is_cached_only_for_its_time_to_live() {
+    let approval = Arc::new(compile(r#""take": []"#).read_approval(&response(200, &[]).unwrap()));
+    for (ttl, is_cached) in [(Duration::from_hours(1), true), (Duration::ZERO, false)] {
+        let decisions = Decisions::new(Vec::new(), ttl);
+        decisions.insert([1; 32], approval.clone());
+        assert_eq!(decisions.get(&[1; 32]).is_some(), is_cached);
+    }
+}
+
+#[test]
+fn the_client_gets_only_the_listed_headers_of_an_approval() {
+    let any = KIT
+        .policy(r#"{"type": "authorize", "deny": [{"methods": ["TRACE"]}]}"#)
+        .unwrap();
+    let prepare = |exchange: &mut Exchange<'_>| {
+        let approval = response(200, &[("set-cookie", "a=1"), ("x-internal", "1")]);
+        let policy = compile(r#""client_headers": ["set-cookie"]"#);
+        assert!(policy.decide(exchange, approval, None).is_ok());
+        assert!(exchange.headers.is_empty());
+    };
+    let sent = testkit::respond(&any, prepare, response(200, &[]).unwrap());
+    assert!(sent.headers().contains_key("set-cookie"));
+    assert!(!sent.headers().contains_key("x-internal"));
+}
+
+#[test]
 fn violations_name_their_fields() {
     for (fields, paths) in [
         (
@@ -184,6 +271,10 @@ fn violations_name_their_fields() {
         ),
         (
             r#""send": ["cookie"], "cache": {"by": ["path"], "ttl": "1h"}"#,
+            &["cache.by"],
+        ),
+        (
+            r#""send": ["cookie", "x-a"], "cache": {"by": ["cookie"], "ttl": "1s"}"#,
             &["cache.by"],
         ),
         (
