@@ -324,3 +324,35 @@ fn errors_in_the_config_name_their_field_and_show_no_secret() {
         assert!(!error.message.contains("Everybody"), "{error}");
     }
 }
+
+#[test]
+fn an_empty_id_or_secret_is_refused() {
+    let policy = build("standard-webhooks", &["hook"]);
+    assert_eq!(
+        send(&policy, &standard("", STANDARD), BODY),
+        "signature_malformed"
+    );
+    for format in [Format::Github, Format::Stripe, Format::StandardWebhooks] {
+        assert!(format.key("").is_none(), "{format:?}");
+    }
+}
+
+#[test]
+fn each_byte_of_a_signature_counts() {
+    let policy = build("github", &["github"]);
+    for wrong in [GITHUB.replace("=75", "=76"), GITHUB.replace("3e17", "3e18")] {
+        assert_eq!(
+            send(&policy, &github(&wrong), GITHUB_BODY),
+            "signature_wrong"
+        );
+    }
+}
+
+#[test]
+fn a_removed_node_accepts_no_signature() {
+    let world = testkit::World::default();
+    world.freshness.set_removed(true);
+    let policy = build("github", &["github"]);
+    let sent = testkit::run_under(&world, &KIT.compiled_config(), &policy, |_| (), |_| ());
+    assert_eq!(sent.unwrap_err().reason, Reason::Isolated);
+}
