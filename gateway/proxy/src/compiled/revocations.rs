@@ -103,7 +103,7 @@ mod tests {
                 "{revocation:?}"
             );
             assert!(
-                !revocations.is_revoked(&token(&later.replace("//a", "//b"))),
+                !revocations.is_revoked(&token(&later.replace("//a", "//b").replace("100", "99"))),
                 "{revocation:?}"
             );
             revocations.remove(&name, &revocation);
@@ -125,5 +125,59 @@ mod tests {
         assert!(revocations.is_revoked(&token));
         revocations.remove(&one, &late);
         assert!(!revocations.is_revoked(&token));
+    }
+
+    #[test]
+    fn a_revocation_compares_only_its_own_claim() {
+        use RevokedTokens::{Client, Session, Subject, Token};
+
+        for (claims, refused_by) in [
+            (r#"{"jti":"7"}"#, Some(Token("7".into()))),
+            (r#"{"uti":"7"}"#, Some(Token("7".into()))),
+            (r#"{"sid":"7"}"#, Some(Session("7".into()))),
+            (r#"{"sub":"7"}"#, Some(Subject("7".into()))),
+            (r#"{"sub":7}"#, Some(Subject("7".into()))),
+            (r#"{"client_id":"7","azp":"8"}"#, Some(Client("7".into()))),
+            (r#"{"azp":"7"}"#, Some(Client("7".into()))),
+            (r#"{"appid":"7"}"#, Some(Client("7".into()))),
+            (r#"{"jti":"8","sid":"8","sub":"8","azp":"8"}"#, None),
+            (r#"{"iss":"https://b","sub":"7"}"#, None),
+        ] {
+            // Claims without `iss` belong to the issuer of the policy.
+            let token = AccessToken::new(Value::from_json(claims).unwrap(), "https://a");
+            for tokens in [
+                Token("7".into()),
+                Session("7".into()),
+                Subject("7".into()),
+                Client("7".into()),
+            ] {
+                let want = refused_by.as_ref() == Some(&tokens);
+                let revocation = revocation(tokens, 100);
+                let mut revocations = Revocations::new(RandomState::new());
+                revocations.insert(&Name::new("v1").unwrap(), &revocation);
+                assert_eq!(
+                    revocations.is_revoked(&token),
+                    want,
+                    "{claims} {revocation:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_revocation_stays_when_another_one_of_its_subject_is_removed() {
+        let token = AccessToken::new(
+            Value::from_json(r#"{"sub":"7f","iat":50}"#).unwrap(),
+            "https://a",
+        );
+        let [early, late] = [10, 100].map(|at| revocation(RevokedTokens::Subject("7f".into()), at));
+        let name = Name::new("early").unwrap();
+        let mut revocations = Revocations::new(RandomState::new());
+        revocations.insert(&name, &early);
+        revocations.insert(&Name::new("late").unwrap(), &late);
+        assert!(revocations.is_revoked(&token));
+
+        revocations.remove(&name, &early);
+        assert!(revocations.is_revoked(&token));
     }
 }

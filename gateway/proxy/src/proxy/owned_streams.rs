@@ -229,3 +229,114 @@ impl Body for OwnedBody {
         self.body.size_hint()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use expression::Value;
+    use model::{Config, Kind, Op};
+    use serde_json::json;
+
+    use super::*;
+    use crate::compiled::testing::put;
+
+    const NOW: Timestamp = Timestamp::from_secs(1_000);
+
+    fn put_key(expires_at_s: u64) -> Op {
+        let key = json!({
+            "consumer": "acme",
+            "digest": "0".repeat(64),
+            "hint": "",
+            "issued_at_s": 1,
+            "expires_at_s": expires_at_s,
+        });
+        put(Kind::Key, "k", &key)
+    }
+
+    fn revoke(subject: &str) -> Op {
+        let revocation = json!({
+            "issuer": "https://idp",
+            "tokens": {"subject": subject},
+            "issued_before_s": 1_000,
+            "ends_at_s": 2_000,
+        });
+        put(Kind::Revocation, "v", &revocation)
+    }
+
+    fn delete(kind: Kind, name: &str) -> Op {
+        let name = Name::new(name).unwrap();
+        Op::Delete { kind, name }
+    }
+
+    /// Returns a caller with a consumer, an API key and a token.
+    fn owner() -> Owner {
+        let token = AccessToken {
+            rotating_key: Some("r".into()),
+            ..AccessToken::new(Value::from_json(r#"{"sub":"ann"}"#).unwrap(), "https://idp")
+        };
+        let caller = Caller {
+            consumer: Name::new("acme").ok(),
+            key: Some("k".into()),
+            token: Some(Arc::new(token)),
+            ..Caller::default()
+        };
+        Owner {
+            caller: Some(caller.into()),
+            chain: None,
+        }
+    }
+
+    #[test]
+    fn a_stream_ends_with_each_credential_of_its_caller() {
+        let signing_key =
+            json!({"policy": "p", "algorithm": "ES256", "value": "00", "used_from_s": 1});
+        let config = Config::default().with_ops(&[
+            put(Kind::Consumer, "acme", &json!({})),
+            put_key(1_001),
+            put(Kind::RotatingKey, "r", &signing_key),
+        ]);
+        let first = CompiledConfig::empty().install(&config).unwrap();
+
+        for (op, is_revoked) in [
+            (
+                put(Kind::Consumer, "other", &json!({"disabled": true})),
+                false,
+            ),
+            (
+                put(Kind::Consumer, "acme", &json!({"disabled": true})),
+                true,
+            ),
+            (delete(Kind::Consumer, "acme"), true),
+            (put_key(1_000), true),
+            (delete(Kind::Key, "k"), true),
+            (revoke("bob"), false),
+            (revoke("ann"), true),
+            (delete(Kind::RotatingKey, "r"), true),
+        ] {
+            // Enough streams that their list has to grow.
+            let streams = OwnedStreams::default();
+            let mut open: Vec<_> = (0..5).map(|_| streams.open(owner(), &first, NOW)).collect();
+            streams.end_revoked(&first, NOW);
+            assert!(open.iter().all(|stream| !stream.is_revoked.get()));
+
+            let next = first
+                .install(&config.with_ops(std::slice::from_ref(&op)))
+                .unwrap();
+            streams.end_revoked(&next, NOW);
+            // The response to an earlier request can begin after the change.
+            open.push(streams.open(owner(), &next, NOW));
+            for stream in open {
+                assert_eq!(stream.is_revoked.get(), is_revoked, "{op:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn closed_streams_are_forgotten() {
+        let compiled = CompiledConfig::empty();
+        let streams = OwnedStreams::default();
+        for _ in 0..100 {
+            streams.open(owner(), &compiled, NOW);
+        }
+        assert!(streams.open.borrow().len() < 10);
+    }
+}
