@@ -273,3 +273,39 @@ fn encode_list_item(name: &str) -> String {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b',');
     utf8_percent_encode(name, ESCAPED).to_string()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the headers for a certificate with this URI as its alternative name.
+    fn headers(uri: &str, forwards_certificate: bool) -> HeaderMap {
+        let mut params = rcgen::CertificateParams::default();
+        params
+            .subject_alt_names
+            .push(rcgen::SanType::URI(uri.try_into().unwrap()));
+        let made = params
+            .self_signed(&rcgen::KeyPair::generate().unwrap())
+            .unwrap();
+        let certificate = ClientCertificate::from_der(made.der(), forwards_certificate).unwrap();
+
+        let mut headers = HeaderMap::new();
+        certificate.add_headers(&mut headers, |_| true);
+        headers
+    }
+
+    #[test]
+    fn a_name_can_not_imitate_a_second_name() {
+        let headers = headers("a:%2C, dns:admin", false);
+        assert_eq!(headers["x-client-cert-names"], "uri:a:%252C%2C dns:admin");
+    }
+
+    #[test]
+    fn targets_get_no_long_values_and_the_certificate_only_on_request() {
+        assert!(headers("a:b", true).contains_key("client-cert"));
+        assert!(!headers("a:b", false).contains_key("client-cert"));
+
+        let long = headers(&"a".repeat(VALUE_BYTES_MAX), true);
+        assert!(!long.contains_key("x-client-cert-names") && !long.contains_key("client-cert"));
+    }
+}

@@ -1,10 +1,15 @@
+use std::time::Duration;
+
 use base64::{Engine, engine::general_purpose::STANDARD};
 use model::certificate::{ClientAuth, ClientMode};
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, CertificateRevocationListParams, DnType,
     IsCa, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
 };
-use rustls::{CertificateError, Error, server::danger::ClientCertVerifier};
+use rustls::{
+    CertificateError, DigitallySignedStruct, Error, internal::msgs::codec::Codec,
+    server::danger::ClientCertVerifier,
+};
 use rustls_pki_types::UnixTime;
 
 use super::*;
@@ -209,7 +214,21 @@ fn lists_that_can_not_be_used_are_refused() {
     let namesake = Ca::new("a", 1, None);
     let der = CertificateRevocationListDer::from_pem_slice(ca.list([1]).as_bytes()).unwrap();
     let two = STANDARD.encode(der.repeat(2));
+    // Replaces the OID of the CRL number by that of the delta indicator.
+    let mut delta = der.to_vec();
+    let oid = delta
+        .windows(5)
+        .position(|bytes| bytes == [6, 3, 85, 29, 20])
+        .unwrap();
+    delta[oid + 4] = 27;
+    let delta = STANDARD.encode(delta);
+
     for (crl, expected) in [
+        (
+            format!("-----BEGIN X509 CRL-----\n{delta}\n-----END X509 CRL-----\n"),
+            "list 1 is a delta list",
+        ),
+        (ca.list([1]).repeat(101), "must have 1 to 100 lists"),
         (
             format!("-----BEGIN X509 CRL-----\n{two}\n-----END X509 CRL-----\n"),
             "list 1 is followed by more",
@@ -246,4 +265,112 @@ fn equal_lists_are_parsed_once_and_new_lists_only_end_session_tickets() {
         .map(|crl| ClientVerification::compile(&spec(&[&ca.certificate], crl)).unwrap());
     assert!(Arc::ptr_eq(&one.verifier, &same.verifier));
     assert!(one.context == other.context && one.ticket_context != other.ticket_context);
+}
+
+#[test]
+fn an_open_connection_is_checked_with_its_whole_chain_after_each_new_list() {
+    let root = Ca::new("root", 1, None);
+    let middle = Ca::new("middle", 2, Some(&root));
+    let chain = ClientChain::new(&[
+        middle.client(9).der().clone(),
+        middle.certificate.der().clone(),
+    ]);
+    let mut index = CrlIndex::default();
+    for (serial, expected) in [(9, false), (2, true), (3, true)] {
+        let client = ClientVerification::compile(&spec(&[&root.certificate], root.list([serial])));
+        index.insert(&client.unwrap().verifier.crls);
+        // The second call uses the result of the first.
+        for _ in 0..2 {
+            assert_eq!(index.revokes(&chain), expected, "{serial}");
+        }
+    }
+}
+
+#[test]
+fn a_list_supersedes_only_older_lists_of_its_scope() {
+    let version =
+        |scope: Option<u8>, number: Option<u32>, this_update_s: u64, revoked: usize| ListVersion {
+            scope: scope.map(|scope| vec![scope]),
+            number: number.map(BigUint::from),
+            info: CrlInfo {
+                issuer: String::new(),
+                revoked,
+                this_update_s,
+                next_update_s: 0,
+            },
+        };
+    let old = version(Some(1), Some(5), 100, 10);
+    for (new, expected) in [
+        (version(Some(1), Some(5), 100, 10), true),
+        (version(None, Some(5), 100, 10), true),
+        (version(Some(2), Some(6), 101, 11), false),
+        (version(Some(1), Some(6), 100, 9), true),
+        (version(Some(1), Some(6), 99, 11), false),
+        (version(Some(1), Some(4), 101, 11), false),
+        (version(Some(1), Some(5), 101, 9), true),
+        (version(Some(1), Some(5), 100, 9), false),
+        (version(Some(1), None, 101, 9), true),
+        (version(Some(1), None, 100, 9), false),
+    ] {
+        assert_eq!(new.supersedes(&old), expected, "{new:?}");
+    }
+
+    let complete = version(None, Some(4), 99, 9);
+    assert!(!old.supersedes(&complete));
+}
+
+#[test]
+fn sessions_end_with_the_mode_and_the_cas_also_if_the_lists_stay() {
+    let ca = Ca::new("a", 1, None);
+    let other = Ca::new("b", 1, None);
+    let list = ca.list([1]);
+    let required = spec(&[&ca.certificate], list.clone());
+    let optional = ClientAuth {
+        mode: ClientMode::Optional,
+        ..spec(&[&ca.certificate], list.clone())
+    };
+    let old = ClientVerification::compile(&required).unwrap();
+    for new in [optional, spec(&[&ca.certificate, &other.certificate], list)] {
+        let new = ClientVerification::compile(&new).unwrap();
+        assert!(new.context != old.context && new.ticket_context != old.ticket_context);
+    }
+}
+
+#[test]
+fn a_client_certificate_counts_only_in_its_time_even_if_it_is_pinned() {
+    let ca = Ca::new("a", 1, None);
+    let client = ca.client(2);
+    for trusted in [&ca.certificate, &client] {
+        let verification = ClientVerification::compile(&spec(&[trusted], String::new())).unwrap();
+        // The certificates are valid from 1975 to 4096.
+        let accepted = [1, 1_000_000_000, 100_000_000_000].map(|now_s| {
+            let now = UnixTime::since_unix_epoch(Duration::from_secs(now_s));
+            verification
+                .verifier
+                .verify_client_cert(client.der(), &[], now)
+                .is_ok()
+        });
+        assert_eq!(accepted, [false, true, false]);
+    }
+}
+
+#[test]
+fn a_client_must_sign_the_handshake_with_the_key_of_its_certificate() {
+    let ca = Ca::new("a", 1, None);
+    let client = ca.client(2);
+    let verifier = ClientVerification::compile(&spec(&[&ca.certificate], String::new()))
+        .unwrap()
+        .verifier;
+    // The scheme ECDSA with P-256, and a signature of one byte.
+    let forged = DigitallySignedStruct::read_bytes(&[4, 3, 0, 1, 0]).unwrap();
+    assert!(
+        verifier
+            .verify_tls12_signature(b"text", client.der(), &forged)
+            .is_err()
+    );
+    assert!(
+        verifier
+            .verify_tls13_signature(b"text", client.der(), &forged)
+            .is_err()
+    );
 }
