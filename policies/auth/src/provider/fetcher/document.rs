@@ -214,4 +214,22 @@ mod tests {
                 .contains("issuer")
         );
     }
+
+    #[test]
+    fn an_https_issuer_may_name_no_endpoint_with_plain_http() {
+        let source = KeySource::new("https://idp.example");
+        for name in [
+            "authorization",
+            "token",
+            "introspection",
+            "userinfo",
+            "end_session",
+        ] {
+            let document = format!(
+                r#"{{"issuer": "https://idp.example", "{name}_endpoint": "http://127.0.0.1/"}}"#
+            );
+            let parsed = parse_discovery(&source, document.as_bytes());
+            assert!(matches!(parsed, Err(FetchError::Downgrade(_))), "{name}");
+        }
+    }
 }

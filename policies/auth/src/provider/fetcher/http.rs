@@ -231,4 +231,20 @@ mod tests {
         let check = |count| check_values("a", format!("{:?}", vec![0; count]).as_bytes());
         assert!(check(VALUES_MAX).is_ok() && check(VALUES_MAX + 1).is_err());
     }
+
+    #[test]
+    fn only_an_overloaded_provider_can_ask_for_a_wait_of_at_most_an_hour() {
+        for (status, waits) in [(429_u16, true), (503, true), (200, false), (500, false)] {
+            let response = Response::builder()
+                .status(status)
+                .header("retry-after", "86400");
+            let retry_at = retry_time(&response.body(Bytes::new()).unwrap());
+            let latest = Instant::now() + RETRY_AFTER_MAX;
+            assert_eq!(
+                retry_at.map(|at| at <= latest),
+                waits.then_some(true),
+                "{status}"
+            );
+        }
+    }
 }

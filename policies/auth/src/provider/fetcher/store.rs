@@ -181,6 +181,24 @@ mod tests {
         );
         assert_eq!(load(&one, 100_001 + AGE_MAX_S), None);
         assert_eq!((load(&one, 99_999), load(&other, 100_000)), (None, None));
+
+        let text = || Some("https://b".into());
+        for source in [
+            KeySource {
+                url: text(),
+                ..one.clone()
+            },
+            KeySource {
+                ca: text(),
+                ..one.clone()
+            },
+            KeySource {
+                internal_url: text(),
+                ..one.clone()
+            },
+        ] {
+            assert!(store.load(&source, 100_000).is_none(), "{source:?}");
+        }
     }
 
     #[test]
