@@ -40,6 +40,8 @@ use policy::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
+#[cfg(test)]
+pub(crate) use self::tests::simulated;
 pub(super) use self::tls::TlsSpec;
 use self::{
     client::Credentials,

@@ -1,3 +1,10 @@
+mod admins;
+mod callbacks;
+mod logouts;
+mod refreshes;
+mod sessions;
+mod shop;
+
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::{HeaderMap, HeaderValue, header};
 use model::{RotatingKey, cluster::Secret, rotating_key::KeyAlgorithm};
@@ -96,6 +103,66 @@ fn a_new_key_is_used_from_its_time_and_old_texts_stay_readable() {
             .seal(Purpose::State, "h", 1, b"")
             .is_none()
     );
+}
+
+#[test]
+fn keys_are_bound_to_the_client_and_must_be_made_for_sessions() {
+    let seal = |by: &Sealer| by.seal(Purpose::Session, "h", 1, b"ann");
+    let sealer_with = |algorithm, client| {
+        let key = RotatingKey {
+            policy: Name::new("p").unwrap(),
+            algorithm,
+            value: Secret("5a".repeat(32)),
+            used_from_s: 1,
+        };
+        Sealer::new([&key], "https://a", client)
+    };
+    let sealed = seal(&sealer_with(KeyAlgorithm::Session, "shop")).unwrap();
+    for (client, is_readable) in [("shop", true), ("bank", false)] {
+        let opened =
+            sealer_with(KeyAlgorithm::Session, client).open(Purpose::Session, "h", &sealed);
+        assert_eq!(opened.is_some(), is_readable, "{client}");
+    }
+    assert_eq!(seal(&sealer_with(KeyAlgorithm::ES256, "shop")), None);
+}
+
+#[test]
+fn each_purpose_has_its_own_key_and_each_text_its_own_nonce() {
+    let sealer = sealer(&[1], "https://a");
+    let purposes = [Purpose::Session, Purpose::Browser, Purpose::State];
+    for (index, purpose) in purposes.into_iter().enumerate() {
+        let sealed = sealer.seal(purpose, "h", 1, b"ann").unwrap();
+        assert_ne!(sealer.seal(purpose, "h", 1, b"ann").unwrap(), sealed);
+        for (other_index, other) in purposes.into_iter().enumerate() {
+            let is_readable = sealer.open(other, "h", &sealed).is_some();
+            assert_eq!(is_readable, index == other_index, "{purpose:?} {other:?}");
+        }
+    }
+}
+
+#[test]
+fn a_sealed_text_has_at_most_16_kib() {
+    let sealer = sealer(&[1], "https://a");
+    for (bytes, is_readable) in [(12_256, true), (12_257, false)] {
+        let text = vec![0; bytes];
+        let sealed = sealer.seal(Purpose::State, "h", 1, &text).unwrap();
+        let opened = sealer.open(Purpose::State, "h", &sealed);
+        assert_eq!(opened.is_some(), is_readable, "{}", sealed.len());
+    }
+}
+
+#[test]
+fn a_session_domain_includes_only_itself_and_the_hosts_below_it() {
+    let cookies = Cookies::new(&Name::new("p").unwrap(), Some("corp.example"));
+    for (host, scope) in [
+        ("corp.example", Some(".corp.example")),
+        ("a.b.corp.example", Some(".corp.example")),
+        ("evilcorp.example", None),
+        ("a.corp.example.evil", None),
+        ("example", None),
+    ] {
+        assert_eq!(cookies.session_scope(host), scope, "{host}");
+    }
 }
 
 /// The cookies that a browser sends after these `Set-Cookie` headers.

@@ -1,5 +1,7 @@
 //! Tests in which the test itself plays the thread that talks to providers.
 
+pub(crate) mod simulated;
+
 use super::*;
 
 /// Returns a registry with one provider, and the tasks for the thread.
