@@ -69,7 +69,8 @@ pub(crate) async fn store_until_shutdown(
     let mut batch = Vec::new();
     while logouts.recv_many(&mut batch, BATCH_MAX).await > 0 {
         // After a panic, the clients of this batch get 503.
-        if let Ok(Some(revision)) = panics::catch_future(store(&*cluster, &batch)).await {
+        let storing = store(&*cluster, &batch, LOGOUTS_MAX);
+        if let Ok(Some(revision)) = panics::catch_future(storing).await {
             cluster.await_installed(revision, REVOCATION_WAIT).await;
             for logout in batch.drain(..) {
                 // The client may have left.
@@ -82,8 +83,12 @@ pub(crate) async fn store_until_shutdown(
 }
 
 /// Stores these logouts. Tries again while the cluster has no quorum. Returns the revision that has
-/// them, or `None` if they can't be stored.
-async fn store(cluster: &dyn Cluster, logouts: &[Logout]) -> Option<Revision> {
+/// them, or `None` if they can't be stored, or would exceed `revocations_max`.
+async fn store(
+    cluster: &dyn Cluster,
+    logouts: &[Logout],
+    revocations_max: usize,
+) -> Option<Revision> {
     let ops: Vec<Op> = logouts
         .iter()
         .map(|logout| to_put_op(&logout.revocation))
@@ -92,7 +97,7 @@ async fn store(cluster: &dyn Cluster, logouts: &[Logout]) -> Option<Revision> {
 
     let mut is_reported = false;
     loop {
-        if cluster.config().revocations.len().saturating_add(count) > LOGOUTS_MAX {
+        if cluster.config().revocations.len().saturating_add(count) > revocations_max {
             tracing::error!(
                 count,
                 "logouts have only deleted the cookies of browsers: the cluster has too many \
@@ -148,9 +153,129 @@ fn to_put_op(revocation: &Revocation) -> Option<Op> {
 
 #[cfg(test)]
 mod tests {
-    use model::revocation::RevokedTokens;
+    use futures::future::BoxFuture;
+    use model::{
+        Config, NodeId,
+        api::{ExplainRequest, Explanation},
+        revocation::RevokedTokens,
+    };
+    use parking_lot::Mutex;
+    use policy::cluster::{ChangeError, Members, NodeStopping, queries::BoxError};
 
     use super::*;
+
+    const STORED_IN: Revision = Revision(7);
+
+    /// A cluster with one revocation.
+    #[derive(Default)]
+    struct TestCluster {
+        /// The result of the next change. All later changes succeed.
+        next_result: Mutex<Option<Result<Outcome, Code>>>,
+        awaited: Mutex<Option<Revision>>,
+    }
+
+    impl Cluster for TestCluster {
+        fn config(&self) -> Arc<Config> {
+            let doc = serde_json::to_string(&logout().0.revocation).unwrap();
+            Arc::new(testkit::config(&[(Kind::Revocation, "v1", &doc)]))
+        }
+
+        fn explain(&self, _: &ExplainRequest) -> Result<Explanation, NodeStopping> {
+            Err(NodeStopping)
+        }
+
+        fn members(&self) -> Option<Members> {
+            None
+        }
+
+        fn name_of(&self, node: NodeId) -> String {
+            node.to_string()
+        }
+
+        fn send(
+            &self,
+            _: NodeId,
+            _: Vec<u8>,
+            _: Duration,
+        ) -> BoxFuture<'_, Result<Vec<u8>, BoxError>> {
+            Box::pin(std::future::pending())
+        }
+
+        fn change<'a>(
+            &'a self,
+            _: &'a str,
+            _: Vec<Op>,
+            _: Duration,
+        ) -> BoxFuture<'a, Result<Outcome, ChangeError>> {
+            let result = self.next_result.lock().take();
+            let result = result.unwrap_or(Ok(Outcome::Applied(STORED_IN)));
+            Box::pin(std::future::ready(result.map_err(|code| ChangeError {
+                code,
+                detail: String::new(),
+            })))
+        }
+
+        fn await_installed(&self, revision: Revision, _: Duration) -> BoxFuture<'_, ()> {
+            Box::pin(async move {
+                *self.awaited.lock() = Some(revision);
+            })
+        }
+    }
+
+    fn logout() -> (Logout, oneshot::Receiver<()>) {
+        let revocation = Revocation {
+            issuer: "https://idp.example".into(),
+            tokens: RevokedTokens::All,
+            issued_before_s: 100,
+            ends_at_s: 200,
+        };
+        let (stored, confirmation) = oneshot::channel();
+        (Logout { revocation, stored }, confirmation)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_logout_is_confirmed_only_after_the_nodes_have_installed_it() {
+        for (first_result, is_stored) in [
+            (Ok(Outcome::Unchanged(STORED_IN)), true),
+            (Ok(Outcome::Conflict(Revision(6))), true),
+            (Err(Code::Unavailable), true),
+            (Err(Code::Timeout), true),
+            (Err(Code::Conflict), true),
+            (Err(Code::Invalid), false),
+        ] {
+            let case = format!("{first_result:?}");
+            let cluster = Arc::new(TestCluster::default());
+            *cluster.next_result.lock() = Some(first_result);
+            let (logout, confirmation) = logout();
+            let (sender, logouts) = mpsc::channel(1);
+            sender.try_send(logout).unwrap();
+            drop(sender);
+
+            store_until_shutdown(cluster.clone(), logouts).await;
+            assert_eq!(confirmation.await.is_ok(), is_stored, "{case}");
+            let awaited = *cluster.awaited.lock();
+            assert_eq!(awaited, is_stored.then_some(STORED_IN), "{case}");
+        }
+    }
+
+    #[tokio::test]
+    async fn logouts_leave_room_for_the_revocations_of_operators() {
+        let cluster = TestCluster::default();
+        let logouts = [logout().0, logout().0];
+        assert_eq!(store(&cluster, &logouts, 3).await, Some(STORED_IN));
+        assert_eq!(store(&cluster, &logouts, 2).await, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_logout_fails_if_no_cluster_confirms_it() {
+        let (providers, _tasks) = Providers::new();
+        assert!(!providers.revoke(logout().0.revocation).await);
+
+        let unread = providers.receive_logouts();
+        assert!(!providers.revoke(logout().0.revocation).await);
+        drop(unread);
+        assert!(!providers.revoke(logout().0.revocation).await);
+    }
 
     #[test]
     fn a_logout_that_is_reported_twice_is_stored_once() {

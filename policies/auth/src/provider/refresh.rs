@@ -214,3 +214,68 @@ impl Providers {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use tokio::sync::mpsc;
+
+    use super::*;
+    use crate::provider::simulated::{ISSUER, SimulatedProvider, TOKEN_URL};
+
+    fn refresh(issuer: &str, token: &str, expires_s: u64) -> TokenRefresh {
+        let client = Credentials::new("shop", "hush", None);
+        TokenRefresh::new(&KeySource::new(issuer), &client, token.into(), expires_s)
+    }
+
+    #[test]
+    fn the_id_of_a_refresh_has_the_issuer_the_token_and_its_expiry() {
+        let id = refresh(ISSUER, "r", 1).id();
+        assert_eq!(refresh(ISSUER, "r", 1).id(), id);
+        assert_ne!(refresh("https://other", "r", 1).id(), id);
+        assert_ne!(refresh(ISSUER, "s", 1).id(), id);
+        assert_ne!(refresh(ISSUER, "r", 2).id(), id);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_steps_in_for_an_unreachable_one_only_after_the_access_token_has_expired() {
+        let mut idp = SimulatedProvider::new();
+        idp.set_response(TOKEN_URL, 200, &json!({}));
+        let (sender, mut jobs) = mpsc::channel(1);
+        idp.providers.refreshes.get_or_init(|| sender);
+
+        let refused = TokenAnswer {
+            status: 400,
+            body: String::new(),
+        };
+        for (token, result, expires_s, expected) in [
+            ("a", Refreshed::Here, u64::MAX, Some(200)),
+            ("b", Refreshed::Elsewhere(refused), 0, Some(400)),
+            ("c", Refreshed::Unreachable, u64::MAX, None),
+            ("d", Refreshed::Unreachable, 0, Some(200)),
+        ] {
+            let answer = idp.providers.refresh(refresh(ISSUER, token, expires_s));
+            let (_, reply) = jobs.try_recv().unwrap();
+            assert!(reply.send(result).is_ok());
+            let response = idp.serve(answer).await;
+            let status = response.map(|response| response.status().as_u16());
+            assert_eq!(status, expected, "{token}");
+        }
+        assert_eq!(idp.requests.len(), 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refresh_token_is_sent_again_only_after_a_temporary_failure() {
+        let mut idp = SimulatedProvider::new();
+        for (status, requests) in [(200, 1), (400, 1), (401, 2), (503, 2)] {
+            idp.requests.clear();
+            idp.set_response(TOKEN_URL, status, &json!({}));
+            for _ in 0..2 {
+                let refresh = refresh(ISSUER, "r", status.into());
+                let answer = idp.providers.clone().refresh_for_member(refresh);
+                assert_eq!(idp.serve(answer).await.unwrap().status, status);
+            }
+            assert_eq!(idp.requests.len(), requests, "{status}");
+        }
+    }
+}

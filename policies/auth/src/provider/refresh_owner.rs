@@ -119,4 +119,23 @@ mod tests {
             "{counts:?}"
         );
     }
+
+    #[test]
+    fn all_nodes_choose_the_same_reachable_node_for_a_session() {
+        let seen_by = |me, reachable| Members {
+            me: NodeId(me),
+            others: vec![NodeId(reachable), NodeId(3)],
+            reachable: vec![NodeId(reachable)],
+        };
+        let mut chosen = Vec::new();
+        for byte in 0..32 {
+            let session = [byte; 32];
+            let node = responsible_node(&seen_by(1, 2), &session);
+            assert_eq!(responsible_node(&seen_by(2, 1), &session), node);
+            chosen.push(node.0);
+        }
+        chosen.sort_unstable();
+        chosen.dedup();
+        assert_eq!(chosen, [1, 2]);
+    }
 }
