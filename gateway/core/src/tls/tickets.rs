@@ -237,6 +237,39 @@ mod tests {
         assert!(!off.for_context(ClientAuthContext::NO_CLIENT).enabled());
     }
 
+    #[test]
+    fn a_ticket_has_its_period_of_six_hours_which_can_not_be_changed() {
+        let tickets = ticketer(1);
+        let now = || u32::try_from(Timestamp::now().as_secs() / (6 * 3_600)).unwrap();
+        let before = now();
+        let ticket = tickets.encrypt(b"session").unwrap();
+        let period = u32::from_be_bytes(*ticket.first_chunk().unwrap());
+        assert!((before..=now()).contains(&period), "{period}");
+        assert_eq!(tickets.lifetime(), 6 * 3_600);
+
+        let mut expired = tickets.seal(period - 2, b"session").unwrap();
+        assert_eq!(tickets.decrypt(&expired), None);
+        expired[..PERIOD_BYTES].copy_from_slice(&period.to_be_bytes());
+        assert_eq!(tickets.decrypt(&expired), None);
+    }
+
+    #[test]
+    fn a_ticket_is_refused_if_it_is_too_large_or_if_tickets_are_off() {
+        let tickets = ticketer(1);
+        let overhead = PERIOD_BYTES + SALT_BYTES + TAG_BYTES;
+        for (bytes, is_read) in [(32 * 1024, true), (32 * 1024 + 1, false)] {
+            let ticket = tickets.encrypt(&vec![0; bytes - overhead]).unwrap();
+            assert_eq!(tickets.decrypt(&ticket).is_some(), is_read, "{bytes}");
+        }
+
+        let ticket = tickets.encrypt(b"session").unwrap();
+        let off = Tickets::off().with_secret(Some(&[1; 32]));
+        for refusing in [off, tickets.tickets.with_secret(None)] {
+            let ticketer = refusing.for_context(ClientAuthContext::NO_CLIENT);
+            assert_eq!(ticketer.decrypt(&ticket), None);
+        }
+    }
+
     proptest! {
         #[test]
         fn forged_tickets_are_rejected(
