@@ -203,6 +203,22 @@ mod tests {
     }
 
     #[test]
+    fn a_session_key_is_used_for_a_day_and_outlasts_the_longest_idle_time() {
+        let mut config = Config::default();
+        let doc = r#"{"type":"t","signs":"session"}"#;
+        put(&mut config, Kind::Policy, "login", doc);
+        let retired_s = 1_000 * DAY_S;
+        put_key(&mut config, "a", "login", "session", retired_s - DAY_S);
+        assert!(due(&config, retired_s - 61).create.is_empty());
+        assert_eq!(due(&config, retired_s - 60).create.len(), 1);
+
+        put_key(&mut config, "b", "login", "session", retired_s);
+        let deleted_s = retired_s + 30 * DAY_S + 3_600;
+        assert!(due(&config, deleted_s - 1).delete.is_empty());
+        assert_eq!(due(&config, deleted_s).delete, [Name::new("a").unwrap()]);
+    }
+
+    #[test]
     fn only_the_keys_of_sessions_are_deleted_to_end_them() {
         let mut config = Config::default();
         put_key(&mut config, "a", "tokens", "ES256", 1);

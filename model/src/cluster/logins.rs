@@ -199,6 +199,22 @@ mod tests {
     }
 
     #[test]
+    fn a_label_has_its_own_limit_in_each_team() {
+        let mut full = Logins::default();
+        for number in 0..PER_LABEL_MAX as u64 {
+            full.insert(format!("old{number}"), login("ana", number));
+        }
+        let mut in_team = login("ana", 0);
+        in_team.token.team = Some(Name::new("pay").unwrap());
+
+        let mut logins = full.clone();
+        logins.add("pay", &in_team, 0);
+        assert!(deleted(&full, &logins).is_empty());
+        logins.add("new", &login("ana", 0), 0);
+        assert_eq!(deleted(&full, &logins), ["old0"]);
+    }
+
+    #[test]
     fn a_team_that_fills_the_list_loses_only_its_own_logins() {
         let of_team = |label: &str, number: u64| {
             let mut login = login(label, number);
