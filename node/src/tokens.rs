@@ -372,6 +372,24 @@ mod tests {
     }
 
     #[test]
+    fn an_admin_token_has_a_secret_of_160_bits_that_is_not_stored() {
+        let token = Admin::generate();
+        assert_eq!(token.secret.len(), 40);
+        assert_ne!(token.secret, Admin::generate().secret);
+        let stored = token.stored(Role::Viewer, "ana".to_owned(), None);
+        assert!(!stored.digest.contains(&token.secret));
+    }
+
+    #[test]
+    fn an_admin_token_has_two_parts_and_at_most_512_bytes() {
+        let parse = |parts: &str| Admin::parse(&append_checksum(format!("gwa1.{parts}"))).err();
+        assert_eq!(parse(&format!("a.{}", "b".repeat(496))), None);
+        for parts in ["a", "a.b.c", &format!("a.{}", "b".repeat(497))] {
+            assert_eq!(parse(parts), Some(BadToken::Checksum), "{parts}");
+        }
+    }
+
+    #[test]
     fn keys_have_the_documented_format() {
         let one = issue_key();
         let other = issue_key();

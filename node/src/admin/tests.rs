@@ -1,5 +1,6 @@
 //! Tests the admin API over the local socket of a real node.
 
+mod credentials;
 mod login;
 mod public_fields;
 
@@ -527,6 +528,8 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
         assert!(metrics.as_str().unwrap().contains(name), "{name}");
     }
 
+    Box::pin(credentials::keys_are_checked_and_expire(&data)).await;
+    Box::pin(credentials::tokens_are_checked_and_expire(&data)).await;
     Box::pin(login::only_valid_proofs_get_tokens(&data)).await;
     Box::pin(login::grants_of_a_team_count_only_for_that_team(&data)).await;
 

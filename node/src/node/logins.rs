@@ -118,4 +118,52 @@ mod tests {
         assert_eq!((replays, others), (5, 295));
         assert_eq!(logins.jwts.key_count(), 296);
     }
+
+    #[test]
+    fn new_tokens_are_limited_for_each_label_and_in_total() {
+        let logins = Logins::default();
+        let now = Instant::now();
+        let proof = Proof::Code {
+            sso: model::Name::new("corp").unwrap(),
+            code: String::new(),
+            verifier: String::new(),
+            nonce: String::new(),
+            redirect_uri: String::new(),
+            iss: None,
+        };
+        let admitted = |label: u32, now: Instant| {
+            let label = label.to_string();
+            (0..301)
+                .filter(|_| logins.admit_token(&label, &proof, now))
+                .count()
+        };
+        for label in 0..20 {
+            assert_eq!(admitted(label, now), 300);
+        }
+        assert_eq!(admitted(20, now), 0);
+        assert_eq!(admitted(20, now + Duration::from_secs(60)), 300);
+    }
+
+    #[test]
+    fn codes_are_limited_for_each_network_and_in_total_with_a_reserve() {
+        let logins = Logins::default();
+        let now = Instant::now();
+        let admitted = |last: u8| {
+            let network = Some(IpAddr::from([192, 0, 2, last]));
+            (0..121)
+                .filter(|_| logins.codes.admit(network, now))
+                .count()
+        };
+        for last in 0..50 {
+            assert_eq!(admitted(last), 120);
+        }
+        assert_eq!(admitted(50), 5);
+    }
+
+    #[test]
+    fn at_most_1024_logins_are_open() {
+        let logins = Logins::default();
+        assert!(logins.open.try_acquire(None, 1_024).is_some());
+        assert!(logins.open.try_acquire(None, 1_025).is_none());
+    }
 }

@@ -395,6 +395,75 @@ pub(super) fn delete_expired(config: &Config, ops: &mut Vec<Op>) {
 mod tests {
     use super::*;
 
+    fn name(text: &str) -> Name {
+        Name::new(text).unwrap()
+    }
+
+    fn insert_key(config: &mut Config, id: &str, key: &model::Key) {
+        let stored = model::config::StoredObject {
+            created: model::Revision(1),
+            changed: model::Revision(1),
+            doc: document::canonical(&serde_json::json!(key)),
+        };
+        config.insert(Kind::Key, name(id), stored);
+    }
+
+    #[test]
+    fn an_imported_key_is_found_under_an_earlier_pepper() {
+        let rotated = Secrets {
+            pepper_number: 1,
+            old_peppers: vec![[1; 32]],
+            ..Secrets::single([2; 32])
+        };
+        let import =
+            |secrets: &Secrets| new_key(secrets, "imported", name("ann"), String::new(), None);
+        assert_eq!(import(&rotated).pepper, 1);
+
+        let mut config = Config::default();
+        insert_key(&mut config, "k1", &import(&Secrets::single([1; 32])));
+        let find = |credential: &str, consumer: &str| {
+            find_imported(&config, &rotated, credential, &name(consumer)).ok()
+        };
+        assert_eq!(find("imported", "ann"), Some(Some(name("k1"))));
+        assert_eq!(find("imported", "bob"), None);
+        assert_eq!(find("imported2", "bob"), Some(None));
+    }
+
+    #[test]
+    fn only_the_deletion_of_a_consumer_deletes_keys_and_only_its_expired_ones() {
+        let secrets = Secrets::single([1; 32]);
+        let mut config = Config::default();
+        for (id, consumer, expires_at_s) in [
+            ("expired", "ann", Some(1)),
+            ("valid", "ann", Some(9_000_000_000)),
+            ("permanent", "ann", None),
+            ("foreign", "bob", Some(1)),
+        ] {
+            let key = model::Key {
+                expires_at_s,
+                ..new_key(&secrets, id, name(consumer), String::new(), None)
+            };
+            insert_key(&mut config, id, &key);
+        }
+
+        let delete = |kind: Kind, text: &str| Op::Delete {
+            kind,
+            name: name(text),
+        };
+        let put = Op::Put {
+            kind: Kind::Consumer,
+            name: name("bob"),
+            doc: document::canonical(&serde_json::json!({})),
+        };
+        let mut ops = vec![
+            delete(Kind::Consumer, "ann"),
+            delete(Kind::Route, "bob"),
+            put,
+        ];
+        delete_expired(&config, &mut ops);
+        assert_eq!(ops[3..], [delete(Kind::Key, "expired")]);
+    }
+
     #[test]
     fn a_duration_is_never_rounded_to_zero() {
         let texts = ["0s", "900ms", "1s", "3651d"];

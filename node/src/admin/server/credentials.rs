@@ -269,10 +269,28 @@ mod tests {
         let own = ("origin", "https://gw.example:9000");
         assert!(is_own(&[("sec-fetch-site", "same-origin")]) && is_own(&[own]));
         assert!(!is_own(&[]) && !is_own(&[("origin", "https://gw.example")]));
+        for origin in [
+            "http://gw.example:9000",
+            "gw.example:9000",
+            "https://gw.example:90001",
+            "https://a.gw.example:9000",
+        ] {
+            assert!(!is_own(&[("origin", origin)]), "{origin}");
+        }
+        assert!(!is_same_origin(&Request::new(())), "no origin and no host");
         assert!(
             !is_own(&[("sec-fetch-site", "same-site"), own])
                 && !is_own(&[("sec-fetch-site", "none")])
         );
+    }
+
+    #[test]
+    fn only_the_scheme_bearer_has_a_token() {
+        for (line, token) in [("Bearer t", Some("t")), ("Basic t", None), ("t", None)] {
+            let value = HeaderValue::from_static(line);
+            let headers = HeaderMap::from_iter([(header::AUTHORIZATION, value)]);
+            assert_eq!(bearer(&headers), token, "{line}");
+        }
     }
 
     #[test]

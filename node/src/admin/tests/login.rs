@@ -131,6 +131,30 @@ async fn codes_go_only_to_their_provider(data: &Path, issuer: &str) {
     assert_eq!(redeem("ci", Some(issuer)).await.0, 503);
 }
 
+async fn a_jwt_gets_few_and_short_tokens(data: &Path, jwt: &str) {
+    let body = json!({"jwt": jwt});
+    for field in ["code", "verifier", "nonce", "redirect_uri"] {
+        let mut mixed = body.clone();
+        mixed[field] = json!("a");
+        assert_eq!(send(data, Method::POST, "/v1/login", mixed).await.0, 400);
+    }
+
+    let before_s = Timestamp::now().as_secs();
+    let asking = Box::pin(ask(data, Method::POST, "/v1/login", &[], body.clone()));
+    let (_, headers, login) = asking.await.unwrap();
+    assert_eq!(headers["cache-control"], "no-store");
+    let created_s = login["expires_at_ms"].as_u64().unwrap() / 1_000 - 15 * 60;
+    assert!((before_s..=Timestamp::now().as_secs()).contains(&created_s));
+
+    // The limit is five in each window, and a new window may begin.
+    for _ in 0..10 {
+        if send(data, Method::POST, "/v1/login", body.clone()).await.0 == 429 {
+            return;
+        }
+    }
+    panic!("a JWT gets tokens without a limit");
+}
+
 pub(super) async fn grants_of_a_team_count_only_for_that_team(data: &Path) {
     let key = Ed25519KeyPair::generate().unwrap();
     let issuer = start_provider(&key).await;
@@ -228,6 +252,11 @@ pub(super) async fn only_valid_proofs_get_tokens(data: &Path) {
     }
     assert_eq!(count(data, "/v1/tokens").await, tokens + 100);
 
+    Box::pin(a_jwt_gets_few_and_short_tokens(
+        data,
+        &with("jti", json!("last")),
+    ))
+    .await;
     let (_, listed) = send(data, Method::GET, "/v1/login", Value::Null).await;
     assert_eq!(listed["providers"][0]["authorization_url"], issuer);
     codes_go_only_to_their_provider(data, &issuer).await;
