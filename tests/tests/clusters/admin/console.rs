@@ -5,6 +5,7 @@ use std::{
     net::{SocketAddr, TcpStream},
     process::{Child, Command, Stdio},
     sync::Arc,
+    time::UNIX_EPOCH,
 };
 
 use phalanx_tests::{
@@ -171,6 +172,50 @@ fn gwctl_serves_only_its_own_page_and_with_read_only_the_rights_of_a_viewer() {
         404
     );
 
+    assert!(console.address.ip().is_loopback());
+    assert!(console.prefix.len() > 32 && console.prefix != safe.prefix);
+    let port = console.address.port();
+    for (host, status) in [
+        (format!("localhost:{port}"), 200),
+        ("localhost".to_owned(), 421),
+        (format!("evil.example:{port}"), 421),
+        (format!("evil.localhost:{port}"), 421),
+        (format!("127.0.0.1:{port}.evil.example"), 421),
+    ] {
+        let sent = console.send("GET", &page, &[("host", &host)], &nothing);
+        assert_eq!(sent, status, "{host}");
+    }
+
+    // The proxy refuses these requests itself. A node would answer each with another status.
+    for (proxy, method, path, site, status) in [
+        (&console, "GET", "?a", own, 404),
+        (&console, "GET", "/v1/cluster", "same-site", 403),
+        (&console, "GET", "/v1/console", "cross-site", 403),
+        (&console, "DELETE", "/v1/session", own, 403),
+        (&console, "DELETE", "/v1/session?a", own, 403),
+        (&safe, "DELETE", "/v1/login", own, 403),
+        (&safe, "POST", "/v1/login", own, 403),
+    ] {
+        assert_eq!(
+            proxy.ask(method, path, site, &nothing),
+            status,
+            "{method} {path}"
+        );
+    }
+    assert_eq!(console.ask("GET", "/v1/session", "none", &nothing), 200);
+
+    // Conditions reach the node, but credentials and roles of the browser don't.
+    let consumer = format!("{}/v1/consumers/a", console.prefix);
+    for (header, status) in [
+        (("if-match", "\"999\""), 412),
+        (("authorization", "Bearer other"), 200),
+        (("x-phalanx-role", "viewer"), 200),
+        (("if-none-match", "*"), 412),
+    ] {
+        let sent = console.send("PUT", &consumer, &[("host", &host), header], &json!({}));
+        assert_eq!(sent, status, "{header:?}");
+    }
+
     let apply = json!({"document": "{version: 1, consumers: {acme: {}}}"});
     for (method, path, body) in [
         ("POST", "/v1/apply", &apply),
@@ -235,6 +280,8 @@ fn a_session_is_valid_on_every_node_until_its_token_is_deleted() {
         &json!({"role": "viewer", "label": "ana"}),
     );
     let bearer = format!("Bearer {}", token["token"].as_str().unwrap());
+    let now_s = || UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let before_s = now_s();
     let login = until("the node knows the token", || {
         Some(send(
             0,
@@ -252,6 +299,11 @@ fn a_session_is_valid_on_every_node_until_its_token_is_deleted() {
         attributes,
         "Max-Age=28800; Path=/; Secure; HttpOnly; SameSite=Strict"
     );
+    assert_eq!(login.header("cache-control"), Some("no-store"));
+    // A thief ignores `Max-Age`, so the cookie has its own expiry.
+    let value = cookie.strip_prefix("__Host-phalanx=").unwrap();
+    let expires_s: u64 = value.split('.').next().unwrap().parse().unwrap();
+    assert!((before_s..=now_s()).contains(&(expires_s - 28_800)));
 
     let key = (
         "x-phalanx-session-key",
@@ -275,6 +327,17 @@ fn a_session_is_valid_on_every_node_until_its_token_is_deleted() {
         [401, 401]
     );
     assert_eq!(status(0, ("GET", "/v1/tokens"), own), 403);
+    assert_eq!(
+        [own, "same-site"].map(|site| status(0, ("GET", "/v1/session"), site)),
+        [200, 204]
+    );
+
+    // A logout deletes the cookie, but not a token that an admin has created.
+    let logout = send(0, ("DELETE", "/v1/session"), &[]);
+    let deletion = logout.header("set-cookie").unwrap();
+    assert!(deletion.starts_with("__Host-phalanx=; Max-Age=0; "));
+    assert_eq!(status(0, ("DELETE", "/v1/login"), own), 204);
+    assert_eq!(status(0, read, own), 200);
 
     // The target of a route for the same host gets the cookie, too.
     assert_eq!(
