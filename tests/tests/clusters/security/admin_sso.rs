@@ -8,6 +8,8 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use aws_lc_rs::digest::{SHA256, digest};
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use phalanx_tests::{
     Cluster, IdentityProvider,
     gwctl::{Gwctl, GwctlOutput, formed},
@@ -16,6 +18,7 @@ use phalanx_tests::{
 use serde_json::{Value, json};
 
 use crate::{
+    admin::console::connect_with_tls,
     cli::doc_examples::{ROOT, blocks},
     security::client_logins::{Provider, parameter},
 };
@@ -385,4 +388,77 @@ fn pipelines_log_in_with_their_jwt_and_log_out() {
             "{ran:?}"
         );
     }
+
+    a_person_logs_in_with_pkce_for_eight_hours(dir.path(), &cluster);
+    codes_are_limited(&cluster);
+    open_logins_are_limited(&cluster);
+}
+
+/// Creates the `sso` with the name `people`, and logs in.
+fn a_person_logs_in_with_pkce_for_eight_hours(dir: &Path, cluster: &Cluster) {
+    let provider = Provider::start();
+    let grants = json!([{"when": "claims.sub == '7f'", "role": "viewer"}]);
+    let sso = json!({"issuer": provider.issuer(), "client": {"id": "shop"}, "grants": grants});
+    cluster
+        .admin(0)
+        .must("PUT", "/v1/sso/people?wait=all", &sso);
+
+    let now_s = || UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let before_s = now_s();
+    let (person, options) = newcomer(dir, "person", cluster);
+    let mut login = Login::start(&person, &format!("{options} --sso people -o json"));
+    let url = login.url.clone();
+    let [state, nonce, challenge] =
+        ["state", "nonce", "code_challenge"].map(|name| parameter(&url, name).unwrap());
+    assert!(state.len() >= 32 && nonce.len() >= 32 && state != nonce);
+    assert_eq!(parameter(&url, "code_challenge_method"), Some("S256"));
+
+    login.paste("/callback?code=forged&state=other");
+    login.paste(&format!("/callback?code={nonce}&state={state}"));
+    let ran = login.finish();
+    assert_eq!(ran.code, 0, "{ran:?}");
+    let summary: Value = serde_json::from_str(&ran.out).unwrap();
+    let created_s = summary["expires_at_ms"].as_u64().unwrap() / 1_000 - 8 * 3_600;
+    assert!((before_s..=now_s()).contains(&created_s), "{summary}");
+
+    let form = provider.last_form.lock().unwrap().clone();
+    let verifier = parameter(&form, "code_verifier").unwrap();
+    assert!(verifier.len() >= 43 && !url.contains(verifier), "{url}");
+    let expected = URL_SAFE_NO_PAD.encode(digest(&SHA256, verifier.as_bytes()));
+    assert_eq!(challenge, expected);
+}
+
+fn codes_are_limited(cluster: &Cluster) {
+    let body =
+        json!({"sso": "people", "code": "c", "verifier": "v", "nonce": "n", "redirect_uri": "r"});
+    // The limit is 120 in each window, and a new window may begin.
+    for _ in 0..=2 * 120 {
+        let response = cluster.admin(0).ask("POST", "/v1/login", &body).unwrap();
+        if response.status == 429 {
+            return;
+        }
+        assert_eq!(response.status, 401);
+    }
+    panic!("codes reach the provider without a limit");
+}
+
+fn open_logins_are_limited(cluster: &Cluster) {
+    let ca = cluster.formed["ca_certificate"].as_str().unwrap();
+    let port = (cluster.nodes[0].admin_tls, "127.0.0.1", ca);
+    let head = "POST /v1/login HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\n\
+                expect: 100-continue\r\n\r\n";
+    let mut open = Vec::new();
+    // On a busy machine, the first logins can time out before the last one begins.
+    while open.len() < 200 {
+        let mut stream = connect_with_tls(port, false).unwrap();
+        stream.get_mut().write_all(head.as_bytes()).unwrap();
+        let mut line = String::new();
+        stream.read_line(&mut line).unwrap();
+        if line.starts_with("HTTP/1.1 429") {
+            break;
+        }
+        assert!(line.starts_with("HTTP/1.1 100"), "{line}");
+        open.push(stream);
+    }
+    assert!((64..200).contains(&open.len()), "{}", open.len());
 }

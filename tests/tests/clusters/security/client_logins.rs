@@ -5,7 +5,7 @@ use std::{
     io::{BufRead, BufReader, Read, Write},
     net::{SocketAddr, TcpListener, TcpStream},
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     thread,
@@ -26,6 +26,8 @@ pub(crate) struct Provider {
     key: EcdsaKeyPair,
     /// The number of refreshes.
     refreshes: AtomicUsize,
+    /// The form of the last request for tokens.
+    pub(crate) last_form: Mutex<String>,
 }
 
 impl Provider {
@@ -37,6 +39,7 @@ impl Provider {
             address,
             key,
             refreshes: AtomicUsize::new(0),
+            last_form: Mutex::default(),
         });
         let serving = provider.clone();
         thread::spawn(move || {
@@ -122,6 +125,7 @@ impl Provider {
             "exp": now_s + 60,
         });
 
+        *self.last_form.lock().unwrap() = form.to_owned();
         // The first tokens must be refreshed at once.
         let (expires_in, number) = match parameter(form, "code") {
             Some(nonce) => {
