@@ -1,5 +1,8 @@
 //! The rules that keep the platform, teams and controllers apart.
 
+mod bounds;
+mod requests;
+
 use super::*;
 use crate::{
     Owner, Visibility,
