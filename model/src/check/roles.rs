@@ -229,6 +229,10 @@ mod tests {
             )
         };
         let offer = json!({"type": "kubernetes", "gateway_api": {"uses": {"upstreams": ["siem"]}}});
+        let unchanged = Op::Delete {
+            kind: Kind::Route,
+            name: name("missing"),
+        };
 
         for (op, is_allowed) in [
             (
@@ -247,6 +251,7 @@ mod tests {
                 false,
             ),
             (put(Kind::Registry, "prod", &offer), false),
+            (put(Kind::Team, "pay", &offer["gateway_api"]), false),
             (put(Kind::Route, "new", &json!({"upstream": "siem"})), false),
             (secret("siem"), false),
             (secret("acl"), false),
@@ -272,7 +277,8 @@ mod tests {
             (secret("traces"), true),
             (certificate("shop"), true),
         ] {
-            let ops = [op];
+            // Neither an unchanged object nor an allowed change ends the check.
+            let ops = [unchanged.clone(), secret("other"), op];
             let after = config.with_ops(&ops);
             let checked = operator_edit(&config, &after, &ops, &[name("console")], &TestCatalog);
             assert_eq!(checked.is_ok(), is_allowed, "{ops:?}: {checked:?}");
@@ -286,6 +292,10 @@ mod tests {
         for upstream in ["siem", "app"] {
             for change in [
                 ClusterChange::Drain {
+                    upstream: name(upstream),
+                    address: String::new(),
+                },
+                ClusterChange::Undrain {
                     upstream: name(upstream),
                     address: String::new(),
                 },
@@ -304,7 +314,33 @@ mod tests {
                     upstream == "app"
                 );
                 assert_eq!(target_change(&config, &change, Role::Admin), Ok(()));
+                assert_eq!(target_change(&config, &change, Role::Registrar), Ok(()));
             }
+        }
+    }
+
+    #[test]
+    fn operators_can_upload_only_the_revocation_lists_of_an_admin_certificate() {
+        let certificate = |key: &str, crl: &str| {
+            let spec = json!({"chain": "c", "key": key, "client": {"ca": "a", "crl": crl}});
+            put(Kind::Certificate, "console", &spec)
+        };
+        let config = config().with_ops(&[certificate("k", "old")]);
+        let delete = |kind, object| Op::Delete {
+            kind,
+            name: name(object),
+        };
+        for (op, is_allowed) in [
+            (certificate("k", "new"), true),
+            (certificate("other", "new"), false),
+            (delete(Kind::Certificate, "console"), false),
+            // This only revokes access too.
+            (delete(Kind::Sso, "corp"), false),
+        ] {
+            let ops = [op];
+            let after = config.with_ops(&ops);
+            let checked = operator_edit(&config, &after, &ops, &[name("console")], &TestCatalog);
+            assert_eq!(checked.is_ok(), is_allowed, "{ops:?}");
         }
     }
 }

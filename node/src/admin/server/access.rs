@@ -1,5 +1,8 @@
 //! Identifies the caller of the admin API, and checks its role and its team.
 
+#[cfg(test)]
+mod role_tests;
+
 use std::net::IpAddr;
 
 use base::clock::Timestamp;

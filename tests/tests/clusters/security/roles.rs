@@ -228,6 +228,9 @@ fn each_role_has_exactly_its_permissions_on_every_node() {
     );
     assert_eq!(refused.json()["code"], "unauthenticated");
 
+    viewers_get_no_content_and_try_no_documents(&cluster, &clients[2]);
+    a_registrar_only_registers_addresses_of_its_networks(&cluster);
+    tokens_and_freezes_have_bounds(&cluster);
     only_admins_change_audit_sinks(&cluster, &clients[3], &clients[4]);
     only_admins_change_the_admin_certificate(&cluster, &clients[3], &clients[4]);
     // A deleted token is no longer valid.
@@ -245,6 +248,115 @@ fn each_role_has_exactly_its_permissions_on_every_node() {
             clients[2].status(node.admin_tls, "GET", "/v1/routes", &Value::Null) == 401
         });
     }
+}
+
+fn viewers_get_no_content_and_try_no_documents(cluster: &Cluster, viewer: &Client<'_>) {
+    let explain = json!({"method": "GET", "url": "http://a/", "document": "version: 1"});
+    for (method, target, body) in [
+        ("GET", "/v1/tap?for=1ms&headers=true", Value::Null),
+        ("GET", "/v1/tap?for=1ms&body=1KiB", Value::Null),
+        ("POST", "/v1/explain", explain),
+    ] {
+        let status = viewer.status(cluster.nodes[0].admin_tls, method, target, &body);
+        assert_eq!(status, 403, "{method} {target}");
+    }
+}
+
+fn a_registrar_only_registers_addresses_of_its_networks(cluster: &Cluster) {
+    let admin = cluster.admin(0);
+    let upstream = json!({"targets": [{"registered": ["192.0.2.0/25"]}]});
+    admin.must("PUT", "/v1/upstreams/jobs?wait=all", &upstream);
+    let request = json!({"role": "registrar", "upstream": "jobs", "label": "hosts"});
+    let created = admin.must("POST", "/v1/tokens", &request);
+    let registrar = Client {
+        ca: cluster.formed["ca_certificate"].as_str().expect("a CA"),
+        token: created["token"].as_str(),
+    };
+
+    let own = "/v1/upstreams/jobs/targets/192.0.2.1:80";
+    let outside = "/v1/upstreams/jobs/targets/192.0.2.128:80";
+    let foreign = "/v1/upstreams/other/targets/192.0.2.1:80";
+    for (method, target, body, expected) in [
+        ("GET", "/v1/upstreams/jobs", Value::Null, 403),
+        ("PUT", foreign, json!({}), 403),
+        ("PUT", outside, json!({}), 400),
+        ("PUT", own, json!({"ttl": "1s"}), 400),
+        ("PUT", own, json!({"ttl": "61m"}), 400),
+        ("PUT", own, json!({"ttl": "1h"}), 200),
+    ] {
+        let status = registrar.status(cluster.nodes[0].admin_tls, method, target, &body);
+        assert_eq!(status, expected, "{method} {target} {body}");
+    }
+
+    for (query, was_registered) in [("?dry_run=true", true), ("", true), ("", false)] {
+        let target = format!("{own}{query}");
+        let answer = registrar
+            .send(cluster.nodes[0].admin_tls, "DELETE", &target, &Value::Null)
+            .expect("the node responds");
+        assert_eq!(answer.json()["was_registered"], was_registered, "{target}");
+    }
+}
+
+fn tokens_and_freezes_have_bounds(cluster: &Cluster) {
+    let admin = cluster.admin(0);
+    let join_tokens = "POST /v1/cluster/tokens";
+    let freeze = "PUT /v1/cluster/freeze";
+    let tokens = "POST /v1/tokens";
+    for (request, body, expected) in [
+        (join_tokens, json!({"uses": 0}), 400),
+        (join_tokens, json!({"uses": 1_001}), 400),
+        (join_tokens, json!({"ttl": "3651d"}), 400),
+        (freeze, json!({"reason": " "}), 400),
+        (freeze, json!({"reason": "a\nb"}), 400),
+        (freeze, json!({"reason": "a".repeat(301)}), 400),
+        (tokens, json!({"label": "a", "role": "registrar"}), 400),
+        (
+            tokens,
+            json!({"label": "a", "role": "viewer", "upstream": "jobs"}),
+            400,
+        ),
+        (
+            tokens,
+            json!({"label": "a", "role": "admin", "team": "a"}),
+            400,
+        ),
+        (
+            tokens,
+            json!({"label": "a", "role": "registrar", "upstream": "jobs", "team": "a"}),
+            400,
+        ),
+        (
+            tokens,
+            json!({"label": "a", "role": "viewer", "team": "a"}),
+            404,
+        ),
+        ("GET /v1/routes?team=a", Value::Null, 404),
+    ] {
+        let (method, target) = request.split_once(' ').expect("a method and a target");
+        let answer = admin.ask(method, target, &body).expect("the node responds");
+        assert_eq!(answer.status, expected, "{request} {body}");
+    }
+
+    // The default is one node within an hour.
+    let create = |body: Value| admin.must("POST", "/v1/cluster/tokens", &body);
+    let short = create(json!({"ttl": "30m", "uses": 3}));
+    let default = create(json!({}));
+    let long = create(json!({"ttl": "90m", "uses": 1_000}));
+    let listed = admin.must("GET", "/v1/cluster/tokens", &Value::Null);
+    let items = listed["items"].as_array().expect("a list");
+    let stored = [short, default, long].map(|created| {
+        let token = items.iter().find(|token| token["id"] == created["id"]);
+        token.expect("the token is listed")
+    });
+    assert_eq!(
+        stored.map(|token| token["uses_left"].as_u64()),
+        [Some(3), Some(1), Some(1_000)]
+    );
+    let minutes = stored.map(|token| token["expires_at_ms"].as_u64().expect("a time") / 60_000);
+    assert!(
+        minutes[0] + 20 < minutes[1] && minutes[1] + 20 < minutes[2],
+        "{minutes:?}"
+    );
 }
 
 fn only_admins_change_audit_sinks(cluster: &Cluster, operator: &Client<'_>, admin: &Client<'_>) {
