@@ -216,6 +216,36 @@ mod tests {
     }
 
     #[test]
+    fn each_usual_word_for_a_credential_is_enough() {
+        let substrings = "authorization authentication apikey bearer cookie credential jwt \
+                          password passphrase secret session signature token websocket-protocol";
+        for substring in substrings.split(' ') {
+            assert!(is_credential(&format!("my{substring}1")), "{substring}");
+        }
+        for word in "AUTH cred creds key pass pin pwd sid sig sign".split(' ') {
+            assert!(is_credential(&format!("x-{word}.a")), "{word}");
+        }
+    }
+
+    #[test]
+    fn a_public_field_shows_no_private_key_and_no_password_of_a_url() {
+        for (text, expected) in [
+            ("a.example", "a.example".to_owned()),
+            ("-----BEGIN EC PRIVATE KEY-----", HIDDEN.to_owned()),
+            ("ftp://a:hush@b", format!("ftp://{HIDDEN}@b")),
+        ] {
+            let route = shown(Kind::Route, json!({"hosts": [text]}));
+            assert_eq!(route, json!({"hosts": [expected]}));
+        }
+    }
+
+    #[test]
+    fn the_overrides_of_a_group_are_hidden() {
+        let group = |text: &str| json!({"policies": {"p": {"a": text}}});
+        assert_eq!(shown(Kind::Group, group("hush")), group(HIDDEN));
+    }
+
+    #[test]
     fn values_are_hidden_whatever_their_names_are_and_the_structure_stays() {
         let route = json!({
             "match": [
@@ -286,6 +316,7 @@ mod tests {
             has_evident_credential(&route, &shown(Kind::Route, route.clone()), false)
         };
         assert!(has("x-api-key", "a") && has("x-a", "Bearer a") && has("x-a", "Basic a"));
+        assert!(has("x-a", "https://a"));
         assert!(!has("x-team", "blue") && !has("authorization", "{caller.subject}"));
     }
 

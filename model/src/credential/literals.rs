@@ -250,6 +250,11 @@ mod tests {
                     "{'id': a ? '#' : 7, 'pin': #}",
                 ),
                 ("{'hush': 1}[a]", "{'#': 1}[a]"),
+                ("{'hush': 1}.a", "{'#': 1}.a"),
+                ("({'hush': 1})[a]", "({'#': 1})[a]"),
+                ("{'a': 1, 'b': 12345}", "{'a': 1, 'b': 12345}"),
+                ("a[0]['b'] + a['hush' + b]", "a[0]['b'] + a['#' + b]"),
+                ("f(a, 'hush', b)", "f(a, '#', b)"),
                 ("a in {'hush': true}", "a in {'#': true}"),
                 (
                     "status >= 500 // it's hush\n&& a == 'http://hush'",
@@ -286,6 +291,9 @@ mod tests {
                     "/v2/users/{id}/recommendations-for-you",
                     "/v2/users/{id}/recommendations-for-you",
                 ),
+                ("/123456789abcdef/0123456789abcdef", "/123456789abcdef/#"),
+                ("/x7Kq2hushhushhush?x7Kq2hushhushhush=a", "/#?#=#"),
+                ("/a?b={c}&x7Kq2hushhushhush=", "/a?b={c}&#="),
                 ("/services/T0/x7Kq2hushhushhush", "/services/T0/#"),
                 (
                     "/a/{b[?'c'].orValue('hush')}?d=hush&e={f}&hush",

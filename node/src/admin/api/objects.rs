@@ -1,5 +1,8 @@
 //! Reads and writes config objects, individually or as a document, and explains route matching.
 
+#[cfg(test)]
+mod view_tests;
+
 use std::{sync::Arc, time::Duration};
 
 use gateway_proxy::Catalog;
