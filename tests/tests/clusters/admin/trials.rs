@@ -81,6 +81,23 @@ fn the_audit_log_has_a_trial_before_its_first_request_is_sent() {
             .gwctl(&["--socket", &socket, "audit"])
             .contains("idp")
     );
+
+    a_freeze_stops_only_trials_that_affect_a_secret(&cluster);
+}
+
+fn a_freeze_stops_only_trials_that_affect_a_secret(cluster: &Cluster) {
+    let admin = cluster.admin(0);
+    admin.must("PUT", "/v1/cluster/freeze", &json!({"reason": "incident"}));
+    admin.must("POST", "/v1/explain", &trial(&json!({"type": "api-key"})));
+    for path in ["/v1/try", "/v1/explain"] {
+        let theft = theft(SocketAddr::from(([127, 0, 0, 1], 1)));
+        let refused = admin.ask("POST", path, &theft).expect("the node responds");
+        let detail = refused.json()["detail"].to_string();
+        assert!(
+            refused.status == 503 && detail.contains("frozen"),
+            "{path}: {detail}"
+        );
+    }
 }
 
 #[test]

@@ -326,6 +326,20 @@ fn closed_commands_are_denied_and_foreign_objects_do_not_exist() {
     ] {
         web.must(command);
     }
+
+    teams_share_no_idempotency_keys(cluster);
+}
+
+/// All callers on the socket have the same label.
+fn teams_share_no_idempotency_keys(cluster: &Cluster) {
+    let admin = cluster.admin(0);
+    let key = [("idempotency-key", "same")];
+    for (name, query) in [("pay.a", "?team=pay"), ("web.a", "?team=web"), ("a", "")] {
+        let target = format!("/v1/groups/{name}{query}");
+        let answer = admin.ask_with("PUT", &target, &key, &json!({}));
+        assert_eq!(answer.expect("the node responds").status, 200, "{target}");
+        admin.must("GET", &target, &Value::Null);
+    }
 }
 
 #[test]
