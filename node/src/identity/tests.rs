@@ -82,6 +82,31 @@ async fn tls_between_nodes_shows_the_key_of_either_side_whoever_it_is() {
 }
 
 #[tokio::test]
+async fn neither_side_can_show_a_certificate_without_its_private_key() {
+    let data = tempfile::tempdir().unwrap();
+    let [victim, thief] = [(); 2].map(|()| {
+        let founded = found(&DataDir::plain(data.path()), &node_info()).unwrap();
+        founded.identity.peer_tls().unwrap()
+    });
+    let [copied, own] = [&victim, &thief].map(|tls| {
+        let resolver = &tls.client.client_auth_cert_resolver;
+        resolver.resolve(&[], &[]).unwrap()
+    });
+    let forged = rustls::sign::CertifiedKey::new(copied.cert.clone(), own.key.clone());
+    let forged = Arc::new(SingleCertAndKey::from(forged));
+
+    let mut client = (*thief.client).clone();
+    client.client_auth_cert_resolver = forged.clone();
+    let called = handshake(victim.server, Arc::new(client), "any.name").await;
+    assert!(called.is_err(), "the server accepts the client");
+
+    let mut server = (*thief.server).clone();
+    server.cert_resolver = forged;
+    let called = handshake(Arc::new(server), victim.client, "any.name").await;
+    assert!(called.is_err(), "the client accepts the server");
+}
+
+#[tokio::test]
 async fn a_client_with_a_long_chain_of_certificates_is_refused() {
     let data = tempfile::tempdir().unwrap();
     let tls = found(&DataDir::plain(data.path()), &node_info())
@@ -141,6 +166,15 @@ async fn a_renewed_certificate_is_stored_and_shown_to_new_connections() {
         .unwrap()
         .identity;
     assert!(one.renew(&other.certificate_pem(), &one.ca_pem()).is_err());
+    assert!(
+        one.renew(&other.certificate_pem(), &other.ca_pem())
+            .is_err()
+    );
+    assert!(one.renew(&one.certificate_pem(), &other.ca_pem()).is_err());
+    assert_eq!(
+        renew::renew(&other, &cluster).unwrap_err().code(),
+        Code::Denied
+    );
     assert_eq!(one.certificate_pem(), loaded.certificate_pem());
 }
 
@@ -250,6 +284,26 @@ fn a_signing_request_must_be_signed_with_its_own_p256_key() {
         .unwrap();
     let error = csr_public_key(request.der()).unwrap_err().to_string();
     assert!(error.contains("not an uncompressed P-256 key"), "{error}");
+}
+
+#[test]
+fn the_signature_the_algorithm_and_the_size_of_a_signing_request_are_checked() {
+    use csr::SigningRequestError::{BadSignature, TooLarge, UnsupportedAlgorithm, UnsupportedKey};
+
+    let sound = Key::generate().unwrap().csr().unwrap();
+    let end_of = |oid: [u8; 8]| sound.windows(8).position(|bytes| bytes == oid).unwrap() + 7;
+    let ecdsa_with_sha256 = [0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x02];
+    let p256 = [0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07];
+    for (at, error) in [
+        (sound.len() - 1, BadSignature),
+        (end_of(ecdsa_with_sha256), UnsupportedAlgorithm),
+        (end_of(p256), UnsupportedKey),
+    ] {
+        let mut damaged = sound.clone();
+        damaged[at] ^= 1;
+        assert_eq!(csr::public_key(&damaged), Err(error));
+    }
+    assert_eq!(csr::public_key(&[0; 1_025]), Err(TooLarge));
 }
 
 #[test]

@@ -185,6 +185,31 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_proof_counts_only_on_its_connection_and_for_its_address() {
+        let secret = JoinSecret::new(&"a".repeat(32)).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let calls = Calls::new(secret.clone());
+        let address = listener.local_addr().unwrap().to_string();
+        let calling = async {
+            let first = connect(&address, None).await.unwrap();
+            let second = connect(&address, None).await.unwrap();
+            let proof = prove(&secret, first.get_ref().1, "member:7000").unwrap();
+            for (mut stream, caller) in [(second, "member:7000"), (first, "attacker:7000")] {
+                let text = format!("{caller} {proof}");
+                stream.write_all(text.as_bytes()).await.unwrap();
+                stream.shutdown().await.unwrap();
+                assert!(stream.read_u8().await.is_err());
+            }
+            call(&address, &"a".repeat(512), &secret).await;
+        };
+        tokio::select! {
+            () = Box::pin(calling) => {}
+            () = answer_without_cluster(&listener, &calls).unwrap() => {}
+        }
+        assert_eq!(calls.caller(), None);
+    }
+
+    #[tokio::test]
     async fn a_connection_that_is_dropped_in_a_flood_may_have_been_a_call() {
         let calls = Calls::new(JoinSecret::new(&"a".repeat(32)).unwrap());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

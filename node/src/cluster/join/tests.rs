@@ -1,5 +1,7 @@
 //! Tests joining over real TLS, with a fake Raft group.
 
+mod admission;
+mod secret;
 mod unauthenticated;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -170,6 +172,71 @@ impl Fixture {
     fn before(&self) -> Arc<Cluster> {
         self.group.cluster.borrow().clone()
     }
+
+    fn modify(&self, change: impl FnOnce(&mut Cluster)) {
+        let sender = &self.group.cluster;
+        sender.send_modify(|cluster| change(Arc::make_mut(cluster)));
+    }
+
+    /// Stores a token that admits this many nodes until this time.
+    fn store(&self, token: &tokens::Join, expires_at_ms: u64, uses: u32) {
+        self.modify(|cluster| {
+            let stored = token.stored(expires_at_ms, uses);
+            cluster.join_tokens.insert(token.id.clone(), stored);
+        });
+    }
+
+    /// Returns another join service of the leader, which tests call without a connection.
+    fn service(&self, secret: Option<tokens::JoinSecret>) -> JoinService<Shared> {
+        let auth_failures = Arc::new(AuthFailures::new(&gateway_proxy::Registry::new()).unwrap());
+        JoinService::new(
+            self.group.clone(),
+            self.group.identity.clone(),
+            self.group.cluster.subscribe(),
+            auth_failures,
+            secret,
+        )
+    }
+}
+
+/// A node in no cluster, which answers the leader's call back.
+struct Newcomer {
+    key: Key,
+    listener: TcpListener,
+}
+
+impl Newcomer {
+    async fn new() -> Self {
+        Self {
+            key: Key::generate().unwrap(),
+            listener: listen().await,
+        }
+    }
+
+    fn request(&self, token: &tokens::Join) -> JoinRequest {
+        let info = node_info("new", &self.listener);
+        JoinRequest {
+            token_id: token.id.clone(),
+            token_secret: token.secret.clone(),
+            ..request_without_token(&info, self.key.csr().unwrap())
+        }
+    }
+
+    /// Returns the reply, or the reason for the refusal.
+    async fn send(
+        &self,
+        service: &JoinService<Shared>,
+        request: JoinRequest,
+    ) -> Result<JoinReply, String> {
+        let answering = serve_handshakes(&self.listener, &self.key, None).unwrap();
+        let reply = tokio::select! {
+            reply = Join::join(service, tonic::Request::new(request)) => reply,
+            never = Box::pin(answering) => never,
+        };
+        reply
+            .map(tonic::Response::into_inner)
+            .map_err(|refusal| refusal.message().to_owned())
+    }
 }
 
 #[tokio::test]
@@ -327,6 +394,9 @@ async fn a_dry_run_checks_the_address_and_changes_nothing() {
 async fn a_join_into_a_full_cluster_evicts_a_stopped_member() {
     let fixture = Fixture::new().await;
     fixture.group.cluster.send_modify(|cluster| {
+        // The oldest member is a voter, so it stays.
+        let nodes = &mut Arc::make_mut(cluster).nodes;
+        nodes.get_mut(&NodeId(1)).unwrap().presence = Presence::Stopped;
         for id in (10_000..).take(NODES_MAX - 1) {
             let presence = if id == 10_000 {
                 Presence::Running

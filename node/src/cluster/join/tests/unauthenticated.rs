@@ -209,6 +209,14 @@ async fn every_field_of_a_request_has_a_size_limit() {
                 || refused.message().contains("1 KiB")
         );
     }
+
+    // A larger request is not even decoded.
+    let huge = JoinRequest {
+        name: "x".repeat(4 << 10),
+        ..request_with_unknown_token()
+    };
+    let refused = client.join(huge).await.unwrap_err();
+    assert_eq!(refused.code(), tonic::Code::OutOfRange, "{refused}");
 }
 
 /// The join service of a node that takes the fixture's node for the leader.
@@ -273,6 +281,55 @@ async fn callers_with_unknown_tokens_share_one_rate_limit() {
             )
             .await
         );
+    }
+}
+
+#[tokio::test]
+async fn a_usable_token_has_a_rate_limit_for_each_network_and_spent_tokens_share_one() {
+    let fixture = Fixture::new().await;
+    fixture.group.leader.store(0, Ordering::SeqCst);
+    let request = request_of_invited(&fixture, "127.0.0.1:1".to_owned());
+
+    for (expires_at_ms, uses, is_shared) in
+        [(u64::MAX, 1, false), (u64::MAX, 0, true), (1, 1, true)]
+    {
+        fixture.store(&fixture.token, expires_at_ms, uses);
+        let service = follower_service(&fixture);
+        let is_limited = async |network: u16, host: u16| {
+            let mut request = tonic::Request::new(request.clone());
+            request.extensions_mut().insert(raft::PeerConnection {
+                address: ([0x2001, network, 0, 0, 0, 0, 0, host], 1).into(),
+                certificate: None,
+            });
+            status_to_code(&Join::join(&service, request).await.unwrap_err()) == Code::Exhausted
+        };
+
+        let mut hosts = 0;
+        while !is_limited(1, hosts).await {
+            hosts += 1;
+            assert!(hosts < 1_000, "the network has no limit");
+        }
+        assert_eq!(is_limited(2, 0).await, is_shared, "{expires_at_ms} {uses}");
+    }
+}
+
+#[tokio::test]
+async fn a_forwarded_request_is_not_forwarded_again() {
+    let fixture = Fixture::new().await;
+    let service = follower_service(&fixture);
+    let member = raft::PeerCertificate {
+        node_id: NodeId(1),
+        public_key: fixture.before().nodes[&NodeId(1)].public_key.clone(),
+    };
+    for (header, reason) in [("phalanx-forwarded", "no leader"), ("other", "is unknown")] {
+        let mut request = tonic::Request::new(request_with_unknown_token());
+        request.metadata_mut().insert(header, "1".parse().unwrap());
+        request.extensions_mut().insert(raft::PeerConnection {
+            address: "192.0.2.1:1".parse().unwrap(),
+            certificate: Some(member.clone()),
+        });
+        let refused = Join::join(&service, request).await.unwrap_err();
+        assert!(refused.message().contains(reason), "{refused}");
     }
 }
 
