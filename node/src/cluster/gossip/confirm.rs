@@ -92,3 +92,30 @@ impl Confirmations {
         self.asked.retain(|node, _| is_member(*node));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::gossip::LocalBoot;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_gets_one_query_at_a_time_and_then_a_pause() {
+        let mut confirmations = Confirmations::new(Arc::new(|node| {
+            Box::pin(async move { Ok(LocalBoot::new(1).session(node)) })
+        }));
+        let member = NodeId(2);
+        confirmations.request(member);
+        tokio::time::advance(2 * ASK_INTERVAL).await;
+        confirmations.request(member);
+        assert_eq!(confirmations.answers.len(), 1);
+
+        confirmations.next().await;
+        confirmations.request(member);
+        assert!(confirmations.answers.is_empty());
+
+        tokio::time::advance(ASK_INTERVAL).await;
+        confirmations.request(member);
+        confirmations.request(NodeId(3));
+        assert_eq!(confirmations.answers.len(), 2);
+    }
+}

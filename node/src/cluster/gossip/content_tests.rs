@@ -194,6 +194,32 @@ fn a_member_that_starts_too_often_takes_no_place_from_others() {
 }
 
 #[test]
+fn all_members_together_add_a_limited_number_of_starts() {
+    let mut content = Content::new("c", ME);
+    let now = Instant::now();
+    // Removed members count too, so the shares of the present ones are not enough.
+    for node in (2..).take(STARTS_MAX) {
+        assert_eq!(content.admit(boot(node, 1), 3, now), Ok(()));
+    }
+    let still_known = now + FORGET_AFTER;
+    assert_eq!(
+        content.admit(boot(9_999, 1), 3, still_known),
+        Err(DropReason::Busy)
+    );
+}
+
+#[test]
+fn a_delta_names_its_sender_once_and_a_message_has_the_known_format() {
+    let twice = Delta::default().node(THREE, 0).node(THREE, 1);
+    assert_eq!(refusal(&forge::ack(&twice)), Some(DropReason::Message));
+    for offset in 0..3 {
+        let mut message = forge::syn("c", &[]);
+        message[offset] ^= 1;
+        assert_eq!(refusal(&message), Some(DropReason::Message), "{offset}");
+    }
+}
+
+#[test]
 fn an_outgoing_digest_names_only_its_sender_and_its_receiver() {
     let all: Vec<_> = (1..=256).map(|node| known(boot(node, 1), 2, 3)).collect();
     let kept = [NodeId(1), NodeId(2)];

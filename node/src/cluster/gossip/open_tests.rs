@@ -162,6 +162,108 @@ fn a_member_can_not_seal_in_the_name_of_another() {
 }
 
 #[test]
+fn only_the_sender_and_the_receiver_have_the_key_of_a_datagram() {
+    let mut pair = Pair::new(&tokens::gossip_key(1));
+    let for_third = pair.sealer.seal(&pair.keyring, NodeId(3), b"x").unwrap();
+    assert_eq!(pair.open(&for_third), Err(DropReason::Forged));
+
+    // Each member knows the boot from the headers, but not the secret behind it.
+    let mut copied = LocalBoot::new(1_000);
+    copied.boot = pair.boot.boot();
+    let mut forger = Sealer::new(Kind::Gossip, SENDER, copied);
+    let forged = forger.seal(&pair.keyring, ME, b"x").unwrap();
+    assert_eq!(pair.open(&forged), Err(DropReason::Forged));
+
+    let mut same_time = Sealer::new(Kind::Gossip, SENDER, LocalBoot::new(1_000));
+    let restarted = same_time.seal(&pair.keyring, ME, b"x").unwrap();
+    assert_eq!(pair.open(&restarted), Err(DropReason::Boot));
+}
+
+#[test]
+fn no_two_datagrams_have_the_same_key_and_nonce() {
+    let pair = Pair::new(&tokens::gossip_key(1));
+    let mut ciphertexts = std::collections::BTreeSet::new();
+    for kind in Kind::ALL {
+        let mut sealer = Sealer::new(kind, SENDER, pair.boot.clone());
+        // The keys are derived again after each change of the members.
+        for _ in 0..2 {
+            let datagram = sealer.seal(&pair.keyring, ME, &[0; 16]).unwrap();
+            let ciphertext = datagram[HEAD_BYTES..HEAD_BYTES + 16].to_vec();
+            assert!(ciphertexts.insert(ciphertext), "{kind:?}");
+            sealer.rekey();
+        }
+    }
+}
+
+#[test]
+fn a_sender_uses_the_newest_valid_gossip_key() {
+    let old = tokens::gossip_key(1);
+    let new = tokens::gossip_key(2);
+    let short = GossipKey {
+        id: 3,
+        secret: Secret("ab".repeat(31)),
+    };
+    let mut pair = Pair::new(&old);
+    pair.seal(b"x");
+    pair.keyring = Keyring::new("c", &[short, new.clone(), old]);
+    pair.sealer.rekey();
+    let datagram = pair.seal(b"x");
+    pair.keyring = Keyring::new("c", &[new]);
+    assert!(pair.open(&datagram).is_ok());
+}
+
+#[test]
+fn a_change_of_the_members_keeps_the_replay_window_and_ends_the_session_of_a_removed_one() {
+    let mut pair = Pair::new(&tokens::gossip_key(1));
+    let datagram = pair.seal(b"x");
+    assert!(pair.open(&datagram).is_ok());
+    pair.opener.rekey(|_| true);
+    assert_eq!(pair.open(&datagram), Err(DropReason::Replay));
+
+    pair.opener.rekey(|_| false);
+    let later = pair.seal(b"x");
+    assert_eq!(pair.open(&later), Err(DropReason::Boot));
+}
+
+#[test]
+fn the_window_has_exactly_the_accepted_counters_while_it_moves() {
+    let mut window = Window::default();
+    let mut accepted = Vec::new();
+    for counter in [1, 70, 5, WINDOW, WINDOW + 2, WINDOW + 71, 80, 4 * WINDOW] {
+        window.accept(counter);
+        accepted.push(counter);
+        let newest = *accepted.iter().max().unwrap();
+        for other in 0..=newest + 1 {
+            let expected = if other + WINDOW <= newest {
+                Err(DropReason::Old)
+            } else if accepted.contains(&other) {
+                Err(DropReason::Replay)
+            } else {
+                Ok(())
+            };
+            assert_eq!(window.check(other), expected, "{other} after {counter}");
+        }
+    }
+}
+
+#[test]
+fn a_sender_saves_up_no_more_than_one_burst() {
+    for kind in Kind::ALL {
+        let mut inbox = Inbox::default();
+        let start = Instant::now();
+        let burst = if kind == Kind::Counters {
+            10_001
+        } else {
+            1_001
+        };
+        for now in [start, start + 100 * BURST] {
+            let admitted = (0..20_000).filter(|_| inbox.check_rate(interval(kind), now).is_ok());
+            assert_eq!(admitted.count(), burst, "{kind:?}");
+        }
+    }
+}
+
+#[test]
 fn a_start_is_believed_once_it_is_confirmed() {
     let mut pair = Pair::new(&tokens::gossip_key(1));
     // Earlier by the clock, which may have been set back.
