@@ -1,6 +1,9 @@
 //! Decides for every call on the peer port whether the caller may make it, before any of the
 //! request's body is read. Calls of members are authorized again for each frame of the body.
 
+#[cfg(test)]
+mod tests;
+
 use std::{
     convert::Infallible,
     net::IpAddr,

@@ -461,13 +461,13 @@ impl Directory {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use futures::FutureExt;
     use model::cluster::{ClusterMember, Founding, Secret};
 
     use super::*;
 
-    fn certificate(node: u64, key: &str) -> PeerCertificate {
+    pub(crate) fn certificate(node: u64, key: &str) -> PeerCertificate {
         PeerCertificate {
             node_id: NodeId(node),
             public_key: key.into(),
@@ -486,7 +486,7 @@ mod tests {
     }
 
     /// Node 1 is a member, node 3 is leaving, and entries up to 10 are applied.
-    fn directory(announced: PublicKeys) -> Directory {
+    pub(crate) fn directory(announced: PublicKeys) -> Directory {
         let founding = Founding {
             cluster_id: "c".into(),
             epoch: 1,
@@ -529,7 +529,7 @@ mod tests {
         }
     }
 
-    fn answer(from: u64, applied: u64, members: &[(u64, &str)]) -> MemberReport {
+    pub(crate) fn answer(from: u64, applied: u64, members: &[(u64, &str)]) -> MemberReport {
         let members = members
             .iter()
             .map(|(node, key)| (NodeId(*node), (*key).to_owned()));

@@ -215,6 +215,45 @@ async fn a_certificate_of_the_ca_gives_no_power_without_a_members_key() {
             header(CLUSTER, 2, 1),
             tonic::Code::FailedPrecondition,
         ),
+        (
+            "an earlier epoch",
+            Some(ca.tls(1, &member)),
+            header(CLUSTER, 0, 1),
+            tonic::Code::FailedPrecondition,
+        ),
+        (
+            "another receiver",
+            Some(ca.tls(1, &member)),
+            cluster_proto::common::Header {
+                to: second_id.0,
+                ..header(CLUSTER, 1, 1)
+            },
+            tonic::Code::FailedPrecondition,
+        ),
+        (
+            "an older protocol",
+            Some(ca.tls(1, &member)),
+            cluster_proto::common::Header {
+                protocol: cluster_proto::PROTOCOL_MIN - 1,
+                ..header(CLUSTER, 1, 1)
+            },
+            tonic::Code::FailedPrecondition,
+        ),
+        (
+            "a newer protocol",
+            Some(ca.tls(1, &member)),
+            cluster_proto::common::Header {
+                protocol: cluster_proto::PROTOCOL_MAX + 1,
+                ..header(CLUSTER, 1, 1)
+            },
+            tonic::Code::FailedPrecondition,
+        ),
+        (
+            "another sender",
+            Some(ca.tls(1, &member)),
+            header(CLUSTER, 1, second_id.0),
+            tonic::Code::PermissionDenied,
+        ),
     ] {
         for refused in refusals(dial(&ca, &first, certificate.as_ref()), header).await {
             assert_eq!(refused.code(), code, "{who}: {refused}");
