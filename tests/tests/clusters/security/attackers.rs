@@ -442,4 +442,24 @@ fn the_calls_and_the_gossip_of_a_removed_node_are_logged() {
         log.lines()
             .any(|line| line.contains("gossip of a removed node") && line.contains(&node))
     });
+
+    a_removed_node_only_reports_its_state(&cluster);
+}
+
+/// The node does not learn which tokens the cluster deletes.
+fn a_removed_node_only_reports_its_state(cluster: &Cluster) {
+    until_true("the node knows that it was removed", || {
+        cluster.admin(2).status()["removed"] == true
+    });
+
+    let ca = cluster.formed["ca_certificate"].as_str().expect("a CA");
+    let token = cluster.formed["admin_token"].as_str().expect("a token");
+    let bearer = format!("Bearer {token}");
+    let headers = [("authorization", bearer.as_str())];
+    let mut stream = super::roles::connect(ca, cluster.nodes[2].admin_tls).expect("a connection");
+    for (target, status) in [("/healthz", 200), ("/v1/cluster", 200), ("/v1/routes", 503)] {
+        let answer = http::exchange(&mut stream, "GET", target, &headers, b"");
+        assert_eq!(answer.expect("a response").status, status, "{target}");
+    }
+    cluster.admin(2).must("GET", "/v1/routes", &Value::Null);
 }
