@@ -580,6 +580,30 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_team_reads_the_messages_of_people_but_not_those_of_the_cluster() {
+        let team = Visibility::new(Name::new("pay").ok());
+        for (tool, visibility, message) in [
+            (Tool::Cluster, &Visibility::ALL, "marker"),
+            (Tool::Cluster, &team, ""),
+            (Tool::Gwctl, &team, "marker"),
+        ] {
+            let event = Event {
+                number: 1,
+                at_ms: 0,
+                author: "guard".into(),
+                action: Action {
+                    tool,
+                    ..Action::of_cluster("", "marker".to_owned())
+                },
+                objects: Vec::new(),
+                objects_total: 0,
+                revision: None,
+            };
+            assert_eq!(show_event(&event, visibility).action.message, message);
+        }
+    }
+
+    #[test]
     fn a_conflict_names_the_author_and_the_object() {
         let object = |name: &str| Subject {
             kind: "tcp_route".into(),

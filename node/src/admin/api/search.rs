@@ -480,6 +480,49 @@ mod tests {
     }
 
     #[test]
+    fn a_team_cant_search_for_the_objects_behind_a_shared_policy() {
+        let put = |kind, name: &str, text: &str| Op::Put {
+            kind,
+            name: Name::new(name).unwrap(),
+            doc: Arc::from(text.as_bytes()),
+        };
+        let config = Config::default().with_ops(&[
+            put(Kind::Team, "pay", "{}"),
+            put(
+                Kind::Route,
+                "pay.r",
+                r#"{"policies":["any"],"upstream":"shared"}"#,
+            ),
+            put(
+                Kind::Policy,
+                "any",
+                r#"{"type":"any-of","policies":["inner"]}"#,
+            ),
+            put(
+                Kind::Policy,
+                "inner",
+                r#"{"type":"forward-auth","upstream":"auth"}"#,
+            ),
+        ]);
+        let catalog = policies_standard::standard();
+        let team = Visibility::new(Name::new("pay").ok());
+        for (filter, is_hidden) in [
+            ("policy=any", false),
+            ("upstream=shared", false),
+            ("policy=inner", true),
+            ("upstream=auth", true),
+        ] {
+            let search = Search::read(Kind::Route, filter, None, false).unwrap();
+            let finds = |visibility: &Visibility| {
+                let names = search.find_matches(&config, visibility, &catalog, &Traffic::new());
+                !names.is_empty()
+            };
+            assert!(finds(&Visibility::ALL), "{filter}");
+            assert_eq!(finds(&team), !is_hidden, "{filter}");
+        }
+    }
+
+    #[test]
     fn all_words_must_fit() {
         for (filter, expected) in [
             ("", "abc"),

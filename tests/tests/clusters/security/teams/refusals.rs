@@ -247,6 +247,10 @@ fn a_team_is_sent_to_the_findings_of_its_own_firewalls_only() {
         assert!(shown.contains("If the policy is the platform's"), "{shown}");
         assert_eq!(pay.run(&explain).code == 0, is_own);
         assert!(platform.must(&find).contains(&explain));
+
+        let for_team = pay.json(&find).to_string();
+        let hides_cause = for_team.contains("for its rules, ask the platform");
+        assert_eq!(hides_cause, !is_own, "{for_team}");
     }
 }
 
@@ -431,6 +435,15 @@ fn a_change_of_a_team_can_not_break_a_rule() {
     assert_eq!(company.revision(), revision);
 }
 
+/// Asserts that only the platform gets this field of a response.
+fn assert_hidden_from_teams(company: &Company, path: &str, field: &str) {
+    for (query, is_hidden) in [("", false), ("?team=pay", true)] {
+        let target = format!("{path}{query}");
+        let response = company.cluster.admin(0).must("GET", &target, &Value::Null);
+        assert_eq!(response[field].is_null(), is_hidden, "{target}: {response}");
+    }
+}
+
 #[test]
 fn a_team_opens_no_change_and_waits_for_that_of_the_platform() {
     let company = Company::form();
@@ -452,10 +465,13 @@ fn a_team_opens_no_change_and_waits_for_that_of_the_platform() {
         "{blocked:?}"
     );
     pay.fails("confirm", 7, "closed to teams");
+    assert_hidden_from_teams(&company, "/v1/cluster", "unconfirmed");
+    assert_hidden_from_teams(&company, "/v1/history", "unconfirmed");
     platform.must("confirm");
 
     // With a guard, the first change would block the second.
     platform.must("cluster guard 10m");
+    assert_hidden_from_teams(&company, "/v1/rollouts", "default_guard");
     let detached = pay.feed("apply -f - --detach", &change);
     assert_eq!(detached.code, 0, "{detached:?}");
     apply(
