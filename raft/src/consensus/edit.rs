@@ -211,4 +211,36 @@ mod tests {
             );
         }
     }
+
+    #[test]
+    fn the_leader_compiles_a_guarded_change_unless_its_first_node_has() {
+        struct OnlyRecheck;
+
+        impl Admission for OnlyRecheck {
+            fn check(&self, _: &Config, _: &Change) -> Result<Config, Vec<Violation>> {
+                Err(Vec::new())
+            }
+
+            fn recheck(&self, config: &Config, _: &Change) -> Result<Config, Vec<Violation>> {
+                Ok(config.clone())
+            }
+        }
+
+        let process = model::usage::NodeProcess {
+            node: model::NodeId(1),
+            at_ms: 1,
+        };
+        for first_node in [None, Some(process)] {
+            let edit = Edit {
+                guard: Some(Guard {
+                    duration_ms: 10_000,
+                    first_node,
+                    moves: Vec::new(),
+                }),
+                ..Edit::default()
+            };
+            let checked = edit.check(&OnlyRecheck, &Config::default(), &Change::default());
+            assert_eq!(checked.is_ok(), first_node.is_some());
+        }
+    }
 }

@@ -202,4 +202,15 @@ mod tests {
         let needed = FeatureLevel::first_release();
         assert!(levels.check(&needed, &cluster).is_ok());
     }
+
+    #[test]
+    fn a_downgrade_counts_and_only_other_nodes_are_forgotten() {
+        let levels = Levels::new(NodeId(1), 3);
+        for (node, level) in [(2, 3), (2, 2), (3, 3)] {
+            levels.set(NodeId(node), level);
+        }
+        levels.retain(|node| node == NodeId(2));
+        let known = [1, 2, 3].map(|node| levels.get(NodeId(node)));
+        assert_eq!(known, [Some(3), Some(2), None]);
+    }
 }

@@ -268,3 +268,49 @@ async fn wait_until_released(consensus: &Consensus, node: NodeId) -> Result<(), 
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ids<T: FromIterator<NodeId>>(numbers: &[u64]) -> T {
+        numbers.iter().copied().map(NodeId).collect()
+    }
+
+    impl Attendance {
+        pub(crate) fn new(voters: &[u64], answering: &[u64]) -> Self {
+            Self {
+                voters: ids(voters),
+                answering: ids(answering),
+            }
+        }
+    }
+
+    /// Returns the silent nodes that prevent the removal of `node` from the members 1 to 5.
+    fn obstacles(voters: &[u64], answering: &[u64], node: u64) -> Vec<u64> {
+        let members: Vec<NodeId> = ids(&[1, 2, 3, 4, 5]);
+        let checked = Attendance::new(voters, answering).check_removal(&members, NodeId(node));
+        let silent = checked.err().unwrap_or_default();
+        silent.into_iter().map(|id| id.0).collect()
+    }
+
+    #[test]
+    fn most_of_the_remaining_voters_must_answer() {
+        assert!(obstacles(&[1, 2, 3], &[1, 2], 3).is_empty());
+        assert_eq!(obstacles(&[1, 2, 3], &[1, 2, 4, 5], 2), [3]);
+        assert!(obstacles(&[1, 2, 3, 4], &[1, 2, 3], 2).is_empty());
+        assert_eq!(obstacles(&[1, 2, 3, 4, 5], &[1, 2, 3], 2), [4, 5]);
+    }
+
+    #[test]
+    fn learners_count_only_if_they_replace_the_last_voter() {
+        assert!(obstacles(&[1], &[2, 3, 4], 1).is_empty());
+        assert_eq!(obstacles(&[1], &[1, 2, 3], 1), [4, 5]);
+    }
+
+    #[test]
+    fn a_learner_or_a_removed_voter_needs_no_attendance() {
+        assert!(obstacles(&[1, 2, 3], &[1], 4).is_empty());
+        assert!(obstacles(&[1, 2, 9], &[1], 9).is_empty());
+    }
+}

@@ -146,6 +146,12 @@ impl StateMachine {
         self.state.lock().clone()
     }
 
+    /// Replaces the state in memory, without storing or publishing it.
+    #[cfg(test)]
+    pub(crate) fn set_state(&self, state: State) {
+        *self.state.lock() = state;
+    }
+
     /// Durably records that this state is applied, and then publishes it to all subscribers. The
     /// next start must be able to load or rebuild the state.
     async fn publish(&self, state: State) -> Result<(), Error> {

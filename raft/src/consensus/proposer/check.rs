@@ -414,3 +414,6 @@ impl ProjectedState<'_> {
         Ok((level, config_after))
     }
 }
+
+#[cfg(test)]
+mod tests;
