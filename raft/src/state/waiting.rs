@@ -93,4 +93,18 @@ mod tests {
         tokio::time::advance(Duration::from_secs(20)).await;
         assert_eq!(waiting.time_left(), Duration::from_secs(40));
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_another_change_or_phase_gets_a_new_deadline() {
+        let old = PendingConfirmation::from_now(change(1));
+        tokio::time::advance(Duration::from_secs(20)).await;
+        let other = Unconfirmed {
+            revision: model::Revision(8),
+            ..change(1)
+        };
+        for (change, left_s) in [(change(1), 40), (change(2), 60), (other, 60)] {
+            let updated = PendingConfirmation::update(Some(&old), change);
+            assert_eq!(updated.time_left(), Duration::from_secs(left_s));
+        }
+    }
 }

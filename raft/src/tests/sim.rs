@@ -22,6 +22,7 @@ mod links;
 mod look;
 mod members;
 mod net;
+mod open_changes;
 mod progress;
 mod records;
 mod replay;

@@ -29,7 +29,7 @@ use crate::{
 const LONG: Duration = Duration::from_secs(60);
 
 /// Forms a group of two nodes. Returns it with its leader and the id of the other node.
-async fn form_pair() -> (Group, Consensus, NodeId) {
+pub(super) async fn form_pair() -> (Group, Consensus, NodeId) {
     seed(0);
     let group = Group::new(Settings::default());
     group.form().await;

@@ -1,0 +1,200 @@
+//! The leader's decisions about an open change, and the preconditions of forwarded edits.
+
+use std::time::Duration;
+
+use model::{
+    Code, Kind, Name, Op, Revision,
+    cluster::{ClusterChange, MemberSecrets, Secret},
+    rollout::{Guard, GuardReport},
+    usage::QuotaUsage,
+};
+
+use super::{callers::form_pair, group::Group};
+use crate::{Consensus, Edit, Expect, consensus::USAGE_ITEMS_MAX};
+
+const LONG: Duration = Duration::from_secs(60);
+
+/// Returns a group with its leader and its follower.
+async fn start() -> (Group, Consensus, Consensus) {
+    let (group, leader, second) = form_pair().await;
+    // Some nodes crash during their first start.
+    group.restart(second, true).await;
+    let follower = group.running().remove(1).1.consensus;
+    follower.read_barrier(LONG).await.unwrap();
+    (group, leader, follower)
+}
+
+fn name(text: &str) -> Name {
+    Name::new(text).unwrap()
+}
+
+fn put_consumer(consumer: &str, doc: &str) -> Edit {
+    let op = Op::Put {
+        kind: Kind::Consumer,
+        name: name(consumer),
+        doc: doc.as_bytes().into(),
+    };
+    Edit {
+        ops: vec![op],
+        ..Edit::default()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deadline_reverts_only_a_change_without_a_guard_and_a_guard_enables_no_consumer() {
+    let (group, leader, follower) = start().await;
+    let is_disabled = |consumer: &str| {
+        let config = leader.past().config;
+        let entry = config.consumers.get(consumer)?;
+        Some(entry.spec.disabled)
+    };
+    let confirm_within = Some(Duration::from_secs(3));
+    leader.change(put_consumer("a", "{}"), LONG).await.unwrap();
+
+    let tentative = Edit {
+        confirm_within,
+        ..put_consumer("b", "{}")
+    };
+    follower.change(tentative, LONG).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert_eq!(is_disabled("b"), Some(false));
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert_eq!(is_disabled("b"), None);
+
+    let guarded = Edit {
+        confirm_within,
+        guard: Some(Guard {
+            duration_ms: 10_000,
+            first_node: None,
+            moves: Vec::new(),
+        }),
+        ..put_consumer("a", r#"{"aliases":["x"],"disabled":true}"#)
+    };
+    follower.change(guarded, LONG).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let revision = leader.unconfirmed().unwrap().change.revision;
+
+    let reverted = GuardReport::reverted_by("guard", revision);
+    leader.end_guard(revision, reverted).await.unwrap();
+    assert!(leader.unconfirmed().is_none());
+    assert_eq!(is_disabled("a"), Some(true));
+
+    let late = GuardReport::confirmed_by("guard", revision);
+    let refused = leader.end_guard(revision, late).await.unwrap_err();
+    assert_eq!(refused.code(), Code::Conflict);
+    group.net.close();
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_preconditions_of_an_edit_reach_the_leader_also_in_an_upload() {
+    let (group, leader, follower) = start().await;
+    leader.change(put_consumer("a", "{}"), LONG).await.unwrap();
+    let expect = |changed| {
+        vec![Expect {
+            kind: Kind::Consumer,
+            name: name("a"),
+            changed,
+        }]
+    };
+
+    for padding in [0, crate::peer::transfer::INLINE_BYTES_MAX] {
+        let edit = || put_consumer("b", &format!("{{{}}}", " ".repeat(padding)));
+        for (edit, expected) in [
+            (
+                Edit {
+                    base: Some(Revision(0)),
+                    ..edit()
+                },
+                "made for revision 0",
+            ),
+            (
+                Edit {
+                    expect: expect(None),
+                    ..edit()
+                },
+                "already exists",
+            ),
+            (
+                Edit {
+                    expect: expect(Some(Revision(2))),
+                    ..edit()
+                },
+                "not 2",
+            ),
+            (
+                Edit {
+                    unrevoked: vec![(Kind::Consumer, name("c"))],
+                    ..edit()
+                },
+                "was deleted",
+            ),
+            (
+                Edit {
+                    reverts_unconfirmed: Some(Revision(1)),
+                    ..edit()
+                },
+                "does not wait",
+            ),
+        ] {
+            let refused = follower.change(edit, LONG).await.unwrap_err();
+            assert!(refused.to_string().contains(expected), "{refused}");
+        }
+    }
+
+    let keeping = Edit {
+        base: Some(Revision(0)),
+        keep: vec![Kind::Consumer],
+        ..put_consumer("b", "{}")
+    };
+    follower.change(keeping, LONG).await.unwrap();
+    group.net.close();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_can_not_make_the_changes_that_belong_to_the_leader() {
+    let (group, leader, follower) = start().await;
+    let update = |node: &Consensus| {
+        let node_id = node.identity().node_id;
+        let node = leader.cluster().borrow().nodes[&node_id].clone();
+        ClusterChange::Update { node_id, node }
+    };
+    let release = ClusterChange::Release {
+        node_ids: Vec::new(),
+        secrets: MemberSecrets {
+            gossip: Secret(String::new()),
+            tickets: Secret(String::new()),
+        },
+    };
+    let expire = ClusterChange::ExpireLeases {
+        upstream: name("a"),
+        addresses: Vec::new(),
+        is_held: false,
+    };
+    let delivered = ClusterChange::AuditDelivered {
+        sinks: [(name("siem"), 1)].into(),
+    };
+    for (change, expected) in [
+        (update(&leader), "may only change its own entry"),
+        (release, "only the leader may complete a removal"),
+        (expire, "only the leader expires leases"),
+        (delivered, "only the leader sends the audit log"),
+    ] {
+        let refused = follower.cluster_change(change, "test", None, LONG).await;
+        let refused = refused.unwrap_err();
+        assert!(refused.to_string().contains(expected), "{refused}");
+    }
+    let own = update(&follower);
+    follower
+        .cluster_change(own, "test", None, LONG)
+        .await
+        .unwrap();
+
+    for (count, is_accepted) in [(USAGE_ITEMS_MAX, true), (USAGE_ITEMS_MAX + 1, false)] {
+        let report = vec![QuotaUsage::default(); count];
+        assert_eq!(
+            follower.report_usage(report, LONG).await.is_ok(),
+            is_accepted
+        );
+    }
+    group.net.close();
+}
