@@ -1,5 +1,6 @@
 //! Tests that need several layers of this crate and its private items.
 
+mod commands;
 mod crash;
 mod rollouts;
 mod sim;

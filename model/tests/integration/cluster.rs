@@ -1,5 +1,7 @@
 //! Properties of the cluster state that hold for all sequences of changes.
 
+mod effects;
+
 use std::collections::BTreeSet;
 
 use base::clock::Timestamp;

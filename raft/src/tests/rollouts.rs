@@ -27,17 +27,17 @@ const FIRST: NodeProcess = NodeProcess {
 
 /// A state with the store that its steps have written.
 #[derive(Default)]
-struct Machine {
-    state: State,
+pub(super) struct Machine {
+    pub(super) state: State,
     store: BTreeMap<Vec<u8>, Vec<u8>>,
     index: u64,
 }
 
-fn name(text: &str) -> Name {
+pub(super) fn name(text: &str) -> Name {
     Name::new(text).unwrap()
 }
 
-fn put(kind: Kind, object: &str, spec: &Value) -> Vec<Op> {
+pub(super) fn put(kind: Kind, object: &str, spec: &Value) -> Vec<Op> {
     vec![Op::Put {
         kind,
         name: name(object),
@@ -74,7 +74,7 @@ fn report(verdict: Verdict) -> GuardReport {
 }
 
 /// Returns a request of a person, or of the cluster if it has a verdict.
-fn request(command: Command, verdict: Option<Verdict>) -> Request {
+pub(super) fn request(command: Command, verdict: Option<Verdict>) -> Request {
     let guard = verdict.map(|verdict| Box::new(report(verdict)));
     let action = Action {
         guard,
@@ -87,7 +87,7 @@ fn request(command: Command, verdict: Option<Verdict>) -> Request {
 }
 
 impl Machine {
-    fn apply(&mut self, request: Request) -> Response {
+    pub(super) fn apply(&mut self, request: Request) -> Response {
         self.index += 1;
         let request = Request {
             link: Link {
@@ -116,7 +116,7 @@ impl Machine {
     }
 
     /// Replaces the state with the one in the store.
-    fn restart(&mut self) {
+    pub(super) fn restart(&mut self) {
         let mut state =
             State::begin(record::decode(&self.state.applied_payload()).unwrap()).unwrap();
         for space in SPACES {
@@ -137,7 +137,7 @@ impl Machine {
         })
     }
 
-    fn change(&mut self, ops: Vec<Op>) {
+    pub(super) fn change(&mut self, ops: Vec<Op>) {
         let response = self.apply(request(self.command(ops), None));
         assert!(
             matches!(response, Response::Change(Outcome::Applied(_))),
