@@ -293,6 +293,8 @@ fn is_subset<T: Ord>(part: &[T], whole: &[T]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    mod boundaries;
+
     use std::sync::LazyLock;
 
     use schemars::json_schema;
