@@ -299,3 +299,31 @@ fn prepare_empty_directory(data: &DataDir) -> anyhow::Result<()> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_storage_of_a_node_that_has_joined_or_is_forming_is_not_deleted() {
+        for marker in ["identity.json", "forming.json"] {
+            let dir = tempfile::tempdir().unwrap();
+            let data = DataDir::plain(dir.path());
+            let _storage = Storage::open(&data).unwrap();
+            std::fs::write(dir.path().join(marker), "").unwrap();
+
+            let error = prepare_empty_directory(&data).unwrap_err();
+            assert!(error.to_string().contains("is not empty"), "{error}");
+            assert!(Storage::check_log_exists(dir.path()).is_ok());
+        }
+    }
+
+    #[test]
+    fn a_new_volume_counts_as_empty() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["lock", "lost+found", data_key::FILE, ".gitignore"] {
+            std::fs::write(dir.path().join(name), "").unwrap();
+        }
+        prepare_empty_directory(&DataDir::plain(dir.path())).unwrap();
+    }
+}

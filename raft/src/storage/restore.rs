@@ -178,3 +178,133 @@ impl RestoreSource {
         Ok(revision)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use model::{
+        Kind, Name, Op,
+        cluster::{AdminToken, ConfigFreeze, Founding, JoinToken, Role, Secret},
+    };
+
+    use super::*;
+
+    fn gossip_key(id: u8) -> GossipKey {
+        GossipKey {
+            id,
+            secret: Secret(id.to_string()),
+        }
+    }
+
+    fn rotating_key(name: &str, algorithm: &str) -> Op {
+        let doc =
+            format!(r#"{{"policy":"p","algorithm":"{algorithm}","value":"00","used_from_s":1}}"#);
+        Op::Put {
+            kind: Kind::RotatingKey,
+            name: Name::new(name).unwrap(),
+            doc: doc.as_bytes().into(),
+        }
+    }
+
+    /// Returns a state at entry 7 of term 3 and at revision 1. A restore keeps all its parts.
+    fn old_state() -> State {
+        let token = AdminToken {
+            digest: String::new(),
+            role: Role::Admin,
+            upstream: None,
+            team: None,
+            label: String::new(),
+            expires_at_ms: None,
+        };
+        let founding = Founding {
+            cluster_id: "c".into(),
+            epoch: 4,
+            ca_certificate: "certificate".into(),
+            ca_key: Secret("key".into()),
+            pepper: Secret("ab".repeat(32)),
+            pepper_number: 1,
+            restored_revision: 0,
+        };
+
+        let mut state = State::default();
+        state.cluster = Arc::new(Cluster {
+            founding: Some(founding),
+            admin_tokens: BTreeMap::from([("t".into(), token)]),
+            old_peppers: BTreeMap::from([(0, Secret("cd".repeat(32)))]),
+            ..Cluster::default()
+        });
+        state.applied = Some(types::log_id(3, 7));
+        state.config = state.config.with_ops(&[rotating_key("signing", "ES256")]);
+        state
+    }
+
+    #[tokio::test]
+    async fn a_restore_drops_members_join_tokens_sessions_and_the_freeze() {
+        let mut state = old_state();
+        let mut expected = Cluster::clone(&state.cluster);
+        state.config = state.config.with_ops(&[rotating_key("cookies", "session")]);
+        let old = Arc::make_mut(&mut state.cluster);
+        old.nodes.insert(NodeId(1), ClusterMember::default());
+        old.leaving.insert(NodeId(2), String::new());
+        old.evicted.push(NodeId(2));
+        old.gossip_keys.push(gossip_key(1));
+        let token = JoinToken {
+            digest: String::new(),
+            expires_at_ms: u64::MAX,
+            uses_left: 1,
+            used_by: BTreeSet::new(),
+        };
+        old.join_tokens.insert("j".into(), token);
+        old.freeze = Some(ConfigFreeze {
+            reason: "backup".into(),
+            by: "ana".into(),
+            since_ms: 0,
+        });
+
+        let dir = tempfile::tempdir().unwrap();
+        let data = DataDir::plain(dir.path());
+        let node = ClusterMember {
+            address: "10.0.0.9:7000".into(),
+            ..ClusterMember::default()
+        };
+        let source = RestoreSource::new(Path::new("backup"), state).unwrap();
+        let revision = source.found(&data, node.clone(), gossip_key(2)).await;
+        assert_eq!(revision.unwrap(), Revision(2 + EPOCH_STRIDE));
+
+        let id = 7 + EPOCH_STRIDE;
+        let founding = expected.founding.as_mut().unwrap();
+        founding.epoch = 5;
+        founding.restored_revision = 2;
+        expected.nodes.insert(NodeId(id), node);
+        expected.gossip_keys.push(gossip_key(2));
+
+        let snapshots = Snapshots::open(data.files(), dir.path().join(SNAPSHOTS_DIR)).unwrap();
+        let restored = snapshots.current().unwrap().read().unwrap();
+        assert_eq!(*restored.cluster, expected);
+        assert_eq!(restored.applied, Some(types::log_id(3, id)));
+        assert_eq!(restored.membership.voter_ids().collect::<Vec<_>>(), [id]);
+        assert_eq!(
+            restored.config.names(Kind::RotatingKey),
+            [Name::new("signing").unwrap()]
+        );
+    }
+
+    #[test]
+    fn a_source_needs_a_cluster_and_room_for_another_epoch() {
+        const LAST: u64 = u64::MAX - EPOCH_STRIDE;
+        let refusal = |change: fn(&mut State)| {
+            let mut state = old_state();
+            change(&mut state);
+            let error = RestoreSource::new(Path::new("backup"), state).err();
+            error.map(|error| error.to_string()).unwrap_or_default()
+        };
+        let no_cluster = "never part of a cluster";
+        assert!(refusal(|state| state.applied = None).contains(no_cluster));
+        assert!(refusal(|state| state.cluster = Arc::default()).contains(no_cluster));
+
+        let no_room = "no log index or revision is left";
+        assert_eq!(refusal(|state| state.config.revision.0 = LAST), "");
+        assert!(refusal(|state| state.config.revision.0 = LAST + 1).contains(no_room));
+        let too_late = |state: &mut State| state.applied = Some(types::log_id(3, LAST + 1));
+        assert!(refusal(too_late).contains(no_room));
+    }
+}

@@ -372,4 +372,55 @@ mod tests {
             .to_string();
         assert!(error.ends_with("a frame of 1048577 bytes"), "{error}");
     }
+
+    /// Returns the frame with this number.
+    fn frame(number: u64, payload: &[u8]) -> Vec<u8> {
+        let record = record::seal(&number.to_le_bytes(), payload);
+        let length = u32::try_from(record.len()).unwrap().to_le_bytes();
+        [&length[..], &record[..]].concat()
+    }
+
+    #[test]
+    fn a_backup_needs_its_magic_its_frames_in_order_and_nothing_after_its_trailer() {
+        let refusal = |parts: &[&[u8]]| {
+            let error = read_backup(Path::new("backup"), &parts.concat()[..]).err();
+            error.map(|error| error.to_string())
+        };
+        let trailer = |number, count: u64| frame(number, &[TRAILER, &count.to_le_bytes()].concat());
+        let first = frame(0, &State::default().applied_payload());
+        let end = trailer(1, 1);
+        assert_eq!(refusal(&[MAGIC, &first, &end]), None);
+
+        let unknown = frame(1, b"?\0\0");
+        for (error, expected) in [
+            (refusal(&[b"PHXSNAP2", &first, &end]), "not a snapshot"),
+            (refusal(&[MAGIC, &first]), "frame 1"),
+            (refusal(&[MAGIC, &first, &trailer(2, 1)]), "frame 1"),
+            (refusal(&[MAGIC, &first, &trailer(1, 2)]), "the trailer"),
+            (refusal(&[MAGIC, &first, &end, b"x"]), "the trailer"),
+            (
+                refusal(&[MAGIC, &first, &unknown, &trailer(2, 2)]),
+                "does not know",
+            ),
+        ] {
+            let error = error.expect(expected);
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn no_temporary_file_outlasts_its_handle_or_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || Snapshots::open(Arc::new(journal::SystemFiles), dir.path().into()).unwrap();
+        let count_files = || std::fs::read_dir(dir.path()).unwrap().count();
+        let snapshots = open();
+        snapshots.write(&State::default()).unwrap();
+        snapshots.write_temporary(&State::default()).unwrap();
+        assert_eq!(count_files(), 1);
+
+        let _left_behind = snapshots.write_temporary(&State::default()).unwrap();
+        assert_eq!(count_files(), 2);
+        assert!(open().current().is_some());
+        assert_eq!(count_files(), 1);
+    }
 }

@@ -233,4 +233,53 @@ mod tests {
         };
         assert!(refused(&key, b"PHXSNAP1").contains("is not encrypted"));
     }
+
+    #[test]
+    fn the_limits_are_64_kib_of_header_and_a_work_factor_of_20() {
+        let passphrase = file(b"secret\n");
+        let key = Key {
+            passphrase_file: Some(passphrase.path().to_owned()),
+            identity: None,
+        };
+        let long = format!("age-encryption.org/v1\n-> x {}\n", "a".repeat(64 << 10));
+        let error = refused(&key, long.as_bytes());
+        assert!(error.contains("larger than 64 KiB"), "{error}");
+
+        let costly = format!(
+            "age-encryption.org/v1\n-> scrypt {} 21\n{zeros}\n--- {zeros}\n{}",
+            "A".repeat(22),
+            "x".repeat(64),
+            zeros = "A".repeat(43),
+        );
+        let error = refused(&key, costly.as_bytes());
+        assert!(error.contains("needs 2^21 steps"), "{error}");
+        assert!(error.contains("at most 2^20"), "{error}");
+        assert!(refused(&key, b"PHXSNAP1").contains("is not encrypted"));
+        let error = refused(&Key::default(), costly.as_bytes());
+        assert!(error.contains("give it with --passphrase-file"), "{error}");
+    }
+
+    #[test]
+    fn only_its_private_key_opens_a_backup_that_is_larger_than_a_header() {
+        let public = "age1mwmc8p0w3yvskgzsgz84y6drwnm7tm94v5x8j6zqacwafmcms5sq2m2twa";
+        let right =
+            file(b"AGE-SECRET-KEY-10R7Y9LESH9TG0ZJJLFZYVDR0GJQKDRCNMP9HUM0NT89FT6LC8GGQ7SARTN");
+        let wrong =
+            file(b"AGE-SECRET-KEY-15RA9JZTPRC8WR8MTL5TC47PLLYP7EN9GND4ECMT82UC8LXRV3S3SVS6ECE");
+        let key = |identity: &tempfile::NamedTempFile| Key {
+            passphrase_file: None,
+            identity: Some(identity.path().to_owned()),
+        };
+
+        let content = "x".repeat(65 << 10);
+        let encryptor = backup_keys::encryptor(&[public.parse().unwrap()]).unwrap();
+        let mut writer = encryptor.wrap_output(Vec::<u8>::new()).unwrap();
+        writer.write_all(content.as_bytes()).unwrap();
+        let encrypted = writer.finish().unwrap();
+
+        let opened = key(&right).open(file(&encrypted).path()).unwrap();
+        assert!(io::read_to_string(opened).unwrap() == content);
+        assert!(refused(&key(&wrong), &encrypted).contains("no private key in"));
+        assert!(refused(&Key::default(), &encrypted).contains("with --identity FILE"));
+    }
 }

@@ -30,6 +30,22 @@ fn status_with_key(node: &Node, key: &str) -> u16 {
         .status
 }
 
+/// Runs `gwctl cluster join` on a member of `from`, with a token of the first node of `to`.
+fn try_move(from: &Cluster, index: usize, to: &Cluster) -> Result<(), String> {
+    let made = to.admin(0).must("POST", "/v1/cluster/tokens", &json!({}));
+    let address = to.nodes[0].peer.to_string();
+    let token = made["token"].as_str().unwrap();
+    let mut gwctl = from.gwctl_command();
+    gwctl.args(["cluster", "join", &address, "--token", token]);
+    gwctl.arg("--data").arg(&from.nodes[index].data);
+
+    let output = gwctl.output().unwrap();
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(String::from_utf8_lossy(&output.stderr).into_owned())
+}
+
 #[test]
 fn a_backup_is_restored_exactly_with_a_new_epoch_and_a_higher_revision() {
     let mut old = Cluster::form(3);
@@ -87,6 +103,13 @@ fn a_backup_is_restored_exactly_with_a_new_epoch_and_a_higher_revision() {
     assert_eq!(status_with_key(&new.nodes[0], key), 200);
     assert_eq!(status_with_key(&new.nodes[0], "no key"), 401);
 
+    // A member does not move to a cluster that lacks its changes.
+    until_true("the old node has the later change", || {
+        old.admin(0).has_route("later")
+    });
+    let errors = try_move(&old, 0, &new).unwrap_err();
+    assert!(errors.contains("may lack changes of this node"), "{errors}");
+
     // The restored cluster works like any other: nodes can join and restart, and the config can
     // change.
     new.join();
@@ -113,16 +136,19 @@ fn a_backup_is_restored_exactly_with_a_new_epoch_and_a_higher_revision() {
     // Restoring a backup of the restored cluster increases the epoch again.
     let second = dir.path().join("second");
     backup(&new, 0, &second);
-    for node in &mut new.nodes {
-        node.kill();
-    }
-    for node in &mut old.nodes {
+    for node in new.nodes[1..].iter_mut().chain(&mut old.nodes[1..]) {
         node.kill();
     }
     let third = Cluster::restored(&second);
     wait_until_ready(&third);
     assert_eq!(third.admin(0).status()["epoch"], 3);
     assert!(third.admin(0).has_route("new"));
+
+    // Only a member of the epoch before moves there.
+    let errors = try_move(&old, 0, &third).unwrap_err();
+    assert!(errors.contains("may lack changes of this node"), "{errors}");
+    try_move(&new, 0, &third).unwrap();
+    until_true("the node has moved", || new.admin(0).status()["epoch"] == 3);
 }
 
 #[test]
@@ -237,6 +263,12 @@ fn invalid_backups_and_folders_in_use_are_rejected_without_changes() {
     }
     assert!(refused(&dir.path().join("none")).contains("No such file"));
     assert!(refused(dir.path()).contains("is not the data directory of a node"));
+    assert!(refused(&cluster.nodes[0].data).contains("is in use by a running gwnode"));
+
+    fs::write(dir.path().join("lock"), "").unwrap();
+    let with_key = node.restore_with(dir.path(), &["--identity", "key"]);
+    let errors = String::from_utf8_lossy(&with_key.stderr);
+    assert!(errors.contains("leave out the key"), "{errors}");
 
     fs::write(&file, &original).unwrap();
     fs::create_dir(&node.data).unwrap();
