@@ -143,4 +143,32 @@ mod tests {
             assert!(decryptor.decrypt(std::iter::once(&*throwaway)).is_ok());
         }
     }
+
+    #[test]
+    fn a_backup_has_1_to_32_keys_and_each_of_them_opens_it() {
+        let identities = [(); 2].map(|()| x25519::Identity::generate());
+        let keys = identities
+            .each_ref()
+            .map(|identity| PublicKey::Classic(identity.to_public()));
+        assert!(matches!(encryptor(&[]), Err(Error::Refused(_))));
+        assert!(encryptor(&vec![keys[0].clone(); 32]).is_ok());
+        let too_many = vec![keys[0].clone(); 33];
+        assert!(matches!(encryptor(&too_many), Err(Error::TooMany)));
+
+        let (encryptor, _) = encryptor_with_throwaway_key(&keys).unwrap();
+        let writer = encryptor.wrap_output(Vec::<u8>::new()).unwrap();
+        let file = writer.finish().unwrap();
+        for identity in &identities {
+            let decryptor = age::Decryptor::new_buffered(&file[..]).unwrap();
+            let identity: &dyn Identity = identity;
+            assert!(decryptor.decrypt(std::iter::once(identity)).is_ok());
+        }
+    }
+
+    #[test]
+    fn a_private_key_is_recognized_in_either_case() {
+        for text in ["AGE-SECRET-KEY-1HUSH", "age-secret-key-pq-1hush"] {
+            assert!(matches!(text.parse::<PublicKey>(), Err(Error::PrivateKey)));
+        }
+    }
 }

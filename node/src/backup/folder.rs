@@ -260,6 +260,8 @@ mod tests {
         let folder = folder(dir.path());
         let kept = [
             ".0badcafe-2-f1-abcdefgh.partial",
+            ".ea9d01c2-2-f1-abcdefgh.partials",
+            ".ea9d01c2-2-f1-abcdefghi.partial",
             ".gw-abcdefgh.partial",
             "gw#2-20261201T030000Z.age",
             "gw-1-20261201T030000Z-ea9d01c2-2-f1.age",
@@ -317,5 +319,41 @@ mod tests {
                 0o600
             );
         }
+    }
+
+    #[test]
+    fn the_name_of_a_backup_has_the_cluster_the_node_and_the_time_of_its_join() {
+        let mut cluster: Cluster = serde_json::from_value(serde_json::json!({"founding": {
+            "cluster_id": "ea9d01c2ffffffff",
+            "epoch": 1,
+            "ca_certificate": "",
+            "ca_key": "",
+            "pepper": "",
+        }}))
+        .unwrap();
+        let member = model::cluster::ClusterMember {
+            joined_at_ms: 0xf1,
+            ..Default::default()
+        };
+        cluster.nodes.insert(NodeId(2), member);
+
+        let folder = |id| Folder::new(Path::new("backups"), &cluster, NodeId(id), "../gw");
+        assert_eq!(
+            folder(2).unwrap().file_name(Timestamp::UNIX_EPOCH),
+            ".._gw-19700101T000000Z-ea9d01c2-2-f1.age"
+        );
+        assert!(folder(3).is_none());
+    }
+
+    #[test]
+    fn a_file_that_decrypts_but_restores_nothing_fails_its_check() {
+        let (encryptor, key) = backup_keys::encryptor_with_throwaway_key(&[]).unwrap();
+        let file = NamedTempFile::new().unwrap();
+        let mut writer = encryptor.wrap_output(file.as_file()).unwrap();
+        writer.write_all(b"something else").unwrap();
+        writer.finish().unwrap();
+
+        let error = check(Path::new("backup"), file.reopen().unwrap(), &*key).unwrap_err();
+        assert!(error.to_string().contains("not a snapshot"), "{error}");
     }
 }

@@ -94,6 +94,24 @@ struct Written {
     cluster: Arc<Cluster>,
 }
 
+impl Written {
+    /// True if this state needs a backup at the Unix time `now`. `at_s` is the time of the newest
+    /// file, or 0 if there is none.
+    fn is_due(&self, last_backup: Option<&Self>, every: Duration, now: Duration) -> bool {
+        // An empty config is never backed up. After a disaster, a new cluster may form by itself,
+        // and its backup must not become the newest file.
+        let is_empty = Kind::ALL
+            .into_iter()
+            .all(|kind| self.config.count(kind) == 0);
+        let interval = if last_backup == Some(self) {
+            every.max(UNCHANGED_INTERVAL)
+        } else {
+            every
+        };
+        !is_empty && (self.at_s == 0 || time_left(self.at_s, interval, now).is_zero())
+    }
+}
+
 /// The handles that the task needs.
 pub(crate) struct Scheduler<'a> {
     pub(crate) settings: &'a Settings,
@@ -164,19 +182,7 @@ impl Scheduler<'_> {
             config: self.cluster.consensus.config().borrow().clone(),
             cluster: self.cluster.consensus.cluster().borrow().clone(),
         };
-        // An empty config is never backed up. After a disaster, a new cluster may form by itself,
-        // and its backup must not become the newest file.
-        let is_empty = Kind::ALL
-            .into_iter()
-            .all(|kind| current.config.count(kind) == 0);
-        let is_unchanged = last_backup.as_ref() == Some(&current);
-        let interval = if is_unchanged {
-            every.max(UNCHANGED_INTERVAL)
-        } else {
-            every
-        };
-        let is_due = !is_empty
-            && (backups.is_empty() || time_left(newest_s, interval, clock::unix_time()).is_zero());
+        let is_due = current.is_due(last_backup.as_ref(), every, clock::unix_time());
 
         if is_due {
             let Some(content) = self.collect().await? else {
@@ -280,5 +286,47 @@ mod tests {
         };
         let (result, ()) = tokio::join!(hanging, releasing);
         assert_eq!(result.unwrap(), 7);
+    }
+
+    #[test]
+    fn an_unchanged_state_is_backed_up_daily_and_an_empty_one_never() {
+        let state = |at_s| Written {
+            at_s,
+            config: Arc::new(Config::default().with_ops(&[model::Op::Put {
+                kind: Kind::Consumer,
+                name: model::Name::new("acme").unwrap(),
+                doc: "{}".as_bytes().into(),
+            }])),
+            cluster: Arc::default(),
+        };
+        let empty = |at_s| Written {
+            config: Arc::default(),
+            ..state(at_s)
+        };
+        let other_cluster = Written {
+            cluster: Arc::new(Cluster {
+                evicted: vec![model::NodeId(2)],
+                ..Cluster::default()
+            }),
+            ..state(100)
+        };
+
+        let current = state(100);
+        for (last_backup, every_s, due_s) in [
+            (None, 60, 160),
+            (Some(empty(100)), 60, 160),
+            (Some(other_cluster), 60, 160),
+            // The file of the last backup is gone.
+            (Some(state(130)), 60, 160),
+            (Some(state(100)), 60, 86_500),
+            (Some(state(100)), 100_000, 100_100),
+        ] {
+            let every = Duration::from_secs(every_s);
+            let is_due =
+                |now_s| current.is_due(last_backup.as_ref(), every, Duration::from_secs(now_s));
+            assert!(!is_due(due_s - 1) && is_due(due_s), "{due_s}");
+        }
+        assert!(state(0).is_due(None, Duration::MAX, Duration::ZERO));
+        assert!(!empty(0).is_due(None, Duration::ZERO, Duration::MAX));
     }
 }

@@ -8,6 +8,7 @@ use std::{
     path::{Path, PathBuf},
     process::{Command, Output},
     sync::atomic::{AtomicU32, Ordering},
+    thread,
 };
 
 use phalanx_tests::{Cluster, Node, until, until_true};
@@ -107,6 +108,24 @@ fn a_backup_lists_its_secrets_and_only_its_owner_can_read_it() {
         1,
         "no temporary file is left"
     );
+
+    let admin = cluster.admin(0);
+    let audit = admin.must("GET", "/v1/audit?consistency=linearizable", &Value::Null);
+    assert_eq!(audit["items"][0]["request"], "GET /v1/cluster/backup");
+
+    let is_refused = || {
+        let answer = admin
+            .ask("GET", "/v1/cluster/backup", &Value::Null)
+            .unwrap();
+        String::from_utf8_lossy(&answer.body).contains("already sending two backups")
+    };
+    until_true("one of three concurrent backups is refused", || {
+        thread::scope(|scope| {
+            let downloads = [(); 3].map(|()| scope.spawn(is_refused));
+            let refusals = downloads.map(|download| download.join().unwrap());
+            refusals.into_iter().filter(|refused| *refused).count() == 1
+        })
+    });
 }
 
 #[test]
@@ -260,6 +279,9 @@ fn a_node_does_not_start_after_an_interrupted_restore() {
         "{}",
         node.log_text()
     );
+    // The storage has a cluster, so another restore does not delete it.
+    let (done, text) = result(&node.restore(&file));
+    assert!(!done && text.contains("is not empty"), "{text}");
 }
 
 /// Restarts a node with scheduled backups, of which it keeps two.
@@ -404,6 +426,10 @@ fn a_change_without_a_revision_is_backed_up_and_a_new_cluster_keeps_the_old_back
     for _ in 0..2 {
         wait_for_two_backups(&new, folder, "");
     }
+    // Around midnight, the last backup of the day before stays too.
+    until_true("the new node keeps only two of its own", || {
+        (2..=3).contains(&(list_backups(folder, "").len() - before.len()))
+    });
     assert!(before.iter().all(|file| file.exists()));
 }
 
