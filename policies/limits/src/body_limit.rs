@@ -79,7 +79,8 @@ impl Policy for BodyLimit {
 #[cfg(test)]
 mod tests {
     use http::{HeaderValue, StatusCode, header};
-    use testkit::run;
+    use policy::Upload;
+    use testkit::{config, run, run_in};
 
     use crate::KIT;
 
@@ -109,6 +110,23 @@ mod tests {
         assert_eq!(admitted, 1);
         assert_eq!(refused, 2);
         assert_eq!(would_refuse, 0);
+    }
+
+    #[test]
+    fn a_body_without_a_content_length_is_limited_unless_in_shadow_mode() {
+        let compiled = KIT.compiled_config().install(&config(&[])).unwrap();
+        for (is_shadow, bytes_max) in [(false, Some(1_024)), (true, None)] {
+            let spec = format!(r#"{{"type": "body-limit", "max": "1KiB", "shadow": {is_shadow}}}"#);
+            let limit = KIT.policy(&spec).unwrap();
+            run_in(
+                &compiled,
+                &limit,
+                |exchange| *exchange.body = Some(Upload::from_bytes("a".into())),
+                |exchange| assert_eq!(exchange.body.as_ref().unwrap().bytes_max(), bytes_max),
+            )
+            .unwrap();
+            assert_eq!(limit.declaration().body_bytes_max, bytes_max);
+        }
     }
 
     #[test]

@@ -146,3 +146,92 @@ fn begin(
         Reserved::new(&limiter, limiter.hold_alone(request, Timestamp::now()))
     }))
 }
+
+#[cfg(test)]
+mod tests {
+    use limits::{
+        Key, NodeBoot, Peers, PolicyId, Pusher, Rule, Scope, Settings, ShortNodeId, Timeframe,
+    };
+
+    use super::*;
+
+    const NOW: Timestamp = Timestamp::from_secs(1_000);
+
+    fn limiter() -> Arc<Limiter> {
+        Limiter::new(Settings { keys: 16, seed: 0 }, || {})
+    }
+
+    /// Returns a request for the only permit of a limit.
+    fn request() -> Request {
+        let timeframe = Timeframe::InFlight(Scope::Cluster);
+        Request {
+            key: Key::MIN,
+            rule: Rule::new(1, timeframe, PolicyId::default()).unwrap(),
+            cost: 1,
+        }
+    }
+
+    /// Returns the pusher of a node whose peer never replies.
+    fn pusher(limiter: &Arc<Limiter>) -> Pusher {
+        let peer = NodeBoot {
+            node: ShortNodeId::from_id(2),
+            started_at: NOW,
+        };
+        let peers = Peers {
+            reachable: vec![peer],
+            has_members: true,
+            ..Peers::default()
+        };
+        let mut pusher = Pusher::new(limiter.clone());
+        pusher.set_peers(peers, NOW);
+        pusher
+    }
+
+    fn begin_waiting(limiter: &Arc<Limiter>) -> Pin<Box<dyn Future<Output = Reserved>>> {
+        match reserve(limiter, request(), NOW) {
+            Reserving::Waiting(future) => future,
+            Reserving::Decided(reserved) => panic!("the peer was not asked: {reserved:?}"),
+        }
+    }
+
+    #[test]
+    fn a_permit_is_free_as_soon_as_the_response_ends() {
+        let limiter = limiter();
+        let acquire = || match hold(&limiter, request(), NOW) {
+            Reserving::Decided(reserved) => reserved.reservation,
+            Reserving::Waiting(_) => panic!("there is no peer"),
+        };
+        let mut first = acquire().unwrap();
+        first.response_ends();
+        let _second = acquire().unwrap();
+        drop(first);
+        assert!(acquire().is_none(), "a permit is released only once");
+    }
+
+    #[tokio::test]
+    async fn without_a_decision_of_the_pusher_a_node_enforces_the_limit_alone() {
+        let limiter = limiter();
+        let mut pusher = pusher(&limiter);
+        let first = begin_waiting(&limiter);
+        let second = begin_waiting(&limiter);
+        pusher.poll(NOW, |_| ());
+        drop(pusher);
+
+        let first = first.await;
+        assert!(first.reservation.is_some());
+        assert!(second.await.reservation.is_none());
+    }
+
+    #[tokio::test]
+    async fn a_client_that_leaves_while_it_waits_takes_no_room() {
+        let limiter = limiter();
+        let mut pusher = pusher(&limiter);
+        let leaving = begin_waiting(&limiter);
+        let staying = begin_waiting(&limiter);
+        drop(leaving);
+        for now in [NOW, NOW + RESERVATION_ROUND_TIMEOUT] {
+            pusher.poll(now, |_| ());
+        }
+        assert!(staying.await.reservation.is_some());
+    }
+}

@@ -161,6 +161,14 @@ fn all_errors_are_reported_with_their_field() {
         ["policies.p.by", "policies.p.adaptive.max"]
     );
     assert_eq!(
+        paths(r#"{"type":"concurrency","scope":"cluster","on_partition":"deny","adaptive":{}}"#),
+        ["policies.p.scope", "policies.p.on_partition"]
+    );
+    assert_eq!(
+        paths(r#"{"type":"concurrency","limit":1,"scope":"node","on_partition":"deny"}"#),
+        ["policies.p.on_partition"]
+    );
+    assert_eq!(
         paths(r#"{"type":"concurrency","adaptive":{"min":0,"max":4294967295,"tolerance":0.5}}"#),
         [
             "policies.p.adaptive.max",

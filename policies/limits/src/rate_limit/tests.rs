@@ -1,3 +1,9 @@
+mod admission;
+mod costs;
+mod keys;
+mod peers;
+mod support;
+
 use std::net::IpAddr;
 
 use gateway_proxy::CompiledConfig;
@@ -21,6 +27,16 @@ struct Node {
     world: World,
     compiled: CompiledConfig,
     now_us: u64,
+}
+
+/// The origin of a response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Responder {
+    Target,
+    /// A later policy, such as a cache.
+    Policy,
+    /// The gateway, which reaches no target.
+    FailedGateway,
 }
 
 /// The result of a request.
@@ -85,7 +101,16 @@ impl Node {
     }
 
     /// Returns the headers that the client gets with the response.
-    fn respond(&self, mut outcome: Outcome, headers: &HeaderMap) -> HeaderMap {
+    fn respond(&self, outcome: Outcome, headers: &HeaderMap) -> HeaderMap {
+        self.respond_from(Responder::Target, outcome, headers)
+    }
+
+    fn respond_from(
+        &self,
+        responder: Responder,
+        mut outcome: Outcome,
+        headers: &HeaderMap,
+    ) -> HeaderMap {
         let mut response = Response::new(ResponseBody::empty());
         response.headers_mut().clone_from(headers);
         let facts = ResponseFacts {
@@ -95,8 +120,8 @@ impl Node {
             now: &|| Timestamp::from_micros(self.now_us),
             memory: &testkit::MEMORY,
             worker: 0,
-            is_from_policy: false,
-            is_failure: false,
+            is_from_policy: responder == Responder::Policy,
+            is_failure: responder == Responder::FailedGateway,
             has_recovered: Default::default(),
             log_fields: Default::default(),
         };
