@@ -237,3 +237,113 @@ fn uncountable(subject: &str) -> Refusal {
         format!("This route has a budget of tokens, and can't count the tokens of {subject}.");
     Refusal::new(Code::Invalid, Reason::Invalid, text)
 }
+
+#[cfg(test)]
+mod tests {
+    use testkit::MEMORY;
+
+    use super::*;
+    use crate::usage::{Format, UsageReader};
+
+    const ESTIMATE: Estimate = Estimate {
+        amount: 100,
+        prompt: 20,
+        has_choices: false,
+        hides_usage: false,
+        is_free: false,
+    };
+
+    /// Parses the members of a usage.
+    fn usage(members: &str) -> Usage {
+        let sources = Arc::clone(&SOURCES);
+        let permit = MEMORY.reserve(None);
+        let mut reader = UsageReader::new(sources, Format::Json, permit, Arc::clone(&MEMORY));
+        reader.read(format!(r#"{{"usage":{{{members}}}}}"#).as_bytes());
+        reader.finish()
+    }
+
+    /// Returns a counter that has seen this many tokens in a member with this name.
+    fn output(name: &str, tokens: usize) -> OutputCounter {
+        let mut counter = OutputCounter::default();
+        counter.read(format!(r#""{name}":"{}""#, "word".repeat(tokens)).as_bytes());
+        counter
+    }
+
+    #[test]
+    fn a_final_usage_costs_its_total_or_its_largest_input_and_output() {
+        for (members, cost) in [
+            (
+                r#""total_tokens":9,"prompt_tokens":3,"completion_tokens":4"#,
+                9,
+            ),
+            (
+                r#""total_tokens":0,"prompt_tokens":3,"completion_tokens":4"#,
+                7,
+            ),
+            (
+                r#""input_tokens":1,"cache_read_input_tokens":2,"output_tokens":8"#,
+                11,
+            ),
+            (r#""input_tokens":1,"cache_creation_input_tokens":4"#, 5),
+            (
+                r#""prompt_tokens":3,"input_tokens":5,"completion_tokens":4,"output_tokens":1"#,
+                9,
+            ),
+            (r#""prompt_tokens":3,"completion_tokens":-4"#, 3),
+            (
+                r#""prompt_tokens":3,"completion_tokens":4294967297"#,
+                u32::MAX,
+            ),
+            (r#""total_tokens":0"#, 100),
+        ] {
+            let counter = OutputCounter::default();
+            assert_eq!(
+                ESTIMATE.settle(&usage(members), &counter, true),
+                cost,
+                "{members}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_usage_that_is_not_final_only_raises_the_cost() {
+        for (members, tokens, cost) in [
+            (r#""total_tokens":7"#, 1, 100),
+            (r#""total_tokens":500"#, 1, 500),
+            (r#""prompt_tokens":300"#, 5, 305),
+            (r#""prompt_tokens":3"#, 200, 220),
+        ] {
+            let counter = output("content", tokens);
+            assert_eq!(
+                ESTIMATE.settle(&usage(members), &counter, false),
+                cost,
+                "{members}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_counted_output_of_choices_wins_only_if_it_is_half_above_the_reported_output() {
+        let usage = usage(r#""prompt_tokens":10,"completion_tokens":100"#);
+        for (has_choices, tokens, cost) in [(true, 150, 110), (true, 151, 171), (false, 151, 110)] {
+            let estimate = Estimate {
+                has_choices,
+                ..ESTIMATE
+            };
+            assert_eq!(
+                estimate.settle(&usage, &output("content", tokens), true),
+                cost
+            );
+        }
+    }
+
+    #[test]
+    fn output_in_an_unknown_form_counts_only_if_output_was_expected() {
+        // The name and the punctuation have 8 bytes.
+        let counter = output("abc", 198);
+        for (amount, cost) in [(21, 220), (20, 20), (0, 0)] {
+            let estimate = Estimate { amount, ..ESTIMATE };
+            assert_eq!(estimate.settle(&Usage::default(), &counter, true), cost);
+        }
+    }
+}

@@ -121,4 +121,16 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn a_large_event_is_not_held_back() {
+        let mut filter = HideUsage::default();
+        assert!(
+            filter
+                .data(vec![b'a'; EVENT_BYTES_MAX].into())
+                .unwrap()
+                .is_empty()
+        );
+        assert_eq!(filter.data("a".into()).unwrap().len(), EVENT_BYTES_MAX + 1);
+    }
 }

@@ -88,3 +88,48 @@ impl OutputCounter {
         self.bytes
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn count(body: &str) -> u64 {
+        let mut counter = OutputCounter::default();
+        for chunk in body.as_bytes().chunks(3) {
+            counter.read(chunk);
+        }
+        counter.tokens()
+    }
+
+    #[test]
+    fn each_member_with_generated_text_counts() {
+        let names = "content text delta arguments partial_json refusal thinking reasoning \
+                     reasoning_content transcript response";
+        for name in names.split(' ') {
+            assert_eq!(count(&format!(r#"{{"{name}": "wordword"}}"#)), 2, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_string_counts_to_its_end_and_only_as_the_value_of_such_a_member() {
+        for (body, tokens) in [
+            (r#"{"text":"a"}"#, 1),
+            (r#"{"text":""}"#, 0),
+            (r#"{"text":"wordword"#, 2),
+            (r#"{"text":"ab\"wordword"}"#, 3),
+            (r#"{"text":"ab\\","id":"wordword"}"#, 1),
+            (r#"{"text":null,"wordword":1}"#, 0),
+            (r#"{"texts":"wordword"}"#, 0),
+            (": 5\" wide\ndata: {\"text\":\"wordword\"}", 2),
+        ] {
+            assert_eq!(count(body), tokens, "{body}");
+        }
+    }
+
+    #[test]
+    fn a_long_string_is_not_copied() {
+        let mut counter = OutputCounter::default();
+        counter.read(&[b"\"".as_slice(), &[b'a'; 100]].concat());
+        assert_eq!(counter.name.len(), NAME_BYTES_MAX);
+    }
+}

@@ -97,6 +97,8 @@ fn only_a_whole_line_of_the_last_event_ends_a_stream() {
             LastEvent::Final,
         ),
         ("data: {}\nevent:response.completed\n\n", LastEvent::Final),
+        ("event: response.incomplete\n\n", LastEvent::Final),
+        ("data: [DONE]!\n\n", LastEvent::Other),
         ("data: {}\n\nevent: error\ndata: {}\n\n", LastEvent::Error),
         ("data: [DONE]\n\ndata: {}\n\n", LastEvent::Other),
         ("data: {\"text\":\"data: [DONE]", LastEvent::Other),
@@ -115,6 +117,13 @@ fn whole_events_without_usage_need_no_memory() {
     reader.read(b"data: {\"choices\":[],\"usage\":null}\n\ndata: {\"usage\": null}\r\n\r\n");
     assert_eq!(reader.pending.capacity(), 0);
     assert_eq!(reader.finish(), Usage::default());
+}
+
+#[test]
+fn without_memory_to_parse_an_event_the_usage_and_the_end_of_the_stream_are_unknown() {
+    let mut reader = reader(Format::Events, &Memory::new(0));
+    reader.read(b"data: {\"usage\":{\"a\":1}}\n\ndata: [DONE]\n\n");
+    assert_eq!(reader.finish(), Usage::unknown());
 }
 
 #[test]

@@ -1,3 +1,4 @@
+mod metering;
 mod tokens;
 
 use std::{
@@ -135,13 +136,19 @@ impl Node {
     }
 
     /// Returns the cost after the client has polled the response this many times, and has left.
-    fn finish(
+    fn finish(&self, hooks: HookQueue, response: Response<ResponseBody>, polls: usize) -> u64 {
+        self.finish_with(hooks, response, polls, |_| ())
+    }
+
+    /// Like [`Self::finish`], but `change` first changes the facts about the response.
+    fn finish_with(
         &self,
         mut hooks: HookQueue,
         mut response: Response<ResponseBody>,
         polls: usize,
+        change: impl FnOnce(&mut ResponseFacts<'_>),
     ) -> u64 {
-        let facts = ResponseFacts {
+        let mut facts = ResponseFacts {
             problem: None,
             id: &HeaderValue::from_static("id"),
             rates: self.world.rates.as_ref().unwrap(),
@@ -153,6 +160,7 @@ impl Node {
             has_recovered: Default::default(),
             log_fields: Default::default(),
         };
+        change(&mut facts);
         testkit::apply_hooks(&mut hooks, &mut response, &facts);
         for _ in 0..polls {
             let polled =

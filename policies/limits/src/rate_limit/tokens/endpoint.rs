@@ -95,3 +95,65 @@ impl Endpoint {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_end_of_an_unambiguous_path_selects_the_endpoint() {
+        for (path, endpoint) in [
+            ("/v1/Chat/Completions/;a", Endpoint::Chat),
+            ("/v1/completions", Endpoint::Completions),
+            ("/v1/responses", Endpoint::Responses),
+            ("/v1/messages", Endpoint::Messages),
+            ("/v1/embeddings", Endpoint::Embeddings),
+            ("/v1/audio/transcriptions", Endpoint::Media),
+            ("/v1/audio/translations", Endpoint::Media),
+            ("/v1/images/generations", Endpoint::Media),
+            ("/v1/images/edits", Endpoint::Media),
+            ("/v1/images/variations", Endpoint::Media),
+            ("/v1/messages/count_tokens", Endpoint::Free),
+            ("/v1/responses/input_tokens", Endpoint::Free),
+            ("/tokenize", Endpoint::Free),
+            ("/v1/files", Endpoint::Free),
+            ("/v1/edits", Endpoint::Other),
+            ("/v1/translations", Endpoint::Other),
+            ("/v1/count_tokens", Endpoint::Other),
+            ("/v1/input_tokens", Endpoint::Other),
+            ("/v1/Files", Endpoint::Other),
+            ("/v1/files;a", Endpoint::Other),
+            ("/v1/chat/completions%3F/embeddings", Endpoint::Other),
+            ("/v1/embeddings;/../chat/completions", Endpoint::Other),
+        ] {
+            assert_eq!(Endpoint::from_path(path), endpoint, "{path}");
+            let is_unread = matches!(endpoint, Endpoint::Media | Endpoint::Free);
+            assert_eq!(endpoint.body_use() == BodyUse::None, is_unread, "{path}");
+        }
+    }
+
+    #[test]
+    fn only_a_whole_path_is_surely_free() {
+        for (path, is_free_to_read, is_always_free) in [
+            ("/v1/messages/count_tokens", true, true),
+            ("/llm/v1/responses/input_tokens", true, true),
+            ("/tokenize", true, true),
+            ("/v1/files", true, true),
+            ("/v1/models", true, false),
+            ("/v1/responses/r1", true, false),
+            ("/v1/conversations/c1", true, false),
+            ("/v1/responses", false, false),
+            ("/v1/files/a", false, false),
+            ("/v1/chat/models", false, false),
+            ("/v1/chat/completions/v1/files", false, false),
+            ("/generate;/v1/files", false, false),
+            ("/generate%3F/v1/files", false, false),
+        ] {
+            assert_eq!(
+                [true, false].map(|is_read| Endpoint::is_surely_free(path, is_read)),
+                [is_free_to_read, is_always_free],
+                "{path}"
+            );
+        }
+    }
+}

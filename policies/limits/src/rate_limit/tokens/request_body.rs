@@ -205,3 +205,54 @@ fn parse_positive(value: &Value) -> Option<u32> {
     let number: f64 = value.to_text()?.trim().parse().ok()?;
     (number >= 1.0).then_some(number.ceil() as u32)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(json: String) -> Result<RequestBody, Refusal> {
+        RequestBody::from_object(Some(&Value::from_json(json).unwrap()))
+    }
+
+    #[test]
+    fn only_the_images_and_audio_in_unambiguous_messages_are_media() {
+        for (json, bytes) in [
+            (r#"{"messages":[{"content":[{"image_url":"abc"}]}]}"#, 3),
+            (
+                r#"{"input":[{"image_url":{"url":"abc"}},{"image_url":"d"}]}"#,
+                4,
+            ),
+            (r#"{"messages":[{"input_audio":{"data":"abc"}}]}"#, 3),
+            (
+                r#"{"messages":[{"type":"image","source":{"data":"abc"}}]}"#,
+                3,
+            ),
+            (r#"{"messages":[{"source":{"data":"abc"}}]}"#, 0),
+            (r#"{"messages":[{"image_url":"abc"}],"Messages":[]}"#, 0),
+            (r#"{"Messages":[{"image_url":"abc"}]}"#, 0),
+            (r#"{"tools":[{"image_url":"abc"}]}"#, 0),
+        ] {
+            assert_eq!(
+                parse(json.to_owned()).unwrap().media_bytes(),
+                bytes,
+                "{json}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_work_for_a_body_is_limited() {
+        let with_members =
+            |count: usize| parse(format!("{{{}}}", vec![r#""a":1"#; count].join(",")));
+        assert!(with_members(256).is_ok() && with_members(257).is_err());
+
+        let parts = r#""","#.repeat(VISITS_MAX - 2);
+        let json = format!(
+            r#"{{"messages":[{parts}{{"content":[{{"image_url":"a"}},{{"image_url":"bc"}}]}}],
+                "prompt":[{parts}"","",""]}}"#
+        );
+        let body = parse(json).unwrap();
+        assert_eq!(body.media_bytes(), 1);
+        assert_eq!(body.choices() as usize, VISITS_MAX);
+    }
+}

@@ -1,7 +1,7 @@
 //! Limits of `tokens`.
 
 use base::clock::Timestamp;
-use http::header;
+use http::{Method, header};
 use model::Kind;
 
 use super::*;
@@ -81,6 +81,15 @@ fn only_a_maximum_that_the_endpoint_obeys_lowers_the_reservation() {
             54,
         ),
         (CHAT, r#"{"max_tokens":9,"N":"3"}"#, 27),
+        (CHAT, r#"{"max_tokens":9,"n_cmpl":3,"n":2}"#, 27),
+        (CHAT, r#"{"max_tokens":9,"n":0}"#, 9),
+        (CHAT, r#"{"max_tokens":1}"#, 1),
+        (CHAT, r#"{"max_tokens":" 8.5 "}"#, 9),
+        (CHAT, r#"{"max_tokens":0.5}"#, 4_096),
+        (CHAT, r#"{"max_tokens":9,"max_new_tokens":9000}"#, 9_000),
+        (CHAT, r#"{"max_tokens":9,"max_output_tokens":9000}"#, 9_000),
+        ("/v1/messages", r#"{"max_completion_tokens":1}"#, 4_096),
+        ("/v1/completions", r#"{"max_completion_tokens":1}"#, 4_096),
         (CHAT, r#"{"max_tokens":9,"n_predict":9000}"#, 9_000),
         (CHAT, r#"{"max_tokens":9,"max_tokens":"9000"}"#, 9_000),
         (CHAT, r#"{"max_tokens":9,"n_predict":-1}"#, 4_096),
@@ -143,6 +152,10 @@ fn every_spelling_of_a_stream_asks_for_the_usage() {
             r#"{"stream":true,"#,
         ),
         (
+            r#"{"stream":true,"stream_options":{"include_usage":false}}"#,
+            r#"{"stream":true,"#,
+        ),
+        (
             r#"{"stream":true,"stream_options":{"include_usage":true,"includeUsage":0}}"#,
             r#"{"stream":true,"#,
         ),
@@ -158,6 +171,9 @@ fn every_spelling_of_a_stream_asks_for_the_usage() {
 
     for (path, body) in [
         (CHAT, r#"{"stream": false}"#),
+        (CHAT, r#"{"stream": 0}"#),
+        (CHAT, r#"{"stream": null}"#),
+        ("/generate", r#"{"stream": true}"#),
         (
             CHAT,
             r#"{"stream": true, "stream_options": {"include_usage": true}}"#,
@@ -244,6 +260,7 @@ fn calls_that_cannot_be_counted_are_refused_unless_in_shadow_mode() {
     for (path, body) in [
         ("/v1/responses", r#"{"Background":"true"}"#),
         ("/v1/messages/batches", "{}"),
+        ("/v1/Batches", "{}"),
         (CHAT, "no JSON"),
         (CHAT, wide.as_str()),
     ] {
@@ -259,13 +276,91 @@ fn calls_that_cannot_be_counted_are_refused_unless_in_shadow_mode() {
         );
     }
 
-    let upgrade = |exchange: &mut Exchange<'_>| {
-        exchange.headers.insert(
-            header::SEC_WEBSOCKET_VERSION,
-            HeaderValue::from_static("13"),
-        );
-    };
-    assert!(run_under(&node.world, &node.compiled, &node.policy, upgrade, |_| ()).is_err());
+    for name in [header::SEC_WEBSOCKET_VERSION, header::SEC_WEBSOCKET_KEY] {
+        let upgrade = |exchange: &mut Exchange<'_>| {
+            exchange
+                .headers
+                .insert(name, HeaderValue::from_static("13"));
+        };
+        let ran = run_under(&node.world, &node.compiled, &node.policy, upgrade, |_| ());
+        assert!(ran.unwrap_err().detail.contains("WebSocket"));
+    }
+}
+
+#[test]
+fn a_request_is_metered_unless_it_cannot_contain_a_prompt() {
+    static GET: Method = Method::GET;
+    static POST: Method = Method::POST;
+
+    let node = budget(1_000_000, false);
+    for (method, path, query, body, is_metered) in [
+        (&GET, "/v1/responses/r1", Some("a=1"), "", false),
+        (&POST, "/v1/responses/r1", Some("a=1"), "", true),
+        (&GET, "/v1/responses/r1", None, "{}", true),
+        (&POST, "/generate", None, "", false),
+        (&POST, "/generate", Some("prompt=a"), "", true),
+        (&GET, CHAT, None, "", true),
+        (&POST, "/v1/files", None, "", true),
+    ] {
+        let prepare = |exchange: &mut Exchange<'_>| {
+            exchange.now = Timestamp::now();
+            exchange.method = method;
+            exchange.path = path;
+            exchange.query = query.map(Into::into);
+            *exchange.body = Some(Upload::from_bytes(body.into()));
+        };
+        let inspect = |exchange: &mut Exchange<'_>| {
+            let has_meter = exchange.hooks.cost().is_some();
+            assert_eq!(has_meter, is_metered, "{method} {path} {query:?} {body}");
+        };
+        run_under(&node.world, &node.compiled, &node.policy, prepare, inspect).unwrap();
+    }
+}
+
+#[test]
+fn a_stream_at_an_unknown_path_asks_for_the_usage_unless_it_is_for_anthropic() {
+    let node = budget(1_000_000, false);
+    for (path, header, asks) in [
+        ("/generate", "x-a", true),
+        ("/generate", "anthropic-version", false),
+        ("/v1/completions/x", "anthropic-version", true),
+    ] {
+        let prepare = |exchange: &mut Exchange<'_>| {
+            exchange.now = Timestamp::now();
+            exchange.path = path;
+            exchange
+                .headers
+                .insert(header, HeaderValue::from_static("1"));
+            *exchange.body = Some(Upload::from_bytes(
+                r#"{"stream":true,"messages":[]}"#.into(),
+            ));
+        };
+        let inspect = |exchange: &mut Exchange<'_>| {
+            let sent = exchange.raw_body().unwrap();
+            assert_eq!(sent.ends_with(b"true}}"), asks, "{path} {header}");
+        };
+        run_under(&node.world, &node.compiled, &node.policy, prepare, inspect).unwrap();
+    }
+}
+
+#[test]
+fn a_product_beyond_32_bits_does_not_wrap_around() {
+    let node = budget(1_000_000, false);
+    let refusal = post(&node, CHAT, r#"{"max_tokens":65536,"n":65536}"#).unwrap_err();
+    assert!(refusal.detail.contains("whole limit"), "{refusal:?}");
+}
+
+#[test]
+fn the_default_output_is_a_part_of_the_smallest_limit_and_at_least_one_token() {
+    for (smallest, output) in [(400, 100), (3, 1)] {
+        let limits = json!({
+            "month": {"tokens": 9_000, "per": "month"},
+            "day": {"tokens": smallest, "per": "day"},
+        });
+        let node = Node::new(&json!({"limits": limits, "cost": 1}));
+        let (hooks, _) = post(&node, CHAT, "{}").unwrap();
+        assert_eq!(node.finish(hooks, response(200, JSON, &[]), 1), output);
+    }
 }
 
 #[test]
