@@ -183,6 +183,10 @@ mod tests {
             ("203.0.113.7:", None),
             ("203.0.113.7:65536", None),
             ("203.0.113.7:+1", None),
+            ("203.0.113.7:_", None),
+            ("203.0.113.7:_a b", None),
+            ("[2001:db8::1]:http", None),
+            ("fe80::1%", None),
             ("203.0.113.7 203.0.113.8", None),
             ("203.0.113.7%eth0", None),
             ("[203.0.113.7]", None),
@@ -242,7 +246,12 @@ mod tests {
     #[test]
     fn a_client_that_another_header_names_is_not_taken_for_the_proxy() {
         let mut headers = HeaderMap::new();
-        for name in IGNORED_HEADERS {
+        let names = "forwarded x-real-ip x-client-ip true-client-ip cf-connecting-ip \
+                     cf-connecting-ipv6 client-ip fastly-client-ip fly-client-ip \
+                     x-appengine-user-ip x-azure-clientip x-cluster-client-ip \
+                     x-envoy-external-address x-nf-client-connection-ip x-original-forwarded-for \
+                     x-vercel-forwarded-for";
+        for name in names.split(' ') {
             headers.clear();
             headers.insert(name, HeaderValue::from_static("203.0.113.7"));
             let client = ClientAddress::behind([10, 0, 0, 1].into(), &headers, &[]);
@@ -254,5 +263,16 @@ mod tests {
         headers.insert(X_FORWARDED_FOR, HeaderValue::from_static("203.0.113.7"));
         let client = ClientAddress::behind([10, 0, 0, 1].into(), &headers, &[]);
         assert_eq!(client.exact(), Some([203, 0, 113, 7].into()));
+
+        let trusted = ["203.0.113.7".parse().unwrap()];
+        let proxy = ClientAddress::behind([10, 0, 0, 1].into(), &headers, &trusted);
+        assert_eq!(proxy.exact(), Some([203, 0, 113, 7].into()));
+    }
+
+    #[test]
+    fn an_ipv4_client_of_an_ipv6_listener_has_its_ipv4_address() {
+        let client = ClientAddress::from("::ffff:203.0.113.7".parse::<IpAddr>().unwrap());
+        let address = Some(IpAddr::from([203, 0, 113, 7]));
+        assert_eq!((client.exact(), client.single()), (address, address));
     }
 }

@@ -89,6 +89,8 @@ async fn trailers_can_not_replace_headers_that_decide_about_a_request() {
     let origin = Origin::with_body("").await;
     let gateway = start_with_target(origin.address);
     let rules = json!({"type": "authorize", "deny": [{"when": "'x-role' in request.headers"}]});
+    let by = json!([{"header": "x-team"}, {"expression": "request.headers['x-tool']"}]);
+    let limit = json!({"type": "concurrency", "by": by, "limit": 9});
     let by_header = json!([{"path": {"exact": "/a"}, "headers": {"x-beta": {"present": true}}}]);
     gateway
         .put(&[
@@ -98,6 +100,7 @@ async fn trailers_can_not_replace_headers_that_decide_about_a_request() {
                 json!({"targets": [{"address": origin.address.to_string()}]}),
             ),
             (Kind::Policy, "may", rules),
+            (Kind::Policy, "limit", limit),
             (
                 Kind::Route,
                 "beta",
@@ -106,7 +109,11 @@ async fn trailers_can_not_replace_headers_that_decide_about_a_request() {
             (
                 Kind::Route,
                 "a",
-                json!({"match": [{"path": {"exact": "/a"}}], "policies": ["may"], "upstream": "a"}),
+                json!({
+                    "match": [{"path": {"exact": "/a"}}],
+                    "policies": ["may", "limit"],
+                    "upstream": "a",
+                }),
             ),
         ])
         .await;
@@ -116,7 +123,7 @@ async fn trailers_can_not_replace_headers_that_decide_about_a_request() {
             "POST /a HTTP/1.1\r\nHost: a\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\
              \r\n\
              0\r\nX-Role: admin\r\nX-Beta: 1\r\nX-HTTP-Method-Override: DELETE\r\nX-Check: 1\r\n\
-             \r\n",
+             X-Team: a\r\nX-Tool: a\r\n\r\n",
         )
         .await;
     assert_eq!(origin.last().body.to_lowercase(), "0\r\nx-check: 1\r\n\r\n");

@@ -120,6 +120,10 @@ async fn clients_behind_a_proxy_have_separate_limits() {
         ("203.0.113.7:1", "200"),
         ("203.0.113.8:1", "200"),
         ("203.0.113.7:2", "429"),
+        ("203.0.113.9, 203.0.113.7", "429"),
+        // Only `trusted_proxies` are skipped.
+        ("203.0.113.7, 127.0.0.2", "429"),
+        ("203.0.113.7, 127.0.0.3", "200"),
         // Requests with these headers count as requests of the proxy itself.
         ("unknown", "200"),
         ("_hidden", "429"),
