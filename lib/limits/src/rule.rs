@@ -216,4 +216,21 @@ mod tests {
             assert_eq!(Rule::new(limit, timeframe, PolicyId::default()), None);
         }
     }
+
+    #[test]
+    fn the_largest_limit_and_window_are_valid_and_windows_from_10_s_are_long() {
+        for (length_ms, is_long) in [
+            (1, false),
+            (9_999, false),
+            (10_000, true),
+            (86_400_000, true),
+        ] {
+            let timeframe = Timeframe::Window {
+                length_ms,
+                scope: Scope::Cluster,
+            };
+            let rule = Rule::new(Rule::LIMIT_MAX, timeframe, PolicyId::default()).unwrap();
+            assert_eq!(rule.has_long_window(), is_long, "{length_ms}");
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! The excess of a rate limit, which is carried into the next windows.
 
-use limits::{Reader, Request, Rule};
+use limits::{Reader, Request, Rule, Scope};
 
 use crate::cluster::*;
 
@@ -129,4 +129,66 @@ fn a_repeated_push_does_not_raise_a_debt() {
     }
     cluster.advance(MINUTE);
     assert_eq!(cluster.exhaust(1, request), 100);
+}
+
+#[test]
+fn only_an_excess_of_more_than_a_32nd_is_a_debt() {
+    for (cost, admitted) in [(330, 320), (331, 0)] {
+        let mut cluster = Cluster::new(1);
+        spend(&mut cluster, rate(320, MINUTE), cost);
+        cluster.advance(MINUTE);
+        assert_eq!(cluster.exhaust(0, rate(320, MINUTE)), admitted, "{cost}");
+    }
+}
+
+#[test]
+fn charges_that_are_almost_a_window_apart_create_no_debt() {
+    for (apart, has_debt) in [(15 * SECOND, true), (15 * SECOND + MILLISECOND, false)] {
+        let mut cluster = Cluster::new(1);
+        let request = rate(100, 16 * SECOND);
+        let receipt = cluster.admit(0, request.with_cost(100));
+        cluster.advance(apart);
+        cluster.settle(0, receipt, 200);
+
+        let member = &cluster.nodes[0];
+        let usage = member.limiter.usage(KEY, member.clock).unwrap();
+        assert_eq!(usage.debt.is_some(), has_debt, "{apart:?}");
+    }
+}
+
+#[test]
+fn a_debt_is_not_restored_after_a_reset_or_under_another_limit() {
+    for (limit, resets, admitted) in [(100, 0, 0), (100, 1, 100), (50, 0, 50)] {
+        let mut cluster = Cluster::new(1);
+        spend(&mut cluster, rate(100, MINUTE), 5_000);
+        cluster.advance(2 * MINUTE);
+        let file = cluster.snapshot(0, Reader::Successor);
+
+        cluster.restart(0);
+        cluster.set_store(0, &Store::new(resets, &[]));
+        cluster.admit(0, rate(limit, MINUTE).with_cost(0));
+        cluster.restore(0, &file);
+        assert_eq!(cluster.exhaust(0, rate(limit, MINUTE)), admitted);
+    }
+}
+
+#[test]
+fn the_debt_of_a_limit_for_each_node_stays_on_its_node() {
+    let mut cluster = Cluster::new(2);
+    spend(&mut cluster, request(100, window(MINUTE, Scope::Node)), 500);
+    for (reader, debts) in [(Reader::Successor, 1), (Reader::Peer(&[]), 0)] {
+        assert_eq!(cluster.snapshot(0, reader).1.debts.len(), debts);
+    }
+}
+
+#[test]
+fn a_clock_that_is_set_back_prolongs_no_debt_beyond_its_maximum() {
+    let mut cluster = Cluster::new(1);
+    let request = rate(100, SECOND);
+    spend(&mut cluster, request, 1_000);
+    cluster.advance(SECOND);
+    assert_eq!(cluster.exhaust(0, request), 0);
+
+    cluster.nodes[0].clock = START - HOUR;
+    assert_eq!(cluster.acquire(0, request).refill_after, Some(101 * SECOND));
 }

@@ -1,6 +1,6 @@
 //! Tables with many keys, and with too many.
 
-use limits::{PolicyId, Request, Rule};
+use limits::{BootCount, NodeBoot, PolicyId, Request, Rule};
 
 use crate::cluster::*;
 
@@ -119,4 +119,93 @@ fn pushes_continue_after_their_queue_has_overflowed() {
     cluster.admit(0, rate(10, HOUR));
     cluster.sync();
     assert_eq!(cluster.used(1, KEY), 2);
+}
+
+/// Makes node 0 look for idle keys, without filling its table of 100 keys. Returns true if [`KEY`]
+/// is still in the table.
+fn survives_a_sweep(cluster: &Cluster) -> bool {
+    for number in 0..20 {
+        cluster.admit(0, invented(number));
+    }
+    let member = &cluster.nodes[0];
+    assert_eq!(member.limiter.evictions().keys, 0);
+    member.limiter.usage(KEY, member.clock).is_some()
+}
+
+#[test]
+fn the_key_of_a_quota_is_removed_only_when_it_is_stored_and_its_period_is_over() {
+    for (after_end, is_stored, stays) in [
+        (5 * MINUTE, true, true),
+        (5 * MINUTE + SECOND, true, false),
+        (5 * MINUTE + SECOND, false, true),
+    ] {
+        let mut cluster = Cluster::with_keys(1, 100);
+        cluster.admit(0, quota(10));
+        if is_stored {
+            let count = BootCount {
+                boot: NodeBoot::LOCAL,
+                used: 1,
+                refunds: 0,
+            };
+            cluster.set_store(0, &Store::new(0, &[count]));
+        }
+        cluster.nodes[0].limiter.unstored_usage(|_| false, START);
+
+        cluster.advance(24 * HOUR + after_end);
+        assert_eq!(
+            survives_a_sweep(&cluster),
+            stays,
+            "{after_end:?} {is_stored}"
+        );
+    }
+}
+
+#[test]
+fn a_key_without_requests_stays_while_it_has_a_debt() {
+    for (cost, stays) in [(10, false), (50, true)] {
+        let mut cluster = Cluster::with_keys(1, 100);
+        let receipt = cluster.admit(0, rate(10, MINUTE));
+        cluster.settle(0, receipt, cost);
+        cluster.advance(2 * MINUTE);
+        assert_eq!(survives_a_sweep(&cluster), stays, "{cost}");
+    }
+}
+
+#[test]
+fn a_refund_reaches_the_peers_although_the_table_overflows_before_its_push() {
+    let mut cluster = Cluster::with_keys(2, 100);
+    let request = invented(0).with_cost(10);
+    let receipt = cluster.admit(0, request);
+    cluster.sync();
+    cluster.refund(0, receipt);
+    for number in 1..300 {
+        cluster.admit(0, invented(number));
+    }
+
+    cluster.sync();
+    assert_eq!(cluster.used(1, request.key), 0);
+}
+
+#[test]
+fn of_equally_used_keys_the_oldest_are_evicted() {
+    let mut cluster = Cluster::with_keys(1, 100);
+    for number in 0..200 {
+        cluster.admit(0, invented(number));
+        cluster.advance(SECOND);
+    }
+    for number in 0..50 {
+        assert_eq!(cluster.used(0, invented(number).key), 0);
+        assert_eq!(cluster.used(0, invented(199 - number).key), 1);
+    }
+}
+
+#[test]
+fn requests_that_are_refunded_share_entries_and_evict_no_key() {
+    let mut cluster = Cluster::with_keys(1, 16);
+    cluster.admit(0, rate(10, HOUR));
+    for _ in 0..1_000 {
+        cluster.refund(0, cluster.admit(0, rate(10, HOUR)));
+        cluster.advance(10 * MILLISECOND);
+    }
+    assert_eq!(cluster.nodes[0].limiter.evictions().keys, 0);
 }

@@ -5,7 +5,7 @@ use std::{
     thread,
 };
 
-use limits::{RESERVATION_ROUND_TIMEOUT, Rule, Scope, Timeframe};
+use limits::{RESERVATION_ROUND_TIMEOUT, Reader, Request, Rule, Scope, Shortage, Timeframe};
 use proptest::prelude::*;
 
 use crate::cluster::*;
@@ -279,5 +279,86 @@ fn released_costs_beyond_32_bits_leave_nothing_behind() {
         cluster.refund(0, receipt);
         cluster.run(SECOND);
         assert_eq!(cluster.used(1, KEY), 0);
+    }
+}
+
+/// True if node 0 must ask its peers before it decides about this hold.
+fn must_ask(cluster: &Cluster, request: Request) -> bool {
+    cluster.begin_reserve(0, request).try_recv().is_err()
+}
+
+#[test]
+fn an_allowance_is_used_up_and_ends_when_the_limit_or_the_peers_change() {
+    for (cost, limit, loses_peer, asks) in [
+        (33, 100, false, false),
+        (34, 100, false, true),
+        (1, 101, false, true),
+        (1, 100, true, true),
+    ] {
+        // The node gets the cost of this request, and a third of the rest.
+        let mut cluster = Cluster::new(3);
+        cluster.reserve(0, quota(100)).unwrap();
+        if loses_peer {
+            cluster.isolate(2);
+        }
+        let request = quota(limit).with_cost(cost);
+        assert_eq!(must_ask(&cluster, request), asks, "{cost} of {limit}");
+    }
+}
+
+#[test]
+fn a_flooded_key_is_refused_without_asking_and_a_contended_permit_needs_the_peers() {
+    for (pause, is_released, asks) in [
+        (19 * MILLISECOND, false, false),
+        (20 * MILLISECOND, false, true),
+        (999 * MILLISECOND, true, true),
+        (SECOND, true, false),
+    ] {
+        let mut cluster = Cluster::new(2);
+        let receipt = cluster.reserve(1, concurrency(1)).unwrap();
+        assert_eq!(cluster.reserve(0, concurrency(1)), None);
+        if is_released {
+            cluster.refund(1, receipt);
+            cluster.sync();
+        }
+        cluster.advance(pause);
+        assert_eq!(must_ask(&cluster, concurrency(1)), asks, "{pause:?}");
+    }
+}
+
+#[test]
+fn a_node_with_a_stalled_pusher_still_counts_the_charges_of_peers() {
+    let mut cluster = Cluster::new(2);
+    cluster.admit(1, quota(1));
+    cluster.sync();
+    let decision = cluster.nodes[0].limiter.hold_alone(quota(1), START);
+    assert_eq!(decision.admission, None);
+}
+
+#[test]
+fn a_snapshot_has_only_the_holds_of_its_own_node() {
+    for (holder, used) in [(1, 1), (2, 0)] {
+        let mut cluster = Cluster::new(3);
+        cluster.reserve(holder, concurrency(1)).unwrap();
+        cluster.restart(0);
+        cluster.restore(0, &cluster.snapshot(1, Reader::Peer(&[])));
+        assert_eq!(cluster.used(0, KEY), used);
+    }
+}
+
+#[test]
+fn the_wait_for_a_quota_is_short_only_if_refunds_can_make_room() {
+    let mut cluster = Cluster::new(1);
+    cluster.admit(0, quota(10).with_cost(4));
+    cluster.reserve(0, quota(10).with_cost(4)).unwrap();
+    for (cost, now, wait) in [
+        (2, START, None),
+        (6, START, Some(5 * SECOND)),
+        (6, PERIOD.ends_at() - SECOND, Some(SECOND)),
+        (7, START, Some(24 * HOUR)),
+    ] {
+        let limiter = &cluster.nodes[0].limiter;
+        let shortage = limiter.shortage(quota(10).with_cost(cost), now);
+        assert_eq!(shortage, wait.map(|wait| Shortage { remaining: 2, wait }));
     }
 }

@@ -149,3 +149,22 @@ fn a_request_from_before_a_reset_gets_no_refund() {
         assert_eq!(cluster.used(0, KEY), 10);
     }
 }
+
+#[test]
+fn a_request_from_before_a_reset_still_pays_its_additional_cost() {
+    let cluster = Cluster::new(1);
+    let receipt = cluster.admit(0, quota(10).with_cost(5));
+    cluster.set_store(0, &Store::new(1, &[]));
+    cluster.settle(0, receipt, 8);
+    assert_eq!(cluster.used(0, KEY), 3);
+}
+
+#[test]
+fn a_request_from_after_a_reset_gets_its_refund_and_is_not_reset_again() {
+    let cluster = Cluster::new(1);
+    cluster.set_store(0, &Store::new(1, &[]));
+    let receipt = cluster.admit(0, quota(10).with_cost(5));
+    cluster.set_store(0, &Store::new(1, &[]));
+    cluster.settle(0, receipt, 2);
+    assert_eq!(cluster.used(0, KEY), 2);
+}

@@ -205,3 +205,45 @@ fn a_new_key_is_stored_until_a_day_after_its_period() {
     cluster.advance(2 * HOUR);
     assert_eq!(unstored(&cluster), []);
 }
+
+#[test]
+fn the_sum_of_old_processes_covers_no_other_node_and_no_later_process() {
+    let mut cluster = Cluster::new(3);
+    cluster.admit(1, quota(10));
+    cluster.admit(2, quota(10).with_cost(2));
+    cluster.sync();
+
+    let earlier = |started_at: Timestamp| NodeBoot {
+        started_at,
+        ..cluster.nodes[1].boot
+    };
+    let counts = [
+        count(earlier(Timestamp::EPOCH), 4),
+        count(earlier(START - HOUR), 1),
+    ];
+    cluster.set_store(0, &Store::new(0, &counts));
+    assert_eq!(cluster.used(0, KEY), 8);
+
+    let counts = [
+        count(earlier(Timestamp::EPOCH), 6),
+        count(earlier(START + HOUR), 1),
+    ];
+    cluster.set_store(0, &Store::new(0, &counts));
+    assert_eq!(cluster.used(0, KEY), 9);
+}
+
+#[test]
+fn a_request_that_is_refunded_at_once_does_not_enter_the_store() {
+    let cluster = Cluster::new(1);
+    cluster.refund(0, cluster.admit(0, quota(10)));
+    assert_eq!(unstored(&cluster), []);
+}
+
+#[test]
+fn a_stored_key_gets_its_last_counts_however_late_and_with_its_resets() {
+    let mut cluster = Cluster::new(1);
+    cluster.set_store(0, &Store::new(2, &[]));
+    cluster.admit(0, quota(10));
+    cluster.advance(49 * HOUR);
+    assert_eq!(unstored(&cluster)[0].usage.resets, 2);
+}
