@@ -58,9 +58,9 @@ pub(crate) async fn report_periodically(
 
 async fn run_round(cluster: &ClusterHandle, clocks: &watch::Receiver<Clocks>) {
     let clocks = clocks.borrow().clone();
-    if cluster.leading_term().is_some() && clocks.is_settled {
+    if cluster.leading_term().is_some() {
         let committed = cluster.consensus.usage().borrow().clone();
-        let keys = expired(&committed, Timestamp::now());
+        let keys = expired(&committed, &clocks, Timestamp::now());
         if let Err(error) = delete(&cluster.consensus, &keys, TIMEOUT).await {
             tracing::debug!(%error, "the usage of old periods is deleted later");
         }
@@ -81,7 +81,11 @@ pub(crate) async fn follow(mut usage: watch::Receiver<Usage>, view: Arc<View>) {
     }
 }
 
-fn expired(usage: &Usage, now: Timestamp) -> Vec<u64> {
+/// Returns the keys to delete. A clock that has not settled may be far ahead, so it deletes none.
+fn expired(usage: &Usage, clocks: &Clocks, now: Timestamp) -> Vec<u64> {
+    if !clocks.is_settled {
+        return Vec::new();
+    }
     let expired = usage.iter().filter(|used| used.expires_at() < now);
     expired.map(|used| used.key).collect()
 }
@@ -197,10 +201,96 @@ fn prepare(
 
 #[cfg(test)]
 mod tests {
+    use limits::{Key, KeyName, LimitName, Period, PolicyId, Request, Rule, Timeframe};
+    use model::{Kind, Name, Op};
+
     use super::*;
+    use crate::cluster::counters::Counters;
+
+    fn config() -> Config {
+        Config::default().with_ops(&[Op::Put {
+            kind: Kind::Policy,
+            name: Name::new("paid").unwrap(),
+            doc: br#"{"type":"quota"}"#.as_slice().into(),
+        }])
+    }
+
+    /// Holds one request of a quota. The key gets a name if `policy` is set.
+    fn hold(view: &View, key: u64, policy: Option<&str>) -> limits::Receipt {
+        let period = Period {
+            number: 1,
+            ends_at_minute: u32::MAX,
+        };
+        let request = Request {
+            key: Key::new(key).unwrap(),
+            rule: Rule::new(9, Timeframe::Period(period), PolicyId::default()).unwrap(),
+            cost: 1,
+        };
+        let decision = view.limiter.hold_alone(request, Timestamp::now());
+        if let Some(policy) = policy {
+            let limit = Arc::new(LimitName {
+                policy: policy.to_owned(),
+                limit: None,
+            });
+            let by = "consumer acme".into();
+            view.limiter.set_name(request.key, KeyName { limit, by });
+        }
+        decision.admission.unwrap().receipt
+    }
+
+    /// Returns a key that was reset, so that any new key may replace it.
+    fn obsolete(key: u64) -> QuotaUsage {
+        QuotaUsage {
+            key,
+            period: 1,
+            policy: "paid".to_owned(),
+            ..QuotaUsage::default()
+        }
+    }
+
+    fn sorted_keys(reports: &[QuotaUsage]) -> Vec<u64> {
+        let mut keys: Vec<u64> = reports.iter().map(|report| report.key).collect();
+        keys.sort_unstable();
+        keys
+    }
 
     #[test]
-    fn the_usage_of_a_day_is_deleted_after_a_week() {
+    fn a_key_is_reported_only_with_a_final_cost_and_a_known_name() {
+        let view = Counters::for_tests(&gateway_proxy::Registry::new()).view();
+        let mut committed = Usage::default();
+        committed.insert(obsolete(2));
+        view.set_usage(committed.clone());
+        // This key has just left the store.
+        committed.insert(obsolete(3));
+
+        for (key, policy) in [(1, Some("paid")), (2, None), (3, None), (4, None)] {
+            view.limiter.confirm(hold(&view, key, policy));
+        }
+        hold(&view, 5, Some("paid"));
+        let (deletions, reports) = prepare(&view, &committed, &config(), usage::KEYS_MAX, None);
+        assert!(deletions.is_empty());
+        assert_eq!(sorted_keys(&reports), [1, 2]);
+    }
+
+    #[test]
+    fn only_new_keys_need_room_in_a_full_store() {
+        let view = Counters::for_tests(&gateway_proxy::Registry::new()).view();
+        let mut committed = Usage::default();
+        for key in 3..INVENTED_KEYS_MAX as u64 + 1 {
+            committed.insert(obsolete(key));
+        }
+        for (key, policy) in [(1, "paid"), (2, "deleted"), (3, "paid")] {
+            view.limiter.confirm(hold(&view, key, Some(policy)));
+        }
+
+        let capacity = committed.key_count();
+        let (deletions, reports) = prepare(&view, &committed, &config(), capacity, None);
+        assert_eq!(deletions.len(), 1);
+        assert_eq!(sorted_keys(&reports), [1, 3]);
+    }
+
+    #[test]
+    fn the_usage_of_a_day_is_deleted_after_a_week_of_a_settled_clock() {
         let mut usage = Usage::default();
         for day in [12_u32, 13, 20] {
             usage.insert(QuotaUsage {
@@ -211,6 +301,12 @@ mod tests {
             });
         }
         let now = Timestamp::from_secs(20 * 86_400 + 3_600);
-        assert_eq!(expired(&usage, now), [12]);
+        let mut clocks = Clocks {
+            is_confirmed: true,
+            ..Clocks::default()
+        };
+        assert!(expired(&usage, &clocks, now).is_empty());
+        clocks.is_settled = true;
+        assert_eq!(expired(&usage, &clocks, now), [12]);
     }
 }

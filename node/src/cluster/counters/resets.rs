@@ -78,3 +78,76 @@ impl View {
         keys
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use limits::{Key, KeyName, LimitName, Period, PolicyId, Request, Scope, Timeframe};
+    use model::Name;
+
+    use super::*;
+    use crate::cluster::counters::Counters;
+
+    /// Charges a key of a limit of 10 with this cost.
+    fn charge(view: &View, key: u64, policy: &str, timeframe: Timeframe, cost: u32) {
+        let request = Request {
+            key: Key::new(key).unwrap(),
+            rule: Rule::new(10, timeframe, PolicyId::default()).unwrap(),
+            cost: 1,
+        };
+        let now = Timestamp::now();
+        let admission = view.limiter.acquire(request, now).admission.unwrap();
+        view.limiter.settle(admission.receipt, cost, now);
+
+        let limit = Arc::new(LimitName {
+            policy: policy.to_owned(),
+            limit: None,
+        });
+        let by = format!("consumer c{key}").into();
+        view.limiter.set_name(request.key, KeyName { limit, by });
+    }
+
+    #[test]
+    fn a_reset_finds_only_the_selected_keys_that_still_count() {
+        let window = |length_ms| Timeframe::Window {
+            length_ms,
+            scope: Scope::Cluster,
+        };
+        let period = |ends_at_minute| {
+            Timeframe::Period(Period {
+                number: 1,
+                ends_at_minute,
+            })
+        };
+        let view = Counters::for_tests(&gateway_proxy::Registry::new()).view();
+        charge(&view, 1, "api", window(86_400_000), 1);
+        charge(&view, 2, "web.api", window(86_400_000), 1);
+        charge(&view, 3, "api", window(9_999), 1);
+        charge(&view, 4, "api", window(9_999), 1_000);
+        charge(&view, 5, "api", period(u32::MAX), 1);
+        charge(&view, 6, "web.api", period(u32::MAX), 1);
+        charge(&view, 7, "api", period(1), 1);
+
+        let name = |text: &str| Name::new(text).unwrap();
+        for (of_quotas, team, consumer, expected) in [
+            (false, None, None, vec![1, 2, 4]),
+            (true, None, None, vec![5, 6]),
+            (false, Some("web"), None, vec![2]),
+            (true, Some("web"), None, vec![6]),
+            (false, None, Some("c1"), vec![1]),
+        ] {
+            let query = FindKeys {
+                selection: KeySelection {
+                    consumer: consumer.map(name),
+                    ..KeySelection::default()
+                },
+                visibility: Visibility::new(team.map(name)),
+                of_quotas,
+            };
+            let forgotten_at_s = Timestamp::now().as_secs() + 2 * 86_400;
+            let mut found = view.find_keys(&query);
+            found.sort_by_key(|used| used.key);
+            assert_eq!(Vec::from_iter(found.iter().map(|used| used.key)), expected);
+            assert!(found.iter().all(|used| used.ends_at_s >= forgotten_at_s));
+        }
+    }
+}

@@ -336,6 +336,11 @@ mod tests {
         }
         full.insert(current(7, "free", 1));
 
+        let reset_rate_limit = QuotaUsage {
+            period: 0,
+            ..current(1, "paid", 0)
+        };
+
         let config = config();
         for (stored, policy, by, deleted) in [
             (current(1, "paid", 1), "paid", "", None),
@@ -350,6 +355,10 @@ mod tests {
             (of_consumer(ended(1, "paid")), "paid", "", None),
             (of_consumer(ended(1, "paid")), "paid", CONSUMER, Some(7)),
             (ended(1, "free"), "paid", CONSUMER, Some(1)),
+            (current(1, "paid", 1), "paid", CONSUMER, Some(7)),
+            (current(1, "paid", 1), "paid", "key k1", Some(7)),
+            (current(1, "paid", 1), "paid", "x-key k1", None),
+            (reset_rate_limit, "free", "", None),
         ] {
             let mut usage = full.clone();
             usage.insert(stored.clone());
@@ -361,5 +370,56 @@ mod tests {
                 "{stored:?} {policy} {by}"
             );
         }
+    }
+
+    /// Offers a new key to a store with these keys. Returns the deletions if the key gets room.
+    fn offer(
+        stored: &[QuotaUsage],
+        capacity: usize,
+        now: Option<Timestamp>,
+        by: &str,
+    ) -> Option<Vec<u64>> {
+        let mut usage = Usage::default();
+        for used in stored {
+            usage.insert(used.clone());
+        }
+        let config = config();
+        let mut room = Room::new(&usage, &config, capacity, now);
+        room.take("free", by).then(|| room.into_deletions())
+    }
+
+    #[test]
+    fn a_period_makes_room_only_after_its_grace_and_by_a_reliable_clock() {
+        let grace_ends_at = Timestamp::from_secs(2 * 86_400) + Period::END_GRACE;
+        for (now, deletions) in [
+            (NOW, Some(vec![1])),
+            (Some(grace_ends_at), None),
+            (None, None),
+        ] {
+            assert_eq!(offer(&[ended(1, "free")], 1, now, ""), deletions, "{now:?}");
+        }
+    }
+
+    #[test]
+    fn a_consumer_displaces_no_current_key_of_a_consumer() {
+        let paid = of_consumer(ended(1, "paid"));
+        let free = of_consumer(current(2, "free", 1));
+        assert_eq!(offer(&[paid, free], 2, NOW, "consumer new"), None);
+    }
+
+    #[test]
+    fn a_store_above_its_capacity_loses_the_oldest_periods_and_then_the_least_used_parts() {
+        let older = QuotaUsage {
+            ends_at_s: 86_400,
+            ..ended(2, "free")
+        };
+        let generous = QuotaUsage {
+            limit: 100,
+            ..current(4, "free", 5)
+        };
+        let stored = [ended(1, "free"), older, current(3, "free", 1), generous];
+        assert_eq!(offer(&stored, 2, NOW, "consumer new"), Some(vec![2, 1, 4]));
+        assert_eq!(offer(&stored, 2, NOW, ""), None);
+        assert_eq!(offer(&stored, 5, NOW, ""), Some(Vec::new()));
     }
 }
