@@ -12,6 +12,8 @@ pub mod mirror;
 mod repeat;
 pub mod response_body;
 pub mod stream;
+#[cfg(test)]
+mod tests;
 
 use std::{
     cell::Cell,

@@ -297,7 +297,101 @@ impl Body for ReplayReader {
 
 #[cfg(test)]
 mod tests {
+    use std::{collections::VecDeque, task::Waker};
+
     use super::*;
+    use crate::client::upload::ChangedBody;
+
+    /// A body with these frames.
+    #[derive(Debug)]
+    struct Frames(VecDeque<Result<Frame<Bytes>, BodyError>>, RequestBody);
+
+    impl Body for Frames {
+        type Data = Bytes;
+        type Error = BodyError;
+
+        fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> FramePoll {
+            Poll::Ready(self.0.pop_front())
+        }
+    }
+
+    impl ChangedBody for Frames {
+        fn source(&self) -> &RequestBody {
+            &self.1
+        }
+    }
+
+    fn data(text: &'static str) -> Frame<Bytes> {
+        Frame::data(Bytes::from_static(text.as_bytes()))
+    }
+
+    /// Saves up to 4 bytes of a body that has `ab`, and then this frame.
+    fn saving(last: Result<Frame<Bytes>, BodyError>, memory: &ReplayMemory) -> Rc<Replay> {
+        let frames = Frames([Ok(data("ab")), last].into(), RequestBody::Empty);
+        Replay::new(RequestBody::Changed(Box::new(frames)), 4, memory)
+    }
+
+    fn poll(body: &mut RequestBody) -> FramePoll {
+        Pin::new(body).poll_frame(&mut Context::from_waker(Waker::noop()))
+    }
+
+    /// Returns the data up to the end or an error.
+    fn read(mut body: RequestBody) -> Vec<u8> {
+        let mut all = Vec::new();
+        while let Poll::Ready(Some(Ok(frame))) = poll(&mut body) {
+            all.extend(frame.into_data().unwrap_or_default());
+        }
+        all
+    }
+
+    #[test]
+    fn a_body_that_is_too_large_or_broken_is_not_sent_again() {
+        let trailers = HeaderMap::from_iter([(http::header::AGE, http::HeaderValue::from(1))]);
+        for (last, is_kept) in [
+            (Ok(data("cd")), true),
+            (Ok(data("cde")), false),
+            (Ok(Frame::trailers(trailers)), false),
+            (Err(BodyError::Short), false),
+        ] {
+            let memory = ReplayMemory::default();
+            let replay = saving(last, &memory);
+            let first = read(replay.clone().restart().unwrap());
+
+            let expected = is_kept.then_some(first);
+            assert_eq!(replay.copy().map(Vec::from), expected);
+            assert_eq!(replay.clone().additional_reader().map(read), expected);
+            assert_eq!(replay.clone().restart().map(read), expected);
+            assert_eq!(memory.0.get() > 0, is_kept);
+            drop(replay);
+            assert_eq!(memory.0.get(), 0);
+        }
+    }
+
+    #[test]
+    fn only_the_newest_attempt_reads_an_incomplete_body() {
+        let replay = saving(Ok(data("cd")), &ReplayMemory::default());
+        let mut first = replay.clone().restart().unwrap();
+        assert!(poll(&mut first).is_ready());
+        assert!(replay.clone().additional_reader().is_none());
+        assert_eq!(replay.copy(), None);
+
+        let second = replay.restart().unwrap();
+        assert!(poll(&mut first).is_pending());
+        assert_eq!(read(second), b"abcd");
+    }
+
+    #[test]
+    fn no_body_is_saved_beyond_the_memory_of_the_worker() {
+        let needed = 4 + 2 * size_of::<BufferedFrame>();
+        for (free, is_kept) in [(needed, true), (needed - 1, false), (0, false)] {
+            let used = (64 << 20) - free;
+            let memory = ReplayMemory(Rc::new(Cell::new(used)));
+            let replay = saving(Ok(data("cd")), &memory);
+            assert_eq!(read(replay.clone().restart().unwrap()), b"abcd");
+            assert_eq!(replay.is_kept(), is_kept, "{free}");
+            assert_eq!(memory.0.get() > used, is_kept, "{free}");
+        }
+    }
 
     #[test]
     fn the_overhead_for_each_chunk_is_counted() {

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, sync::atomic::Ordering::SeqCst};
 use crate::support::{
     Client, Origin, ReceivedResponse, TestGateway,
     http2::{Frames, Http2Origin, RST_STREAM},
-    ok, settings, start_with_upstream, wait_until, with_timeout,
+    ok, settings, start_with_upstream, unused_address, wait_until, with_timeout,
 };
 use serde_json::{Value, json};
 use tokio::{io::BufReader, net::TcpListener, task::JoinHandle};
@@ -138,6 +138,67 @@ async fn requests_that_are_unsafe_to_repeat_are_not_hedged() {
         assert_eq!(response.await.unwrap().body, "slow");
     }
     assert_eq!(count(&gateway, "hedges_total"), 1.0);
+}
+
+#[tokio::test]
+async fn a_request_gets_no_more_hedges_than_each_limit_allows() {
+    let mut silent = Vec::new();
+    for _ in 0..4 {
+        silent.push(ManualTarget::start().await);
+    }
+    let all: Vec<_> = silent.iter().map(ManualTarget::address).collect();
+    let after_a_retry = [&[unused_address()][..], &all[..]].concat();
+    let call = "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\n\
+                Content-Length: 5\r\n\r\nhello";
+    let too_large = "PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n\
+                     5\r\nhello\r\n0\r\n\r\n";
+
+    let cases = [
+        (&all[..], json!({"hedge": {"after": "1ms"}}), GET, 2.0),
+        (&all[..], json!({"limits": {"requests": 2}}), GET, 2.0),
+        (&all[..1], json!({}), GET, 1.0),
+        (&after_a_retry[..], json!({}), GET, 4.0),
+        (&all[..], json!({"retry": {"on": [503]}}), call, 1.0),
+        (
+            &all[..],
+            json!({"retry": {"body_bytes_max": 4}}),
+            too_large,
+            1.0,
+        ),
+    ];
+    let checks = cases.map(|(targets, fields, request, attempts_max)| async move {
+        let mut spec = json!({
+            "hedge": {"after": "1ms", "max": 3},
+            "retry": {"attempts": 3},
+            "timeout": {"request": "100ms"},
+        });
+        for (name, value) in fields.as_object().unwrap() {
+            spec[name] = value.clone();
+        }
+        let gateway = start_with_targets(targets, spec);
+        send_request(&gateway, request).await.await.unwrap();
+
+        // On a slow machine, there may be fewer attempts before the timeout.
+        let attempts = count(&gateway, "attempts_total");
+        assert!(attempts <= attempts_max, "{attempts}: {fields} {request}");
+    });
+    futures::future::join_all(checks).await;
+}
+
+#[tokio::test]
+async fn an_error_status_that_is_not_retried_ends_the_race() {
+    let first = ManualTarget::start().await;
+    let second = ManualTarget::start().await;
+    let spec = json!({"retry": {"on": ["503"]}});
+    let gateway = start_with_targets(&[first.address(), second.address()], spec);
+    let response = send_request(&gateway, GET).await;
+    let mut losing = first.next_request().await;
+    let mut winning = second.next_request().await;
+    winning
+        .write("HTTP/1.1 500 X\r\nContent-Length: 0\r\n\r\n")
+        .await;
+    assert_eq!(response.await.unwrap().status, 500);
+    assert_eq!(losing.rest().await, "");
 }
 
 #[tokio::test]

@@ -1,10 +1,12 @@
 //! Retries: which requests are resent, after which failures, and how often.
 
 use crate::support::{
-    Origin, ReceivedResponse, TestGateway, ok, settings, start_with_upstream, unused_address,
+    Client, Origin, ReceivedResponse, TestGateway,
+    http2::{DATA, Frames, HEADERS, RST_STREAM},
+    ok, settings, start_with_upstream, unused_address, wait_until, with_timeout,
 };
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
+use tokio::{io::BufReader, net::TcpListener};
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 const POST: &str = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello";
@@ -231,4 +233,177 @@ async fn requests_that_were_not_sent_try_all_targets_within_the_attempts() {
         gateway.metric("phalanx_upstream_retries_refused_total{upstream=\"u\"}"),
         Some(0.0)
     );
+}
+
+fn attempts(gateway: &TestGateway) -> Option<f64> {
+    gateway.metric("phalanx_upstream_attempts_total{upstream=\"u\"}")
+}
+
+#[tokio::test]
+async fn a_request_that_the_target_has_processed_is_not_sent_again() {
+    let origin = Origin::with_response(|request| match request.head.split(' ').nth(1) {
+        Some("/close") => String::new(),
+        Some("/invalid") => "HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n".to_owned(),
+        _ => ok(""),
+    })
+    .await;
+    let retry = json!({"on": ["connect", "reset", "5xx"], "body_bytes_max": 64});
+    let gateway = start_with_targets(&[&origin], json!({"retry": retry}));
+    let post = POST.replace(" / ", " /close ");
+    let call = post.replace("Host: a", "Host: a\r\nContent-Type: application/grpc");
+
+    for request in [post, call, GET.replace(" / ", " /invalid ")] {
+        // The second request uses the idle connection of the first one.
+        let before = origin.count();
+        ask(&gateway, GET).await;
+        ask(&gateway, &request).await;
+        assert_eq!(origin.count(), before + 2, "{request}");
+    }
+}
+
+#[tokio::test]
+async fn refused_connections_are_retried_as_often_as_configured() {
+    let targets = json!([{"address": unused_address().to_string()}]);
+    for (retry, expected) in [
+        (json!({"attempts": 3, "backoff": {"base": "0s"}}), 4.0),
+        (json!({"on": ["reset"]}), 1.0),
+    ] {
+        let gateway = start_with_upstream(settings(), json!({"targets": targets, "retry": retry}));
+        assert_eq!(ask(&gateway, POST).await.status, 502);
+        assert_eq!(attempts(&gateway), Some(expected), "{retry}");
+    }
+}
+
+#[tokio::test]
+async fn a_retry_waits_for_retry_after_unless_the_total_timeout_comes_first() {
+    let busy = with_body("503 X\r\nRetry-After: 30").await;
+    let retry = json!({"on": ["503"], "backoff": {"base": "0s", "max": "1m"}});
+    let hurried = json!({"retry": retry, "timeout": {"request": "10s"}});
+    let gateway = start_with_targets(&[&busy], hurried);
+    assert_eq!(ask(&gateway, GET).await.status, 503);
+    assert_eq!(busy.count(), 1);
+
+    let gateway = start_with_targets(&[&busy], json!({"retry": retry}));
+    let mut waiting = gateway.client().await;
+    waiting.write(GET).await;
+    let retries = "phalanx_upstream_retries_total{upstream=\"u\",reason=\"status\"}";
+    wait_until(|| gateway.metric(retries) >= Some(1.0)).await;
+    // A later request, which is not retried, ends before the first one has its next attempt.
+    assert_eq!(ask(&gateway, POST).await.status, 503);
+    assert_eq!(attempts(&gateway), Some(2.0));
+}
+
+/// Accepts a connection, and reads the head of its first request.
+async fn accept(listener: &TcpListener) -> Client {
+    let (stream, _) = with_timeout(listener.accept()).await.unwrap();
+    let mut connection = Client(BufReader::new(stream));
+    connection.head().await;
+    connection
+}
+
+#[tokio::test]
+async fn after_a_broken_connection_retries_avoid_the_idle_connections_of_its_target() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let target = json!({"address": listener.local_addr().unwrap().to_string()});
+    let gateway = start_with_upstream(settings(), json!({"targets": [target]}));
+    let mut client = gateway.client().await;
+    let mut other = gateway.client().await;
+    client.write(GET).await;
+    let mut one = accept(&listener).await;
+    other.write(GET).await;
+    let mut two = accept(&listener).await;
+    one.write(ok("")).await;
+    two.write(ok("")).await;
+    client.response().await;
+    other.response().await;
+
+    client.write(GET).await;
+    let uses_one = tokio::select! {
+        _ = one.head() => true,
+        _ = two.head() => false,
+    };
+    let (used, _idle) = if uses_one { (one, two) } else { (two, one) };
+    drop(used);
+    drop(accept(&listener).await);
+    accept(&listener).await.write(ok("third")).await;
+    assert_eq!(client.response().await.body, "third");
+}
+
+/// Starts a gateway with this `retry`, and an HTTP/2 target whose frames the test writes.
+async fn start_with_http2_target(retry: Value) -> (TestGateway, TcpListener) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let target = json!({"address": listener.local_addr().unwrap().to_string()});
+    let upstream = json!({"targets": [target], "protocol": "http2", "retry": retry});
+    (start_with_upstream(settings(), upstream), listener)
+}
+
+/// Waits for a request, and reads this many bytes of its body. Returns its stream.
+async fn read_request(frames: &mut Frames, length: usize) -> u32 {
+    let stream = with_timeout(frames.request()).await.unwrap();
+    if length > 0 {
+        // WINDOW_UPDATE, for the connection and for the stream.
+        for id in [0, stream] {
+            frames.write(8, 0, id, &1_000_000_u32.to_be_bytes()).await;
+        }
+    }
+    let mut bytes = 0;
+    while bytes < length {
+        let (kind, _, length) = with_timeout(frames.frame()).await.unwrap();
+        bytes += if kind == DATA { length } else { 0 };
+    }
+    stream
+}
+
+#[tokio::test]
+async fn a_reset_stream_is_not_resent_unless_that_is_safe() {
+    const INTERNAL_ERROR: u8 = 2;
+    const REFUSED_STREAM: u8 = 7;
+    const CANCEL: u8 = 8;
+    let grpc = "Content-Type: application/grpc\r\n";
+    let large_head = format!("X-Large: {}\r\n", "a".repeat(9_000));
+
+    for (method, headers, length, has_head, code) in [
+        ("POST", "", 5, false, INTERNAL_ERROR),
+        ("POST", "", 0, false, CANCEL),
+        ("POST", "", 64 * 1024 + 1, false, REFUSED_STREAM),
+        ("POST", grpc, 5, false, INTERNAL_ERROR),
+        ("POST", grpc, 5, true, INTERNAL_ERROR),
+        ("GET", large_head.as_str(), 0, false, INTERNAL_ERROR),
+    ] {
+        let (gateway, listener) = start_with_http2_target(json!({"on": ["reset", 503]})).await;
+        let body = "x".repeat(length);
+        let request = format!(
+            "{method} / HTTP/1.1\r\nHost: a\r\n{headers}Content-Length: {length}\r\n\r\n{body}"
+        );
+        let serving = async {
+            let mut frames = with_timeout(Frames::accept(&listener)).await;
+            let stream = read_request(&mut frames, length).await;
+            if has_head {
+                // END_HEADERS, and `:status: 200`.
+                frames.write(HEADERS, 4, stream, &[0x88]).await;
+            }
+            frames.write(RST_STREAM, 0, stream, &[0, 0, 0, code]).await;
+            frames
+        };
+        let (_response, _frames) = tokio::join!(ask(&gateway, &request), serving);
+        assert_eq!(attempts(&gateway), Some(1.0), "{method} {length} {code}");
+    }
+}
+
+#[tokio::test]
+async fn a_refused_call_is_resent_with_its_body() {
+    let retry = json!({"on": ["reset", 503], "attempts": 1});
+    let (gateway, listener) = start_with_http2_target(retry).await;
+    let mut client = gateway.client().await;
+    client
+        .write(POST.replace("Host: a", "Host: a\r\nContent-Type: application/grpc"))
+        .await;
+
+    let mut frames = with_timeout(Frames::accept(&listener)).await;
+    let stream = read_request(&mut frames, 5).await;
+    // The error code is REFUSED_STREAM.
+    frames.write(RST_STREAM, 0, stream, &[0, 0, 0, 7]).await;
+    let stream = read_request(&mut frames, 5).await;
+    frames.ok(stream).await;
+    assert!(client.head().await.starts_with("HTTP/1.1 200"));
 }

@@ -309,6 +309,14 @@ async fn unreachable_targets_are_skipped_and_ejected() {
     put(&gateway, &[(Kind::Upstream, "u", to(&[unused_address()]))]).await;
     assert_eq!(rest(&mut open(gateway.tcp("one")).await).await.0, b"");
     wait_until(|| gateway.ended_connections("unconnected") == 1.0).await;
+    assert_eq!(gateway.metric("phalanx_retries_total"), Some(1.0 + 2.0));
+
+    // Without `connect` in `retry.on`, it makes only one attempt.
+    let mut upstream = to(&[unused_address()]);
+    upstream["retry"] = json!({"on": ["reset"]});
+    put(&gateway, &[(Kind::Upstream, "u", upstream)]).await;
+    assert_eq!(rest(&mut open(gateway.tcp("one")).await).await.0, b"");
+    assert_eq!(gateway.metric("phalanx_retries_total"), Some(1.0 + 2.0));
 }
 
 #[tokio::test]

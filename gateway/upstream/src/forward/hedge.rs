@@ -267,7 +267,7 @@ mod tests {
     use model::Name;
 
     use super::*;
-    use crate::{compiled::CompileContext, sources::Sources};
+    use crate::{compiled::CompileContext, connection::breaker::WaitingGuard, sources::Sources};
 
     #[test]
     fn a_hedge_counts_as_a_request_if_the_upstream_limits_them() {
@@ -289,5 +289,12 @@ mod tests {
         drop(hedge);
         assert!(matches!(admit_hedge(&limited), Admission::Counted(_)));
         drop(first_attempt);
+
+        // A hedge must not take the connection for which a request waits.
+        let crowded = upstream(r#""connections":1"#);
+        let waiting = WaitingGuard::begin(crowded.connections.as_ref().unwrap(), None, 1);
+        assert!(matches!(admit_hedge(&crowded), Admission::Refused));
+        drop(waiting);
+        assert!(matches!(admit_hedge(&crowded), Admission::Unlimited));
     }
 }

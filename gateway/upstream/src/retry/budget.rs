@@ -153,6 +153,42 @@ mod tests {
         assert!((0..100).all(|turn| !budget.take(&config, turn * 100, turn * 1_000)));
     }
 
+    #[test]
+    fn tokens_expire_gradually_and_no_jump_of_the_clock_adds_more() {
+        let config = RetryBudget {
+            percent: 100,
+            min_per_s: 1,
+        };
+        let wraps_at = 1 << 32;
+        for (first_ms, second_ms, expected) in [
+            (1_000, 1_000, 100),
+            (1_000, 6_000, 50 + 5),
+            (1_000, 3_600_000, 10),
+            // The clock of another thread is behind.
+            (1_000, 990, 100),
+            (wraps_at - 1_000, wraps_at + 4_000, 50 + 5),
+        ] {
+            // 91 requests and ten seconds' worth of the minimum leave 100 after the first retry.
+            let budget = Budget::default();
+            assert!(budget.take(&config, 91, first_ms));
+            let retries = (0..200).filter(|_| budget.take(&config, 91, second_ms));
+            assert_eq!(retries.count(), expected, "{first_ms} {second_ms}");
+        }
+    }
+
+    #[test]
+    fn requests_and_time_are_not_credited_twice_if_a_thread_is_behind() {
+        let budget = Budget::default();
+        let config = RetryBudget {
+            percent: 100,
+            min_per_s: 1,
+        };
+        let retries = (0..100).filter(|_| budget.take(&config, 5, 9_000));
+        assert_eq!(retries.count(), 15);
+        assert!(!budget.take(&config, 0, 1_000));
+        assert!(!budget.take(&config, 5, 9_000));
+    }
+
     proptest! {
         #[test]
         fn retries_never_exceed_the_budget(
