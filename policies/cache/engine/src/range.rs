@@ -161,4 +161,15 @@ mod tests {
             );
         }
     }
+
+    #[test]
+    fn a_weak_etag_is_no_condition_even_if_the_response_has_it() {
+        let weak = HeaderValue::from_static("W/\"a\"");
+        let request = HeaderMap::from_iter([
+            (header::RANGE, HeaderValue::from_static("bytes=0-0")),
+            (header::IF_RANGE, weak.clone()),
+        ]);
+        let response = HeaderMap::from_iter([(header::ETAG, weak)]);
+        assert_eq!(requested(&request, &response, 10), Part::Whole);
+    }
 }

@@ -143,4 +143,24 @@ mod tests {
             .unwrap();
         assert_eq!(read(&headers, &names), Err(Unstorable::Tags));
     }
+
+    #[test]
+    fn a_response_has_at_most_256_readable_tags_of_1_kib() {
+        let names = [HeaderName::from_static("surrogate-key")];
+        for (value, is_valid) in [
+            ("x ".repeat(256), true),
+            ("x".repeat(1024), true),
+            ("x".repeat(1025), false),
+            ("caf\u{e9}".to_owned(), false),
+        ] {
+            let line = HeaderValue::from_bytes(value.as_bytes()).unwrap();
+            let headers = HeaderMap::from_iter([(names[0].clone(), line)]);
+            assert_eq!(read(&headers, &names).is_ok(), is_valid, "{value}");
+        }
+
+        let stored: Vec<_> = (0..256).map(|number: u16| number.to_string()).collect();
+        assert_eq!(add_stored(&mut vec!["0".to_owned()], &stored), Ok(()));
+        let with_new = add_stored(&mut vec!["new".to_owned()], &stored);
+        assert_eq!(with_new, Err(Unstorable::Tags));
+    }
 }

@@ -112,6 +112,7 @@ mod tests {
         let new = headers(&[
             ("content-length", "0"),
             ("content-encoding", "gzip"),
+            ("content-range", "bytes 0-0/1"),
             ("a", "4"),
             ("c", "5"),
         ]);
@@ -123,6 +124,8 @@ mod tests {
     fn the_target_gets_the_stored_validators_only() {
         let mut request = headers(&[
             ("if-none-match", "\"client\""),
+            ("if-modified-since", "today"),
+            ("if-range", "\"client\""),
             ("range", "bytes=0-1"),
             ("accept", "a"),
         ]);

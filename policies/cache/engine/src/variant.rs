@@ -342,4 +342,29 @@ mod tests {
             );
         }
     }
+
+    #[test]
+    fn a_response_can_vary_by_at_most_16_headers() {
+        let sixteen = ("vary", "a,b,c,d,e,f,g,h,i,j,k,l,m,n,o,p");
+        assert!(names(&headers(&[sixteen])).is_some());
+        assert_eq!(names(&headers(&[sixteen, ("vary", "q")])), None);
+    }
+
+    #[test]
+    fn the_preferred_language_excuses_no_other_header() {
+        let names = [HeaderName::from_static("a")];
+        let selected_by = values(&names, &[("a", "1")]);
+        let request = headers(&[("accept-language", "de"), ("a", "2")]);
+        assert!(!fits(&names, &selected_by, Some("de"), &request));
+    }
+
+    #[test]
+    fn a_page_without_a_language_fits_no_other_list_of_languages() {
+        let names = [header::ACCEPT_LANGUAGE];
+        let selected_by = values(&names, &[("accept-language", "de")]);
+        assert!(!fits(&names, &selected_by, None, &headers(&[])));
+
+        let any = headers(&[("accept-language", "*")]);
+        assert!(!fits(&names, &selected_by, Some("*"), &any));
+    }
 }

@@ -114,7 +114,10 @@ fn targets_can_forbid_to_store() {
 
 #[test]
 fn errors_that_a_client_can_cause_are_not_stored() {
-    for status in [206, 304, 400, 401, 412, 413, 416, 429, 431] {
+    let statuses = [
+        100, 103, 206, 304, 400, 401, 402, 411, 412, 413, 415, 416, 417, 511,
+    ];
+    for status in statuses.into_iter().chain(406..=409).chain(421..=431) {
         let judged = lifetime(&Rules::default(), status, &[cc("max-age=60, public")]);
         assert_eq!(judged, Err(Unstorable::Status), "{status}");
     }
@@ -253,4 +256,94 @@ fn server_sent_events_are_never_stored() {
     };
     let lines = [("content-type", "Text/Event-Stream; charset=utf-8")];
     assert_eq!(lifetime(&rules, 200, &lines), Err(Unstorable::EventStream));
+}
+
+#[test]
+fn a_guessed_lifetime_is_at_most_a_day_and_only_for_the_statuses_of_the_rfc() {
+    let rules = Rules {
+        heuristic: 1.0,
+        ..Rules::default()
+    };
+    let lines = [NOW, ("last-modified", "Sun, 06 Nov 1983 08:49:37 GMT")];
+    let guessed: Vec<u16> = (200..600)
+        .filter(|status| lifetime(&rules, *status, &lines) == Ok((86_400, Source::Heuristic)))
+        .collect();
+    assert_eq!(
+        guessed,
+        [200, 203, 204, 300, 301, 308, 404, 405, 410, 414, 501]
+    );
+
+    let by_default = lifetime(&Rules::default(), 200, &lines);
+    assert_eq!(by_default, Err(Unstorable::NoLifetime));
+}
+
+#[test]
+fn expires_counts_from_the_date_unless_it_is_invalid_or_overridden() {
+    let rules = Rules::default();
+    let hour_before = ("date", "Sun, 06 Nov 1994 07:49:37 GMT");
+    for (lines, want) in [
+        ([NEXT_DAY, hour_before], Ok((90_000, Source::Expires))),
+        ([("expires", "never"), NOW], Err(Unstorable::Stale)),
+        (
+            [NEXT_DAY, ("cdn-cache-control", "public")],
+            Err(Unstorable::NoLifetime),
+        ),
+        (
+            [NEXT_DAY, ("cdn-cache-control", "private")],
+            Err(Unstorable::Private),
+        ),
+    ] {
+        assert_eq!(lifetime(&rules, 200, &lines), want, "{lines:?}");
+    }
+}
+
+#[test]
+fn an_old_response_is_stored_only_while_it_is_of_use() {
+    for (lines, is_stored) in [
+        (&[cc("max-age=61")][..], true),
+        (&[cc("max-age=60")], false),
+        (&[cc("max-age=60"), DAY_BEFORE], true),
+        (&[cc("max-age=50, stale-if-error=11")], true),
+        (&[cc("max-age=50, stale-while-revalidate=11")], true),
+        (
+            &[cc(
+                "max-age=50, stale-while-revalidate=10, stale-if-error=10",
+            )],
+            false,
+        ),
+        (&[cc("no-cache, stale-if-error=99")], false),
+    ] {
+        let lines = [lines, &[("age", "60")]].concat();
+        let refusal = lifetime(&Rules::default(), 200, &lines).err();
+        assert_eq!(
+            refusal,
+            (!is_stored).then_some(Unstorable::Stale),
+            "{lines:?}"
+        );
+    }
+}
+
+#[test]
+fn an_override_sets_the_stale_windows_but_shares_nothing_personal() {
+    let rules = Rules {
+        ttl: vec![(StatusCode::OK, Duration::from_secs(7))],
+        overrides: true,
+        if_error: Duration::from_secs(2),
+        ..Rules::default()
+    };
+    let generous = cc("stale-while-revalidate=5, stale-if-error=6");
+    let freshness = judge(&rules, 200, &[generous], false).unwrap().freshness;
+    assert_eq!((freshness.while_revalidate_s, freshness.if_error_s), (0, 2));
+
+    assert_eq!(judge(&rules, 200, &[], true), Err(Unstorable::Identified));
+    let public = Rules {
+        is_public: true,
+        ..rules
+    };
+    for (line, want) in [
+        (("set-cookie", "a=b"), Unstorable::Cookies),
+        (("vary", "*"), Unstorable::Varies),
+    ] {
+        assert_eq!(lifetime(&public, 200, &[line]), Err(want));
+    }
 }
