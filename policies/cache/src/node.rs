@@ -187,13 +187,49 @@ impl NodeCache {
     }
 
     /// Removes all purged entries.
-    fn remove_purged(&self) {
+    pub(crate) fn remove_purged(&self) {
         for (key, page) in self.store.pages() {
             for entry in page.variants() {
                 if entry.check_purged(&self.purges) == Purged::Hard {
                     self.remove(&key, entry);
                 }
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cache_engine::Unstorable::{NoStore, Private, Request};
+
+    use super::*;
+
+    #[test]
+    fn a_reason_lasts_two_minutes_and_one_request_does_not_replace_a_general_one() {
+        let limits = Limits {
+            cache_memory: 1 << 20,
+            ..Limits::default()
+        };
+        let cache = NodeCache::new(&limits, InstalledPolicies::new(|_| ()));
+        for (reason, is_for_all, now_s, expected) in [
+            (NoStore, true, 0, (NoStore, true, 120)),
+            (Private, false, 10, (NoStore, true, 120)),
+            (NoStore, true, 59, (NoStore, true, 120)),
+            (NoStore, true, 60, (NoStore, true, 180)),
+            (Private, true, 61, (Private, true, 181)),
+            (Request, false, 181, (Request, false, 301)),
+            (Request, true, 182, (Request, true, 302)),
+        ] {
+            cache.record_unstorable(b"a", reason, is_for_all, Timestamp::from_secs(now_s));
+            let Page::Unstorable {
+                reason,
+                is_for_all,
+                until,
+            } = *cache.store.get(b"a").unwrap()
+            else {
+                panic!("no reason is recorded");
+            };
+            assert_eq!((reason, is_for_all, until.as_secs()), expected, "{now_s}");
         }
     }
 }

@@ -274,4 +274,44 @@ mod tests {
         assert_eq!(purges.check(&marks("/"), purges.newest() - 1), Purged::Hard);
         assert_eq!(purges.check(&marks("/"), purges.newest()), Purged::No);
     }
+
+    #[test]
+    fn a_mark_is_forgotten_only_with_its_newest_purge() {
+        for (kind, expected) in [
+            (PurgeKind::Hard, Purged::Hard),
+            (PurgeKind::Soft, Purged::Soft),
+        ] {
+            let purges = Purges::default();
+            purges.add(Mark::tag("red"), PurgeKind::Hard);
+            purges.add(Mark::tag("red"), kind);
+            purges.index.write().forget_oldest();
+            assert_eq!(purges.check(&marks("/"), 1), expected);
+
+            purges.index.write().forget_oldest();
+            assert!(purges.index.read().by_mark.is_empty());
+        }
+    }
+
+    #[test]
+    fn a_purge_of_a_team_reaches_only_its_own_page() {
+        let page = Mark::url("a", "/b");
+        let marks = Mark::of_response(Owner::Team("pay"), "pay.a", "a", "/b", &[]);
+        for (mark, is_purged) in [
+            (page, true),
+            (page.within(Owner::Team("pay")), true),
+            (page.within(Owner::Team("web")), false),
+            (Mark::url("a", "/c").within(Owner::Team("pay")), false),
+            (Mark::url("a/", "b"), false),
+            (Mark::prefix("b", "/").unwrap(), false),
+        ] {
+            assert_eq!(marks.contains(&mark), is_purged, "{mark:?}");
+        }
+    }
+
+    #[test]
+    fn the_deepest_prefix_still_reaches_its_pages() {
+        let prefix = "/a".repeat(SEGMENTS_MAX - 1) + "/";
+        let mark = Mark::prefix("a.example", &prefix).unwrap();
+        assert!(marks(&format!("{prefix}b/c")).contains(&mark));
+    }
 }

@@ -9,6 +9,8 @@ mod partial;
 mod repeat;
 mod request;
 mod signed;
+#[cfg(test)]
+mod tests;
 mod wait;
 
 use std::sync::Arc;

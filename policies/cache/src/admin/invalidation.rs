@@ -49,11 +49,15 @@ pub(crate) fn connect(
         });
     control
         .purge_listeners
-        .push(Box::new(move |purges| match purges {
-            Some(purges) => apply(&cache, purges),
-            // This node may have missed purges.
-            None => cache.purges.purge_all(),
-        }));
+        .push(Box::new(move |purges| follow_log(&cache, purges)));
+}
+
+fn follow_log(cache: &NodeCache, purges: Option<&[Purge]>) {
+    match purges {
+        Some(purges) => apply(cache, purges),
+        // This node may have missed purges.
+        None => cache.purges.purge_all(),
+    }
 }
 
 fn apply(cache: &NodeCache, purges: &[Purge]) {
@@ -99,4 +103,26 @@ fn notify(cluster: Arc<dyn Cluster>, node: NodeId, query: DropPages, permits: Ar
         }
         drop(permit);
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::purges::Purged;
+
+    #[test]
+    fn a_purge_keeps_its_kind_and_a_gap_in_the_log_purges_everything() {
+        let cache = NodeCache::default();
+        let marks = ["soft", "hard", "other"].map(Mark::tag);
+        let check = || marks.map(|mark| cache.purges.check(&[mark], 0));
+        let purges = [(marks[0], true), (marks[1], false)].map(|(mark, is_soft)| Purge {
+            mark: mark.0,
+            is_soft,
+        });
+
+        follow_log(&cache, Some(&purges[..]));
+        assert_eq!(check(), [Purged::Soft, Purged::Hard, Purged::No]);
+        follow_log(&cache, None);
+        assert_eq!(check(), [Purged::Hard; 3]);
+    }
 }

@@ -12,7 +12,7 @@ use model::{Config, Kind, config::Secrets};
 use rustls::{ClientConfig, version::TLS13};
 use serde_json::json;
 
-use super::callers::RESPONSES;
+use super::{callers::RESPONSES, counting};
 use crate::{
     any_of::{Issuer, PEPPER, basic, issued_key, key_of},
     client::{
@@ -182,6 +182,67 @@ async fn session(gateway: &TestGateway, provider: &Provider, name: &str) -> Stri
         .iter()
         .map(|(name, value)| format!("{name}={value}"));
     cookies.collect::<Vec<_>>().join("; ")
+}
+
+#[tokio::test]
+async fn client_certificates_and_the_subjects_of_issuers_keep_callers_apart() {
+    let origin = counting("Cache-Control: max-age=60\r\n").await;
+    let staff = Issuer("https://staff", new_key());
+    let guests = Issuer("https://guests", new_key());
+    let ca = Ca::new();
+    let certificate = self_signed(&[HOST]);
+    let mut tls = certificate.default();
+    tls["client"] = json!({"ca": ca.pem, "mode": "optional"});
+
+    // The tokens are hidden, so that only their claims can tell the callers apart.
+    let hide = json!({"hide": true});
+    let route = |path: &str, policies: &[&str]| json!({"match": [{"path": {"prefix": path}}], "upstream": "u", "policies": policies});
+    let upstream = json!({"targets": [{"address": origin.address.to_string()}]});
+    let callers = json!({"type": "any-of", "policies": ["staff", "guests"]});
+    let objects = [
+        (Kind::Certificate, "shop", tls),
+        (Kind::Upstream, "u", upstream),
+        (Kind::Policy, "staff", staff.policy(&hide)),
+        (Kind::Policy, "guests", guests.policy(&hide)),
+        (Kind::Policy, "callers", callers),
+        (Kind::Policy, "pages", json!({"type": "cache"})),
+        (
+            Kind::Policy,
+            "own",
+            json!({"type": "cache", "by": "subject"}),
+        ),
+        (Kind::Route, "all", route("/all", &["pages"])),
+        (Kind::Route, "own", route("/own", &["callers", "own"])),
+    ];
+    let mut settings = settings();
+    settings.listen_tls = vec!["127.0.0.1:0".parse().unwrap()];
+    let gateway = start_config(settings, with(&Config::default(), &objects));
+
+    let plain = client_config(&[&certificate], &[], &[&TLS13]);
+    let mut callers = vec![Caller::new(&gateway, plain, &[]).await];
+    for name in ["one.example", "two.example"] {
+        let config = client_config_with_certificate(&certificate, ca.sign(&[name]));
+        callers.push(Caller::new(&gateway, config, &[]).await);
+    }
+    for (caller, issuer, subject, page) in [
+        (0, &staff, "ann", "1"),
+        (0, &staff, "ann", "1"),
+        (0, &staff, "eve", "2"),
+        (0, &guests, "ann", "3"),
+        (1, &staff, "ann", "4"),
+        (2, &staff, "ann", "5"),
+        (1, &staff, "ann", "4"),
+    ] {
+        let token = format!("Bearer {}", issuer.token(subject));
+        callers[caller].headers = vec![("authorization", token)];
+        assert_eq!(callers[caller].get("/own".to_owned()).await, page);
+    }
+
+    // Without any policy, a certificate is a credential for the target.
+    for (caller, page) in [(1, "6"), (0, "7"), (2, "8"), (0, "7")] {
+        callers[caller].headers.clear();
+        assert_eq!(callers[caller].get("/all".to_owned()).await, page);
+    }
 }
 
 #[tokio::test]

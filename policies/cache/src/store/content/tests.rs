@@ -188,3 +188,16 @@ fn parts_of_any_size_are_joined() {
         }
     }
 }
+
+#[test]
+fn a_body_of_unknown_length_is_stored_up_to_the_maximum() {
+    for (bytes_max, expected) in [(4, Ok(())), (3, Err(Unstorable::TooLarge))] {
+        let content = Content::arriving(None);
+        let (parts, body) = body();
+        send(&parts, b"ab");
+        send(&parts, b"cd");
+        drop(parts);
+        let filling = content.fill(body, bytes_max, Memory::new(100).reserve(None));
+        assert_eq!(filling.now_or_never(), Some(expected));
+    }
+}
