@@ -179,3 +179,33 @@ fn vary_by_credentials(policy: &Declaration, headers: &mut HeaderMap) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use http::HeaderValue;
+
+    use super::*;
+
+    #[test]
+    fn any_header_that_lets_a_shared_cache_store_a_response_gives_it_an_audience() {
+        let private = ("cache-control", "public, Private");
+        for (lines, expected) in [
+            (&[][..], Audience::Nobody),
+            (&[private], Audience::Nobody),
+            (&[("cache-control", "no-store")], Audience::Nobody),
+            (&[("cache-control", "max-age=1")], Audience::Unstated),
+            (&[("cache-control", "max-age=1, Public")], Audience::Public),
+            (&[("expires", "0")], Audience::Unstated),
+            (&[("last-modified", "0")], Audience::Unstated),
+            (&[("x-accel-expires", "1")], Audience::Unstated),
+            (&[private, ("cdn-cache-control", "a")], Audience::Unstated),
+            (&[private, ("surrogate-control", "a")], Audience::Unstated),
+        ] {
+            let mut headers = HeaderMap::new();
+            for (name, value) in lines {
+                headers.insert(*name, HeaderValue::from_static(value));
+            }
+            assert!(Audience::from_headers(&headers) == expected, "{lines:?}");
+        }
+    }
+}

@@ -43,3 +43,40 @@ impl Fingerprinter {
             .collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `target` and `upstream` are members of JSON objects.
+    fn fingerprint(name: &str, target: &str, upstream: &str) -> TargetFingerprint {
+        let text = format!(r#"{{"targets":[{{{target}}}]{upstream}}}"#);
+        let spec: Upstream = serde_json::from_str(&text).unwrap();
+        Fingerprinter::new(&Name::new(name).unwrap(), &spec).fingerprint(&spec.targets[0])
+    }
+
+    #[test]
+    fn each_setting_that_can_change_the_responses_of_a_target_changes_its_fingerprint() {
+        let address = r#""address":"a:1""#;
+        let token = r#","token":{"issuer":"https://a","client":{"id":"a","secret":"a"}}"#;
+        let cases = [
+            ("u", address, ""),
+            ("v", address, ""),
+            ("u", address, r#","headers":{"x-a":"1"}"#),
+            ("u", address, r#","tls":{"sni":"b"}"#),
+            ("u", address, token),
+            ("u", r#""address":"b:1""#, ""),
+            ("u", r#""address":"a:1","priority":1"#, ""),
+            ("u", r#""registry":"r","service":"a""#, ""),
+            ("u", r#""registry":"r","service":"b""#, ""),
+            ("u", r#""registered":["10.0.0.0/8"]"#, ""),
+            ("u", r#""registered":["10.0.0.0/9"]"#, ""),
+        ];
+
+        let mut seen = BTreeSet::new();
+        for (name, target, upstream) in cases {
+            let is_new = seen.insert(fingerprint(name, target, upstream));
+            assert!(is_new, "{name} {target} {upstream}");
+        }
+    }
+}

@@ -142,3 +142,37 @@ fn literal_prefix(path: Option<&PathMatch>) -> &str {
         .next()
         .unwrap_or_default()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_purge_that_can_match_no_cached_route_is_refused() {
+        let cached = r#"{"hosts":["a.example"],"match":[{"path":{"prefix":"/pages/all"}}],
+            "policies":["pages"],"respond":{"status":200}}"#;
+        let config = testkit::config(&[
+            (Kind::Policy, "pages", r#"{"type":"cache"}"#),
+            (Kind::Route, "cached", cached),
+        ]);
+        let team = Visibility::new(Name::new("pay").ok());
+
+        for (field, name, can_match) in [
+            ("routes", "cached", true),
+            ("routes", "all", false),
+            ("routes", "other", false),
+            ("urls", "a.example/pages/all/1", true),
+            ("urls", "a.example/pages/", false),
+            ("urls", "b.example/pages/all/1", false),
+            ("prefixes", "a.example/pages/", true),
+            ("prefixes", "a.example/other/", false),
+        ] {
+            let request = serde_json::from_str(&format!(r#"{{"{field}":["{name}"]}}"#)).unwrap();
+            let checked = check(&config, &Visibility::ALL, &request);
+            assert_eq!(checked.is_ok(), can_match, "{name}: {checked:?}");
+            if field == "routes" {
+                assert!(check(&config, &team, &request).is_err(), "{name}");
+            }
+        }
+    }
+}

@@ -166,4 +166,27 @@ mod tests {
         );
         assert_eq!(strictest.header().unwrap(), "private, max-age=10");
     }
+
+    #[test]
+    fn the_vary_and_the_private_of_a_part_hold_for_the_whole() {
+        let merged = |name, value| {
+            let mut merged = MergedCacheControl::new(true);
+            merged.add(&HeaderMap::from_iter([(
+                name,
+                HeaderValue::from_static(value),
+            )]));
+            merged.add(&HeaderMap::new());
+            merged
+        };
+        assert_eq!(
+            merged(header::VARY, "*").header().unwrap(),
+            "private, no-cache"
+        );
+        assert!(merged(header::VARY, "X-Consumer").is_per_consumer);
+        assert!(!merged(header::VARY, "Accept").is_per_consumer);
+
+        // A cache by caller ignores only a `private` that no target has sent.
+        assert!(merged(header::CACHE_CONTROL, "public").adds_private());
+        assert!(!merged(header::CACHE_CONTROL, "private").adds_private());
+    }
 }

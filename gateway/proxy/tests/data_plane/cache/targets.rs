@@ -1,6 +1,7 @@
-//! Which stored responses remain in use after a change of targets, upstreams or weights.
+//! Which stored responses remain in use after a change of targets, upstreams or routes.
 
 use super::*;
+use crate::support::unused_address;
 
 /// Starts a target whose cacheable responses have this body.
 async fn cacheable(body: u8) -> Origin {
@@ -132,4 +133,54 @@ async fn responses_of_an_upstream_are_used_until_its_weight_is_0() {
     gateway.put(&[route(99, 1)]).await;
     assert_eq!(get(&mut client, "/", "").await.body, "1");
     assert_eq!(blue.count() + green.count(), before);
+}
+
+#[tokio::test]
+async fn no_response_outlives_a_change_of_the_part_of_the_route_that_has_shaped_it() {
+    let origin = cacheable(1).await;
+    let gateway = cached(&origin, json!({"ttl": {"200": "1h", "301": "1h"}}));
+    let mut client = gateway.client().await;
+    let routes = |value: &str| {
+        let changes = json!({"headers": {"set": {"x-a": value}}});
+        let respond = json!({"status": 200, "body": value});
+        let when = format!("request.query.v == '{value}'");
+        let step = json!({"upstream": "u", "path": format!("/{value}")});
+        [
+            json!({"upstream": "u", "request": changes}),
+            json!({"upstream": "u", "response": changes}),
+            json!({"upstreams": [{"upstream": "u", "request": changes}]}),
+            json!({"upstreams": [{"upstream": "u", "response": changes}]}),
+            json!({"upstreams": [{"respond": respond}]}),
+            json!({"upstreams": [{"upstream": "u"}, {"respond": {"status": 200}, "when": when}]}),
+            json!({"respond": respond}),
+            json!({"redirect": {"host": format!("{value}.example"), "status": 301}}),
+            json!({"compose": {"steps": {"a": step}}}),
+        ]
+    };
+
+    for (old, new) in routes("old").into_iter().zip(routes("new")) {
+        for mut route in [old, new] {
+            route["policies"] = json!(["pages"]);
+            gateway.put(&[(Kind::Route, "r", route.clone())]).await;
+            let got = get(&mut client, "/", "").await;
+            assert!(cache_status(&got).ends_with("stored"), "{route}: {got:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_composed_response_that_lacks_a_part_is_never_stored() {
+    let origin = cacheable(1).await;
+    let dead = json!({
+        "targets": [{"address": unused_address().to_string()}],
+        "retry": {"attempts": 0},
+    });
+    let step = json!({"upstream": "u", "optional": true});
+    let route = json!({"policies": ["pages"], "compose": {"steps": {"a": step}}});
+    let objects = [(Kind::Upstream, "u", dead), (Kind::Route, "r", route)];
+    let policy = json!({"ttl": "1h", "override": true, "public": true});
+    let gateway = cached_with(&origin, policy, &objects);
+
+    let got = get(&mut gateway.client().await, "/", "").await;
+    assert!(cache_status(&got).ends_with("detail=personal"), "{got:?}");
 }
