@@ -207,7 +207,7 @@ mod tests {
 
     #[test]
     fn names_and_values_are_parsed() {
-        let (headers, framing) = fields("Host: a\r\nX-A:\t b c \r\nx-a:\r\n\r\n").unwrap();
+        let (headers, framing) = fields("Host: a\r\nX-A:\t b c \t\r\nx-a:\r\n\r\n").unwrap();
         assert_eq!(headers["host"], "a");
         assert_eq!(
             headers.get_all("x-a").iter().collect::<Vec<_>>(),
@@ -218,8 +218,10 @@ mod tests {
 
     #[test]
     fn common_names_are_parsed_like_all_others() {
-        let names = "Accept Accept-Encoding Connection Content-Length Content-Type Date Host \
-                     Server User-Agent";
+        let names = "Accept Accept-Encoding Accept-Language Authorization Connection \
+                     Content-Length Content-Type Cookie Date Host Origin Referer Server \
+                     User-Agent Keep-Alive Priority Sec-Fetch-Dest Sec-Fetch-Mode Sec-Fetch-Site \
+                     X-Api-Key X-Forwarded-For X-Forwarded-Proto";
         for name in names.split(' ') {
             for text in [name.to_owned(), name.to_uppercase(), format!("{name}s")] {
                 assert_eq!(
@@ -234,7 +236,24 @@ mod tests {
     fn framing_headers_are_parsed_strictly() {
         let length = |text| fields(text).map(|(_, framing)| framing.length);
         assert_eq!(length("content-length: 007 \r\n\r\n"), Ok(Some(7)));
-        for bad in ["+1", "-1", "1,1", "1 1", "", "0x1", "1234567890123456789"] {
+        assert_eq!(
+            length("content-length: 123456789012345678\r\n\r\n"),
+            Ok(Some(123_456_789_012_345_678))
+        );
+        assert_eq!(
+            length("content-length: 0\r\ncontent-length: 1\r\n\r\n"),
+            Err(ParseError::ContentLength)
+        );
+        for bad in [
+            "+1",
+            "1a",
+            "-1",
+            "1,1",
+            "1 1",
+            "",
+            "0x1",
+            "1234567890123456789",
+        ] {
             let text = format!("content-length: {bad}\r\n\r\n").leak();
             assert_eq!(length(text), Err(ParseError::ContentLength), "{bad}");
         }
@@ -252,6 +271,7 @@ mod tests {
         for bad in [
             "gzip, chunked",
             "chunked, chunked",
+            "chunked\r\ntransfer-encoding: chunked",
             "chunked;q=1",
             "identity",
             "",
@@ -265,8 +285,17 @@ mod tests {
                 "{bad}"
             );
         }
-        let both = "content-length: 1\r\ntransfer-encoding: chunked\r\n\r\n";
-        assert_eq!(fields(both).map(drop), Err(ParseError::LengthAndEncoding));
+        for both in [
+            "content-length: 1\r\ntransfer-encoding: chunked\r\n\r\n",
+            "content-length: 0\r\ntransfer-encoding: chunked\r\n\r\n",
+            "transfer-encoding: chunked\r\ncontent-length: 1\r\n\r\n",
+        ] {
+            assert_eq!(
+                fields(both).map(drop),
+                Err(ParseError::LengthAndEncoding),
+                "{both:?}"
+            );
+        }
     }
 
     #[test]
@@ -275,6 +304,9 @@ mod tests {
             (" folded: 1\r\n\r\n", ParseError::WhiteSpace),
             ("a: 1\r\n\t2\r\n\r\n", ParseError::WhiteSpace),
             ("a : 1\r\n\r\n", ParseError::WhiteSpace),
+            ("a\t: 1\r\n\r\n", ParseError::WhiteSpace),
+            ("a: \x0c1\r\n\r\n", ParseError::Syntax),
+            ("a: 1\x0c\r\n\r\n", ParseError::Syntax),
             ("a\r\n\r\n", ParseError::Syntax),
             (": 1\r\n\r\n", ParseError::Syntax),
             ("a(: 1\r\n\r\n", ParseError::Syntax),
@@ -292,5 +324,50 @@ mod tests {
             .1;
         assert!(framing.close && framing.keep_alive);
         assert!(!fields("connection: closed\r\n\r\n").unwrap().1.close);
+    }
+
+    #[test]
+    fn each_option_sets_only_its_own_flag_and_later_values_do_not_clear_it() {
+        let none = Framing::default();
+        for (text, want) in [
+            (
+                "connection: Close, x\r\nconnection: y\r\n\r\n",
+                Framing {
+                    close: true,
+                    ..none
+                },
+            ),
+            (
+                "connection: Keep-Alive, x\r\nconnection: y\r\n\r\n",
+                Framing {
+                    keep_alive: true,
+                    ..none
+                },
+            ),
+            (
+                "te: gzip, Trailers, x\r\nte: y\r\n\r\n",
+                Framing {
+                    trailers: true,
+                    ..none
+                },
+            ),
+            (
+                "expect: 100-Continue\r\nexpect: y\r\n\r\n",
+                Framing {
+                    expects: true,
+                    ..none
+                },
+            ),
+            ("connection: x\r\nte: x\r\nexpect: x\r\n\r\n", none),
+        ] {
+            assert_eq!(fields(text).unwrap().1, want, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn close_wins_over_keep_alive_in_both_versions() {
+        let (_, framing) = fields("connection: keep-alive, close\r\n\r\n").unwrap();
+        assert!(!framing.allows_keep_alive(Version::HTTP_10));
+        assert!(!framing.allows_keep_alive(Version::HTTP_11));
     }
 }

@@ -271,6 +271,31 @@ mod tests {
     }
 
     #[test]
+    fn only_an_http_1_1_client_that_asks_for_it_waits_for_a_100_response() {
+        for (version, line, expects) in [
+            ("1.1", "Expect: 100-Continue", true),
+            ("1.0", "Expect: 100-continue", false),
+            ("1.1", "Expect: 100", false),
+            ("1.1", "X: 100-continue", false),
+        ] {
+            let text = format!("POST / HTTP/{version}\r\n{line}\r\nContent-Length: 1\r\n\r\n");
+            assert_eq!(head(&text).expects, expects, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_chunked_body_is_read_strictly_and_its_trailers_may_be_as_large_as_a_head() {
+        let decode = |body: &str| {
+            let mut decoder = head("POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n").decoder;
+            decoder.decode(&mut BytesMut::from(body)).map(drop)
+        };
+        let trailers = |bytes: usize| format!("0\r\na:{}\r\n\r\n", "b".repeat(bytes - 6));
+        assert_eq!(decode(&trailers(8192)), Ok(()));
+        assert_eq!(decode(&trailers(8193)), Err(ParseError::HeadTooLarge));
+        assert_eq!(decode("0 \r\n\r\n"), Err(ParseError::Chunk));
+    }
+
+    #[test]
     fn characters_that_scripts_forget_to_encode_are_accepted() {
         for (target, encoded) in [
             ("/x?filter={\"a\":1}", "/x?filter={%22a%22:1}"),
@@ -309,6 +334,11 @@ mod tests {
             ("GET / http/1.1\r\n\r\n", ParseError::Syntax),
             ("GET / HTTP/1.10\r\n\r\n", ParseError::Syntax),
             ("G(T / HTTP/1.1\r\n\r\n", ParseError::Syntax),
+            ("GET  HTTP/1.1\r\n\r\n", ParseError::Syntax),
+            ("GET / HTTP/x.1\r\n\r\n", ParseError::Syntax),
+            ("GET / HTTP/1.x\r\n\r\n", ParseError::Syntax),
+            ("GET /\x7f HTTP/1.1\r\n\r\n", ParseError::TargetControl),
+            ("GET / HTTP/0.9\r\n\r\n", ParseError::Version),
             ("GET / HTTP/2.0\r\n\r\n", ParseError::Version),
             ("GET / HTTP/1.2\r\n\r\n", ParseError::Version),
             ("G\u{e9}T / HTTP/1.1\r\n\r\n", ParseError::Syntax),
@@ -322,6 +352,10 @@ mod tests {
         ] {
             assert_eq!(read(bad.as_bytes()).map(drop), Err(error), "{bad:?}");
         }
+        assert_eq!(
+            read(b"GET /?\xe9 HTTP/1.1\r\n\r\n").map(drop),
+            Err(ParseError::NotUtf8)
+        );
     }
 
     #[test]
@@ -365,6 +399,42 @@ mod tests {
             read(large.as_bytes()).map(drop),
             Err(ParseError::HeadTooLarge)
         );
+    }
+
+    #[test]
+    fn a_method_and_a_head_may_reach_their_limits_but_not_exceed_them() {
+        for (method_bytes, head_bytes, want) in [
+            (64, 8192, Ok(true)),
+            (65, 8192, Err(ParseError::MethodTooLong)),
+            (64, 8193, Err(ParseError::HeadTooLarge)),
+            (65, 8193, Err(ParseError::MethodTooLong)),
+        ] {
+            let start = format!("{} / HTTP/1.1\r\na: ", "M".repeat(method_bytes));
+            let value = "b".repeat(head_bytes - start.len() - 4);
+            let parsed = read(format!("{start}{value}\r\n\r\n").as_bytes());
+            assert_eq!(
+                parsed.map(|head| head.is_some()),
+                want,
+                "{method_bytes} {head_bytes}"
+            );
+        }
+    }
+
+    #[test]
+    fn empty_lines_are_counted_across_reads_and_anew_for_each_request() {
+        let limits = Limits::default();
+        let mut reader = Reader::default();
+        let mut read = |text: &str| {
+            let parsed = reader.read(&mut BytesMut::from(text), &limits);
+            parsed.map(|head| head.is_some())
+        };
+        for _ in 0..2 {
+            assert_eq!(read("\r\n\r\n\r\n\r\nGET / HTTP/1.1\r\n\r\n"), Ok(true));
+        }
+        for _ in 0..4 {
+            assert_eq!(read("\r\n"), Ok(false));
+        }
+        assert_eq!(read("\r\n"), Err(ParseError::HeadTooLarge));
     }
 
     #[test]

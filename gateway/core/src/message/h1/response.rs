@@ -229,6 +229,10 @@ mod tests {
             read(b"\x15\x03\x01\0\x02\x02\x46").unwrap_err(),
             ParseError::Tls
         );
+        assert_eq!(
+            read(b"\0\0\x08\x07\0\0\0\0\0").unwrap_err(),
+            ParseError::Http2
+        );
         assert!(read(b"\0\0").unwrap().is_none());
     }
 
@@ -296,6 +300,71 @@ mod tests {
     }
 
     #[test]
+    fn only_some_statuses_rule_out_the_announced_body() {
+        for (status, body_bytes, is_interim, keep_alive) in [
+            (100, Some(0), true, true),
+            (103, Some(0), true, true),
+            (101, None, false, false),
+            (200, Some(5), false, true),
+            (204, Some(0), false, false),
+            (205, Some(5), false, true),
+            (304, Some(0), false, true),
+        ] {
+            let head = head(&format!("HTTP/1.1 {status}\r\ncontent-length: 5\r\n\r\n"));
+            assert_eq!(
+                (head.decoder.left(), head.is_interim(), head.keep_alive),
+                (body_bytes, is_interim, keep_alive),
+                "{status}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_size_of_a_head_is_limited_whatever_its_line_ends() {
+        for text in [
+            "HTTP/1.1 200 OK\r\na: 1\r\n\r\n",
+            "HTTP/1.1 200 OK\na: 1\n\n",
+        ] {
+            let with_body = format!("{text}body");
+            let incomplete = &text[..text.len() - 1];
+            for (arrived, bytes_max, want) in [
+                (with_body.as_str(), text.len(), Ok(true)),
+                (
+                    with_body.as_str(),
+                    text.len() - 1,
+                    Err(ParseError::HeadTooLarge),
+                ),
+                (incomplete, incomplete.len(), Ok(false)),
+                (
+                    incomplete,
+                    incomplete.len() - 1,
+                    Err(ParseError::HeadTooLarge),
+                ),
+            ] {
+                let mut buf = BytesMut::from(arrived);
+                let parsed = read(&mut Lines::default(), &mut buf, &Method::GET, bytes_max);
+                assert_eq!(
+                    parsed.map(|head| head.is_some()),
+                    want,
+                    "{arrived:?} {bytes_max}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn trailers_may_be_as_large_as_a_head() {
+        for end in ["\r\n", "\n"] {
+            for (bytes, want) in [(8192, Ok(())), (8193, Err(ParseError::HeadTooLarge))] {
+                let text = format!("HTTP/1.1 200 OK{end}transfer-encoding: chunked{end}{end}");
+                let body = format!("0\r\na:{}\r\n\r\n", "b".repeat(bytes - 6));
+                let decoded = head(&text).decoder.decode(&mut BytesMut::from(&*body));
+                assert_eq!(decoded.map(drop), want, "{end:?} {bytes}");
+            }
+        }
+    }
+
+    #[test]
     fn connections_are_kept_alive_when_possible() {
         let keep = |text| head(text).keep_alive;
         assert!(keep("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"));
@@ -338,21 +407,63 @@ mod tests {
 
     #[test]
     fn invalid_responses_are_rejected() {
-        for bad in [
-            "HTTP/2.0 200 OK\r\n\r\n",
-            "HTTP/1.1 20 OK\r\n\r\n",
-            "HTTP/1.1 2000 OK\r\n\r\n",
-            "HTTP/1.1  200 OK\r\n\r\n",
-            "HTTP/1.1 099 OK\r\n\r\n",
-            "HTTP/1.1 200 O\0K\r\n\r\n",
-            "ICY 200 OK\r\n\r\n",
-            "HTTP/1.1 200 OK\r\ncontent-length: 1\r\ntransfer-encoding: chunked\r\n\r\n",
-            "HTTP/1.1 200 OK\r\ncontent-length: 1\r\ncontent-length: 2\r\n\r\n",
-            "HTTP/1.1 200 OK\r\na: b\rc\r\n\r\n",
-            "HTTP/1.1 200 OK\r\ntransfer-encoding: gzip\r\n\r\n",
-            "HTTP/1.0 200 OK\r\ntransfer-encoding: chunked\r\n\r\n",
+        for (status_line, error) in [
+            ("HTTP/2.0 200 OK", ParseError::Version),
+            ("HTTP/1.2 200 OK", ParseError::Version),
+            ("ICY 200 OK", ParseError::Version),
+            ("HTTP/1.1 20 OK", ParseError::Syntax),
+            ("HTTP/1.1 2000 OK", ParseError::Syntax),
+            ("HTTP/1.1 200OK", ParseError::Syntax),
+            ("HTTP/1.1  200 OK", ParseError::Syntax),
+            ("HTTP/1.1 099 OK", ParseError::Syntax),
+            ("HTTP/1.1 200 O\0K", ParseError::Syntax),
+            ("HTTP/1.1 200 O\x7fK", ParseError::Syntax),
         ] {
-            assert!(read_to(Method::GET, bad).is_err(), "{bad:?}");
+            let parsed = read_to(Method::GET, &format!("{status_line}\r\n\r\n"));
+            assert_eq!(parsed.map(drop), Err(error), "{status_line:?}");
+        }
+
+        for (version, lines, error) in [
+            (
+                "1.1",
+                "content-length: 1\r\ntransfer-encoding: chunked",
+                ParseError::LengthAndEncoding,
+            ),
+            (
+                "1.1",
+                "content-length: 1\r\ncontent-length: 2",
+                ParseError::ContentLength,
+            ),
+            ("1.1", "a: b\rc", ParseError::LineEnd),
+            (
+                "1.1",
+                "transfer-encoding: gzip",
+                ParseError::TransferEncoding,
+            ),
+            (
+                "1.0",
+                "transfer-encoding: chunked",
+                ParseError::TransferEncoding,
+            ),
+            // A repair makes no ambiguous framing valid.
+            (
+                "1.1",
+                "content-length: 1\r\ntransfer-encoding : chunked",
+                ParseError::LengthAndEncoding,
+            ),
+            ("1.1", "content-length: 1\r\n 2", ParseError::ContentLength),
+            (
+                "1.0",
+                "transfer-encoding : chunked",
+                ParseError::TransferEncoding,
+            ),
+        ] {
+            let text = format!("HTTP/{version} 200 OK\r\n{lines}\r\n\r\n");
+            assert_eq!(
+                read_to(Method::GET, &text).map(drop),
+                Err(error),
+                "{text:?}"
+            );
         }
         assert!(read_to(Method::GET, "HTTP/1.1 200 O").unwrap().is_none());
     }
