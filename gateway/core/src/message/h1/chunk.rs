@@ -247,4 +247,89 @@ mod tests {
             assert_eq!(size(text), None, "{text:?}");
         }
     }
+
+    /// Parses the framing of chunks, without their data. Returns `None` if it is invalid.
+    fn parse_framing(text: &str, is_lenient: bool) -> Option<ChunkParser> {
+        let mut parser = ChunkParser::new(is_lenient);
+        for byte in text.bytes() {
+            if let Step::Data(_) = parser.parse_byte(byte)? {
+                parser.end_data();
+            }
+        }
+        Some(parser)
+    }
+
+    #[test]
+    fn only_the_bytes_of_the_grammar_may_follow_each_part_of_a_chunk() {
+        let none: &[u8] = b"";
+        let hex: &[u8] = b"0123456789abcdefABCDEF";
+        let token: Vec<u8> = (b'!'..=b'~')
+            .filter(|byte| !b"\"(),/:;<=>?@[\\]{}".contains(byte))
+            .collect();
+        let text: Vec<u8> = (0..=u8::MAX)
+            .filter(|byte| !byte.is_ascii_control())
+            .collect();
+        // The columns: the bytes so far, a class of bytes that may follow, further such bytes, and
+        // those that may follow only in a response.
+        for (before, class, further, in_responses) in [
+            ("", hex, "", ""),
+            ("5", hex, "; \t\r", ""),
+            ("5 ", none, "; \t", "\r"),
+            ("5;", &token[..], " \t", ""),
+            ("5; ", &token[..], " \t", ""),
+            ("5;a", &token[..], ";= \t\r", ""),
+            ("5;a ", none, ";= \t", "\r"),
+            ("5;a=", &token[..], "\" \t", ""),
+            ("5;a= ", &token[..], "\" \t", ""),
+            ("5;a=b", &token[..], "; \t\r", ""),
+            ("5;a=b ", none, "; \t", "\r"),
+            ("5;a=\"", &text[..], "\t", ""),
+            ("5;a=\"\\", &text[..], "\t", ""),
+            ("5;a=\"\\\"", &text[..], "\t", ""),
+            ("5;a=\"\"", none, "; \t\r", ""),
+            ("5\r", none, "\n", ""),
+            // After the data.
+            ("5\r\n", none, "\r", ""),
+            ("5\r\n\r", none, "\n", ""),
+            ("5\r\n\r\n", hex, "", ""),
+        ] {
+            for is_lenient in [false, true] {
+                for byte in 0..=u8::MAX {
+                    let is_allowed = class.contains(&byte)
+                        || further.as_bytes().contains(&byte)
+                        || (is_lenient && in_responses.as_bytes().contains(&byte));
+                    let step = parse_framing(before, is_lenient).unwrap().parse_byte(byte);
+                    assert_eq!(step.is_some(), is_allowed, "{before:?} {byte} {is_lenient}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn all_extensions_of_a_message_share_one_limit() {
+        let is_valid = |text: &str| parse_framing(text, false).is_some();
+        // Each of these extensions counts as two bytes.
+        assert!(is_valid(&"1;a\r\n\r\n".repeat(512)));
+        assert!(!is_valid(&format!("{}1;ab\r\n", "1;a\r\n\r\n".repeat(511))));
+        assert!(
+            is_valid(&"01\r\n\r\n".repeat(2_000)),
+            "sizes and line ends do not count"
+        );
+
+        for (before, repeated) in [
+            ("1", " "),
+            ("1;", " "),
+            ("1;", "a"),
+            ("1;a", " "),
+            ("1;a=", " "),
+            ("1;a=", "b"),
+            ("1;a=\"", "b"),
+            ("1;a=\"", "\\"),
+        ] {
+            for (count, want) in [(1_000, true), (1_030, false)] {
+                let text = format!("{before}{}", repeated.repeat(count));
+                assert_eq!(is_valid(&text), want, "{before:?} {repeated:?} {count}");
+            }
+        }
+    }
 }

@@ -269,6 +269,36 @@ mod tests {
         );
     }
 
+    #[test]
+    fn a_body_may_have_100_trailers() {
+        for (count, want) in [(100, Ok(100)), (101, Err(ParseError::HeadersTooMany))] {
+            let text = format!("0\r\n{}\r\n", "a: b\r\n".repeat(count));
+            let decoded = decode(chunked(), text.as_bytes(), 100);
+            assert_eq!(decoded.map(|(_, trailers, _)| trailers), want);
+        }
+    }
+
+    #[test]
+    fn a_chunked_body_is_done_only_after_its_last_byte() {
+        for text in ["1\r\na\r\n0\r\n\r\n", "0\r\na: b\r\n\r\n"] {
+            let mut decoder = chunked();
+            let mut buf = BytesMut::new();
+            for byte in text.bytes() {
+                assert_eq!(
+                    (decoder.is_done(), decoder.left()),
+                    (false, None),
+                    "{text:?}"
+                );
+                buf.extend_from_slice(&[byte]);
+                decoder.decode(&mut buf).unwrap();
+            }
+            assert_eq!(
+                (decoder.is_done(), decoder.left(), buf.len()),
+                (true, Some(0), 0)
+            );
+        }
+    }
+
     proptest! {
         #[test]
         fn every_chunked_body_is_decoded(
