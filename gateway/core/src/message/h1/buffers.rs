@@ -92,3 +92,45 @@ pub fn recycle_headers(headers: &mut HeaderMap) {
         });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use http::HeaderValue;
+
+    use super::*;
+
+    #[test]
+    fn a_recycled_buffer_has_nothing_of_its_last_message() {
+        let mut read = take_read();
+        read.extend_from_slice(b"secret");
+        recycle_read(read);
+        assert!(take_read().is_empty());
+
+        let mut written = take_write();
+        written.extend_from_slice(b"secret");
+        recycle_write(written);
+        assert!(take_write().is_empty());
+
+        let mut headers = take_headers(1);
+        headers.insert("secret", HeaderValue::from(1));
+        recycle_headers(&mut headers);
+        assert!(take_headers(1).is_empty());
+    }
+
+    #[test]
+    fn the_pools_keep_few_buffers_and_no_large_ones() {
+        READ_BUFFERS.take();
+        WRITE_BUFFERS.take();
+        HEADER_MAPS.take();
+        for (bytes, names, kept) in [(64 * 1024, 100, 0), (BYTES, 10, POOL_LEN_MAX)] {
+            for _ in 0..=POOL_LEN_MAX {
+                recycle_read(BytesMut::with_capacity(bytes));
+                recycle_write(Vec::with_capacity(bytes));
+                recycle_headers(&mut header_map::with_capacity(names));
+            }
+            assert_eq!(READ_BUFFERS.take().len(), kept);
+            assert_eq!(WRITE_BUFFERS.take().len(), kept);
+            assert_eq!(HEADER_MAPS.take().len(), kept);
+        }
+    }
+}

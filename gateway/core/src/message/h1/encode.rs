@@ -298,6 +298,82 @@ mod tests {
     }
 
     #[test]
+    fn a_request_has_one_host_and_only_the_headers_of_its_actual_framing() {
+        let stale = [("content-length", "9"), ("transfer-encoding", "x")];
+        for (lines, framing, want) in [
+            (&stale[..], Framing::None, "host: target\r\n"),
+            (
+                &stale[..],
+                Framing::Length(3),
+                "host: target\r\ncontent-length: 3\r\n",
+            ),
+            (
+                &stale[..],
+                Framing::Chunked,
+                "host: target\r\ntransfer-encoding: chunked\r\n",
+            ),
+            (&[("host", "a")][..], Framing::None, "host: a\r\n"),
+        ] {
+            let uri = Uri::from_static("http://other/b?c");
+            let mut out = Vec::new();
+            request(
+                &mut out,
+                &Method::PUT,
+                &uri,
+                &headers(lines),
+                "target",
+                framing,
+            );
+            assert_eq!(
+                String::from_utf8(out).unwrap(),
+                format!("PUT /b?c HTTP/1.1\r\n{want}\r\n")
+            );
+        }
+    }
+
+    #[test]
+    fn a_response_has_at_most_one_length_and_one_connection_header() {
+        for (line, persistence, want) in [
+            (
+                ("a", "b"),
+                Persistence::Implied,
+                "a: b\r\ncontent-length: 5\r\n",
+            ),
+            (
+                ("content-length", "9"),
+                Persistence::Implied,
+                "content-length: 9\r\n",
+            ),
+            (
+                ("connection", "close"),
+                Persistence::Close,
+                "content-length: 5\r\nconnection: close\r\n",
+            ),
+            (
+                ("connection", "upgrade"),
+                Persistence::Close,
+                "content-length: 5\r\nconnection: close, upgrade\r\n",
+            ),
+        ] {
+            let lines = headers(&[("date", "d"), line]);
+            let omitted_length = Some(5);
+            let mut out = Vec::new();
+            response(
+                &mut out,
+                StatusCode::OK,
+                &lines,
+                Framing::None,
+                persistence,
+                omitted_length,
+            );
+            assert_eq!(
+                String::from_utf8(out).unwrap(),
+                format!("HTTP/1.1 200 OK\r\ndate: d\r\n{want}\r\n")
+            );
+        }
+    }
+
+    #[test]
     fn header_names_can_have_upper_case_letters() {
         let mut head =
             b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\netag: \"a-b\"\r\nsec-websocket-key: x\r\nsoapaction: b-c\r\n\r\na: b"

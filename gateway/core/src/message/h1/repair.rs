@@ -92,6 +92,8 @@ mod tests {
                 "HTTP/1.1 200 OK\nA: 1\n\n",
                 "HTTP/1.1 200 OK\r\nA: 1\r\n\r\n",
             ),
+            ("s\na: 1\na: 1\n\n", "s\r\na: 1\r\na: 1\r\n\r\n"),
+            (" s : t\n\n", " s : t\r\n\r\n"),
             ("s\r\na : 1\r\n\r\n", "s\r\na: 1\r\n\r\n"),
             ("s\r\na: 1\r\n\t 2 \r\n\r\n", "s\r\na: 1 2\r\n\r\n"),
             (

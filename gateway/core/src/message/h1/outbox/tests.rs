@@ -322,3 +322,17 @@ async fn written_bytes_are_freed_while_a_body_streams() {
         assert!(outbox.out.len() < 100, "{}", outbox.out.len());
     }
 }
+
+#[test]
+fn a_body_is_not_read_far_ahead_of_a_receiver_that_does_not_read() {
+    let (near, _far) = tokio::io::duplex(4);
+    let io = RefCell::new(Io::Layered(Box::new(near)));
+    let mut outbox = outbox(Framing::Close);
+    let mut body = TestBody(std::iter::repeat_with(|| piece(1024)).take(100).collect());
+    let mut cx = Context::from_waker(futures::task::noop_waker_ref());
+    for _ in 0..2 {
+        let sent = outbox.poll_send(&io, Pin::new(&mut body), true, &mut cx);
+        assert!(sent.is_pending());
+        assert_eq!(body.0.len(), 92, "8 KiB are buffered");
+    }
+}
