@@ -6,8 +6,6 @@ use http::{HeaderValue, Method, Uri, Version, header, request::Parts, uri::PathA
 
 use crate::message::{error::ErrorResponse, host, path};
 
-/// The maximum length of a host name (RFC 1035, section 2.3.4).
-const NAME_BYTES_MAX: usize = 255;
 const PORT_DIGITS_MAX: usize = 5;
 
 /// The host to which a request is addressed.
@@ -42,7 +40,7 @@ impl LastHost {
         }
 
         let text = authority.to_str().ok()?;
-        if !is_host(text.as_bytes()) {
+        if has_long_port(text) {
             return None;
         }
         let host: Rc<str> = host::canonical(text)?.into();
@@ -143,40 +141,9 @@ pub fn read(
     })
 }
 
-/// True for a name or address with an optional port. User names, paths and anything ambiguous are
-/// invalid.
-fn is_host(host: &[u8]) -> bool {
-    let Some((name, port)) = split_port(host) else {
-        return false;
-    };
-
-    let is_valid_name = match name {
-        [b'[', ipv6 @ .., b']'] => ipv6
-            .iter()
-            .all(|byte| byte.is_ascii_hexdigit() || b":.".contains(byte)),
-        name => name
-            .iter()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-._~".contains(byte)),
-    };
-    let is_valid_port = match port {
-        [] => true,
-        [b':', digits @ ..] => {
-            digits.len() <= PORT_DIGITS_MAX && digits.iter().all(u8::is_ascii_digit)
-        }
-        _ => false,
-    };
-    (1..=NAME_BYTES_MAX).contains(&name.len()) && is_valid_name && is_valid_port
-}
-
-/// Splits a host into its name and the rest, which keeps the colon before the port. Returns `None`
-/// if the bracket of an IPv6 address is not closed.
-fn split_port(host: &[u8]) -> Option<(&[u8], &[u8])> {
-    let name_end = if host.starts_with(b"[") {
-        host.iter().position(|byte| *byte == b']')? + 1
-    } else {
-        host.iter()
-            .position(|byte| *byte == b':')
-            .unwrap_or(host.len())
-    };
-    host.split_at_checked(name_end)
+/// True if the port has more digits than any port needs. Only leading zeros can make it valid.
+fn has_long_port(authority: &str) -> bool {
+    let is_ipv6_without_port = authority.ends_with(']');
+    let (_, port) = authority.rsplit_once(':').unwrap_or_default();
+    !is_ipv6_without_port && port.len() > PORT_DIGITS_MAX
 }
