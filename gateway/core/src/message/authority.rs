@@ -147,3 +147,113 @@ fn has_long_port(authority: &str) -> bool {
     let (_, port) = authority.rsplit_once(':').unwrap_or_default();
     !is_ipv6_without_port && port.len() > PORT_DIGITS_MAX
 }
+
+#[cfg(test)]
+mod tests {
+    use http::Request;
+
+    use super::*;
+
+    const TARGET_BYTES_MAX: usize = 16;
+
+    /// The name of the host, or the text of the refusal.
+    type Outcome = Result<&'static str, &'static str>;
+
+    fn head(version: Version, target: &str, hosts: &[&str]) -> Parts {
+        let mut request = Request::get(target).version(version);
+        for host in hosts {
+            request = request.header(header::HOST, *host);
+        }
+        request.body(()).unwrap().into_parts().0
+    }
+
+    fn read_name(head: &Parts, cache: &LastHost) -> Result<String, ErrorResponse> {
+        read(head, TARGET_BYTES_MAX, cache).map(|found| found.host.to_string())
+    }
+
+    #[test]
+    fn a_request_needs_exactly_one_host_that_agrees_with_its_target() {
+        const MISSING: &str = "The request has no Host header";
+        const REPEATED: &str = "The request has more than one Host header";
+        const DIFFERENT: &str = "The Host header and the request target have different hosts";
+        const SCHEME: &str = "The scheme of the request target is not http or https";
+        let cases: &[(Version, &str, &[&str], Outcome)] = &[
+            (Version::HTTP_11, "/", &["a"], Ok("a")),
+            (Version::HTTP_11, "http://A:1/", &["a:1"], Ok("a")),
+            (Version::HTTP_11, "https://a/", &["a"], Ok("a")),
+            (Version::HTTP_10, "/", &[], Ok("")),
+            (Version::HTTP_10, "http://a/", &[], Err(MISSING)),
+            (Version::HTTP_11, "/", &[], Err(MISSING)),
+            (Version::HTTP_2, "/", &[], Err(MISSING)),
+            (Version::HTTP_10, "/", &["a", "a"], Err(REPEATED)),
+            (Version::HTTP_2, "/", &["a", "b"], Err(REPEATED)),
+            (Version::HTTP_10, "http://b/", &["a"], Err(DIFFERENT)),
+            (Version::HTTP_11, "http://a:1/", &["a:2"], Err(DIFFERENT)),
+            (Version::HTTP_11, "http://a/", &["a:1"], Err(DIFFERENT)),
+            (Version::HTTP_11, "http://u@a/", &["a"], Err(DIFFERENT)),
+            (Version::HTTP_11, "ws://a/", &["a"], Err(SCHEME)),
+            (Version::HTTP_11, "a:1", &["a:1"], Err(SCHEME)),
+        ];
+        for &(version, target, hosts, want) in cases {
+            assert_eq!(
+                read_name(&head(version, target, hosts), &LastHost::default()),
+                want.map(str::to_owned).map_err(ErrorResponse::bad_request),
+                "{version:?} {target} {hosts:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn connect_is_refused_even_with_a_valid_host_and_path() {
+        let mut head = head(Version::HTTP_11, "/", &["a"]);
+        head.method = Method::CONNECT;
+        let error = ErrorResponse::bad_request("The gateway does not support CONNECT");
+        assert_eq!(read_name(&head, &LastHost::default()), Err(error));
+    }
+
+    #[test]
+    fn the_query_counts_towards_the_length_of_the_target() {
+        let read_target =
+            |target| read_name(&head(Version::HTTP_2, target, &["a"]), &LastHost::default());
+        assert_eq!(read_target("/234567?90123456"), Ok("a".to_owned()));
+        assert_eq!(
+            read_target("/234567?901234567"),
+            Err(ErrorResponse::target_too_long())
+        );
+    }
+
+    #[test]
+    fn a_target_that_is_too_long_to_encode_is_refused() {
+        let mut uri: Uri = format!("/{}", "é".repeat(11_000)).parse().unwrap();
+        assert_eq!(encode_url(&mut uri), Err(ErrorResponse::target_too_long()));
+    }
+
+    #[test]
+    fn each_host_of_a_connection_is_checked_on_its_own() {
+        let cache = LastHost::default();
+        for (host, name) in [
+            ("a.example", Some("a.example")),
+            ("b.example", Some("b.example")),
+            ("b.example.org", Some("b.example.org")),
+            ("b.example", Some("b.example")),
+            ("b.example/", None),
+            ("B.example.:65535", Some("b.example")),
+            ("b.example:000080", None),
+            ("[::ffff:192.0.2.1]", Some("[::ffff:192.0.2.1]")),
+            ("[::1]:000080", None),
+            ("é.example", None),
+        ] {
+            let want = name
+                .map(str::to_owned)
+                .ok_or_else(|| ErrorResponse::bad_request("The Host header is not valid"));
+            // The second request finds a valid host in the cache.
+            for _ in 0..2 {
+                assert_eq!(
+                    read_name(&head(Version::HTTP_11, "/", &[host]), &cache),
+                    want,
+                    "{host}"
+                );
+            }
+        }
+    }
+}

@@ -89,4 +89,24 @@ mod tests {
             assert_eq!(canonical(authority).as_deref(), want, "{authority}");
         }
     }
+
+    #[test]
+    fn a_name_has_at_most_253_bytes_without_its_final_dot_and_its_port() {
+        for end in ["", ".", ".:80"] {
+            assert!(canonical(&format!("{}{end}", "a".repeat(253))).is_some());
+            assert!(canonical(&format!("{}{end}", "a".repeat(254))).is_none());
+        }
+    }
+
+    #[test]
+    fn a_name_has_only_letters_digits_and_four_other_characters() {
+        for char in (0..=u8::MAX).map(char::from) {
+            let is_allowed = char.is_ascii_alphanumeric() || "-._~".contains(char);
+            assert_eq!(
+                canonical(&format!("a{char}b")).is_some(),
+                is_allowed,
+                "{char:?}"
+            );
+        }
+    }
 }
