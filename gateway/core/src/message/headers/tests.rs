@@ -46,6 +46,11 @@ fn new_values_replace_the_old_ones_in_any_order() {
 
 #[test]
 fn hop_by_hop_headers_are_recognised() {
+    let all = "connection keep-alive proxy-connection proxy-authenticate proxy-authorization te \
+               transfer-encoding upgrade";
+    for name in all.split(' ').map(HeaderName::from_static) {
+        assert!(HOP_BY_HOP.contains(&name), "{name}");
+    }
     assert!(HOP_BY_HOP.iter().all(is_hop_by_hop));
     assert!(
         !is_hop_by_hop(&header::HOST) && !is_hop_by_hop(&HeaderName::from_static("keep-alives"))
@@ -264,6 +269,9 @@ fn an_upgrade_needs_both_headers() {
     assert_eq!(names(&headers), ["upgrade"]);
     let mut headers = map(&[("connection", "upgrade")]);
     assert!(!clean_request(&mut headers, Trust::default()).upgrade);
+    let mut headers = map(&[("upgrade", "websocket")]);
+    assert!(!clean_request(&mut headers, Trust::default()).upgrade);
+    assert!(headers.is_empty());
 }
 
 #[test]
@@ -274,6 +282,7 @@ fn ambiguous_framing_of_responses_is_detected() {
         (&[], false),
         (&[("content-length", "1"), ("content-length", "1")], true),
         (&[("content-length", "+1")], true),
+        (&[("content-length", "")], true),
         (&[("content-length", "1, 1")], true),
         (&[("transfer-encoding", "gzip, chunked")], true),
         (
@@ -293,5 +302,121 @@ fn ambiguous_framing_of_responses_is_detected() {
             is_ambiguous,
             "{lines:?}"
         );
+    }
+}
+
+#[test]
+fn no_trailer_of_a_request_changes_its_caller_its_framing_or_its_meaning() {
+    let dangerous = "authorization cache-control content-encoding content-length content-range \
+                     content-type cookie expect host if-match if-modified-since if-none-match \
+                     if-range if-unmodified-since max-forwards range trailer te upgrade \
+                     proxy-authorization x-http-method-override x-consumer x.mine";
+    for name in dangerous.split(' ') {
+        let mut trailers = map(&[(name, "1"), ("x-mine", "1")]);
+        clean_trailers(&mut trailers);
+        assert_eq!(names(&trailers), ["x-mine"]);
+    }
+}
+
+#[test]
+fn connection_removes_the_headers_that_it_lists_unless_they_describe_the_message() {
+    let lines = [
+        ("connection", "X-Hop, Content-Encoding, Content-Type"),
+        (
+            "connection",
+            "content-length, host, x-consumer, x-other-hop",
+        ),
+        ("content-encoding", "gzip"),
+        ("content-length", "1"),
+        ("content-type", "a/b"),
+        ("host", "a"),
+        ("x-hop", "1"),
+        ("x-other-hop", "1"),
+    ];
+    let kept = ["content-encoding", "content-length", "content-type", "host"];
+    let mut request = map(&lines);
+    clean_request(&mut request, Trust::default());
+    assert_eq!(names(&request), kept);
+
+    for is_upgrade in [false, true] {
+        let mut response = map(&lines);
+        clean_response(&mut response, is_upgrade);
+        assert_eq!(names(&response), kept);
+    }
+}
+
+#[test]
+fn an_upgrade_keeps_no_other_hop_by_hop_header() {
+    let lines = [
+        ("connection", "upgrade, x-hop"),
+        ("keep-alive", "timeout=5"),
+        ("proxy-authorization", "Basic YTpi"),
+        ("transfer-encoding", "chunked"),
+        ("upgrade", "websocket"),
+        ("x-hop", "1"),
+    ];
+    let mut request = map(&lines);
+    clean_request(&mut request, Trust::default());
+    assert_eq!(names(&request), ["upgrade"]);
+
+    let mut response = map(&lines);
+    clean_response(&mut response, true);
+    assert_eq!(names(&response), ["upgrade"]);
+}
+
+#[test]
+fn the_findings_about_a_request_do_not_depend_on_the_headers_that_follow() {
+    let none = HopInfo::default();
+    for (line, want) in [
+        (("te", "gzip"), none),
+        (("x-auth-user", "1"), none),
+        (
+            ("te", "gzip, Trailers"),
+            HopInfo {
+                trailers: true,
+                ..none
+            },
+        ),
+        (
+            ("x_mine", "1"),
+            HopInfo {
+                has_punctuation: true,
+                ..none
+            },
+        ),
+        (
+            ("x-auth-token", "1"),
+            HopInfo {
+                has_exception: true,
+                ..none
+            },
+        ),
+        (
+            ("x_auth_token", "1"),
+            HopInfo {
+                has_exception: true,
+                has_punctuation: true,
+                ..none
+            },
+        ),
+    ] {
+        let mut headers = map(&[line, ("x-last", "1")]);
+        let is_exception = |name: &HeaderName| name.as_str().ends_with("token");
+        let info = clean_request_into(
+            &mut headers,
+            Trust::default(),
+            is_exception,
+            &mut Vec::new(),
+        );
+        assert_eq!(info, want, "{line:?}");
+    }
+}
+
+#[test]
+fn a_response_is_cleaned_wherever_the_dangerous_header_is() {
+    for name in ["content_length", "transfer.encoding", "keep-alive"] {
+        let mut headers = map(&[("x-a", "1"), (name, "1"), ("x-b", "1")]);
+        clean_response(&mut headers, false);
+        assert_eq!(names(&headers), ["x-a", "x-b"]);
     }
 }
