@@ -246,4 +246,80 @@ mod tests {
         let head = convert("https://a/", &[("cookie", "a=1")]).unwrap();
         assert_eq!(head.headers[header::COOKIE], "a=1");
     }
+
+    #[test]
+    fn each_part_that_http1_would_read_differently_has_its_own_refusal() {
+        const HOSTS: &str = "The Host header and :authority have different hosts";
+        const SPACE: &str = "A header value begins or ends with white space";
+        const LENGTHS: &str = "The request has more than one Content-Length header";
+        let valid = [("content-length", "1"), ("x-a", "b c")];
+        assert!(convert("http://a:1/", &valid).is_ok());
+        for (uri, line, text) in [
+            ("http://a:1/", ("host", "a"), HOSTS),
+            ("http://a:1/", ("host", "a:2"), HOSTS),
+            ("http://a:1/", ("x-a", " b"), SPACE),
+            ("http://a:1/", ("x-a", "\tb"), SPACE),
+            ("http://a:1/", ("x-a", "b "), SPACE),
+            ("http://a:1/", ("x-a", "b\t"), SPACE),
+            ("http://a:1/", ("content-length", "1"), LENGTHS),
+            (
+                "ws://a:1/",
+                ("x-a", "b"),
+                "The scheme of the request is not http or https",
+            ),
+            ("http://a:1?b", ("x-a", "b"), "The request has no path"),
+        ] {
+            let error = convert(uri, &[valid[0], valid[1], line]).unwrap_err();
+            assert_eq!(error, ErrorResponse::bad_request(text), "{uri} {line:?}");
+        }
+    }
+
+    #[test]
+    fn joined_cookies_stay_sensitive() {
+        let mut head = convert("https://a/", &[("cookie", "a=1")]).unwrap();
+        head.headers
+            .get_mut(header::COOKIE)
+            .unwrap()
+            .set_sensitive(true);
+        head.headers
+            .try_append(header::COOKIE, HeaderValue::from_static("b=2"))
+            .unwrap();
+        to_http1(&mut head).unwrap();
+        assert_eq!(head.headers[header::COOKIE], "a=1; b=2");
+        assert!(head.headers[header::COOKIE].is_sensitive());
+    }
+
+    #[test]
+    fn a_response_loses_all_headers_that_http2_forbids_and_keeps_its_own_length() {
+        let mut headers = HeaderMap::new();
+        for name in [
+            "connection",
+            "keep-alive",
+            "proxy-connection",
+            "te",
+            "transfer-encoding",
+            "upgrade",
+        ] {
+            headers.insert(name, HeaderValue::from_static("x"));
+        }
+        for length in [3, 4] {
+            prepare_response(&mut headers, Some(length));
+            assert_eq!(headers.len(), 2, "{headers:?}");
+            assert!(headers.contains_key(header::DATE));
+            assert_eq!(headers[header::CONTENT_LENGTH], "3");
+        }
+    }
+
+    #[test]
+    fn each_field_is_charged_with_its_name_its_value_and_its_entry() {
+        let head = convert("/", &[("ab", "cde"), ("ab", "")]).unwrap();
+        assert_eq!(fields_bytes(&head.headers), (2 + 3 + 64) + (2 + 64));
+    }
+
+    #[test]
+    fn the_window_of_a_connection_covers_all_streams_up_to_the_maximum() {
+        assert_eq!(connection_window(1_000, 3), 3_000);
+        assert_eq!(connection_window(1 << 24, 128), WINDOW_MAX);
+        assert_eq!(connection_window(1 << 24, 256), WINDOW_MAX);
+    }
 }

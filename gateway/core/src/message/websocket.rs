@@ -187,4 +187,55 @@ mod tests {
         );
         assert!(!key.is_accepted(&headers));
     }
+
+    #[test]
+    fn only_a_get_without_a_body_and_with_a_key_of_16_bytes_opens_a_websocket() {
+        for (method, body, key_bytes, refusal) in [
+            (Method::GET, "", 16, None),
+            (Method::POST, "", 16, Some(StatusCode::BAD_GATEWAY)),
+            (Method::GET, "x", 16, Some(StatusCode::BAD_GATEWAY)),
+            (Method::GET, "", 15, Some(StatusCode::BAD_REQUEST)),
+            (Method::GET, "", 17, Some(StatusCode::BAD_REQUEST)),
+        ] {
+            let request = Request::builder()
+                .method(method)
+                .header(header::UPGRADE, "websocket")
+                .header(
+                    header::SEC_WEBSOCKET_KEY,
+                    STANDARD.encode("k".repeat(key_bytes)),
+                )
+                .body(body.to_owned())
+                .unwrap();
+            let error = accept_for_request(&request).err();
+            assert_eq!(error.map(|error| error.status), refusal, "{request:?}");
+        }
+    }
+
+    #[test]
+    fn each_http2_client_gets_a_new_key_instead_of_its_own() {
+        let keys = [(); 2].map(|()| {
+            let request = Request::connect("/").header(header::SEC_WEBSOCKET_KEY, "own");
+            let (mut head, ()) = request.body(()).unwrap().into_parts();
+            to_http1(&mut head, &h2::ext::Protocol::from_static("WebSocket")).unwrap();
+            valid_key(&head.headers).unwrap().clone()
+        });
+        assert_ne!(keys[0], keys[1]);
+    }
+
+    #[test]
+    fn the_response_that_opens_a_tunnel_has_no_length_in_either_version() {
+        let with_length = || Response::builder().header(header::CONTENT_LENGTH, "0");
+        let (mut head, ()) = with_length().body(()).unwrap().into_parts();
+        to_switching_protocols(&mut head, HeaderValue::from_static("proof"));
+        assert!(!head.headers.contains_key(header::CONTENT_LENGTH));
+
+        let mut response = with_length()
+            .header(header::CONNECTION, "upgrade")
+            .header(header::UPGRADE, "websocket")
+            .header(header::SEC_WEBSOCKET_ACCEPT, "proof")
+            .body(())
+            .unwrap();
+        to_http2(&mut response);
+        assert!(response.headers().is_empty(), "{response:?}");
+    }
 }
