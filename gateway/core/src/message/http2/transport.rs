@@ -232,7 +232,7 @@ impl AsyncRead for Transport {
         ready!(polled)?;
 
         let read = &mut buf.filled_mut()[before..];
-        let frames = state.scanner.scan(read);
+        let frames = state.scanner.scan(read, timer::now());
         state.held_bytes += read.len() + frames * FRAME_BYTES;
         state.unanswered += frames;
         state.read_at_ms = timer::now_ms();
