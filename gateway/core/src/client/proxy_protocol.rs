@@ -211,6 +211,7 @@ pub async fn read(
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use tokio::{io::AsyncWriteExt, net::TcpListener};
 
     use super::*;
 
@@ -273,6 +274,11 @@ mod tests {
             "PROXY TCP4 ::1 ::1 1 2\r\n",
             "PROXY TCP6 192.0.2.1 192.0.2.2 1 2\r\n",
             "PROXY UDP4 192.0.2.1 192.0.2.2 1 2\r\n",
+            "PROXY TCP4 192.0.2.1 x 1 2\r\n",
+            "PROXY TCP4 192.0.2.1 ::1 1 2\r\n",
+            "PROXY TCP4 192.0.2.1 192.0.2.2 1 x\r\n",
+            "PROXY UNKNOWN\n",
+            "PROXYX TCP4 192.0.2.1 192.0.2.2 1 2\r\n",
             "PROXY \r\n",
             &format!("PROXY UNKNOWN {}\r\n", "x".repeat(100)),
         ] {
@@ -327,6 +333,69 @@ mod tests {
                 Err(Malformed),
                 "{header:?}"
             );
+        }
+    }
+
+    #[test]
+    fn a_header_may_reach_the_size_limit_of_its_version_but_not_exceed_it() {
+        let v1 =
+            |bytes: usize| format!("PROXY UNKNOWN {}\r\n", "x".repeat(bytes - 16)).into_bytes();
+        let v2 = |bytes: usize| v2_header(0x20, 0x00, &vec![0; bytes - 16]);
+        for (header, want) in [
+            (v1(107), Ok(Parsed::Header(107, None))),
+            (v1(108), Err(Malformed)),
+            (v2(4_096), Ok(Parsed::Header(4_096, None))),
+            (v2(4_097), Err(Malformed)),
+        ] {
+            assert_eq!(parse(&header, ProxyProtocol::Any), want, "{}", header.len());
+        }
+    }
+
+    #[test]
+    fn an_invalid_header_of_version_2_is_rejected_before_its_end() {
+        let mut wrong_signature = v2_header(0x20, 0x00, &[0; 12]);
+        wrong_signature[11] = b'x';
+        for header in [
+            wrong_signature,
+            v2_header(0x22, 0x00, &[0; 12]),
+            v2_header(0x21, 0x11, &[0; 5_000]),
+        ] {
+            for arrived in [&header[..16], &header[..]] {
+                assert_eq!(
+                    parse(arrived, ProxyProtocol::V2),
+                    Err(Malformed),
+                    "{:?}",
+                    &header[..16]
+                );
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn reading_ends_with_the_header_or_with_the_connection() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        // This header needs several reads.
+        let header = v2_header(0x20, 0x00, &[0; 300]);
+        for (sent, want, rest) in [
+            ([&header[..], b"GET"].concat(), Ok(None), "GET"),
+            (
+                header[..200].to_vec(),
+                Err(io::ErrorKind::UnexpectedEof),
+                "",
+            ),
+        ] {
+            let mut proxy = TcpStream::connect(listener.local_addr().unwrap())
+                .await
+                .unwrap();
+            proxy.write_all(&sent).await.unwrap();
+            drop(proxy);
+
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let source = read(&mut stream, ProxyProtocol::V2).await;
+            assert_eq!(source.map_err(|error| error.kind()), want);
+            let mut unread = String::new();
+            stream.read_to_string(&mut unread).await.unwrap();
+            assert_eq!(unread, rest);
         }
     }
 

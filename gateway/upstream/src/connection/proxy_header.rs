@@ -88,6 +88,10 @@ mod tests {
             text("192.0.2.1:1", "[::1]:2"),
             "PROXY TCP6 ::ffff:192.0.2.1 ::1 1 2\r\n"
         );
+        assert_eq!(
+            text("192.0.2.1:1", "[::ffff:192.0.2.9]:2"),
+            "PROXY TCP4 192.0.2.1 192.0.2.9 1 2\r\n"
+        );
         let longest = "[ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff]:65535";
         assert!(text(longest, longest).len() <= 107, "section 2.1");
     }
@@ -100,5 +104,6 @@ mod tests {
         let header = encode(ProxyProtocol::V2, "[::1]:1", "[::2]:2");
         assert_eq!(header[12..16], [0x21, 0x21, 0, 36]);
         assert_eq!(header.len(), 16 + 36);
+        assert_eq!((header[31], header[47]), (1, 2), "the source comes first");
     }
 }
