@@ -434,3 +434,6 @@ impl Upload {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -424,3 +424,107 @@ async fn a_body_above_its_limit_never_ends() {
         assert!(!body.is_end_stream());
     }
 }
+
+#[tokio::test]
+async fn a_request_inherits_nothing_from_the_body_before_it() {
+    let (wire, mut far) = wire();
+    let second = "POST / HTTP/1.1\r\nContent-Length: 1\r\n\r\n";
+    far.write_all(format!("{POST}hello{second}").as_bytes())
+        .await
+        .unwrap();
+    begin(&wire).unread().discard();
+    assert_eq!(wire.poll_discard_body(&mut 5, &mut cx()), Poll::Ready(true));
+
+    let mut body = begin(&wire);
+    assert!(!wire.is_body_unwanted());
+    assert!(wire.poll_body_read(&mut cx()).is_pending());
+    assert!(Pin::new(&mut body).poll_frame(&mut cx()).is_pending());
+    assert_eq!(
+        written(&mut far),
+        "",
+        "this client waits for no 100 response"
+    );
+}
+
+#[tokio::test]
+async fn a_chunked_body_is_discarded_only_if_it_is_valid_and_all_chunks_fit_the_limit() {
+    for (chunks, is_discarded) in [
+        ("2\r\nab\r\n2\r\ncd\r\n0\r\n\r\n", true),
+        ("2\r\nab\r\n3\r\ncde\r\n0\r\n\r\n", false),
+        ("2\r\nab\r\nx\r\n", false),
+        ("0\r\na : b\r\n\r\n", false),
+    ] {
+        let (wire, mut far) = wire();
+        let request = format!("POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n{chunks}");
+        far.write_all(request.as_bytes()).await.unwrap();
+        let _body = begin(&wire);
+        assert_eq!(
+            wire.poll_discard_body(&mut 4, &mut cx()),
+            Poll::Ready(is_discarded),
+            "{chunks:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn nobody_waits_for_the_rest_of_an_invalid_body() {
+    let (wire, mut far) = wire();
+    far.write_all(b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\nx")
+        .await
+        .unwrap();
+    let mut body = begin(&wire);
+    assert!(body.frame().await.unwrap().is_err());
+    assert_eq!(wire.poll_body_read(&mut cx()), Poll::Ready(false));
+}
+
+#[tokio::test]
+async fn a_client_may_be_sending_unless_its_last_request_is_complete_or_it_has_closed() {
+    for (sent, is_sending) in [
+        ("GET / HTTP/1.1\r\n\r\n", false),
+        ("GET / HTTP/1.1\r\n\r\nG", true),
+        ("nonsense\r\n\r\n", true),
+        (POST, true),
+    ] {
+        let (wire, mut far) = wire();
+        far.write_all(sent.as_bytes()).await.unwrap();
+        if let Poll::Ready(NextRequest::Valid(head)) = wire.poll_next(&LIMITS(), &mut cx()) {
+            wire.begin(head.decoder, false);
+        }
+        assert_eq!(wire.is_sending(), is_sending, "{sent:?}");
+
+        drop(far);
+        assert!(wire.poll_next(&LIMITS(), &mut cx()).is_ready());
+        assert!(!wire.is_sending(), "{sent:?}");
+    }
+}
+
+#[tokio::test]
+async fn interim_responses_are_queued_up_to_the_limit() {
+    let (wire, _far) = wire();
+    wire.queue_interims(&vec![b'x'; 64 * 1024 - 1]);
+    for heads in ["no", "y", "n"] {
+        wire.queue_interims(heads.as_bytes());
+    }
+    assert!(interims_before_response(&wire).ends_with("xy"));
+}
+
+#[tokio::test]
+async fn a_status_line_prefix_that_was_sent_early_is_omitted_only_once() {
+    const HEAD: &str = "HTTP/1.1 103 \r\n\r\n";
+    for (interims, want) in [
+        (0, "103 \r\n\r\nHTTP/1.1 103 \r\n\r\n"),
+        (1, "103 \r\n\r\nHTTP/1.1 103 \r\n\r\nHTTP/1.1 103 \r\n\r\n"),
+    ] {
+        let (wire, _far) = wire();
+        wire.read_state.borrow_mut().is_status_prefix_sent = true;
+        wire.queue_interims(HEAD.repeat(interims).as_bytes());
+        let mut out = Vec::new();
+        for _ in 0..2 {
+            wire.begin_response(&mut out);
+            let start = out.len();
+            out.extend_from_slice(HEAD.as_bytes());
+            wire.continue_response(&mut out, start);
+        }
+        assert_eq!(String::from_utf8(out).unwrap(), want);
+    }
+}
