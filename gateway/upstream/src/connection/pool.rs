@@ -317,6 +317,7 @@ mod tests {
     use std::{net::IpAddr, time::Duration};
 
     use gateway_core::{client::connection_auth::Logins, message::h1::io::Io};
+    use tokio::io::AsyncWriteExt;
 
     use super::*;
 
@@ -466,5 +467,72 @@ mod tests {
             (closed, pool.idle.borrow().len()),
             (2 * IDLE_BY_CLIENT_MAX, 0)
         );
+    }
+
+    #[tokio::test]
+    async fn a_connection_is_not_taken_after_data_or_a_close_of_its_target() {
+        let pool = Pools::new(&Limits::default()).get(1, 1);
+        let (talkative, mut target) = connection(None);
+        pool.put(talkative);
+        pool.put(connection(None).0);
+        target.write_all(b"HTTP/1.1 200 OK").await.unwrap();
+        assert!(pool.take(None).is_none());
+    }
+
+    #[tokio::test]
+    async fn a_connection_is_not_taken_after_its_idle_time_even_before_the_next_sweep() {
+        let pool = Pools::new(&Limits::default()).get(1, 1);
+        let (open, _target) = connection(None);
+        pool.put(open);
+        // The coarse clock begins at 1.
+        for idle in pool.idle.borrow_mut().iter_mut() {
+            idle.since_ms = 0;
+            idle.connection.idle_ms_max = 0;
+        }
+        assert!(pool.take(None).is_none());
+    }
+
+    #[tokio::test]
+    async fn a_connection_without_an_idle_time_is_not_kept() {
+        let pool = Pools::new(&Limits::default()).get(1, 1);
+        let (mut open, _target) = connection(None);
+        open.idle_ms_max = 0;
+        pool.put(open);
+        assert!(pool.take(None).is_none());
+    }
+
+    #[tokio::test]
+    async fn a_connection_serves_only_its_target_and_its_transport() {
+        let pools = Pools::new(&Limits::default());
+        let (open, _target) = connection(None);
+        pools.get(1, 2).put(open);
+        for (target, transport, is_found) in [(1, 1, false), (2, 2, false), (1, 2, true)] {
+            assert_eq!(pools.get(target, transport).take(None).is_some(), is_found);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_full_pool_replaces_its_oldest_connection_only_if_one_of_the_two_is_reserved() {
+        let reserved = || Some(for_host("a"));
+        for (old, new, is_replaced) in [
+            (None, None, false),
+            (reserved(), None, true),
+            (None, reserved(), true),
+        ] {
+            let limits = Limits {
+                upstream_idle_max: 1,
+                ..Limits::default()
+            };
+            let pool = Pools::new(&limits).get(1, 1);
+            let (old, _old_target) = connection(old);
+            let (mut new, _new_target) = connection(new);
+            new.idle_ms_max = 7;
+            pool.put(old);
+            pool.put(new);
+
+            let idle = pool.idle.borrow();
+            assert_eq!(idle.len(), 1);
+            assert_eq!(idle[0].connection.idle_ms_max == 7, is_replaced);
+        }
     }
 }
