@@ -178,5 +178,54 @@ mod tests {
         assert_eq!(without_host.uri().to_string(), "http://b:1/");
     }
 
+    #[test]
+    fn a_request_gets_a_length_if_it_has_a_body_or_its_method_expects_one() {
+        for (method, body, length) in [
+            (Method::GET, "", None),
+            (Method::GET, "a", Some("1")),
+            (Method::POST, "", Some("0")),
+            (Method::PUT, "", Some("0")),
+            (Method::PATCH, "", Some("0")),
+        ] {
+            let mut request = Request::new(RequestBody::Full(Some(body.into())));
+            *request.method_mut() = method;
+            let head = to_http2(&request, "a", false);
+            let found = head.headers().get(header::CONTENT_LENGTH);
+            assert_eq!(
+                found.map(|value| value.to_str().unwrap()),
+                length,
+                "{head:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_head_is_large_above_8_kib_with_its_path_and_the_overhead_of_its_fields() {
+        for (path, value_bytes, is_large) in [
+            ("/", 8_041, false),
+            ("/", 8_042, true),
+            ("/?a", 8_040, true),
+        ] {
+            let request = Request::get(path).header("x", "y".repeat(value_bytes));
+            assert_eq!(
+                has_large_head(&request.body(()).unwrap()),
+                is_large,
+                "{path} {value_bytes}"
+            );
+        }
+    }
+
+    #[test]
+    fn sizes_from_the_config_are_clamped_to_the_range_of_http2() {
+        for (bytes, want) in [
+            (0, 16_384),
+            (20_000, 20_000),
+            (1 << 24, 16_777_215),
+            (1 << 32, 16_777_215),
+        ] {
+            assert_eq!(clamp(bytes, FRAME_SIZES), want);
+        }
+    }
+
     const TRAILERS: HeaderValue = HeaderValue::from_static("trailers");
 }
