@@ -80,6 +80,7 @@ mod transform;
 mod transports;
 mod trial;
 mod trusted_proxies;
+mod upgrades;
 mod uploads;
 mod validate;
 mod waf;
