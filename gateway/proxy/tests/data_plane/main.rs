@@ -46,6 +46,7 @@ mod https_redirect;
 mod interim;
 mod introspect;
 mod jwt;
+mod keep_alive;
 mod known_failures;
 mod known_paths;
 mod lingering;
