@@ -757,6 +757,7 @@ async fn max_forwards_is_respected() {
     let mut client = gateway.client().await;
     for (method, hops, want) in [
         ("OPTIONS", "5", Some("4")),
+        ("TRACE", "1", Some("0")),
         ("GET", "5", Some("5")),
         ("OPTIONS", "x", Some("x")),
     ] {

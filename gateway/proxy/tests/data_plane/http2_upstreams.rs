@@ -3,7 +3,9 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use crate::support::{
-    ReceivedResponse, TestGateway, header,
+    ReceivedResponse, TestGateway,
+    frames::{END_HEADERS, END_STREAM, HEADERS, fields},
+    header,
     http2::{DATA, Frames, GOAWAY, Http2Origin, RST_STREAM},
     settings, start_with_upstream,
     tls::{self, Ca, TlsOrigin},
@@ -387,7 +389,31 @@ async fn a_response_with_too_many_headers_is_invalid() {
     // From HPACK's static table: `:status: 200`, and many times `accept-encoding`.
     let block = [&[0x88][..], &[0x90; gateway_proxy::Limits::HEADERS_MAX + 1]].concat();
     target
-        .write(crate::support::http2::HEADERS, 0x5, stream, &block)
+        .write(HEADERS, END_HEADERS | END_STREAM, stream, &block)
         .await;
     assert_eq!(client.response().await.status, 502);
+}
+
+#[tokio::test]
+async fn a_response_that_http1_can_not_carry_is_refused_or_loses_the_field() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    for (field, want) in [(("a\"b", "1"), 200), (("content-length", "0"), 502)] {
+        let mut spec = upstream(listener.local_addr().unwrap());
+        spec["retry"] = json!({"attempts": 0});
+        let gateway = start_with_upstream(settings(), spec);
+        let mut client = gateway.client().await;
+        client.write(GET).await;
+
+        let mut target = Frames::accept(&listener).await;
+        let stream = target.request().await.unwrap();
+        let block = fields(&[(":status", "200"), ("content-length", "0"), field]);
+        target
+            .write(HEADERS, END_HEADERS | END_STREAM, stream, &block)
+            .await;
+        let response = client.response().await;
+        assert_eq!(
+            (response.status, header(&response.head, "a\"b")),
+            (want, None)
+        );
+    }
 }

@@ -3,12 +3,16 @@
 
 use crate::support::{
     Client, TestGateway,
+    frame_client::{FrameClient, start_with_routes},
     frames::{
         self, END_HEADERS, END_STREAM, Frame, GOAWAY, HEADERS, PROTOCOL_ERROR, RST_STREAM, fields,
         frame,
     },
+    header,
     recorder::{RecordedRequest, Recorder},
-    settings, start_with_upstream, status, with_timeout,
+    settings, start_with_upstream, status,
+    tcp::to,
+    unused_address, with_timeout,
 };
 use tokio::io::AsyncWriteExt;
 
@@ -205,6 +209,11 @@ async fn unusual_requests_are_treated_alike() {
         ("200", headers(&[("x-a", "b c")])),
         ("400", headers(&[("", "b")])),
         ("200", headers(&[("cookie", "a=1; b=2")])),
+        (
+            "400",
+            headers(&[("host", "a.example"), ("host", "b.example")]),
+        ),
+        ("400", headers(&[("a\"b", "1")])),
         ("200", headers(&[("te", "trailers")])),
         (
             "200",
@@ -280,4 +289,46 @@ async fn over_http2_a_fragment_is_cut_off_before_the_request_is_routed() {
         let (status, received) = over_http2(&gateway, &target, path(sent)).await;
         assert_eq!((&*status, &*received[0].0), ("200", forwarded), "{sent}");
     }
+}
+
+/// For HTTP/1.1, the parser already enforces these limits.
+#[tokio::test]
+async fn over_http2_the_headers_and_the_encoded_target_are_limited_too() {
+    let target = Recorder::start().await;
+    let mut settings = settings();
+    settings.limits.headers_max = 3;
+    settings.limits.target_bytes_max = 10;
+    let gateway = start_with_routes(settings, to(&[target.address]));
+    for (want, odd) in [
+        // `Host` is the third header.
+        ("200", headers(&[("a", "1"), ("a", "2")])),
+        ("431", headers(&[("a", "1"), ("a", "2"), ("a", "3")])),
+        ("200", path("/2345?7890")),
+        ("414", path("/2345?78901")),
+        ("414", path("/\u{e9}\u{e9}")),
+    ] {
+        let (status, received) = over_http2(&gateway, &target, odd).await;
+        assert_eq!(
+            (&*status, received.len()),
+            (want, usize::from(want == "200")),
+            "{} {:?}",
+            odd.path,
+            odd.headers
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_response_of_the_gateway_to_head_has_no_body() {
+    let gateway = start_with_routes(settings(), to(&[unused_address()]));
+    let response = gateway
+        .send("HEAD /own HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
+        .await;
+    assert_eq!(header(&response, "content-length"), Some("3"));
+    assert!(response.ends_with("\r\n\r\n"), "{response}");
+
+    let mut client = FrameClient::connect(&gateway).await;
+    let stream = client.open("HEAD", "/own").await;
+    let ended = client.ended(stream).await;
+    assert_eq!((ended.status(), ended.body.len()), (Some(200), 0));
 }

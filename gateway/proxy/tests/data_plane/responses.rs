@@ -345,3 +345,25 @@ async fn a_426_contains_the_upgrade_header() {
         );
     }
 }
+
+#[tokio::test]
+async fn hop_by_hop_fields_are_removed_and_only_a_client_that_asks_gets_trailers() {
+    let response = "HTTP/1.1 200 OK\r\nConnection: x-hop\r\nX-Hop: 1\r\nContent_Length: 9\r\n\
+                    Transfer-Encoding: chunked\r\n\r\n2\r\nok\r\n\
+                    0\r\nX-Sum: 1\r\nContent-Length: 9\r\nUpgrade: x\r\n\r\n";
+    let origin = Origin::with_response(move |_| response.to_owned()).await;
+    let gateway = start_with_target(origin.address);
+    for (te, trailers) in [("trailers", "x-sum: 1\r\n"), ("gzip", "")] {
+        let request = format!("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nTE: {te}\r\n\r\n");
+        let received = gateway.send(request).await;
+        let (head, body) = received.split_once("\r\n\r\n").unwrap();
+        for name in ["x-hop", "content_length"] {
+            assert_eq!(header(head, name), None, "{head}");
+        }
+        assert_eq!(body, format!("2\r\nok\r\n0\r\n{trailers}\r\n"));
+        assert_eq!(
+            header(&origin.last().head, "te").is_some(),
+            te == "trailers"
+        );
+    }
+}
