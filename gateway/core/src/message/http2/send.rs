@@ -289,3 +289,46 @@ impl Drop for BodySender {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::stream;
+    use http::Request;
+    use http_body_util::StreamBody;
+
+    use super::*;
+    use crate::support::{limits::Limits, request_budget::RequestBudget};
+
+    #[tokio::test]
+    async fn a_body_is_read_only_while_its_backlog_is_small_and_within_the_budget() {
+        // With its frame, each chunk takes 1,280 bytes. The first 4 KiB need no budget.
+        for (request_memory, chunks, is_refused) in [(1 << 30, 26, false), (0, 4, true)] {
+            // Nothing polls the connection, so h2 writes nothing.
+            let (near, _far) = tokio::io::duplex(1024);
+            let handshake = h2::client::Builder::new().handshake::<_, Chunk>(near);
+            let (mut client, _connection) = handshake.await.unwrap();
+            let request = Request::post("http://a/").body(()).unwrap();
+            let (_response, upload) = client.send_request(request, false).unwrap();
+
+            let limits = Limits {
+                request_memory,
+                ..Limits::default()
+            };
+            let budget = Rc::new(RequestBudget::new(&limits));
+            let sender = BodySender::new(upload, Account::new(&budget, None, false), 0);
+
+            let read_chunks = Cell::new(0);
+            let frames = (0..100).map(|_| {
+                read_chunks.set(read_chunks.get() + 1);
+                Ok::<_, BodyError>(Frame::data(Bytes::from_static(&[0; 1024])))
+            });
+            let mut body = StreamBody::new(stream::iter(frames));
+            let sent = sender.poll_send(&mut body, &mut Context::from_waker(Waker::noop()));
+            assert_eq!(read_chunks.get(), chunks);
+            assert_eq!(
+                matches!(sent, Poll::Ready(Err(SendError::OverBudget))),
+                is_refused
+            );
+        }
+    }
+}

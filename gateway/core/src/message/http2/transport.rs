@@ -284,3 +284,92 @@ impl AsyncWrite for Transport {
         Poll::Ready(Ok(()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use futures::FutureExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+
+    use super::*;
+
+    const SOCKET_BYTES: usize = 128 * 1024;
+    const PING: &[u8] = b"\0\0\x08\x06\0\0\0\0\0payload!";
+
+    /// Returns a connection after its preface, and the end of a client that has sent these frames.
+    fn connect(frames: &[u8]) -> (Transport, DuplexStream) {
+        let (near, mut far) = tokio::io::duplex(SOCKET_BYTES);
+        far.write_all(&[&PREFACE[..], frames].concat())
+            .now_or_never()
+            .unwrap()
+            .unwrap();
+        let mut transport = Transport::for_client(Io::Layered(Box::new(near)));
+        transport
+            .read_exact(&mut [0; PREFACE.len()])
+            .now_or_never()
+            .unwrap()
+            .unwrap();
+        (transport, far)
+    }
+
+    /// Runs a turn that reads as many pieces of this size as it may. Returns their number.
+    fn read_turn(transport: &Transport, piece_bytes: usize) -> usize {
+        let mut reader = transport.clone();
+        let mut piece = vec![0; piece_bytes];
+        let mut count = 0;
+        let turn = transport.poll_turn(&mut Context::from_waker(Waker::noop()), |_| {
+            while reader.read_exact(&mut piece).now_or_never().is_some() {
+                count += 1;
+            }
+            Poll::<()>::Pending
+        });
+        assert!(turn.is_pending());
+        count
+    }
+
+    /// Writes until the transport takes no more. Returns the number of KiB.
+    fn fill(transport: &mut Transport) -> usize {
+        (0..1_000)
+            .take_while(|_| transport.write_all(&[0; 1024]).now_or_never().is_some())
+            .count()
+    }
+
+    #[test]
+    fn a_turn_reads_frames_that_take_64_kib_of_memory() {
+        let large = [&b"\x01\x80\0\0\0\0\0\0\x01"[..], &vec![0; 96 * 1024]].concat();
+        let (transport, _far) = connect(&large);
+        assert_eq!(read_turn(&transport, 1024), 64);
+        assert_eq!(read_turn(&transport, 1024), 32);
+
+        let (transport, _far) = connect(&PING.repeat(300));
+        assert_eq!(
+            read_turn(&transport, PING.len()),
+            240,
+            "h2 needs 256 bytes for each frame"
+        );
+        assert_eq!(read_turn(&transport, PING.len()), 60);
+    }
+
+    #[test]
+    fn the_frames_of_a_client_are_read_only_as_fast_as_it_reads_itself() {
+        let (mut transport, mut far) = connect(&PING.repeat(3_000));
+        let read_frames = |transport: &Transport| -> usize {
+            (0..20).map(|_| read_turn(transport, PING.len())).sum()
+        };
+        assert_eq!(fill(&mut transport), 128 + 32);
+        assert_eq!(read_frames(&transport), 1_025);
+
+        // The client takes one buffer, and h2 has more to write.
+        let mut taken = vec![0; SOCKET_BYTES];
+        far.read_exact(&mut taken[..32 * 1024])
+            .now_or_never()
+            .unwrap()
+            .unwrap();
+        assert_eq!(fill(&mut transport), 32);
+        assert_eq!(read_frames(&transport), 64);
+
+        far.read_exact(&mut taken).now_or_never().unwrap().unwrap();
+        assert_eq!(read_frames(&transport), 3_000 - 1_025 - 64);
+    }
+}
