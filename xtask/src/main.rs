@@ -7,6 +7,7 @@ mod dist;
 mod fuzz;
 mod generate;
 mod io_uring;
+mod mutate;
 mod nextest;
 mod simulate;
 mod test;
@@ -30,6 +31,7 @@ enum Command {
     Generate(generate::Args),
     Bench(bench::Args),
     Fuzz(fuzz::Args),
+    Mutate(mutate::Args),
     Simulate(simulate::Args),
     Dist(dist::Args),
 }
@@ -56,6 +58,7 @@ fn run(command: &Command) -> anyhow::Result<()> {
         Command::Generate(args) => generate::run(sh, args),
         Command::Bench(args) => bench::run(sh, args),
         Command::Fuzz(args) => fuzz::run(sh, args),
+        Command::Mutate(args) => mutate::run(sh, args),
         Command::Simulate(args) => simulate::run(sh, args),
         Command::Dist(args) => dist::run(sh, args),
     }

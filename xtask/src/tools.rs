@@ -68,6 +68,7 @@ pub(crate) enum Tool {
     /// The OpenAPI document of Kubernetes, as a large real input.
     KubernetesApi,
     Machete,
+    Mutants,
     Nextest,
     /// With the Lua module and cjson.
     Nginx,
@@ -184,6 +185,7 @@ impl Tool {
             Self::Kubernetes => conda("kubernetes-server", KUBERNETES, KUBERNETES_PROGRAMS),
             Self::KubernetesApi => Source::DebianData("golang-k8s-kube-openapi-dev"),
             Self::Machete => cargo("cargo-machete", "0.9.1"),
+            Self::Mutants => cargo("cargo-mutants", "27.1.0"),
             Self::Nextest => Source::Cargo {
                 name: "cargo-nextest",
                 version: "0.9.132",
@@ -346,9 +348,14 @@ fn install_one(sh: &Shell, source: &Source) -> Result<()> {
 
 /// Returns the version of a program in `PATH`, or `None` if it is missing.
 fn installed_version(sh: &Shell, program: &str) -> Option<Vec<u32>> {
-    let output = cmd!(sh, "{program} --version")
-        .ignore_stderr()
-        .read()
+    let read_version = |subcommand: Option<&str>| {
+        cmd!(sh, "{program} {subcommand...} --version")
+            .ignore_stderr()
+            .read()
+    };
+    // cargo-mutants only has this option after its name, which cargo passes to it.
+    let output = read_version(None)
+        .or_else(|_| read_version(program.strip_prefix("cargo-")))
         .ok()?;
     output.split_whitespace().find_map(parse_version)
 }
