@@ -92,3 +92,21 @@ fn parent_dir(file: &Path) -> &Path {
         .filter(|folder| !folder.as_os_str().is_empty())
         .unwrap_or(Path::new("."))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_appears_during_the_download_is_not_replaced() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("backup");
+        let mut writer = BackupWriter::create(&file, None).unwrap();
+        writer.write_all(b"new").unwrap();
+        std::fs::write(&file, "other").unwrap();
+
+        let error = writer.finish(&file).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::AlreadyExists);
+        assert_eq!(std::fs::read_to_string(&file).unwrap(), "other");
+    }
+}
