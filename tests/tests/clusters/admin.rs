@@ -2,6 +2,7 @@
 
 mod config_history;
 pub(crate) mod console;
+mod deletions;
 mod extreme_values;
 mod gitops;
 mod plans;
