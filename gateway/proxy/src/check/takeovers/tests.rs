@@ -175,3 +175,70 @@ fn the_namespace_of_a_team_cant_take_a_protected_route() {
     let errors = crate::check(&policies_standard::standard(), &config, &change);
     assert!(errors[0].message.starts_with("would take GET a/billing"));
 }
+
+/// Returns the errors for the route `web.r`, beside only these routes.
+fn errors_beside(routes: &[(&str, &Value)], spec: &Value) -> String {
+    let upstream = json!({"targets": [{"address": "a:1"}]});
+    let mut stored = vec![
+        put(Kind::Team, "web", &json!({"owns": ["a.example"]})),
+        put(Kind::Upstream, "u", &upstream),
+        put(Kind::Policy, "keys", &json!({"type": "api-key"})),
+    ];
+    for (name, spec) in routes {
+        stored.push(put(Kind::Route, name, spec));
+    }
+    let config = Config::default().with_ops(&stored);
+    let change = Change {
+        base: config.revision,
+        ops: vec![put(Kind::Route, "web.r", spec)],
+    };
+    let errors = crate::check(&policies_standard::standard(), &config, &change);
+    errors.iter().map(ToString::to_string).collect()
+}
+
+#[test]
+fn each_kind_of_protection_keeps_a_route_on_a_host_of_the_team() {
+    let closed = json!({"status": 403});
+    let taker = json!({
+        "hosts": ["a.example"], "match": [{"path": {"prefix": "/admin/a"}}], "upstream": "u",
+    });
+    for (mut platform, is_protected) in [
+        (json!({"policies": ["keys"], "upstream": "u"}), true),
+        (json!({"respond": closed}), true),
+        (json!({"upstreams": [{"respond": closed}]}), true),
+        (json!({"respond": {"status": 200}}), false),
+        (json!({"upstream": "u"}), false),
+    ] {
+        platform["match"] = json!([{"path": {"prefix": "/admin"}}]);
+        for (hosts, can_compete) in [
+            (json!(["b.example", "a.example"]), true),
+            (json!(["*.example"]), true),
+            (json!(["b.example"]), false),
+        ] {
+            platform["hosts"] = hosts;
+            let found = errors_beside(&[("admin", &platform)], &taker);
+            assert_eq!(
+                found.contains("would take"),
+                is_protected && can_compete,
+                "{platform}: {found}"
+            );
+        }
+    }
+}
+
+#[test]
+fn only_its_own_literal_route_lets_a_team_keep_another_spelling() {
+    let closed = |path: Value| json!({"match": [{"path": path}], "respond": {"status": 404}});
+    let report = json!({
+        "match": [{"path": {"exact": "/report"}}], "policies": ["keys"], "upstream": "u",
+    });
+    let literal = closed(json!({"exact": "/report/"}));
+    let wide = closed(json!({"template": "/{page}/"}));
+    let mut narrower = literal.clone();
+    narrower["match"][0]["methods"] = json!(["GET"]);
+
+    for (old, is_refused) in [(&literal, false), (&wide, true)] {
+        let found = errors_beside(&[("report", &report), ("web.old", old)], &narrower);
+        assert_eq!(found.contains("would take"), is_refused, "{old}: {found}");
+    }
+}
