@@ -229,5 +229,8 @@ mod tests {
             () = flooding => {}
             () = answer_without_cluster(&listener, &calls).unwrap() => {}
         }
+
+        *calls.dropped_at.lock() = Instant::now().checked_sub(LISTEN_TIME);
+        assert!(!calls.may_have_missed_call());
     }
 }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use base::clock::Timestamp;
-use model::cluster::ClusterChange;
+use model::cluster::{ClusterChange, JoinToken};
 use raft::Consensus;
 
 use crate::{cluster::handle::ClusterHandle, identity, tokens::JoinSecret};
@@ -38,11 +38,8 @@ async fn invite(consensus: &Consensus, secret: &JoinSecret) {
 
     let token = secret.token(ca_sha256);
     let now_ms = Timestamp::now().as_millis();
-    // The token is renewed when half of its lifetime or half of its uses are gone.
-    if let Some(stored) = cluster.join_tokens.get(&token.id)
-        && stored.expires_at_ms > now_ms + TTL_MS / 2
-        && stored.uses_left > USES / 2
-    {
+    let stored = cluster.join_tokens.get(&token.id);
+    if stored.is_some_and(|stored| is_fresh(stored, now_ms)) {
         return;
     }
 
@@ -53,5 +50,23 @@ async fn invite(consensus: &Consensus, secret: &JoinSecret) {
     let proposal = consensus.cluster_change(change, AUTHOR, None, TIMEOUT);
     if let Err(error) = proposal.await {
         tracing::debug!(%error, "nodes with the join secret can't join yet");
+    }
+}
+
+/// False once half of the token's lifetime or half of its uses are gone.
+fn is_fresh(token: &JoinToken, now_ms: u64) -> bool {
+    token.expires_at_ms > now_ms + TTL_MS / 2 && token.uses_left > USES / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_token_is_renewed_long_before_it_expires_or_is_used_up() {
+        let token = crate::tokens::Join::generate([0; 32]);
+        assert!(is_fresh(&token.stored(TTL_MS, USES), 0));
+        assert!(!is_fresh(&token.stored(TTL_MS, USES), TTL_MS / 2));
+        assert!(!is_fresh(&token.stored(TTL_MS, USES / 2), 0));
     }
 }
