@@ -258,6 +258,16 @@ fn only_the_key_is_taken_from_a_signing_request() {
 }
 
 #[test]
+fn a_certificate_covers_only_the_addresses_that_it_was_signed_for() {
+    let data = tempfile::tempdir().unwrap();
+    let founded = found(&DataDir::plain(data.path()), &node_info()).unwrap();
+    let mut node = signer(&founded).nodes[&NodeId(1)].clone();
+    assert!(founded.identity.covers_addresses_of(&node));
+    node.address = "gateway-2.example:7080".to_owned();
+    assert!(!founded.identity.covers_addresses_of(&node));
+}
+
+#[test]
 fn a_signing_request_must_be_signed_with_its_own_p256_key() {
     let sound = Key::generate().unwrap().csr().unwrap();
     let key = csr_public_key(&sound).unwrap();
