@@ -386,6 +386,7 @@ mod tests {
                 true,
             ),
             (Kind::Policy, json!({"type": "unknown"}), false),
+            (Kind::Consumer, json!({"groups": ["deleted"]}), false),
         ] {
             let op = Op::Put {
                 kind,
@@ -402,6 +403,28 @@ mod tests {
                 is_restored,
                 "{spec}"
             );
+        }
+    }
+
+    #[test]
+    fn no_kind_of_check_lets_an_object_of_a_team_leave_its_bounds() {
+        let put = |kind, name: &str, spec: serde_json::Value| Op::Put {
+            kind,
+            name: Name::new(name).unwrap(),
+            doc: document::canonical(&spec),
+        };
+        let team = put(Kind::Team, "pay", json!({"targets": ["10.2.0.0/16"]}));
+        let config = Config::default().with_ops(&[team]);
+        let checks = Checks::new(policies_standard::standard(), Membership::default(), None);
+        for (address, is_inside) in [("10.2.0.1:80", true), ("10.3.0.1:80", false)] {
+            let upstream = json!({"targets": [{"address": address}]});
+            let change = Change {
+                base: config.revision,
+                ops: vec![put(Kind::Upstream, "pay.u", upstream)],
+            };
+            for check in [Checks::check, Checks::recheck, Checks::check_undo] {
+                assert_eq!(check(&checks, &config, &change).is_ok(), is_inside);
+            }
         }
     }
 

@@ -170,6 +170,21 @@ fn the_objects_of_a_team_stay_within_its_bounds() {
         assert_invalid(pay, json!({kind: {"pay.a": spec}}), &location, rule);
     }
 
+    // The other errors of a foreign object would tell which names exist.
+    let unreadable = json!({"upstream": "web.sit", "typo": 1});
+    let text = document(json!({"routes": {"web.a": unreadable}}));
+    for (method, target, body) in [
+        ("POST", "/v1/apply?team=pay", json!({"document": text})),
+        ("PUT", "/v1/routes/web.a?team=pay", unreadable),
+    ] {
+        let refused = company.cluster.admin(0).ask(method, target, &body);
+        let problem = refused.unwrap().json().to_string();
+        assert!(
+            problem.contains("begin with `pay.`") && !problem.contains("web.site"),
+            "{problem}"
+        );
+    }
+
     let wider = json!({"teams": {"pay": pay_team("10.0.0.0/8")}});
     assert_invalid(pay, wider, "teams.pay", "only the platform");
     assert_eq!(company.revision(), revision);
