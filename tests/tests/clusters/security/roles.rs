@@ -230,7 +230,7 @@ fn each_role_has_exactly_its_permissions_on_every_node() {
 
     viewers_get_no_content_and_try_no_documents(&cluster, &clients[2]);
     a_registrar_only_registers_addresses_of_its_networks(&cluster);
-    tokens_and_freezes_have_bounds(&cluster);
+    tokens_freezes_and_taps_have_bounds(&cluster);
     only_admins_change_audit_sinks(&cluster, &clients[3], &clients[4]);
     only_admins_change_the_admin_certificate(&cluster, &clients[3], &clients[4]);
     // A deleted token is no longer valid.
@@ -297,11 +297,12 @@ fn a_registrar_only_registers_addresses_of_its_networks(cluster: &Cluster) {
     }
 }
 
-fn tokens_and_freezes_have_bounds(cluster: &Cluster) {
+fn tokens_freezes_and_taps_have_bounds(cluster: &Cluster) {
     let admin = cluster.admin(0);
     let join_tokens = "POST /v1/cluster/tokens";
     let freeze = "PUT /v1/cluster/freeze";
     let tokens = "POST /v1/tokens";
+    let long_condition = format!("GET /v1/tap?for=1ms&when=true{}", "%20".repeat(2 << 10));
     for (request, body, expected) in [
         (join_tokens, json!({"uses": 0}), 400),
         (join_tokens, json!({"uses": 1_001}), 400),
@@ -331,6 +332,7 @@ fn tokens_and_freezes_have_bounds(cluster: &Cluster) {
             404,
         ),
         ("GET /v1/routes?team=a", Value::Null, 404),
+        (long_condition.as_str(), Value::Null, 400),
     ] {
         let (method, target) = request.split_once(' ').expect("a method and a target");
         let answer = admin.ask(method, target, &body).expect("the node responds");
