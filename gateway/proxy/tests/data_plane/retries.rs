@@ -244,6 +244,7 @@ async fn a_request_that_the_target_has_processed_is_not_sent_again() {
     let origin = Origin::with_response(|request| match request.head.split(' ').nth(1) {
         Some("/close") => String::new(),
         Some("/invalid") => "HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n".to_owned(),
+        Some("/error") => "HTTP/1.1 500 X\r\nGrpc-Status: 14\r\nContent-Length: 0\r\n\r\n".into(),
         _ => ok(""),
     })
     .await;
@@ -251,8 +252,9 @@ async fn a_request_that_the_target_has_processed_is_not_sent_again() {
     let gateway = start_with_targets(&[&origin], json!({"retry": retry}));
     let post = POST.replace(" / ", " /close ");
     let call = post.replace("Host: a", "Host: a\r\nContent-Type: application/grpc");
+    let failed_call = call.replace("/close", "/error");
 
-    for request in [post, call, GET.replace(" / ", " /invalid ")] {
+    for request in [post, call, failed_call, GET.replace(" / ", " /invalid ")] {
         // The second request uses the idle connection of the first one.
         let before = origin.count();
         ask(&gateway, GET).await;
@@ -406,4 +408,30 @@ async fn a_refused_call_is_resent_with_its_body() {
     let stream = read_request(&mut frames, 5).await;
     frames.ok(stream).await;
     assert!(client.head().await.starts_with("HTTP/1.1 200"));
+}
+
+#[tokio::test]
+async fn a_refusal_counts_as_an_attempt_only_on_a_connection_that_was_not_idle() {
+    // The error codes are REFUSED_STREAM and HTTP_1_1_REQUIRED.
+    for code in [7, 13] {
+        let (gateway, listener) = start_with_http2_target(json!({"attempts": 1})).await;
+        let mut client = gateway.client().await;
+        client.write(GET).await;
+        let mut frames = with_timeout(Frames::accept(&listener)).await;
+        for _ in 0..2 {
+            let stream = read_request(&mut frames, 0).await;
+            frames.write(RST_STREAM, 0, stream, &[0, 0, 0, code]).await;
+        }
+        assert_eq!(client.response().await.status, 502, "{code}");
+
+        // The connection is idle now, so the request has one attempt more.
+        client.write(GET).await;
+        for _ in 0..2 {
+            let stream = read_request(&mut frames, 0).await;
+            frames.write(RST_STREAM, 0, stream, &[0, 0, 0, code]).await;
+        }
+        let stream = read_request(&mut frames, 0).await;
+        frames.ok(stream).await;
+        assert!(client.head().await.starts_with("HTTP/1.1 200"), "{code}");
+    }
 }

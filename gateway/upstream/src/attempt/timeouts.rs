@@ -210,6 +210,7 @@ mod tests {
             (r#"{"idle":"1s"}"#, 70, 60),
             (r#"{"response":"15s"}"#, 70, 15),
             (r#"{"request":"20s"}"#, 70, 20),
+            (r#"{"request":"20s"}"#, 5, 5),
         ] {
             let timeout: Timeout = serde_json::from_str(upstream).unwrap();
             let timeouts = Timeouts::new(&timeout, &RouteTimeout::default())
@@ -244,5 +245,27 @@ mod tests {
         ] {
             assert_eq!(waits(upstream, route), expected, "{upstream} {route}");
         }
+    }
+
+    #[test]
+    fn an_attempt_ends_at_its_deadline_and_a_slow_client_is_not_retried() {
+        let limit = Duration::from_secs(60);
+        let now = timer::now();
+        let later = timer::after(limit * 2);
+        let upload = Progress::default();
+        let remaining = |ends_at, unread_since| {
+            remaining_time(limit, Some(ends_at), Some(&upload), |_| unread_since)
+        };
+
+        assert_eq!(remaining(later, CoarseInstant::ZERO), Ok(limit));
+        assert_eq!(
+            remaining(now, CoarseInstant::ZERO),
+            Err(FailureKind::Client)
+        );
+        assert_eq!(remaining(later, now), Ok(limit));
+        assert_eq!(remaining(now, now), Err(FailureKind::Timeout));
+
+        assert_eq!(next_check(limit, Some(now)), now);
+        assert_eq!(next_check(limit, Some(later)), timer::after(limit));
     }
 }

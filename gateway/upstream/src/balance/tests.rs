@@ -112,6 +112,18 @@ fn retries_go_to_untried_endpoints_and_to_available_ones_first() {
 }
 
 #[test]
+fn no_draw_leads_a_retry_back_to_the_first_endpoint() {
+    for balance in STRATEGIES {
+        let upstream = upstream(balance, &[1, 1]);
+        for _ in 0..50 {
+            let mut choice = Choice::with_affinity(&upstream, Affinity::default());
+            choice.take(0);
+            assert!(!choice.pick().unwrap().was_tried, "{balance}");
+        }
+    }
+}
+
+#[test]
 fn hedges_go_to_available_endpoints_that_were_not_tried() {
     for balance in STRATEGIES {
         let upstream = upstream(balance, &[1; 4]);
