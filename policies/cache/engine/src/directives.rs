@@ -271,4 +271,20 @@ mod tests {
         let headers = read("cdn-cache-control", &["max-age=1", "no-store"]);
         assert!(Directives::for_shared_cache(&headers).0.no_store);
     }
+
+    #[test]
+    fn quotes_and_escapes_neither_hide_nor_add_a_directive() {
+        for line in [
+            r#"a="b, public, c", private"#,
+            r#"a="\"", private"#,
+            r"a\, private",
+        ] {
+            let expected = Directives {
+                private: true,
+                ..Directives::default()
+            };
+            let found = Directives::from_headers(&read("cache-control", &[line]));
+            assert_eq!(found, expected, "{line}");
+        }
+    }
 }

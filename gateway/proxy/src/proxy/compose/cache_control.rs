@@ -132,6 +132,8 @@ mod tests {
             (&[&["max-age=60"], &["no-store"]], Some("no-store")),
             (&[&["no-cache"], &["max-age=60"]], Some("no-cache")),
             (&[&["max-age=60, s-maxage=10"]], Some("max-age=10")),
+            (&[&["max-age=10, s-maxage=60"]], Some("max-age=10")),
+            (&[&["max-age=5"], &["max-age=60"]], Some("max-age=5")),
             (&[&["max-age=\"7\", x=1", "max-age=8"]], Some("max-age=8")),
             (&[&["max-age=soon"]], Some("max-age=0")),
             (&[&["public"]], None),

@@ -191,6 +191,15 @@ async fn public_holds_only_for_the_url_that_the_target_has_got_and_without_vary(
 }
 
 #[tokio::test]
+async fn public_does_not_hold_after_an_undeclared_change_if_the_route_reads_the_caller() {
+    let origin = counting("Cache-Control: public, max-age=60\r\n").await;
+    let mut route = forwarding();
+    route["request"] = json!({"headers": {"set": {"x-for": "{caller.subject}"}}});
+    let gateway = start_with_type(&origin, json!({"type": "early"}), route);
+    assert_eq!(is_shared(&gateway, "/caller").await, (false, false));
+}
+
+#[tokio::test]
 async fn a_cache_by_a_header_that_a_policy_has_removed_shares_no_page() {
     let origin = counting("Cache-Control: max-age=60\r\n").await;
     let cache = json!({"type": "cache", "by": {"header": "x-who"}, "public": true});

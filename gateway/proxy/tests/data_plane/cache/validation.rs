@@ -138,3 +138,28 @@ async fn a_failed_refresh_does_not_replace_the_stale_response() {
         assert_eq!(get(&mut client, "/", "X-Fail: 503\r\n").await.body, "good");
     }
 }
+
+#[tokio::test]
+async fn an_error_of_the_gateway_after_a_304_for_another_version_is_not_stored() {
+    let origin = Origin::with_response(|request| {
+        if header(&request.head, "if-none-match").is_some() {
+            "HTTP/1.1 304 Not Modified\r\nETag: \"b\"\r\n\r\n".into()
+        } else if header(&request.head, "x-fail").is_some() {
+            String::new()
+        } else {
+            "HTTP/1.1 200 OK\r\nETag: \"a\"\r\nCache-Control: no-cache\r\nContent-Length: 0\r\n\r\n"
+                .into()
+        }
+    })
+    .await;
+    let gateway = cached(&origin, json!({"ttl": {"502": "1h"}}));
+    let mut client = gateway.client().await;
+    get(&mut client, "/", "").await;
+    wait_until(|| !gateway.cache().explain(&page("a.example/")).is_empty()).await;
+
+    let got = get(&mut client, "/", "X-Fail: 1\r\n").await;
+    assert_eq!(
+        (got.status, cache_status(&got)),
+        (502, "phalanx; fwd=stale")
+    );
+}

@@ -81,6 +81,19 @@ fn parts_cause_one_fetch_of_a_page_that_turns_out_to_be_unstorable() {
     let later = rig.reply(rig.send(RANGE), PART, "ab");
     assert_eq!(later.outcome(), "detail=no-store");
     assert!(rig.background().is_none());
+
+    // An expired reason does not count.
+    let key = rig.prepare("GET /other", unchanged).unwrap().key;
+    let long_ago = Timestamp::from_secs(1_000);
+    let node = &rig.cache.node;
+    node.record_unstorable(&key, Unstorable::NoStore, true, long_ago);
+    let other = rig.reply(rig.send(&format!("GET /other\n{RANGE}")), PART, "ab");
+    assert_eq!(other.outcome(), "detail=filling");
+}
+
+#[test]
+fn a_whole_page_in_answer_to_a_range_is_stored() {
+    Rig::new("{}").store(RANGE, FRESH);
 }
 
 #[test]
@@ -103,13 +116,18 @@ fn conditions_and_ranges_do_not_apply_to_a_stored_error() {
 }
 
 #[test]
-fn a_range_has_no_digest_of_the_whole_content() {
+fn a_range_has_neither_the_length_nor_the_digest_of_the_whole_content() {
     let rig = Rig::new("{}");
-    rig.store("", &format!("{FRESH}\ncontent-digest: a\nrepr-digest: b"));
+    rig.store(
+        "",
+        &format!("{FRESH}\ncontent-length: 3\ncontent-digest: a\nrepr-digest: b"),
+    );
     for (request, status) in [(RANGE, 206), ("range: bytes=9-", 416)] {
         let hit = rig.send(request).answer();
         assert_eq!(hit.status, status);
         assert!(!hit.headers.contains_key("content-digest"), "{request}");
         assert!(hit.headers.contains_key("repr-digest"), "{request}");
+        let length = hit.headers.get("content-length");
+        assert!(length.is_none_or(|length| length == "2"), "{request}");
     }
 }

@@ -54,6 +54,15 @@ fn a_304_that_the_gateway_has_marked_as_personal_removes_the_page() {
 }
 
 #[test]
+fn a_304_adds_no_tag_beyond_the_limit() {
+    let rig = Rig::new("{}");
+    let tags: Vec<_> = (0..256_u16).map(|number| number.to_string()).collect();
+    rig.store("", &format!("{STALE}\nsurrogate-key: {}", tags.join(" ")));
+    let answer = rig.reply(rig.send(""), "304\nsurrogate-key: new", "");
+    assert_eq!(answer.outcome(), "detail=tags");
+}
+
+#[test]
 fn only_the_answer_of_a_target_to_the_validators_of_the_cache_renews_a_page() {
     for (author, request) in [
         (Author::Policy, "GET /"),

@@ -1,8 +1,12 @@
 //! Which responses are stored, and what removes them.
 
-use policy::message::{
-    Unframed,
-    changed_body::{AddedPrivate, NotShared},
+use policy::{
+    message::{
+        Unframed,
+        changed_body::{AddedPrivate, NotShared},
+        encoded::Form,
+    },
+    notes::MayBeCompressed,
 };
 
 use super::*;
@@ -209,4 +213,45 @@ fn a_response_of_a_target_that_has_left_the_config_is_removed() {
     rig.chain.has_targets.set(false);
     assert!(!rig.is_hit(""));
     assert_eq!(rig.cache.node.store.len(), 0);
+}
+
+#[test]
+fn only_a_whole_body_shares_its_compressed_forms_which_have_a_limit_and_a_weight() {
+    let rig = Rig::new(r#"{"max": "100B"}"#);
+    rig.store("", FRESH);
+    let forms = |request: &str| {
+        let sent = rig.send_with(&format!("{request}\naccept-encoding: gzip"), |exchange| {
+            exchange.hooks.notes.insert(MayBeCompressed);
+        });
+        let Verdict::Respond(response) = sent.verdict else {
+            panic!("{request} is no hit");
+        };
+        response.body().encoded()
+    };
+    assert!(forms("range: bytes=0-1").is_none());
+    assert!(forms("HEAD /").is_none());
+
+    let whole = forms("GET /").unwrap();
+    let gzip = Form {
+        encoding: "gzip",
+        level: 1,
+    };
+    let before = rig.cache.node.store.bytes();
+    for (length, is_kept) in [(101, false), (100, true)] {
+        let compressed = ResponseBody::full(Bytes::from(vec![0; length]));
+        let _reading = rig.run(|| whole.keep(gzip, compressed));
+        assert_eq!(whole.find(gzip).is_some(), is_kept, "{length}");
+    }
+    assert_eq!(rig.cache.node.store.bytes(), before + 100);
+}
+
+#[test]
+fn without_headers_clients_learn_nothing_about_the_cache() {
+    let rig = Rig::new(r#"{"headers": false}"#);
+    let miss = rig.reply(rig.send(""), FRESH, "");
+    let hit = rig.send("").answer();
+    let bypass = rig.reply(rig.send("POST /"), "200", "");
+    for answer in [miss, hit, bypass] {
+        assert!(!answer.headers.contains_key("cache-status"));
+    }
 }

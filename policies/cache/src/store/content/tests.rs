@@ -201,3 +201,33 @@ fn a_body_of_unknown_length_is_stored_up_to_the_maximum() {
         assert_eq!(filling.now_or_never(), Some(expected));
     }
 }
+
+#[test]
+fn a_body_that_has_become_too_large_frees_its_parts_and_takes_no_new_reader() {
+    let content = Content::arriving(None);
+    let (parts, body) = body();
+    let mut filling = pin!(content.fill(body, 1, Memory::new(100).reserve(None)));
+    let mut reader = content.reader(0, None).unwrap();
+    for _ in 0..3 {
+        send(&parts, b"ab");
+        assert!(filling.as_mut().now_or_never().is_none());
+        assert_eq!(read(&mut reader), (b"ab".to_vec(), false));
+    }
+    assert_eq!(content.arriving.lock().parts.len(), 1);
+    assert!(content.reader(0, None).is_none());
+}
+
+#[test]
+fn a_body_has_one_form_for_each_encoding() {
+    let forms = EncodedForms::default();
+    let all =
+        [("gzip", 1), ("br", 1), ("gzip", 2)].map(|(encoding, level)| Form { encoding, level });
+    for (length, form) in (0..).zip(all) {
+        forms.insert(form, Content::arriving(Some(length)));
+    }
+    let lengths = || all.map(|form| forms.find(form)?.length());
+    assert_eq!(lengths(), [None, Some(1), Some(2)]);
+
+    forms.remove(&forms.find(all[1]).unwrap());
+    assert_eq!(lengths(), [None, None, Some(2)]);
+}
