@@ -1,5 +1,7 @@
 //! Tests of the rules that all authentication policies share.
 
+mod teams;
+
 use aws_lc_rs::digest;
 use expression::Value;
 use model::Kind;
