@@ -300,7 +300,10 @@ mod tests {
     use testkit::{config, run, run_in};
 
     use super::*;
-    use crate::KIT;
+    use crate::{
+        KIT,
+        test_request::{fit, with_request},
+    };
 
     /// A certificate with this common name and these two alternative names.
     fn new_certificate(common_name: &str, host: &str, uri: &str) -> &'static ClientCertificate {
@@ -361,6 +364,12 @@ mod tests {
                 .unwrap();
             let ran = run(&built, |exchange| exchange.certificate = Some(certificate));
             assert_eq!(ran.is_ok(), passes, "{allow}");
+            let found = with_request("GET /", |exchange| {
+                exchange.certificate = Some(certificate);
+                fit(&built, exchange)
+            });
+            assert_eq!(found == Fit::Good, passes, "{allow}");
+
             let none = run(&built, |_| ()).unwrap_err();
             assert_eq!(
                 (none.code, none.reason),

@@ -229,3 +229,67 @@ fn the_target_gets_no_credential_that_the_chosen_policy_has_not_verified() {
         assert_eq!(exchange.query, None);
     });
 }
+
+#[test]
+fn the_owner_of_a_shared_source_decides_only_at_its_own_position() {
+    let config = config_with_keys().with_ops(&[
+        put("bearer", json!({"type": "api-key", "in": "bearer"})),
+        put("header", json!({"type": "api-key"})),
+        put(
+            "jwt",
+            json!({"type": "jwt", "issuer": "https://idp", "audience": ["shop"]}),
+        ),
+        put(
+            "all",
+            json!({"type": "any-of", "policies": ["bearer", "header", "jwt"]}),
+        ),
+    ]);
+    let compiled = KIT.compiled_config().install(&config).unwrap();
+    let policy = compiled.policies.get("all").unwrap().for_groups(&[]);
+
+    let head = format!(
+        "GET /\nauthorization: Bearer eyJ.a\nx-api-key: {}",
+        credential(1)
+    );
+    with_request_in(&compiled, &head, |exchange| {
+        assert_eq!(decide(policy, exchange, || ()), Ok(()));
+        assert!(!exchange.headers.contains_key(header::AUTHORIZATION));
+    });
+}
+
+#[test]
+fn a_list_requires_and_hides_credentials_only_if_it_always_does() {
+    let client = json!({"id": "shop", "secret": "idp"});
+    let config = config(&[(Kind::Secret, "idp", r#"{"value": "s"}"#)]).with_ops(&[
+        put("hidden", json!({"type": "api-key"})),
+        put("shown", json!({"type": "basic", "hide": false})),
+        put(
+            "login",
+            json!({"type": "login", "issuer": "https://idp.example", "client": client}),
+        ),
+        put("strict", json!({"type": "any-of", "policies": ["hidden"]})),
+        put(
+            "lenient",
+            json!({
+                "type": "any-of",
+                "policies": ["hidden", "shown", "login"],
+                "otherwise": "anonymous",
+            }),
+        ),
+    ]);
+    let compiled = KIT.compiled_config().install(&config).unwrap();
+
+    for (name, is_strict) in [("strict", true), ("lenient", false)] {
+        let policy = compiled.policies.get(name).unwrap().for_groups(&[]);
+        assert_eq!(policy.declaration().hides_credential, is_strict);
+        assert_eq!(policy.declaration().requires_credential, is_strict);
+
+        // An anonymous browser is not sent to the login.
+        let head = "GET /\nsec-fetch-mode: navigate";
+        let decision = with_request_in(&compiled, head, |exchange| decide(policy, exchange, || ()));
+        assert_eq!(
+            decision.err(),
+            is_strict.then_some(reasons::CREDENTIAL_MISSING)
+        );
+    }
+}

@@ -169,3 +169,26 @@ fn one_network_can_not_fill_the_queue_for_hashes() {
         assert!(matches!(&decisions[32], Err(refusal) if refusal.reason == Reason::OverBudget));
     });
 }
+
+#[test]
+fn a_revocation_refuses_a_user_of_its_policy() {
+    let policy = build("ann:a\nbob:b").unwrap();
+    let revocation = json!({
+        "issuer": "policy:p",
+        "tokens": {"subject": "ann"},
+        "issued_before_s": 1,
+        "ends_at_s": 2_000,
+    })
+    .to_string();
+    let config = config(&[(Kind::Revocation, "v", &revocation)]);
+    let compiled = KIT.compiled_config().install(&config).unwrap();
+    for (credential, want) in [("ann:a", Some(reasons::TOKEN_REVOKED)), ("bob:b", None)] {
+        let sent = run_in(
+            &compiled,
+            &policy,
+            |exchange| log_in(exchange, credential),
+            |_| (),
+        );
+        assert_eq!(sent.err().map(|refusal| refusal.reason), want);
+    }
+}

@@ -39,6 +39,7 @@ fn a_request_must_have_exactly_one_credential() {
             Err(Repeated),
         ),
         ("\nx-key: a\nx-key: a", Err(Repeated)),
+        ("?KEY=a", Err(Missing)),
         ("\ncookie: key=\"a\"; key2=b", Ok("a")),
         ("\ncookie: key2=a; mykey=b; KEY=c", Err(Missing)),
         ("\ncookie: key=a; key=b", Err(Repeated)),
@@ -78,7 +79,7 @@ fn a_request_must_have_exactly_one_credential() {
 
 #[test]
 fn the_target_never_gets_the_lookalikes_of_a_credential() {
-    let head = "GET /?a=1&key=q&KEY=x\ncookie: key=c; KEY=x; a=1\nx-key: h\nx_key: x";
+    let head = "GET /?a=1&key=q&KEY=x\ncookie: a=1; key=c; KEY=x\nx-key: h\nx_key: x";
     let describe = |exchange: &Exchange<'_>| {
         let query = exchange.query.as_deref().unwrap_or_default();
         let cookie = exchange.headers[header::COOKIE].to_str().unwrap();
@@ -88,7 +89,7 @@ fn the_target_never_gets_the_lookalikes_of_a_credential() {
 
     with_request(head, |exchange| {
         forward(&sources(), exchange);
-        assert_eq!(describe(exchange), r#"a=1&key=q | key=c; a=1 | Some("h")"#);
+        assert_eq!(describe(exchange), r#"a=1&key=q | a=1; key=c | Some("h")"#);
     });
     with_request(head, |exchange| {
         let mut hidden = HiddenCredentials::default();
@@ -97,4 +98,20 @@ fn the_target_never_gets_the_lookalikes_of_a_credential() {
         let values: Vec<_> = hidden.values().map(String::from_utf8_lossy).collect();
         assert_eq!(values, ["h", "key=c", "key=q"]);
     });
+}
+
+#[test]
+fn a_credential_in_authorization_counts_as_a_second_one() {
+    let header = CredentialSource::Header("x-key".parse().unwrap());
+    for (source, scheme) in [
+        (CredentialSource::Bearer, "Bearer"),
+        (CredentialSource::Basic, "Basic"),
+    ] {
+        with_request(
+            &format!("GET /\nx-key: a\nauthorization: {scheme} b"),
+            |exchange| {
+                assert_eq!(find(&[header.clone(), source], exchange), Err(Repeated));
+            },
+        );
+    }
 }

@@ -257,6 +257,8 @@ fn the_claims_must_fit_the_policy_and_the_time() {
         (json!({"exp": 2000.5}), Ok(())),
         (json!({"exp": null}), Err(reasons::TOKEN_EXPIRED)),
         (json!({"exp": "2000"}), Err(reasons::TOKEN_MALFORMED)),
+        // Only in the cluster's own tokens does this claim name an API key.
+        (json!({"key": "unknown"}), Ok(())),
         (json!({"exp": -1}), Err(reasons::TOKEN_MALFORMED)),
         (json!({"nbf": "2000"}), Err(reasons::TOKEN_MALFORMED)),
         (json!({"nbf": NOW_S + 30}), Ok(())),
@@ -595,7 +597,17 @@ fn violations_name_their_fields() {
             json!({"resource": "https://a", "resource_scopes": ["a b"]}),
             "policies.p.resource_scopes",
         ),
+        (
+            json!({"resource": "https://a", "resource_scopes": ["a\"b"]}),
+            "policies.p.resource_scopes",
+        ),
         (json!({"in": []}), "policies.p.in"),
+        (json!({"in": ["bearer", "bearer"]}), "policies.p.in[1]"),
+        (json!({"in": {"cookie": "a b"}}), "policies.p.in.cookie"),
+        (
+            json!({"in": {"subprotocol": {"after": ""}}}),
+            "policies.p.in.subprotocol",
+        ),
         (json!({"in": {"header": "cookie"}}), "policies.p.in.header"),
         (
             json!({"in": ["bearer", {"cookie": "a=b"}]}),

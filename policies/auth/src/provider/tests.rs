@@ -28,6 +28,15 @@ fn many_requests_of_one_client_can_wait_for_new_keys() {
 }
 
 #[test]
+fn a_request_that_was_checked_with_older_keys_causes_no_fetch() {
+    let (providers, provider, _tasks) = start();
+    provider.store(KeySet::new(Vec::new()));
+    provider.end_fetch(Some(1));
+    let refresh = provider.refresh(None, None, &providers.waiting);
+    assert!(matches!(refresh, Refresh::Changed));
+}
+
+#[test]
 fn the_interval_between_fetches_is_short_after_a_failure() {
     for (fetched_s, waits) in [(Some(1), false), (None, true)] {
         let (providers, provider, _tasks) = start();

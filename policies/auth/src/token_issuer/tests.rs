@@ -254,3 +254,14 @@ fn a_token_ends_with_its_api_key_its_consumer_and_its_signing_key() {
         assert_eq!(use_at(1_000, &next, &token), Err(want));
     }
 }
+
+#[test]
+fn only_a_token_issuer_has_an_issuer() {
+    let other = json!({"type": "api-key", "host": "a.example"});
+    let config = with_object(&issuer_config(&json!({})), Kind::Policy, "other", &other);
+    let issuers = ["tokens", "other"].map(|name| find_issuer(&config, &Name::new(name).unwrap()));
+    assert_eq!(
+        issuers,
+        [Some("https://a.example/.auth/tokens".to_owned()), None]
+    );
+}

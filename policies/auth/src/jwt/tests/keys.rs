@@ -4,7 +4,7 @@ use aws_lc_rs::{
     hmac,
     rand::SystemRandom,
     rsa,
-    signature::{KeyPair, RSA_PKCS1_SHA256, RsaPublicKeyComponents},
+    signature::{Ed25519KeyPair, KeyPair, RSA_PKCS1_SHA256, RsaPublicKeyComponents},
 };
 use base64::{
     Engine,
@@ -259,6 +259,23 @@ fn a_token_is_tried_with_the_key_that_it_names_or_with_the_first_four() {
         let found = keys.verify(token.algorithm, id, token.message, &token.signature);
         assert_eq!(found, want, "{id:?}");
     }
+}
+
+#[test]
+fn an_ed25519_key_verifies_only_its_own_signatures() {
+    let pair = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
+    let key = json!({
+        "kty": "OKP",
+        "crv": "Ed25519",
+        "alg": "Ed25519",
+        "key_ops": ["sign", "verify"],
+        "x": encode(pair.public_key()),
+    });
+    let (keys, _) = KeySet::read(json!({"keys": [key]}).to_string().as_bytes()).unwrap();
+    let signature = pair.sign(b"text");
+    let verify = |message: &[u8]| keys.verify(Algorithm::EdDSA, None, message, signature.as_ref());
+    assert_eq!(verify(b"text"), Signature::Valid);
+    assert_eq!(verify(b"other"), Signature::UnknownKey);
 }
 
 #[test]

@@ -232,4 +232,42 @@ mod tests {
             assert!(matches!(parsed, Err(FetchError::Downgrade(_))), "{name}");
         }
     }
+
+    #[tokio::test]
+    async fn the_keys_at_a_former_url_are_not_used() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let issuer = format!("http://{}", listener.local_addr().unwrap());
+        let discovery = format!(r#"{{"issuer": "{issuer}", "jwks_uri": "{issuer}/new"}}"#);
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let mut lines = BufReader::new(stream).lines();
+                let first = lines.next_line().await.unwrap().unwrap();
+                while !lines.next_line().await.unwrap().unwrap().is_empty() {}
+
+                // Each key set is its own path.
+                let path = first.split(' ').nth(1).unwrap();
+                let body = if path.starts_with("/.well-known/") {
+                    discovery.as_str()
+                } else {
+                    path
+                };
+                let response = format!(
+                    "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
+                    body.len()
+                );
+                lines
+                    .get_mut()
+                    .write_all(response.as_bytes())
+                    .await
+                    .unwrap();
+            }
+        });
+
+        let last = Documents {
+            keys_url: Some(format!("{issuer}/old")),
+            ..Documents::default()
+        };
+        let fetched = fetch(&KeySource::new(&issuer), &last, &Client::default()).await;
+        assert_eq!(fetched.unwrap().keys, "/new");
+    }
 }
