@@ -383,6 +383,7 @@ mod tests {
         put(&mut new, "k2", doc);
         assert_eq!(old, new);
         new.remove(Kind::Key, &Name::new("k3").unwrap());
+        assert_ne!(old.keys, new.keys);
         let changes = old.keys.changes(&new.keys).map(|change| match change {
             KeyChange::Removed(key) => format!("-{}", key.id()),
             KeyChange::Added(key) => format!("+{}", key.id()),

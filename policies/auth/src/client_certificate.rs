@@ -302,7 +302,7 @@ mod tests {
     use super::*;
     use crate::{
         KIT,
-        test_request::{fit, with_request},
+        testing::{fit, with_request},
     };
 
     /// A certificate with this common name and these two alternative names.

@@ -84,7 +84,7 @@ fn needs_preflight(exchange: &Exchange<'_>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_request::with_request;
+    use crate::testing::with_request;
 
     /// True if this request is refused, when it has a cookie and Basic credentials, and a page of
     /// another site has sent it.

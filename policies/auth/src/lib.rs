@@ -32,7 +32,7 @@ mod reasons;
 mod routes;
 mod sentence;
 #[cfg(test)]
-mod test_request;
+mod testing;
 mod token;
 mod token_issuer;
 

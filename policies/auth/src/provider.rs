@@ -12,9 +12,9 @@ mod own_token;
 pub(crate) mod refresh;
 pub(crate) mod refresh_owner;
 #[cfg(test)]
-pub(crate) mod test_thread;
-#[cfg(test)]
 mod tests;
+#[cfg(test)]
+pub(crate) mod thread_tests;
 mod tls;
 
 use std::{

@@ -290,7 +290,10 @@ mod tests {
         let certificate = ClientCertificate::from_der(made.der(), forwards_certificate).unwrap();
 
         let mut headers = HeaderMap::new();
-        certificate.add_headers(&mut headers, |_| true);
+        certificate.add_headers(&mut headers, |name| {
+            name.as_str() != "x-client-cert-subject"
+        });
+        assert!(!headers.contains_key("x-client-cert-subject"));
         headers
     }
 

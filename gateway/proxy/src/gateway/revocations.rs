@@ -166,4 +166,12 @@ mod tests {
             assert!(!served.grants_access(Kind::Consumer, &name));
         }
     }
+
+    #[test]
+    fn open_streams_are_checked_again_after_an_overtaken_installation() {
+        let mut active = CompiledConfig::empty();
+        active.access_version = 7;
+        let next = carry_over(&active, active.clone(), Some(&Config::default()));
+        assert_ne!(next.access_version, active.access_version);
+    }
 }

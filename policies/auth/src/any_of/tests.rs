@@ -7,7 +7,7 @@ use testkit::{config, run_in};
 use super::*;
 use crate::{
     KIT,
-    test_request::{config_with_keys, credential, decide, with_request_in},
+    testing::{config_with_keys, credential, decide, with_request_in},
 };
 
 fn put(name: &str, policy: Value) -> Op {

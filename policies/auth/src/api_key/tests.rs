@@ -10,7 +10,7 @@ use testkit::{World, run_in, run_under};
 use super::*;
 use crate::{
     KIT,
-    test_request::{config_with_keys, credential, decide, fit, with_request_in},
+    testing::{config_with_keys, credential, decide, fit, with_request_in},
 };
 
 fn run(

@@ -8,7 +8,7 @@ use policy::{
 use serde_json::json;
 use testkit::{run, run_in};
 
-use crate::{KIT, reasons, test_request::with_request};
+use crate::{KIT, reasons, testing::with_request};
 
 /// A caller in the group `ops` with a token that has the scope `orders.read`.
 fn caller() -> Caller<'static> {

@@ -8,7 +8,7 @@ use testkit::{config, run_in, waits};
 use super::*;
 use crate::{
     KIT,
-    test_request::{fit, with_request},
+    testing::{fit, with_request},
 };
 
 /// The bcrypt hash of `open-sesame`.

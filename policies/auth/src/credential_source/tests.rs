@@ -4,7 +4,7 @@ use super::{
     NotFound::{Malformed, Missing, Repeated},
     *,
 };
-use crate::test_request::with_request;
+use crate::testing::with_request;
 
 /// Returns one source of each kind.
 fn sources() -> [CredentialSource; 7] {

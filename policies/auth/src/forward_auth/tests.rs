@@ -8,7 +8,7 @@ use policy::caller::HiddenCredentials;
 use testkit::{config, run_in};
 
 use super::*;
-use crate::{KIT, test_request::with_request};
+use crate::{KIT, testing::with_request};
 
 fn response(status: u16, headers: &[(&'static str, &'static str)]) -> Outcome {
     let mut response = Response::new(ResponseBody::empty());

@@ -12,7 +12,7 @@ use testkit::{World, config, with_exchange};
 use super::{fields::SharedFields, *};
 use crate::{
     KIT,
-    test_request::{changed, with_request, with_request_in},
+    testing::{changed, with_request, with_request_in},
 };
 
 impl Identity {

@@ -6,8 +6,8 @@ use serde_json::json;
 
 use super::*;
 use crate::{
-    provider::{ProviderResponse, test_thread::TestThread},
-    test_request::{changed, decide, fit, with_request},
+    provider::{ProviderResponse, thread_tests::TestThread},
+    testing::{changed, decide, fit, with_request},
 };
 
 const UNAVAILABLE: Result<(), Reason> = Err(Reason::KeysUnavailable);

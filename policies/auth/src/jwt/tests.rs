@@ -19,7 +19,7 @@ use testkit::{caller, config, run, run_in, waits};
 use super::*;
 use crate::{
     KIT,
-    test_request::{fit, with_request},
+    testing::{fit, with_request},
     token::Token,
 };
 

@@ -15,7 +15,7 @@ use serde_json::Value;
 use super::*;
 use crate::{
     KIT, reasons,
-    test_request::{changed, config_with_keys, credential, decide, with_object, with_request_in},
+    testing::{changed, config_with_keys, credential, decide, with_object, with_request_in},
 };
 
 const GRANT: &str = "grant_type=client_credentials";

@@ -4,7 +4,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use model::certificate::{ClientAuth, ClientMode};
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, CertificateRevocationListParams, DnType,
-    IsCa, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
+    IsCa, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, SerialNumber, date_time_ymd,
 };
 use rustls::{
     CertificateError, DigitallySignedStruct, Error, internal::msgs::codec::Codec,
@@ -13,7 +13,7 @@ use rustls::{
 use rustls_pki_types::UnixTime;
 
 use super::*;
-use crate::tls::client::{ClientVerification, describe_crls};
+use crate::tls::client::{ClientVerification, describe_crls, find_lost_crl};
 
 fn params(name: &str, serial: u64) -> CertificateParams {
     let mut params = CertificateParams::default();
@@ -50,6 +50,14 @@ impl Ca {
 
     /// Returns a list that has expired long ago.
     fn list(&self, serials: impl IntoIterator<Item = u64>) -> String {
+        self.numbered_list(1_u64.into(), serials)
+    }
+
+    fn numbered_list(
+        &self,
+        crl_number: SerialNumber,
+        serials: impl IntoIterator<Item = u64>,
+    ) -> String {
         let entry = |serial: u64| RevokedCertParams {
             serial_number: serial.into(),
             revocation_time: date_time_ymd(2000, 1, 1),
@@ -59,7 +67,7 @@ impl Ca {
         let list = CertificateRevocationListParams {
             this_update: date_time_ymd(2000, 1, 1),
             next_update: date_time_ymd(2000, 1, 2),
-            crl_number: 1_u64.into(),
+            crl_number,
             issuing_distribution_point: None,
             revoked_certs: serials.into_iter().map(entry).collect(),
             key_identifier_method: KeyIdMethod::Sha256,
@@ -228,6 +236,11 @@ fn lists_that_can_not_be_used_are_refused() {
             format!("-----BEGIN X509 CRL-----\n{delta}\n-----END X509 CRL-----\n"),
             "list 1 is a delta list",
         ),
+        // rustls refuses a number of more than 20 bytes.
+        (
+            ca.numbered_list(SerialNumber::from_slice(&[1; 21]), [1]),
+            "list 1 is not supported",
+        ),
         (ca.list([1]).repeat(101), "must have 1 to 100 lists"),
         (
             format!("-----BEGIN X509 CRL-----\n{two}\n-----END X509 CRL-----\n"),
@@ -373,4 +386,16 @@ fn a_client_must_sign_the_handshake_with_the_key_of_its_certificate() {
             .verify_tls13_signature(b"text", client.der(), &forged)
             .is_err()
     );
+}
+
+#[test]
+fn a_list_may_leave_only_when_no_trusted_ca_leads_to_its_clients() {
+    let root = Ca::new("root", 1, None);
+    let middle = Ca::new("middle", 2, Some(&root));
+    let other = Ca::new("other", 1, None);
+    let old = spec(&[&middle.certificate], middle.list([7]));
+    for (trusted, is_lost) in [(&middle, true), (&root, true), (&other, false)] {
+        let remaining = spec(&[&trusted.certificate], String::new());
+        assert_eq!(find_lost_crl(&old, &[&remaining]).is_some(), is_lost);
+    }
 }

@@ -15,7 +15,7 @@ use testkit::config;
 use super::response;
 use crate::{
     KIT,
-    test_request::{changed, decide, with_request_in},
+    testing::{changed, decide, with_request_in},
 };
 
 const DENIED: Result<(), Reason> = Err(Reason::RuleDenied);

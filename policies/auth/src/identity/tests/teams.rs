@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::{
     KIT,
-    test_request::{config_with_keys, credential, with_object, with_request_in},
+    testing::{config_with_keys, credential, with_object, with_request_in},
 };
 
 fn name(text: &str) -> Name {

@@ -9,7 +9,7 @@ use testkit::config;
 use super::{FAR_S, NOW_S, Signer};
 use crate::{
     KIT, reasons,
-    test_request::{decide, with_object, with_request_in},
+    testing::{decide, with_object, with_request_in},
 };
 
 fn send_at(

@@ -7,9 +7,9 @@ use serde_json::json;
 
 use super::{FAR_S, NOW_S, Signer, claims};
 use crate::{
-    provider::{Provider, test_thread::TestThread},
+    provider::{Provider, thread_tests::TestThread},
     reasons,
-    test_request::{decide, with_request},
+    testing::{decide, with_request},
     token::key_set::KeySet,
 };
 
