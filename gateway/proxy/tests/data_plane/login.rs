@@ -1154,6 +1154,7 @@ async fn one_route_can_serve_people_and_machines() {
         response.status == 401 && response.head.contains("www-authenticate: Cookie"),
         "{response:?}"
     );
+    assert!(!response.body.contains("login session"), "any-of answers");
     assert_eq!(browser.log_in(&gateway, &provider, "/a").await, "/a");
     assert_eq!(browser.send(&gateway, "GET /a", SCRIPT).await.status, 200);
     assert_eq!(
@@ -1252,6 +1253,12 @@ async fn urls_of_the_gateway_are_those_that_the_browser_sees() {
         ),
         (&gateway, "localhost:8080", "", "http://localhost:8080/"),
         (&gateway, "[::1]:8080", "", "http://[::1]:8080/"),
+        (
+            &behind,
+            "localhost",
+            "X-Forwarded-Proto: https\r\n",
+            "https://localhost/",
+        ),
         (
             &behind,
             "internal",

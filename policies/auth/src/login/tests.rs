@@ -401,3 +401,38 @@ fn a_session_domain_must_be_one_for_which_browsers_store_cookies() {
         );
     }
 }
+
+#[test]
+fn shadow_mode_does_not_apply_to_the_endpoints_of_a_login() {
+    let spec = json!({
+        "type": "login", "issuer": "https://a", "client": {"id": "shop", "secret": "s"},
+        "shadow": true,
+    });
+    let policy = KIT.policy(&spec.to_string()).unwrap();
+    for (path, passes) in [("/a", true), ("/.auth/p/backchannel-logout", false)] {
+        let result = testkit::run(&policy, |exchange| exchange.path = path);
+        assert_eq!(result.is_ok(), passes, "{path}");
+    }
+}
+
+#[test]
+fn a_login_that_forwards_the_token_declares_that_it_replaces_the_header() {
+    for (forward, replaces) in [("none", false), ("access_token", true)] {
+        let spec = json!({
+            "type": "login", "issuer": "https://a", "client": {"id": "shop", "secret": "s"},
+            "forward": forward,
+        });
+        let policy = KIT.policy(&spec.to_string()).unwrap();
+        let declared = policy.declaration();
+        for names in [
+            &declared.written_request_headers,
+            &declared.removed_request_headers,
+        ] {
+            assert_eq!(
+                names.contains(&header::AUTHORIZATION),
+                replaces,
+                "{forward}"
+            );
+        }
+    }
+}

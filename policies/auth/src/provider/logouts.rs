@@ -258,6 +258,20 @@ mod tests {
         }
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_refused_logout_fails_without_waiting_for_the_next_one() {
+        let cluster = Arc::new(TestCluster::default());
+        *cluster.next_result.lock() = Some(Err(Code::Invalid));
+        let (sender, logouts) = mpsc::channel(1);
+        tokio::spawn(store_until_shutdown(cluster, logouts));
+        for is_stored in [false, true] {
+            let (logout, confirmation) = logout();
+            sender.try_send(logout).unwrap();
+            let result = tokio::time::timeout(WAIT_MAX, confirmation).await.unwrap();
+            assert_eq!(result.is_ok(), is_stored);
+        }
+    }
+
     #[tokio::test]
     async fn logouts_leave_room_for_the_revocations_of_operators() {
         let cluster = TestCluster::default();

@@ -26,6 +26,12 @@ fn a_code_is_redeemed_only_for_the_browser_and_the_host_of_its_login_within_an_h
     let other_browser = std::mem::take(&mut shop.cookies);
     let url = shop.begin_login();
     assert_eq!(shop.max_age_s("__Host-auth-p.login"), Some(3_600));
+    shop.begin_login();
+    assert_eq!(
+        shop.max_age_s("__Host-auth-p.login"),
+        None,
+        "tabs share the cookie"
+    );
     shop.grant(&url, &json!({}));
 
     let own_browser = std::mem::replace(&mut shop.cookies, other_browser);

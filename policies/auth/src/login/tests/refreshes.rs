@@ -5,7 +5,10 @@ use model::{Revocation, revocation::RevokedTokens};
 use serde_json::json;
 
 use super::shop::{NO_SESSION, Outcome, Shop, UNAVAILABLE, claims, parameter, tokens};
-use crate::provider::simulated::{ISSUER, TOKEN_URL, USERINFO_URL, forge};
+use crate::provider::{
+    Endpoints,
+    simulated::{ISSUER, TOKEN_URL, USERINFO_URL, forge},
+};
 
 fn shop() -> Shop {
     Shop::new(&json!({"forward": "access_token"}))
@@ -168,4 +171,25 @@ fn the_session_id_of_the_provider_survives_any_number_of_refreshes() {
         ends_at_s: u64::MAX,
     });
     assert_eq!(shop.fetch(), NO_SESSION);
+}
+
+#[test]
+fn a_session_that_forwards_no_token_outlasts_an_outage_of_the_provider() {
+    let mut shop = Shop::new(&json!({"scopes": ["openid", "offline_access"]}));
+    shop.give_session(&json!({"refresh_token": "r", "expires_in": 100}));
+    shop.now_s += 100;
+    assert_eq!(shop.fetch(), Outcome::Passed);
+    assert_eq!(shop.idp.requests.len(), 1);
+}
+
+#[test]
+fn an_expired_access_token_is_not_forwarded_while_the_token_endpoint_is_unknown() {
+    let mut shop = shop();
+    give_due_session(&mut shop);
+    shop.idp
+        .provider
+        .store_endpoints(Some(Endpoints::default()));
+    assert_eq!(shop.fetch(), Outcome::Passed);
+    shop.now_s += 20;
+    assert_eq!(shop.fetch(), UNAVAILABLE);
 }

@@ -88,6 +88,8 @@ fn targets_get_the_access_token_only_with_forward() {
 
         let lines = shop.forwarded.get_all(header::AUTHORIZATION);
         assert_eq!(Vec::from_iter(lines), [expected]);
+        let is_sensitive = shop.forwarded[header::AUTHORIZATION].is_sensitive();
+        assert_eq!(is_sensitive, forward == "access_token");
     }
 }
 
