@@ -427,6 +427,7 @@ mod tests {
         assert_eq!(find("imported", "ann"), Some(Some(name("k1"))));
         assert_eq!(find("imported", "bob"), None);
         assert_eq!(find("imported2", "bob"), Some(None));
+        assert_eq!(find(&tokens::issue_key(), "bob"), Some(None));
     }
 
     #[test]

@@ -113,6 +113,12 @@ pub(super) async fn tokens_are_checked_and_expire(data: &Path) {
         assert!(problem.to_string().contains(text), "{problem}");
     }
 
+    for uses in [0, 1_001] {
+        let body = json!({"uses": uses});
+        let (status, _) = send(data, Method::POST, "/v1/cluster/tokens", body).await;
+        assert_eq!(status, 400, "{uses}");
+    }
+
     let admin_token = json!({"role": "viewer", "label": "a".repeat(128), "ttl": "2h"});
     for (path, body, ttl_s) in [
         ("/v1/tokens", admin_token, 2 * HOUR_S),

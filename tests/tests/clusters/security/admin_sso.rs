@@ -60,6 +60,18 @@ fn refused_logins(admin: &Gwctl) -> usize {
         .count()
 }
 
+/// Returns the metric of refused logins at the admin port.
+fn counted_refusals(cluster: &Cluster) -> u64 {
+    let response = cluster
+        .admin(0)
+        .ask("GET", "/metrics", &Value::Null)
+        .unwrap();
+    let metrics = String::from_utf8(response.body).unwrap();
+    let name = "phalanx_refused_logins_total{port=\"admin\"} ";
+    let value = metrics.lines().find_map(|line| line.strip_prefix(name));
+    value.unwrap().parse().unwrap()
+}
+
 /// A `gwctl login` that waits for the browser.
 struct Login {
     process: Child,
@@ -369,6 +381,7 @@ fn pipelines_log_in_with_their_jwt_and_log_out() {
     });
     runner.must("logout");
 
+    let counted_before = counted_refusals(&cluster);
     let wrong = [
         json!({"iss": "https://other.example"}),
         json!({"aud": "phalanx-test"}),
@@ -388,6 +401,7 @@ fn pipelines_log_in_with_their_jwt_and_log_out() {
             "{ran:?}"
         );
     }
+    assert!(counted_refusals(&cluster) >= counted_before + 7);
 
     a_person_logs_in_with_pkce_for_eight_hours(dir.path(), &cluster);
     codes_are_limited(&cluster);
@@ -413,7 +427,9 @@ fn a_person_logs_in_with_pkce_for_eight_hours(dir: &Path, cluster: &Cluster) {
     assert!(state.len() >= 32 && nonce.len() >= 32 && state != nonce);
     assert_eq!(parameter(&url, "code_challenge_method"), Some("S256"));
 
-    login.paste("/callback?code=forged&state=other");
+    let callback = parameter(&url, "redirect_uri").unwrap();
+    let callback = callback.replace("%3A", ":").replace("%2F", "/");
+    assert_eq!(visit(&format!("{callback}?code=forged&state=other")), 400);
     login.paste(&format!("/callback?code={nonce}&state={state}"));
     let ran = login.finish();
     assert_eq!(ran.code, 0, "{ran:?}");
