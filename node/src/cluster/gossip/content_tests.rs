@@ -123,6 +123,8 @@ fn versions_that_would_end_the_process_are_corrected_or_refused() {
         &forge::ack(&lower),
         &forge::ack(&facts(Delta::default()).max_version(7)),
     );
+    let higher = forge::ack(&facts(Delta::default()).max_version(9));
+    assert_rewritten(&higher, &higher);
     let again = facts(Delta::default()).fact("version", "1", 7, 0);
     assert_eq!(refusal(&forge::ack(&again)), Some(DropReason::Message));
     assert_eq!(
