@@ -152,3 +152,23 @@ pub(crate) fn key_reused() -> Error {
             .into(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_evicted_outcome_leaves_no_key_behind() {
+        let mut outcomes = Outcomes::default();
+        for index in 0..=OUTCOMES_MAX as u64 {
+            let outcome = StoredOutcome {
+                key: index.to_string(),
+                fingerprint: 0,
+                response: Response::None,
+            };
+            outcomes.insert(index, outcome);
+        }
+        assert_eq!([outcomes.evict(), outcomes.evict()], [Some(0), None]);
+        assert_eq!(outcomes.index_by_key.len(), OUTCOMES_MAX);
+    }
+}

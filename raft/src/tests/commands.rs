@@ -8,6 +8,8 @@ use model::{
         AdminToken, ClusterChange, ClusterMember, ClusterOutcome, Founding, GossipKey, JoinToken,
         Login, MemberSecrets, Role, Secret,
     },
+    feature::FeatureLevel,
+    orders::OrderChange,
     rollout::DefaultGuard,
     usage::QuotaUsage,
 };
@@ -175,9 +177,23 @@ fn a_restart_neither_loses_nor_brings_back_a_part_of_the_cluster() {
         one_node_first: false,
     });
 
+    let order = |change| ClusterChange::Order { change };
+
     let mut machine = with_sso();
+    machine.apply(Request {
+        feature_level: FeatureLevel::first_release(),
+        ..Request::new("test", Command::Usage(Vec::new()))
+    });
     for change in [
         form(),
+        order(OrderChange::Request {
+            name: name("shop"),
+            leaf: String::new(),
+        }),
+        order(OrderChange::Wait {
+            key: "k".into(),
+            until_s: 1,
+        }),
         put_join_token("j"),
         ClusterChange::DeleteJoinToken { id: "j".into() },
         put_admin_token("t", None),
@@ -340,4 +356,15 @@ fn each_part_of_an_operation_is_in_its_fingerprint() {
     ];
     let fingerprints: BTreeSet<u32> = changes.iter().map(|ops| fingerprint_of_ops(ops)).collect();
     assert_eq!(fingerprints.len(), changes.len());
+}
+
+#[test]
+fn the_position_of_an_audit_sink_survives_a_restart() {
+    let mut machine = Machine::default();
+    let sink = json!({"type": "syslog", "upstream": "u", "audit": true});
+    machine.change(put(Kind::Sink, "siem", &sink));
+    let sinks = [(name("siem"), 1)].into();
+    machine.refusal(ClusterChange::AuditDelivered { sinks });
+    machine.restart();
+    assert_eq!(machine.state.history.delivered()[&name("siem")], 1);
 }

@@ -24,6 +24,7 @@ use crate::{
     state::{
         State,
         outcomes::{self, OUTCOMES_MAX},
+        record::Step,
         types::{Command, Entry, Link, Request, Response, Vote, log_id},
     },
 };
@@ -864,6 +865,11 @@ fn an_idempotency_key_returns_the_same_outcome_until_it_is_evicted() {
     }
     assert!(state.outcome("k", 0).is_none());
     assert!(state.outcome("n0", 0).is_some());
+
+    let mut steps = Vec::new();
+    let report = entry(1 << 20, Some("last"), Command::Usage(Vec::new()));
+    state.apply(&report, &mut steps);
+    assert!(matches!(steps[..], [Step::Put(..), Step::Delete(_)]));
 }
 
 #[test]

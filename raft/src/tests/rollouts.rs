@@ -327,8 +327,12 @@ fn a_first_phase_disables_a_consumer_on_all_nodes_but_enables_none() {
     let mut machine = Machine::default();
     machine.change(put(Kind::Consumer, "leaked", &json!({})));
     machine.change(put(Kind::Consumer, "returning", &disabled));
+    machine.change(put(Kind::Consumer, "idle", &disabled));
 
     let mut ops = canary_to("v2");
+    let relabeled = json!({"disabled": true, "labels": {"plan": "new"}});
+    ops.extend(put(Kind::Consumer, "idle", &relabeled));
+    ops.extend(put(Kind::Consumer, "new", &json!({})));
     ops.extend(put(Kind::Consumer, "leaked", &disabled));
     ops.extend(put(Kind::Consumer, "returning", &json!({})));
     let revision = machine.guard(ops, Some(FIRST), None);
@@ -336,9 +340,13 @@ fn a_first_phase_disables_a_consumer_on_all_nodes_but_enables_none() {
     let served = machine.state.past().served_by(None);
     assert_eq!(served.held_back, Some(revision));
     assert!(served.routes.get(&name("orders")).is_none());
-    for consumer in ["leaked", "returning"] {
+    assert!(served.consumers.get(&name("new")).is_none());
+    for consumer in ["leaked", "returning", "idle"] {
         let entry = served.consumers.get(&name(consumer)).unwrap();
-        assert!(entry.spec.disabled, "{consumer}");
+        assert!(
+            entry.spec.disabled && entry.spec.labels.is_empty(),
+            "{consumer}"
+        );
     }
 }
 
@@ -383,6 +391,7 @@ fn the_open_change_stays_revertible_behind_many_changes() {
         ));
     }
     machine.restart();
+    assert!(!machine.state.history.can_undo(Revision(1)));
     assert!(machine.revert(revision, Some(Verdict::Reverted)));
     assert_eq!(machine.progress().spec.upstream, name("v2"));
     assert_eq!(machine.verdict(revision), Some(report(Verdict::Reverted)));
@@ -488,4 +497,52 @@ fn a_second_verdict_does_not_end_a_change_that_waits_for_a_person() {
     assert!(!machine.confirm(revision, Some(Verdict::Undecided)));
     assert!(!machine.revert(revision, Some(Verdict::Reverted)));
     assert_eq!(machine.open(), Some(revision));
+}
+
+#[test]
+fn only_a_decision_about_the_open_revision_moves_it_on() {
+    let mut machine = Machine::default();
+    machine.change(put(Kind::Consumer, "acme", &json!({})));
+    let revision = machine.guard(canary_to("v2"), Some(FIRST), Some(60_000));
+    let open = machine.state.history.unconfirmed().cloned();
+
+    let other = Revision(1);
+    assert!(!machine.confirm(other, None));
+    assert!(!machine.revert(other, None));
+    assert!(!machine.accepts(ClusterChange::ServeOnAllNodes { revision: other }, None));
+    let outdated = Command::Change(Change {
+        base: other,
+        ops: machine.state.past().revert(revision).unwrap(),
+    });
+    machine.apply(Request {
+        reverts_unconfirmed: Some(revision),
+        ..request(outdated, None)
+    });
+    assert_eq!(machine.state.history.unconfirmed(), open.as_ref());
+
+    // The time for the confirmation begins with the second phase.
+    let serve = Command::Cluster(ClusterChange::ServeOnAllNodes { revision });
+    machine.apply(Request {
+        at_ms: 7,
+        ..request(serve, None)
+    });
+    assert_eq!(machine.state.history.unconfirmed().unwrap().at_ms, 7);
+}
+
+#[test]
+fn a_canary_on_the_first_node_does_not_replace_the_progress_that_other_nodes_need() {
+    let same_canary = json!({"upstream": "v0", "canary": {"upstream": "v2"}});
+    for (ops, first_node, is_accepted) in [
+        (canary_to("v3"), Some(FIRST), false),
+        (canary_to("v3"), None, true),
+        (put(Kind::Route, "orders", &same_canary), Some(FIRST), true),
+    ] {
+        let mut machine = Machine::with_canary();
+        machine.guard(ops, first_node, None);
+        let aborted = CanaryProgress {
+            failure: Some(Reason::Errors),
+            ..machine.next_step()
+        };
+        assert_eq!(machine.set_canary(aborted), is_accepted);
+    }
 }

@@ -1,5 +1,7 @@
 mod budgets;
+mod limits;
 mod owners;
+mod undo;
 
 use std::collections::BTreeMap;
 

@@ -191,7 +191,8 @@ fn the_config_before_the_open_change_stays_known() {
         within_ms: Some(1),
         guard: None,
     };
-    log.history.set_unconfirmed(Some(open), &mut log.touched);
+    log.history
+        .set_unconfirmed(Some(open.clone()), &mut log.touched);
     sign_up(&mut log, "");
     assert!(log.past().at(Owner::Platform, of_pay).is_ok());
 
@@ -199,6 +200,14 @@ fn the_config_before_the_open_change_stays_known() {
     log.change(vec![consumer("late", 1)]);
     assert!(log.past().at(Owner::Platform, of_pay).is_err());
     assert!(log.history.can_undo(of_pay));
+
+    // The changes before an open change are not spared.
+    let revision = log.change(vec![put(Kind::Upstream, "a", 3)]);
+    let open = Unconfirmed { revision, ..open };
+    log.history.set_unconfirmed(Some(open), &mut log.touched);
+    let since = log.past().consumers_since(Owner::Platform);
+    log.change(vec![consumer("later", 1)]);
+    assert!(log.past().consumers_since(Owner::Platform) > since);
 }
 
 #[test]
