@@ -523,4 +523,17 @@ mod tests {
         }
         assert_eq!(step(&cluster, &[&[1]], &[]), Some(Step::Move(1, node("b"))));
     }
+
+    #[test]
+    fn a_leaving_leader_hands_over_only_to_a_voter_that_answers() {
+        let membership = membership(&[&[1, 2, 3, 4]], &[]);
+        let step = plan_step(
+            NodeId(1),
+            &cluster(&[2, 3, 4]),
+            &membership,
+            |_| Fitness::Stable,
+            |id| id.0 != 2,
+        );
+        assert_eq!(step, Some(Step::TransferLeadership(NodeId(3))));
+    }
 }

@@ -558,4 +558,11 @@ mod tests {
             "{refused}"
         );
     }
+
+    #[test]
+    fn the_revert_of_a_guard_disables_no_consumer_that_is_enabled() {
+        let config = Config::default().with_ops(&[put(Kind::Consumer, "a", &json!({}))]);
+        let mut ops = [put(Kind::Consumer, "a", &json!({"aliases": ["old"]}))];
+        assert!(!keep_consumers_disabled(&config, &mut ops));
+    }
 }

@@ -8,6 +8,7 @@
 
 mod callers;
 mod client;
+mod decisions;
 mod disk;
 mod elections;
 mod fault;
@@ -22,7 +23,6 @@ mod links;
 mod look;
 mod members;
 mod net;
-mod open_changes;
 mod progress;
 mod records;
 mod replay;

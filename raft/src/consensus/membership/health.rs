@@ -147,3 +147,80 @@ async fn wait_for(consensus: &Consensus, is_met: impl Fn(&Metrics) -> bool) -> O
     }
     Some(())
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use openraft::type_config::alias::InstantOf;
+    use tokio::time::advance;
+
+    use super::*;
+    use crate::state::types::{Membership, PeerNode, StoredMembership, Types, log_id};
+
+    const PROMOTE_AFTER: Duration = Duration::from_secs(10);
+
+    /// Returns the metrics of the leader 1 with 1,000 entries. Node 2 has just answered, and has
+    /// the entries up to `matched`. Node 3 has never answered.
+    fn metrics(term: u64, members: &[u64], matched: u64) -> Metrics {
+        let nodes = members.iter().map(|id| (*id, PeerNode::default()));
+        let nodes: BTreeMap<u64, PeerNode> = nodes.collect();
+        let membership = Membership::new(vec![BTreeSet::from([1])], nodes).unwrap();
+        let now = <InstantOf<Types> as openraft::Instant>::now();
+
+        let mut metrics = Metrics::new_initial(1);
+        metrics.current_term = term;
+        metrics.last_log_index = Some(1_000);
+        metrics.membership_config = Arc::new(StoredMembership::new(None, membership));
+        metrics.heartbeat = Some(BTreeMap::from([(2, Some(now.into()))]));
+        metrics.replication = Some(BTreeMap::from([(2, Some(log_id(term, matched)))]));
+        metrics
+    }
+
+    fn update(tracker: &mut Tracker, metrics: &Metrics) -> [Fitness; 3] {
+        tracker.update(metrics);
+        [1, 2, 3].map(|id| tracker.fitness(metrics, id))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_is_stable_only_after_it_has_kept_up_without_interruption() {
+        let all = [1, 2, 3];
+        for interruption in [
+            metrics(1, &all, 899),
+            metrics(1, &[1, 3], 900),
+            metrics(2, &all, 900),
+        ] {
+            let mut tracker = Tracker::new(PROMOTE_AFTER);
+            let fitness = update(&mut tracker, &metrics(1, &all, 900));
+            assert_eq!(fitness, [Fitness::Current, Fitness::Current, Fitness::Late]);
+
+            advance(PROMOTE_AFTER).await;
+            let current = metrics(1, &all, 900);
+            let fitness = update(&mut tracker, &current);
+            assert_eq!(fitness, [Fitness::Stable, Fitness::Stable, Fitness::Lost]);
+
+            tracker.update(&Metrics {
+                heartbeat: current.heartbeat.clone(),
+                ..interruption
+            });
+            assert_eq!(update(&mut tracker, &current)[1], Fitness::Current);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_member_is_first_late_and_then_lost() {
+        let metrics = metrics(1, &[1, 2, 3], 1_000);
+        let mut tracker = Tracker::new(PROMOTE_AFTER);
+        tracker.update(&metrics);
+        for (wait_ms, expected, is_known) in [
+            (1_900, [Fitness::Current, Fitness::Late], false),
+            (200, [Fitness::Late, Fitness::Late], true),
+            (2_800, [Fitness::Late, Fitness::Late], true),
+            (200, [Fitness::Lost, Fitness::Lost], true),
+        ] {
+            advance(Duration::from_millis(wait_ms)).await;
+            assert_eq!(update(&mut tracker, &metrics)[1..], expected);
+            assert_eq!(tracker.is_known(&metrics, 3), is_known);
+        }
+    }
+}

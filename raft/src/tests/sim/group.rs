@@ -12,7 +12,7 @@ use std::{
 
 use journal::encryption::Cipher;
 use model::{Change, Config, NodeId, Violation, usage::NodeProcess};
-use tokio::time::Instant;
+use tokio::{sync::watch, time::Instant};
 
 use super::{
     disk::{Disk, End, Mount},
@@ -65,6 +65,8 @@ pub(crate) struct Group {
     pub(super) voters_max: Cell<Option<u32>>,
     /// The number of zones in which new nodes are placed at random.
     pub(super) zones: Cell<u64>,
+    /// Why a change that nobody has confirmed must stay.
+    pub(super) obstacle: watch::Sender<Option<String>>,
     settings: Settings,
     addresses: Cell<u64>,
     starts: Cell<u64>,
@@ -81,6 +83,7 @@ impl Group {
             members: RefCell::default(),
             voters_max: Cell::new(None),
             zones: Cell::new(1),
+            obstacle: watch::Sender::new(None),
             settings,
             addresses: Cell::new(0),
             starts: Cell::new(0),
@@ -269,10 +272,11 @@ impl Group {
             settings,
         )
         .await?;
+        let obstacle = self.obstacle.subscribe();
         tokio::spawn(
             consensus
                 .clone()
-                .end_expired_changes(|| std::future::ready(None)),
+                .end_expired_changes(move || std::future::ready(obstacle.borrow().clone())),
         );
         Ok(consensus)
     }

@@ -1,16 +1,19 @@
-//! The leader's decisions about an open change, and the preconditions of forwarded edits.
+//! The decisions that only a leader makes, and the requests that followers forward to it.
 
 use std::time::Duration;
 
 use model::{
-    Code, Kind, Name, Op, Revision,
+    Code, Kind, Name, NodeId, Op, Revision,
     cluster::{ClusterChange, MemberSecrets, Secret},
     rollout::{Guard, GuardReport},
     usage::QuotaUsage,
 };
 
 use super::{callers::form_pair, group::Group};
-use crate::{Consensus, Edit, Expect, consensus::USAGE_ITEMS_MAX};
+use crate::{
+    Consensus, Edit, Expect,
+    consensus::{USAGE_ITEMS_MAX, forward::ForwardError, proposer::Conditions},
+};
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -60,6 +63,18 @@ async fn a_deadline_reverts_only_a_change_without_a_guard_and_a_guard_enables_no
     assert_eq!(is_disabled("b"), Some(false));
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert_eq!(is_disabled("b"), None);
+
+    group
+        .obstacle
+        .send_replace(Some("it would harm clients".into()));
+    let kept = Edit {
+        confirm_within,
+        ..put_consumer("c", "{}")
+    };
+    follower.change(kept, LONG).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert!(leader.unconfirmed().is_none());
+    assert_eq!(is_disabled("c"), Some(false));
 
     let guarded = Edit {
         confirm_within,
@@ -196,5 +211,48 @@ async fn a_follower_can_not_make_the_changes_that_belong_to_the_leader() {
             is_accepted
         );
     }
+    group.net.close();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_without_a_majority_neither_proposes_nor_refuses_an_edit() {
+    let (group, leader, follower) = start().await;
+    while leader.status().voters.len() < 2 {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    let valid = || put_consumer("a", "{}");
+    let invalid = || Edit {
+        base: Some(Revision(9)),
+        ..valid()
+    };
+    let is_retried = async |node: &Consensus, edit: Edit| {
+        let proposed = node.proposer().change(edit, Conditions::default(), LONG);
+        matches!(proposed.await, Err(ForwardError::NotReady))
+    };
+    assert!(!is_retried(&leader, invalid()).await);
+    assert!(is_retried(&follower, invalid()).await);
+
+    let ids = group.ids();
+    group.net.cut(&ids[..1], &ids[1..]);
+    group.net.cut(&ids[1..], &ids[..1]);
+    // The lease is still valid, but another leader might have made revision 9.
+    assert!(is_retried(&leader, invalid()).await);
+    tokio::time::sleep(Duration::from_millis(2_500)).await;
+    assert!(is_retried(&leader, valid()).await);
+    group.net.close();
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_voter_gets_the_leadership_and_a_removal_ends_with_fresh_secrets() {
+    let (group, leader, follower) = start().await;
+    let refused = leader.transfer(Some(NodeId(99)), LONG).await.unwrap_err();
+    assert!(refused.to_string().contains("has no vote"), "{refused}");
+
+    let id = follower.identity().node_id;
+    leader.remove(id, "test", None, None, LONG).await.unwrap();
+    let cluster = leader.cluster().borrow().clone();
+    assert!(cluster.leaving.is_empty());
+    let tickets = cluster.ticket_secret.as_ref().unwrap();
+    assert_ne!(*tickets, cluster.gossip_keys[0].secret);
     group.net.close();
 }
