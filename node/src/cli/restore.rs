@@ -326,4 +326,17 @@ mod tests {
         }
         prepare_empty_directory(&DataDir::plain(dir.path())).unwrap();
     }
+
+    #[test]
+    fn a_partly_encrypted_member_is_no_source() {
+        let mut key_file = tempfile::NamedTempFile::new().unwrap();
+        key_file.write_all("ab".repeat(32).as_bytes()).unwrap();
+        let data_key = DataKey::read(key_file.path().to_owned()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        data_key.begin_encryption(dir.path());
+
+        let source = Source::read_member(dir.path(), &Key::default(), Some(&data_key));
+        let error = source.err().unwrap().to_string();
+        assert!(error.contains("only partly encrypted"), "{error}");
+    }
 }

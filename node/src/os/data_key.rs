@@ -314,6 +314,17 @@ fn secret_files(data: &Path) -> io::Result<Vec<PathBuf>> {
 mod tests {
     use super::*;
 
+    impl DataKey {
+        /// Leaves a directory as a crash at the start of its encryption does.
+        pub(crate) fn begin_encryption(&self, data: &Path) {
+            let wrapped = WrappedKey {
+                key: [7; KEY_BYTES],
+                is_complete: false,
+            };
+            wrapped.store(data, self).unwrap();
+        }
+    }
+
     fn key_file(folder: &Path, text: &str) -> Result<DataKey, String> {
         fs::write(folder.join("key"), text).unwrap();
         DataKey::read(folder.join("key"))

@@ -6,6 +6,7 @@
 
 use std::path::Path;
 
+use cluster_proto::peer::JoinReply;
 use model::{Code, cluster::Secret};
 use serde::{Deserialize, Serialize};
 
@@ -42,6 +43,11 @@ fn is_node_rejected(error: &Error) -> bool {
     )
 }
 
+/// True if the reply comes from a later epoch of this cluster.
+fn is_later_epoch(reply: &JoinReply, cluster_id: &str, epoch: u64) -> bool {
+    reply.cluster_id == cluster_id && reply.epoch > epoch
+}
+
 impl Runner {
     /// Shuts the node down and returns `true` if `address` belongs to a later epoch of its cluster.
     ///
@@ -69,7 +75,7 @@ impl Runner {
             // For example a repeated join, whose token has expired.
             Err(_) => return Ok(false),
         };
-        if restored.cluster_id != current.cluster_id || restored.epoch <= current.epoch {
+        if !is_later_epoch(&restored, &current.cluster_id, current.epoch) {
             return Ok(false);
         }
 
@@ -113,5 +119,34 @@ impl Runner {
         })
         .await;
         identity::remove_file(&data.path().join(MOVE_FILE))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_moves_only_to_a_later_epoch_of_its_own_cluster() {
+        for (cluster_id, epoch, expected) in [
+            ("own", 3, true),
+            ("own", 2, false),
+            ("own", 1, false),
+            ("other", 3, false),
+        ] {
+            let reply = JoinReply {
+                cluster_id: cluster_id.into(),
+                epoch,
+                ..JoinReply::default()
+            };
+            assert_eq!(is_later_epoch(&reply, "own", 2), expected);
+        }
+    }
+
+    #[test]
+    fn a_refused_token_is_no_rejection_of_the_node() {
+        let codes = [Code::Invalid, Code::Conflict, Code::Unauthenticated];
+        let is_rejected = codes.map(|code| is_node_rejected(&Error::refused(code, "")));
+        assert_eq!(is_rejected, [true, true, false]);
     }
 }

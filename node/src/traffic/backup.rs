@@ -431,4 +431,24 @@ mod tests {
             );
         }
     }
+
+    #[test]
+    fn a_member_that_has_shut_down_gets_no_gap() {
+        let member = |presence| ClusterMember {
+            joined_at_ms: Timestamp::now().as_millis(),
+            presence,
+            ..ClusterMember::default()
+        };
+        let members = BTreeMap::from([
+            (NodeId(2), member(Presence::Stopped)),
+            (NodeId(3), member(Presence::Draining)),
+        ]);
+        let old = tempfile::tempdir().unwrap();
+        let new = tempfile::tempdir().unwrap();
+        restore_from_member(&DataDir::plain(old.path()), new.path(), &members).unwrap();
+
+        let days = open_copies(new.path()).days();
+        let nodes: BTreeSet<NodeId> = days.iter().map(|day| day.node).collect();
+        assert_eq!(nodes, BTreeSet::from([NodeId(3)]));
+    }
 }

@@ -381,6 +381,11 @@ fn the_last_node_writes_backups_that_restore_the_cluster() {
         has_failed(&cluster).filter(|failed| !*failed)
     });
     let newest = &until("there is a backup", || list_backups(&folder, "").pop());
+    // A download needs a quorum, unless it may be stale.
+    let download = cluster
+        .admin(0)
+        .ask("GET", "/v1/cluster/backup?timeout=1s", &Value::Null);
+    assert_eq!(download.unwrap().status, 503);
     cluster.nodes[0].kill();
 
     assert_eq!(
