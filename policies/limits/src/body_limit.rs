@@ -126,6 +126,10 @@ mod tests {
             )
             .unwrap();
             assert_eq!(limit.declaration().body_bytes_max, bytes_max);
+
+            let large = Upload::from_bytes(vec![0_u8; 1_025].into());
+            let ran = run(&limit, |exchange| *exchange.body = Some(large));
+            assert_eq!(ran.is_ok(), is_shadow);
         }
     }
 

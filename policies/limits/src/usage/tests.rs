@@ -137,8 +137,10 @@ fn the_copy_is_limited_and_released() {
                 reader.read(&chunk);
             }
             assert_eq!(memory.used_bytes(), fitting << 20);
-            reader.read(b" ");
-            assert_eq!(memory.used_bytes(), 0);
+            for _ in 0..2 {
+                reader.read(b" ");
+                assert_eq!((memory.used_bytes(), reader.pending.capacity()), (0, 0));
+            }
             assert!(reader.finish().is_partial);
         }
     }

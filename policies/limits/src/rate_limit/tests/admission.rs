@@ -135,6 +135,29 @@ fn each_type_customizes_its_refusal() {
         let _open = node.send(&policy, "");
         let refusal = node.send(&policy, "").refused.unwrap();
         assert_eq!(refusal.detail, "Ask for more.", "{spec}");
+        assert!(refusal.form.unwrap().problem.is_some(), "{spec}");
+    }
+}
+
+#[test]
+fn each_rate_limit_and_quota_reports_its_remainder_unless_headers_are_off() {
+    let mut node = Node::new();
+    for has_headers in [true, false] {
+        let fields = json!({"headers": has_headers});
+        for spec in [rate_limit(&fields), quota(&fields), reserving(&fields)] {
+            node.clear();
+            let policy = build(&spec);
+            let open = node.send(&policy, "");
+            assert_eq!(
+                open.header("ratelimit").contains("r=0;"),
+                has_headers,
+                "{spec}"
+            );
+            assert_eq!(
+                policy.declaration().response_headers.is_empty(),
+                !has_headers
+            );
+        }
     }
 }
 
@@ -148,6 +171,7 @@ fn an_adaptive_limit_counts_each_route_separately() {
         Some(Code::Unavailable)
     );
     assert_eq!(node.send(&policy, "route=b").code(), None);
+    assert!(node.send(&policy, "route=a").refused.is_some());
 }
 
 #[test]

@@ -142,6 +142,16 @@ fn each_part_of_a_list_counts_at_its_own_position() {
 }
 
 #[test]
+fn a_list_cannot_have_the_same_expression_twice() {
+    let by = json!({"expression": "request.path"});
+    let spec = rate_limit(&json!({"by": [by, by]}));
+    assert_eq!(
+        errors(&spec.to_string()),
+        ["policies.p.by: has the same property twice"]
+    );
+}
+
+#[test]
 fn a_hidden_credential_selects_the_counter_whatever_its_scheme() {
     assert_sharing(
         &json!({"header": "authorization"}),
@@ -303,7 +313,8 @@ fn a_name_shows_no_part_of_a_hidden_credential() {
     ] {
         let policy = build(&rate_limit(&json!({"by": by})));
         for (request, shown) in [
-            ("hidden=s3cret;x-a=red", "red"),
+            ("hidden=s3cret;x-a=a@b.c", "a@b.c"),
+            ("hidden=s3cret;x-a=", ""),
             ("hidden=s3cret;x-a=my-s3cret", "(hidden)"),
             ("hidden=Bearer s3cret;x-a=s3c", "(hidden)"),
         ] {

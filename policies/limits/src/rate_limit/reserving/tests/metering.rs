@@ -86,6 +86,7 @@ fn a_reservation_may_take_the_whole_smallest_limit_and_is_settled_in_each_limit(
     for body in [r#"{"n":301}"#, r#"{"n":4294967297}"#] {
         let refusal = node.admit(body).unwrap_err();
         assert!(refusal.detail.contains("the whole limit"), "{refusal:?}");
+        assert!(refusal.headers.iter().all(|(name, _)| *name != RATELIMIT));
     }
 
     assert_eq!(node.finish(node.send(r#"{"n":300}"#), total("7"), 2), 7);

@@ -84,6 +84,7 @@ fn only_a_maximum_that_the_endpoint_obeys_lowers_the_reservation() {
         (CHAT, r#"{"max_tokens":9,"n_cmpl":3,"n":2}"#, 27),
         (CHAT, r#"{"max_tokens":9,"n":0}"#, 9),
         (CHAT, r#"{"max_tokens":1}"#, 1),
+        (CHAT, "", 0),
         (CHAT, r#"{"max_tokens":" 8.5 "}"#, 9),
         (CHAT, r#"{"max_tokens":0.5}"#, 4_096),
         (CHAT, r#"{"max_tokens":9,"max_new_tokens":9000}"#, 9_000),
