@@ -506,3 +506,78 @@ impl Limiter {
         was_idle
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{PolicyId, Timeframe, log::Entry};
+
+    const NOW: Timestamp = Timestamp::from_secs(1_000);
+
+    fn limiter() -> Arc<Limiter> {
+        Limiter::new(Settings { keys: 16, seed: 0 }, || {})
+    }
+
+    fn per_minute(limit: u32, scope: Scope) -> Rule {
+        let length_ms = 60_000;
+        Rule::new(
+            limit,
+            Timeframe::Window { length_ms, scope },
+            PolicyId::default(),
+        )
+        .unwrap()
+    }
+
+    #[test]
+    fn a_record_of_a_peer_adds_no_key_if_it_is_invalid_expired_or_for_one_node() {
+        let peer = NodeBoot {
+            node: ShortNodeId::from_id(2),
+            started_at: NOW,
+        };
+        let entry = Entry {
+            cost: 1,
+            ..Entry::for_boot(peer)
+        };
+        let valid = per_minute(9, Scope::Cluster);
+        for (rule, delay_s, is_added) in [
+            (valid, 59, true),
+            (valid, 60, false),
+            (valid.raised_to(Rule::LIMIT_MAX + 1), 0, false),
+            (per_minute(9, Scope::Node), 0, false),
+        ] {
+            let limiter = limiter();
+            let record = Record::new(
+                Key::MIN,
+                &Counter::new(rule),
+                &[entry],
+                limiter.context(NOW),
+            );
+            let context = limiter.context(NOW + Duration::from_secs(delay_s));
+            limiter.merge(peer, &record, NOW, Origin::Datagram, context);
+            assert_eq!(
+                limiter.has_counter(Key::MIN),
+                is_added,
+                "{rule:?} {delay_s}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_queues_of_a_stalled_pusher_do_not_outgrow_the_table() {
+        let limiter = limiter();
+        limiter.has_peers.store(true, Relaxed);
+        for (number, cost) in (1..=200).zip([1, 1_000].into_iter().cycle()) {
+            // A small cost waits for a pause, and a large one is pushed at once.
+            let request = Request {
+                key: Key::new(number).unwrap(),
+                rule: per_minute(1_000, Scope::Cluster),
+                cost,
+            };
+            limiter.acquire(request, NOW);
+        }
+
+        let queues = limiter.queues.lock();
+        let capacity = limiter.table.capacity();
+        assert_eq!([queues.watched.len(), queues.bulk.len()], [capacity; 2]);
+    }
+}

@@ -223,3 +223,38 @@ impl Snapshot {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::{PolicyId, Settings, Timeframe};
+
+    #[test]
+    fn only_an_unpaid_debt_of_a_valid_rule_is_restored_and_at_most_for_its_maximum() {
+        let now = Timestamp::from_secs(1_000);
+        let timeframe = Timeframe::Window {
+            length_ms: 1_000,
+            scope: Scope::Cluster,
+        };
+        let valid = Rule::new(9, timeframe, PolicyId::default()).unwrap();
+        for (rule, debt_s, restored_s) in [
+            (valid, 5, Some(5)),
+            (valid, 500, Some(101)),
+            (valid, 0, None),
+            (valid.raised_to(Rule::LIMIT_MAX + 1), 5, None),
+        ] {
+            let limiter = Limiter::new(Settings { keys: 16, seed: 0 }, || {});
+            let debt = KeyDebt {
+                key: Key::MIN,
+                rule,
+                resets: 0,
+                until: now + Duration::from_secs(debt_s),
+            };
+            limiter.restore_debt(debt, now);
+            let restored = limiter.usage(Key::MIN, now).and_then(|usage| usage.debt);
+            assert_eq!(restored, restored_s.map(Duration::from_secs), "{debt:?}");
+        }
+    }
+}

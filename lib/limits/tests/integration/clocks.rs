@@ -104,3 +104,28 @@ fn a_resent_push_of_a_peer_whose_clock_is_ahead_keeps_its_age() {
     cluster.run(100 * MILLISECOND);
     cluster.admit(1, rate(1, SECOND));
 }
+
+#[test]
+fn a_thread_with_an_older_time_shortens_no_request_and_reports_at_most_one_window() {
+    let mut cluster = Cluster::new(1);
+    cluster.admit(0, rate(1, MINUTE));
+    let limiter = &cluster.nodes[0].limiter;
+    let late = limiter.acquire(rate(1, MINUTE), START - 10 * SECOND);
+    assert_eq!(late.refill_after, Some(MINUTE));
+
+    cluster.advance(MINUTE - MICROSECOND);
+    assert_eq!(cluster.used(0, KEY), 1);
+}
+
+#[test]
+fn an_unreported_step_back_leaves_older_requests_their_time() {
+    let mut cluster = Cluster::new(1);
+    cluster.admit(0, rate(2, HOUR));
+    cluster.advance(30 * MINUTE);
+    cluster.admit(0, rate(2, HOUR));
+    cluster.nodes[0].clock = START + 10 * MINUTE;
+    assert_eq!(
+        cluster.acquire(0, rate(2, HOUR)).refill_after,
+        Some(50 * MINUTE)
+    );
+}

@@ -177,7 +177,8 @@ fn the_debt_of_a_limit_for_each_node_stays_on_its_node() {
     let mut cluster = Cluster::new(2);
     spend(&mut cluster, request(100, window(MINUTE, Scope::Node)), 500);
     for (reader, debts) in [(Reader::Successor, 1), (Reader::Peer(&[]), 0)] {
-        assert_eq!(cluster.snapshot(0, reader).1.debts.len(), debts);
+        let (_, snapshot) = cluster.snapshot(0, reader);
+        assert_eq!([snapshot.debts.len(), snapshot.parts.len()], [debts; 2]);
     }
 }
 

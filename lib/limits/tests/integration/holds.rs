@@ -362,3 +362,22 @@ fn the_wait_for_a_quota_is_short_only_if_refunds_can_make_room() {
         assert_eq!(shortage, wait.map(|wait| Shortage { remaining: 2, wait }));
     }
 }
+
+#[test]
+fn a_node_can_reuse_its_contended_permit_but_not_a_refunded_reservation() {
+    for (request, asks) in [(concurrency(1), false), (quota(1), true)] {
+        let mut cluster = Cluster::new(2);
+        let receipt = cluster.reserve(0, request).unwrap();
+        assert_eq!(cluster.reserve(0, request), None);
+        cluster.refund(0, receipt);
+        assert_eq!(must_ask(&cluster, request), asks, "{request:?}");
+    }
+}
+
+#[test]
+fn the_charges_of_peers_cause_a_refusal_without_asking() {
+    let mut cluster = Cluster::new(2);
+    cluster.admit(1, quota(1));
+    cluster.sync();
+    assert!(!must_ask(&cluster, quota(1)));
+}

@@ -247,3 +247,11 @@ fn a_stored_key_gets_its_last_counts_however_late_and_with_its_resets() {
     cluster.advance(49 * HOUR);
     assert_eq!(unstored(&cluster)[0].usage.resets, 2);
 }
+
+#[test]
+fn the_reservation_of_a_peer_is_not_reported() {
+    let mut cluster = Cluster::new(2);
+    cluster.reserve(1, quota(10).with_cost(8)).unwrap();
+    assert_eq!(cluster.used(0, KEY), 8);
+    assert_eq!(cluster.nodes[0].limiter.unstored_usage(|_| true, START), []);
+}

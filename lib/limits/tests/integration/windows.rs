@@ -362,3 +362,43 @@ fn a_few_requests_are_pushed_only_in_a_long_window_or_once_the_limit_is_nearer()
         assert_eq!(cluster.used(1, KEY), 36);
     }
 }
+
+#[test]
+fn only_in_a_cluster_the_requests_of_a_flooded_key_expire_with_a_short_jitter() {
+    for (nodes, window, jitter_max) in [
+        (1, MINUTE, 20 * MILLISECOND),
+        (2, MINUTE, 20 * MILLISECOND),
+        (2, 100 * MILLISECOND, 2 * MILLISECOND),
+    ] {
+        let mut cluster = Cluster::new(nodes);
+        let requests = Vec::from_iter((1..=20).map(|number| rate(1, window).with_key(number)));
+        let is_any_full = |cluster: &Cluster| {
+            let member = &cluster.nodes[0];
+            let mut requests = requests.iter();
+            requests.any(|request| member.limiter.shortage(*request, member.clock).is_some())
+        };
+        for request in &requests {
+            cluster.admit(0, *request);
+        }
+
+        cluster.advance(window - MICROSECOND);
+        let wait = if nodes == 1 {
+            MICROSECOND
+        } else {
+            20 * MILLISECOND
+        };
+        for request in &requests {
+            assert_eq!(cluster.acquire(0, *request).refill_after, Some(wait));
+        }
+        cluster.advance(MICROSECOND);
+        assert_eq!(is_any_full(&cluster), nodes > 1);
+
+        // The flood goes on, with a cost that never fits.
+        cluster.advance(jitter_max - MILLISECOND);
+        for request in &requests {
+            cluster.acquire(0, request.with_cost(2));
+        }
+        cluster.advance(MILLISECOND);
+        assert!(!is_any_full(&cluster), "{window:?}");
+    }
+}
