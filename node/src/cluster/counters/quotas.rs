@@ -205,3 +205,102 @@ pub(super) fn describe(key: Key, rule: Rule, name: &KeyName) -> QuotaUsage {
 fn since_epoch(at: Timestamp) -> Duration {
     at.since(Timestamp::EPOCH)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        pin::pin,
+        task::{Context, Waker},
+    };
+
+    use limits::{LimitName, Period, Request, Timeframe};
+
+    use super::*;
+    use crate::cluster::counters::Counters;
+
+    fn rule(policy: &str) -> Rule {
+        let period = Period {
+            number: 24,
+            ends_at_minute: u32::MAX,
+        };
+        Rule::new(9, Timeframe::Period(period), PolicyId::from_name(policy)).unwrap()
+    }
+
+    fn key_name(policy: &str, by: &str) -> KeyName {
+        let limit = LimitName {
+            policy: policy.to_owned(),
+            limit: Some("month".to_owned()),
+        };
+        KeyName {
+            limit: Arc::new(limit),
+            by: by.into(),
+        }
+    }
+
+    #[test]
+    fn a_stored_key_has_its_period_its_limit_and_a_truncated_name() {
+        let described = describe(Key::MIN, rule("api"), &key_name("api", &"ä".repeat(300)));
+        let expected = QuotaUsage {
+            key: 1,
+            period: 24,
+            ends_at_s: u64::from(u32::MAX) * 60,
+            policy: "api".to_owned(),
+            limit_name: "month".to_owned(),
+            by: "ä".repeat(100),
+            limit: 9,
+            ..QuotaUsage::default()
+        };
+        assert_eq!(described, expected);
+    }
+
+    #[test]
+    fn the_wait_for_a_reset_ends_only_when_the_limiter_has_this_reset() {
+        let view = Counters::for_tests(&gateway_proxy::Registry::new()).view();
+        for (key, resets, has_ended) in [(2, 2, false), (1, 1, false), (1, 2, true)] {
+            let mut usage = Usage::default();
+            usage.insert(QuotaUsage {
+                key,
+                resets,
+                ..QuotaUsage::default()
+            });
+            view.set_usage(usage);
+
+            let waiting = pin!(view.until_reset(Key::MIN, 2));
+            let polled = waiting.poll(&mut Context::from_waker(Waker::noop()));
+            assert_eq!(polled.is_ready(), has_ended, "{key} {resets}");
+        }
+    }
+
+    #[test]
+    fn live_usage_has_only_the_selected_or_unnamed_keys_of_the_given_policies() {
+        let view = Counters::for_tests(&gateway_proxy::Registry::new()).view();
+        for (key, policy, by) in [
+            (1, "api", Some("consumer a")),
+            (2, "api", None),
+            (3, "api", Some("consumer b")),
+            (4, "other", Some("consumer a")),
+            (5, "other", None),
+        ] {
+            let request = Request {
+                key: Key::new(key).unwrap(),
+                rule: rule(policy),
+                cost: 1,
+            };
+            view.limiter.acquire(request, Timestamp::now());
+            if let Some(by) = by {
+                view.limiter.set_name(request.key, key_name(policy, by));
+            }
+        }
+
+        let live = view.live_usage(&GetLiveUsage {
+            selection: KeySelection {
+                by: Some("consumer a".to_owned()),
+                ..KeySelection::default()
+            },
+            policies: BTreeSet::from([PolicyId::from_name("api")]),
+        });
+        let keys: BTreeSet<u64> = live.keys.iter().map(|key| key.usage.key).collect();
+        assert_eq!(keys, BTreeSet::from([1, 2]));
+        assert!(live.is_complete);
+    }
+}

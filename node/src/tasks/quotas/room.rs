@@ -298,6 +298,8 @@ mod tests {
         };
         let config = config().with_ops(&[
             put(Kind::Team, "web", "{}"),
+            put(Kind::Team, "app", "{}"),
+            put(Kind::Policy, "app.a", r#"{"type":"quota"}"#),
             put(Kind::Policy, "web.a", r#"{"type":"quota"}"#),
             put(Kind::Policy, "web.b", r#"{"type":"quota"}"#),
         ]);
@@ -314,6 +316,7 @@ mod tests {
         assert!(room.take("web.a", "consumer web.c"));
         assert!(!room.take("web.b", "consumer web.c"));
         assert!(room.take("paid", "consumer acme"));
+        assert!(room.take("app.a", "consumer app.c"));
         assert_eq!(room.into_deletions(), [2]);
     }
 
@@ -421,5 +424,21 @@ mod tests {
         assert_eq!(offer(&stored, 2, NOW, "consumer new"), Some(vec![2, 1, 4]));
         assert_eq!(offer(&stored, 2, NOW, ""), None);
         assert_eq!(offer(&stored, 5, NOW, ""), Some(Vec::new()));
+    }
+
+    #[test]
+    fn keys_of_the_same_report_fill_the_store_and_are_not_displaced() {
+        let mut usage = Usage::default();
+        usage.insert(current(1, "free", 1));
+        let config = config();
+        let mut room = Room::new(&usage, &config, 3, NOW);
+        assert!(room.take("trial", ""));
+        assert_eq!(room.full_policies().count(), 0);
+        assert!(room.take("trial", ""));
+        assert_eq!(Vec::from_iter(room.full_policies()), ["free", "trial"]);
+
+        assert!(room.take("paid", "consumer a"));
+        assert!(!room.take("paid", "consumer b"));
+        assert_eq!(room.into_deletions(), [1]);
     }
 }
