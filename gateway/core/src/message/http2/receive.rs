@@ -303,43 +303,166 @@ impl Body for ReceivedBody {
 
 #[cfg(test)]
 mod tests {
+    use std::any::Any;
+
     use http::{HeaderValue, Request};
+    use http_body_util::BodyExt;
 
     use super::*;
     use crate::support::{limits::Limits, request_budget::RequestBudget};
 
-    #[tokio::test]
-    async fn trailers_leave_h2_also_if_the_body_was_dropped() {
+    const MUCH_MEMORY: usize = 1 << 30;
+
+    /// The connection on which a request has arrived.
+    struct Connection {
+        inboxes: Inboxes,
+        budget: Rc<RequestBudget>,
+        /// Keeps the connection and its streams open.
+        _handles: Box<dyn Any>,
+    }
+
+    /// Returns a body of one byte and this many trailers of 5 KB, all of which h2 has read.
+    async fn receive(trailer_count: usize, request_memory: usize) -> (ReceivedBody, Connection) {
         let (client_io, server_io) = tokio::io::duplex(1 << 16);
         let (mut client, connection) = h2::client::handshake(client_io).await.unwrap();
         tokio::spawn(connection);
         let post = || Request::post("http://a/").body(()).unwrap();
-        let (_response, mut upload) = client.send_request(post(), false).unwrap();
+        let (response, mut upload) = client.send_request(post(), false).unwrap();
         let mut server = h2::server::handshake(server_io).await.unwrap();
-        let (request, _respond) = server.accept().await.unwrap().unwrap();
+        let (request, respond) = server.accept().await.unwrap().unwrap();
 
-        let budget = Rc::new(RequestBudget::new(&Limits::default()));
+        let limits = Limits {
+            request_memory,
+            ..Limits::default()
+        };
+        let budget = Rc::new(RequestBudget::new(&limits));
         let account = Account::new(&budget, None, false);
         let inboxes = Inboxes::default();
-        let body = ReceivedBody::new(request.into_body(), None, &inboxes, account);
+        let body = ReceivedBody::new(request.into_body(), Some(1), &inboxes, account);
+
+        upload
+            .send_data(Bytes::from_static(b"a"), trailer_count == 0)
+            .unwrap();
+        if trailer_count > 0 {
+            let value = HeaderValue::try_from("b".repeat(5_000)).unwrap();
+            let trailers = std::iter::repeat_n((header::ETAG, value), trailer_count);
+            upload.send_trailers(trailers.collect()).unwrap();
+        }
+        // The server has read the trailers when a later request arrives.
+        tokio::task::yield_now().await;
+        let mut client = client.ready().await.unwrap();
+        let second = client.send_request(post(), true).unwrap();
+        let accepted = server.accept().await.unwrap().unwrap();
+
+        let connection = Connection {
+            inboxes,
+            budget,
+            _handles: Box::new((client, server, response, upload, respond, second, accepted)),
+        };
+        (body, connection)
+    }
+
+    #[tokio::test]
+    async fn trailers_leave_h2_also_if_the_body_was_dropped() {
+        let (body, connection) = receive(1, MUCH_MEMORY).await;
         let _guard = body.guard_request(100);
         let inbox = Rc::downgrade(&body.inbox);
         drop(body);
 
-        let mut trailers = HeaderMap::new();
-        trailers.insert("a", HeaderValue::from(1));
-        upload.send_data(Bytes::from_static(b"a"), false).unwrap();
-        upload.send_trailers(trailers).unwrap();
-        // The server has read the trailers when a later request arrives.
-        tokio::task::yield_now().await;
-        let mut client = client.ready().await.unwrap();
-        let _second = client.send_request(post(), true).unwrap();
-        let _accepted = server.accept().await.unwrap().unwrap();
-
-        inboxes.fill();
+        connection.inboxes.fill();
         let inbox = inbox.upgrade().unwrap();
         let inbox = inbox.borrow();
         assert!(inbox.stream.as_ref().unwrap().is_end_stream());
         assert!(inbox.blocks.is_empty() && inbox.trailers.is_none());
+    }
+
+    #[tokio::test]
+    async fn a_body_that_exceeds_a_limit_fails_and_never_ends() {
+        for (trailer_count, request_memory, is_filled, want) in [
+            (2, MUCH_MEMORY, false, None),
+            (2, MUCH_MEMORY, true, None),
+            (
+                3,
+                MUCH_MEMORY,
+                false,
+                Some(ErrorResponse::headers_too_many()),
+            ),
+            (
+                3,
+                MUCH_MEMORY,
+                true,
+                Some(ErrorResponse::headers_too_many()),
+            ),
+            (1, 0, false, Some(ErrorResponse::OVER_BUDGET)),
+            (0, 0, true, Some(ErrorResponse::OVER_BUDGET)),
+        ] {
+            let (mut body, connection) = receive(trailer_count, request_memory).await;
+            let _guard = body.guard_request(2);
+            if is_filled {
+                connection.inboxes.fill();
+            }
+            let error = match (&mut body).collect().await {
+                Ok(_) => None,
+                Err(BodyError::Gateway(error)) => Some(*error),
+                Err(error) => panic!("{error}"),
+            };
+            assert_eq!(body.is_end_stream(), want.is_none(), "{want:?}");
+            assert_eq!(error, want, "{trailer_count} {request_memory} {is_filled}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_body_ends_only_after_its_waiting_data_and_trailers_were_read() {
+        for trailer_count in [0, 1] {
+            let (mut body, connection) = receive(trailer_count, MUCH_MEMORY).await;
+            connection.inboxes.fill();
+            assert_eq!(body.size_hint().exact(), Some(1));
+            for _ in 0..=trailer_count {
+                assert!(!body.is_end_stream());
+                body.frame().await.unwrap().unwrap();
+                assert_eq!(body.size_hint().exact(), Some(0));
+            }
+            assert!(body.is_end_stream() && body.frame().await.is_none());
+            assert_eq!(
+                connection.budget.used_bytes() > 0,
+                trailer_count > 0,
+                "trailers stay charged"
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn a_dropped_body_is_freed_except_for_the_charge_of_trailers_that_were_passed_on() {
+        for (trailer_count, read_frames, stays_charged) in
+            [(0, 0, false), (1, 1, false), (1, 2, true)]
+        {
+            let (mut body, connection) = receive(trailer_count, MUCH_MEMORY).await;
+            let guard = body.guard_request(100);
+            connection.inboxes.fill();
+            for _ in 0..read_frames {
+                body.frame().await.unwrap().unwrap();
+            }
+            assert!(connection.budget.used_bytes() > 0);
+
+            drop(body);
+            assert_eq!(connection.budget.used_bytes() > 0, stays_charged);
+            assert!(guard._inbox.borrow().blocks.is_empty());
+            assert!(guard._inbox.borrow().trailers.is_none());
+
+            drop(guard);
+            connection.inboxes.fill();
+            assert_eq!(connection.budget.used_bytes(), 0);
+            assert!(connection.inboxes.0.borrow().is_empty());
+        }
+    }
+
+    #[test]
+    fn small_frames_share_blocks_of_a_fixed_size() {
+        let mut blocks = VecDeque::new();
+        for _ in 0..17 {
+            append(&mut blocks, &[0; 1024]);
+        }
+        let lengths: Vec<_> = blocks.iter().map(BytesMut::len).collect();
+        assert_eq!(lengths, [16 * 1024, 1024]);
     }
 }

@@ -61,6 +61,17 @@ pub struct Backlog {
 }
 
 impl Backlog {
+    fn new(account: Account, rate_min: u64) -> Self {
+        Self {
+            bytes: Cell::new(0),
+            charge: RefCell::new(BufferCharge::new(account)),
+            is_discarded: Cell::new(false),
+            lag: ClientLag::default(),
+            rate_min,
+            sender: RefCell::new(None),
+        }
+    }
+
     /// True if h2 has discarded data, because the stream was reset.
     pub(crate) fn is_discarded(&self) -> bool {
         self.is_discarded.get()
@@ -154,17 +165,9 @@ impl BodySender {
     /// The unwritten data is charged to `account`. `rate_min` is the lowest rate at which the peer
     /// must read, in bytes per second.
     pub fn new(stream: SendStream<Chunk>, account: Account, rate_min: u64) -> Self {
-        let backlog = Backlog {
-            bytes: Cell::new(0),
-            charge: RefCell::new(BufferCharge::new(account)),
-            is_discarded: Cell::new(false),
-            lag: ClientLag::default(),
-            rate_min,
-            sender: RefCell::new(None),
-        };
         Self {
             stream: RefCell::new(stream),
-            backlog: Rc::new(backlog),
+            backlog: Rc::new(Backlog::new(account, rate_min)),
             has_ended: Cell::new(false),
         }
     }
@@ -330,5 +333,25 @@ mod tests {
                 is_refused
             );
         }
+    }
+
+    #[test]
+    fn a_backlog_is_charged_until_its_last_chunk_is_written_or_discarded() {
+        let budget = Rc::new(RequestBudget::new(&Limits::default()));
+        let backlog = Rc::new(Backlog::new(Account::new(&budget, None, false), 0));
+        let [mut written, unwritten] = [(); 2].map(|()| {
+            backlog.add(10_000).unwrap();
+            Chunk {
+                data: Bytes::from_static(b"a"),
+                charged_bytes: 10_000,
+                backlog: backlog.clone(),
+            }
+        });
+
+        written.advance(1);
+        drop(written);
+        assert!(budget.used_bytes() > 0 && !backlog.is_discarded());
+        drop(unwritten);
+        assert!(budget.used_bytes() == 0 && backlog.is_discarded());
     }
 }
