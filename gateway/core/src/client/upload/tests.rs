@@ -109,8 +109,7 @@ async fn trailers_are_withheld_also_if_a_policy_has_already_read_the_body() {
         let (mut upload, _wire) = receive(CHUNKED, chunks).await;
         upload.withhold_trailers(&[HeaderName::from_static("x_early")]);
         if is_buffered {
-            let memory = ResourceBudget::new(1 << 20, usize::MAX).empty_permit(None);
-            upload.read(100, memory).await.unwrap();
+            buffer(&mut upload, 100).await;
         }
         upload.withhold_trailers(&[HeaderName::from_static("x-late")]);
 
@@ -133,5 +132,77 @@ async fn a_body_is_untouched_only_until_data_its_end_or_an_error_was_read() {
         assert!(body.is_untouched());
         let _ = body.frame().await;
         assert!(!body.is_untouched(), "{chunks:?}");
+    }
+}
+
+/// Reads up to this many bytes of the body, as for a policy.
+async fn buffer(upload: &mut Upload, bytes_max: usize) {
+    let memory = ResourceBudget::new(1 << 20, usize::MAX).empty_permit(None);
+    upload.read(bytes_max, memory).await.unwrap();
+}
+
+/// A filter that passes all data, and says whether it could change the length.
+#[derive(Debug)]
+struct Filter<const KEEPS_LENGTH: bool>;
+
+impl<const KEEPS_LENGTH: bool> BodyFilter for Filter<KEEPS_LENGTH> {
+    const KEEPS_LENGTH: bool = KEEPS_LENGTH;
+}
+
+#[tokio::test]
+async fn each_policy_gets_the_content_within_its_own_limit() {
+    let (mut upload, _wire) = receive("Content-Length: 4", "abcd").await;
+    buffer(&mut upload, 2).await;
+    assert_eq!(upload.content(2), Content::TooLarge(2));
+    assert_eq!(upload.content(4), Content::Unread);
+
+    buffer(&mut upload, 4).await;
+    assert_eq!(upload.content(3), Content::TooLarge(3));
+    assert_eq!(upload.content(4), Content::Whole("abcd".into()));
+}
+
+#[tokio::test]
+async fn later_policies_do_not_see_the_content_from_before_a_change() {
+    let (mut upload, _wire) = receive("Content-Length: 3", "old").await;
+    buffer(&mut upload, 9).await;
+    assert_eq!(*upload.beginning(), "old");
+
+    upload.replace("new".into()).unwrap();
+    upload.filter(Filter::<true>);
+    assert_eq!(upload.content(9), Content::Whole("new".into()));
+    assert_eq!(*upload.beginning(), "new");
+
+    upload.filter(Filter::<false>);
+    assert_eq!(upload.content(9), Content::Unread);
+    assert!(upload.beginning().is_empty());
+}
+
+#[tokio::test]
+async fn a_body_has_ended_only_when_its_last_byte_was_forwarded() {
+    for is_buffered in [false, true] {
+        for (headers, body) in [
+            ("Content-Length: 2", "ab"),
+            (CHUNKED, "1\r\na\r\n0\r\n\r\n"),
+        ] {
+            let (mut upload, _wire) = receive(headers, body).await;
+            if is_buffered {
+                buffer(&mut upload, 9).await;
+            }
+            let mut body = upload.take();
+            while !body.is_end_stream() {
+                assert_eq!(
+                    upload.progress().ended_at(),
+                    None,
+                    "{headers} {is_buffered}"
+                );
+                if body.frame().await.is_none() {
+                    break;
+                }
+            }
+            assert!(
+                upload.progress().ended_at().is_some(),
+                "{headers} {is_buffered}"
+            );
+        }
     }
 }
