@@ -322,4 +322,13 @@ mod tests {
         assert_eq!(connection_window(1 << 24, 128), WINDOW_MAX);
         assert_eq!(connection_window(1 << 24, 256), WINDOW_MAX);
     }
+
+    #[test]
+    fn an_extended_connect_for_another_protocol_is_refused() {
+        let mut head = convert("https://a/", &[]).unwrap();
+        head.extensions
+            .insert(h2::ext::Protocol::from_static("connect-udp"));
+        let error = ErrorResponse::bad_request("The gateway does not support this :protocol");
+        assert_eq!(to_http1(&mut head), Err(error));
+    }
 }

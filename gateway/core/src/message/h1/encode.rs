@@ -436,4 +436,11 @@ mod tests {
             assert_eq!(out, format!("{length:x}\r\n").into_bytes());
         }
     }
+
+    #[test]
+    fn a_name_that_only_begins_like_an_irregular_one_gets_plain_title_case() {
+        let mut name = *b"test";
+        name_to_title_case(&mut name);
+        assert_eq!(&name, b"Test");
+    }
 }

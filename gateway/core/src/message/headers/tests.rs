@@ -420,3 +420,24 @@ fn a_response_is_cleaned_wherever_the_dangerous_header_is() {
         assert_eq!(names(&headers), ["x-a", "x-b"]);
     }
 }
+
+#[test]
+fn credentials_and_asserted_identities_identify_a_client() {
+    for (name, is_identifying, is_for_all) in [
+        ("authorization", true, false),
+        ("cookie", true, false),
+        ("x-api-key", true, false),
+        ("x-consumer", true, true),
+        ("remote-user", true, true),
+        ("x-forwarded-for", false, true),
+        ("via", false, true),
+        ("traceparent", false, true),
+        ("tracestate", false, true),
+        ("sec-websocket-key", false, false),
+        ("x-mine", false, false),
+    ] {
+        let name = HeaderName::from_static(name);
+        assert_eq!(identifies_client(&name), is_identifying, "{name}");
+        assert_eq!(is_for_every_target(&name), is_for_all, "{name}");
+    }
+}

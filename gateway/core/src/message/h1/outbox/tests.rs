@@ -142,7 +142,12 @@ async fn trailers_are_sent_only_in_chunked_bodies_to_clients_that_accept_them() 
 
 #[tokio::test]
 async fn a_body_with_a_wrong_length_is_an_error() {
-    for body in [vec![piece(2)], vec![piece(2), None, trailers()], vec![]] {
+    for body in [
+        vec![piece(2)],
+        vec![piece(2), None, trailers()],
+        vec![piece(4), piece(3)],
+        vec![],
+    ] {
         let (out, result) = sent(Framing::Length(3), body, true, 64).await;
         assert!(matches!(result, Err(SendError::Length)), "{result:?}");
         assert!(out.len() < HEAD.len() + 3, "{out:?}");
