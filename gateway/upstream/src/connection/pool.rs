@@ -314,12 +314,13 @@ impl Pool {
 
 #[cfg(test)]
 mod tests {
-    use std::{net::IpAddr, time::Duration};
+    use std::{net::IpAddr, sync::Arc, time::Duration};
 
     use gateway_core::{client::connection_auth::Logins, message::h1::io::Io};
     use tokio::io::AsyncWriteExt;
 
     use super::*;
+    use crate::connection::breaker::{Connections, WaitingGuard};
 
     const CLIENT: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
@@ -533,6 +534,99 @@ mod tests {
             let idle = pool.idle.borrow();
             assert_eq!(idle.len(), 1);
             assert_eq!(idle[0].connection.idle_ms_max == 7, is_replaced);
+        }
+    }
+
+    fn for_login(client: &Logins) -> Reservation {
+        Reservation {
+            login: Some(client.owner(CLIENT)),
+            ..Reservation::default()
+        }
+    }
+
+    /// Returns a connection with one of these permits to the pool. Returns the target's end.
+    fn put_limited(
+        pool: &Pool,
+        permits: &Arc<Connections>,
+        reservation: Option<Reservation>,
+    ) -> tokio::io::DuplexStream {
+        let (near, target) = tokio::io::duplex(64);
+        let io = Io::Layered(Box::new(near));
+        let permit = Some(permits.try_acquire().unwrap());
+        let keep_alive = Duration::from_secs(30);
+        pool.put(Http1Connection::new(
+            io,
+            reservation.map(Box::new),
+            permit,
+            keep_alive,
+        ));
+        target
+    }
+
+    #[test]
+    fn a_returned_connection_is_closed_for_others_unless_it_is_the_turn_of_its_own_target() {
+        let pool = Pools::new(&Limits::default()).get(1, 1);
+        let permits = Connections::new(1, None).unwrap();
+        let is_kept = || {
+            let _target = put_limited(&pool, &permits, None);
+            pool.take(None).is_some()
+        };
+        assert!(is_kept());
+        let _elsewhere = WaitingGuard::begin(&permits, None, 9).unwrap();
+        assert!(!is_kept());
+
+        let _here = WaitingGuard::begin(&permits, Some(&pool.waiting), 9).unwrap();
+        assert_eq!((0..32).filter(|_| !is_kept()).count(), 2);
+    }
+
+    #[test]
+    fn only_a_login_is_protected_from_waiting_requests_and_only_for_a_second() {
+        let pool = Pools::new(&Limits::default()).get(1, 1);
+        let permits = Connections::new(4, None).unwrap();
+        let client = Logins::default();
+        let now_ms = timer::now().as_millis();
+        let _unreserved = put_limited(&pool, &permits, None);
+        let _for_host = put_limited(&pool, &permits, Some(for_host("a")));
+
+        let _waiting = WaitingGuard::begin(&permits, None, 9).unwrap();
+        let _login = put_limited(&pool, &permits, Some(for_login(&client)));
+        let evicted = pool.take_oldest_reserved().unwrap();
+        assert_eq!(evicted.reservation.as_deref(), Some(&for_host("a")));
+        assert!(pool.take_oldest_reserved().is_none());
+
+        for (idle_ms, kept) in [(999, 1), (1_000, 0)] {
+            pool.sweep(now_ms + idle_ms);
+            assert_eq!(pool.idle.borrow().len(), kept, "{idle_ms}");
+        }
+    }
+
+    #[test]
+    fn the_learned_idle_limit_spares_only_logins() {
+        let client = Logins::default();
+        for (reservation, is_kept) in [(for_login(&client), true), (for_host("a"), false)] {
+            let pool = Pools::new(&Limits::default()).get(1, 1);
+            let now_ms = timer::now().as_millis();
+            pool.idle_limit.record_close(3_000, now_ms);
+            let (open, _target) = connection(Some(reservation));
+            pool.put(open);
+            pool.sweep(now_ms + 2_000);
+            assert_eq!(pool.has_connections(), is_kept);
+        }
+    }
+
+    #[test]
+    fn few_connections_stay_idle_for_a_proxy_header_and_many_for_a_host() {
+        let address = SocketAddr::new(CLIENT, 1);
+        let for_client = Reservation {
+            client: Some((address, address)),
+            ..Reservation::default()
+        };
+        for (reservation, kept) in [(for_client, 8), (for_host("a"), 20)] {
+            let pool = Pools::new(&Limits::default()).get(1, 1);
+            for _ in 0..20 {
+                pool.put(connection(Some(reservation.clone())).0);
+            }
+            assert_eq!(pool.idle.borrow().len(), kept);
         }
     }
 }
