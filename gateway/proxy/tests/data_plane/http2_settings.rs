@@ -17,9 +17,11 @@ use tokio::{
 };
 
 /// RFC 9113, section 6.5.2.
+const ENABLE_PUSH: u16 = 2;
 const MAX_CONCURRENT_STREAMS: u16 = 3;
 const INITIAL_WINDOW_SIZE: u16 = 4;
 const MAX_FRAME_SIZE: u16 = 5;
+const MAX_HEADER_LIST_SIZE: u16 = 6;
 /// The initial window of a connection (section 6.9.2).
 const WINDOW_AT_FIRST: u32 = 65_535;
 
@@ -77,6 +79,7 @@ async fn clients_get_the_configured_settings() {
     let (settings, more) = read_settings(&mut client).await;
     let of = [MAX_CONCURRENT_STREAMS, INITIAL_WINDOW_SIZE, MAX_FRAME_SIZE].map(|id| settings[&id]);
     assert_eq!(of, [7, 100_000, 20_000]);
+    assert_eq!(settings[&MAX_HEADER_LIST_SIZE], 64 << 10);
     assert_eq!(
         more + WINDOW_AT_FIRST,
         7 * 100_000,
@@ -170,6 +173,8 @@ async fn targets_get_the_configured_settings() {
     let (settings, more) = read_settings(&mut target).await;
     let of = [INITIAL_WINDOW_SIZE, MAX_FRAME_SIZE].map(|id| settings[&id]);
     assert_eq!(of, [100 << 10, 20 << 10]);
+    assert_eq!(settings[&MAX_HEADER_LIST_SIZE], 64 << 10);
+    assert_eq!(settings[&ENABLE_PUSH], 0);
     assert_eq!(
         more + WINDOW_AT_FIRST,
         3 * (100 << 10),

@@ -16,7 +16,12 @@ enum Must {
 type Case = (&'static str, &'static [u8], Must);
 
 /// The sections refer to RFC 9112 unless stated otherwise.
-const LINES: [Case; 28] = [
+const LINES: [Case; 29] = [
+    (
+        "9113 3.4 HTTP/2 without the setting http2_plain",
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
+        Refuse("505"),
+    ),
     (
         "2.2 bare LF after the request line",
         b"GET / HTTP/1.1\nHost: a\r\n\r\n",

@@ -157,6 +157,8 @@ async fn expect_over_http2(gateway: &TestGateway, path: &str) -> (Option<u16>, u
     let interim = interim.map(|interim| interim.unwrap().status().as_u16());
     if interim.is_some() {
         body.send_data("{}".into(), true).unwrap();
+        let second = std::future::poll_fn(|cx| response.poll_informational(cx));
+        assert!(with_timeout(second).await.is_none());
     }
     (
         interim,
@@ -192,6 +194,10 @@ async fn http2_clients_get_100_continue_only_if_their_body_is_needed() {
         );
         assert_eq!(expect_over_http2(&gateway, "/locked").await, (None, 401));
     }
+
+    let unreachable = crate::support::tcp::to(&[crate::support::unused_address()]);
+    let gateway = start_with_routes(settings(), unreachable);
+    assert_eq!(expect_over_http2(&gateway, "/").await, (None, 502));
 }
 
 #[tokio::test]
