@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::{
     explain::explain,
-    support::{Origin, TestGateway, header, settings, start, status},
+    support::{Origin, TestGateway, header, settings, start, status, tcp::to},
 };
 
 /// Starts a gateway with the upstream `u` and these objects.
@@ -72,6 +72,24 @@ async fn a_header_that_the_config_sets_is_dropped_on_all_routes() {
     assert!(reasons["x-auth-key"].contains("can set it"));
     assert!(reasons["x-auth-groups"].contains("pass_headers"));
     assert!(reasons["x-consumer"].contains("trusted_identity_proxies"));
+}
+
+#[tokio::test]
+async fn a_proxy_that_is_trusted_with_identities_may_send_a_header_that_the_config_sets() {
+    let origin = Origin::with_body("").await;
+    let changes = json!({"set": {"x-auth-key": "a"}});
+    let other = json!({"hosts": ["b"], "upstream": "u", "request": {"headers": changes}});
+    let objects = [
+        (Kind::Upstream, "u", to(&[origin.address])),
+        (Kind::Route, "other", other),
+        (Kind::Route, "r", json!({"upstream": "u"})),
+    ];
+    for (proxy, want) in [("127.0.0.1/32", "x-auth-key"), ("192.0.2.1/32", "")] {
+        let mut settings = settings();
+        settings.options.trusted_identity_proxies = vec![proxy.parse().unwrap()];
+        let gateway = start(settings, &objects);
+        assert_eq!(forwarded(&gateway, &origin, &["x-auth-key"]).await, want);
+    }
 }
 
 #[tokio::test]
