@@ -209,4 +209,24 @@ mod tests {
         );
         assert_eq!(files["a/b/two.proto"], "a/b/two.proto");
     }
+
+    #[test]
+    fn a_folder_has_a_limited_depth_and_number_of_files() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().to_str().unwrap();
+        let deepest = folder.path().join("d/".repeat(DEPTH_MAX));
+        std::fs::create_dir_all(&deepest).unwrap();
+        std::fs::write(deepest.join("a"), "").unwrap();
+
+        let mut files: BTreeMap<String, String> = (1..FILES_MAX)
+            .map(|number| (number.to_string(), String::new()))
+            .collect();
+        assert_eq!(add(path, |_| true, &mut files), Ok(()));
+        let error = add(path, |_| true, &mut files).unwrap_err();
+        assert!(error.text.contains("has more than"), "{error}");
+
+        std::fs::create_dir(deepest.join("d")).unwrap();
+        let error = add(path, |_| true, &mut BTreeMap::new()).unwrap_err();
+        assert!(error.text.contains("too many levels"), "{error}");
+    }
 }
