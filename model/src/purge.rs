@@ -121,6 +121,14 @@ mod tests {
     }
 
     #[test]
+    fn an_older_purge_does_not_lower_the_newest_number() {
+        let mut purges = Purges::default();
+        purges.insert(2, purge(2));
+        purges.insert(1, purge(1));
+        assert_eq!(purges.add(&[purge(3)]).added, 3..=3);
+    }
+
+    #[test]
     fn marks_are_short_texts_in_json() {
         let json = serde_json::to_string(&purge(171)).unwrap();
         assert_eq!(json, format!(r#"{{"mark":"{}"}}"#, "ab".repeat(16)));

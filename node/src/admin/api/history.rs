@@ -575,7 +575,10 @@ pub(super) fn is_reversible(op: &Op) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use model::event::{Action, Subject};
+    use model::{
+        event::{Action, Subject},
+        rollout::GuardReport,
+    };
 
     use super::*;
 
@@ -623,6 +626,38 @@ mod tests {
         assert_eq!(describe(&event), "revision 42 by ana (tcp-route db)");
         event.objects_total = 3;
         assert_eq!(describe(&event), "revision 42 by ana (3 objects)");
+    }
+
+    #[test]
+    fn a_filter_drops_older_events_and_those_of_other_authors() {
+        let filter = Filter {
+            since_ms: 10,
+            author: Some("ana"),
+            limit: 1,
+        };
+        assert!(filter.matches(10, "ana"));
+        assert!(!filter.matches(9, "ana") && !filter.matches(10, "ben"));
+    }
+
+    #[test]
+    fn a_team_does_not_see_the_verdict_of_a_guard() {
+        let mut action = Action::of_cluster("", String::new());
+        action.guard = Some(Box::new(GuardReport::reverted_by("ana", Revision(1))));
+        let event = Event {
+            number: 1,
+            at_ms: 0,
+            author: "cluster".into(),
+            action,
+            objects: Vec::new(),
+            objects_total: 0,
+            revision: Some(Revision(2)),
+        };
+
+        let for_platform = show_event(&event, &Visibility::ALL).action;
+        assert!(for_platform.guard.is_some());
+        let team = Visibility::new(Some(Name::new("pay").unwrap()));
+        let for_team = show_event(&event, &team).action;
+        assert!(for_team.guard.is_none());
     }
 
     #[test]

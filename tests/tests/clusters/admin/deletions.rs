@@ -235,6 +235,63 @@ fn only_its_own_revert_or_confirmation_ends_an_open_change(admin: &Admin) {
     assert_refused(admin, "POST confirm", &[], &json!({}), "no change waits");
 }
 
+fn a_team_neither_sees_nor_opens_changes_and_undoes_within_its_bounds(admin: &Admin) {
+    let put = |target: &str, spec: Value| admin.must("PUT", &format!("/v1/{target}"), &spec);
+    let get = |target: &str| admin.must("GET", &format!("/v1/{target}"), &Value::Null);
+    put("teams/pay?wait=all", json!({"owns": ["pay.example"]}));
+
+    put("groups/waiting?confirm_within=1h", json!({}));
+    assert!(get("history")["unconfirmed"].is_object());
+    assert!(get("rollouts")["change"].is_object());
+    assert_eq!(get("history?team=pay")["unconfirmed"], Value::Null);
+    assert_eq!(get("rollouts?team=pay")["change"], Value::Null);
+    admin.must("POST", "/v1/confirm", &json!({}));
+
+    put(
+        "cluster/guard",
+        json!({"duration": "1h", "one_node_first": false}),
+    );
+    assert_eq!(get("rollouts?team=pay")["default_guard"], Value::Null);
+    let route = json!({"hosts": ["pay.example"], "respond": {"status": 200}});
+    assert_eq!(put("routes/pay.a?team=pay", route)["guarded"], Value::Null);
+    admin.must("DELETE", "/v1/cluster/guard", &Value::Null);
+
+    let deleted = admin.must("DELETE", "/v1/routes/pay.a?team=pay", &Value::Null);
+    let preview = json!({"revision": deleted["revision"], "dry_run": true});
+    admin.must("POST", "/v1/revert?team=pay", &preview);
+    put("teams/pay?wait=all", json!({"owns": ["cards.example"]}));
+    assert_refused(admin, "POST revert?team=pay", &[], &preview, "routes.pay.a");
+
+    // The other errors of a document could describe the objects of the platform.
+    let foreign = json!({"document": "{version: 1, colour: red, groups: {listed: {}}}"});
+    let (_, problem) = send(admin, "POST apply?team=pay", &[], &foreign);
+    let problem = problem.to_string();
+    assert!(
+        problem.contains("listed") && !problem.contains("colour"),
+        "{problem}"
+    );
+}
+
+fn only_a_change_that_can_be_reverted_is_guarded(admin: &Admin) {
+    let key = issue_key(admin, &json!({"consumer": "second"}));
+    let revoked = admin.must("DELETE", &format!("/v1/{key}?guard=1m"), &Value::Null);
+    assert_eq!(revoked["guarded"], Value::Null);
+
+    let put = || {
+        admin.must(
+            "PUT",
+            "/v1/groups/guarded?guard=1m&confirm_within=1h",
+            &json!({}),
+        )
+    };
+    assert_eq!(put()["guarded"], true);
+    // The change waits for its guard, and not for the user.
+    let history = admin.must("GET", "/v1/history", &Value::Null);
+    assert_eq!(history["unconfirmed"], Value::Null);
+    admin.must("POST", "/v1/confirm", &json!({}));
+    assert_eq!(put()["guarded"], Value::Null, "nothing has changed");
+}
+
 fn an_aborted_canary_gets_no_requests_until_its_restart(admin: &Admin) {
     let upstream = json!({"targets": [{"address": "127.0.0.1:9"}]});
     let canary = json!({"upstream": "new", "steps": [10, 100]});
@@ -355,6 +412,8 @@ fn a_reset_frees_only_the_selected_counts(cluster: &Cluster) {
             json!({"consumer": "shop"}),
             &["rate consumer shop"][..],
         ),
+        // By now, the replicated state also has the resets of other keys.
+        ("usage", json!({"consumer": "shop"}), &both_quotas[1..]),
     ] {
         let result = admin.must("POST", &format!("/v1/{operation}/reset"), &body);
         assert_eq!(result["keys"], freed.len(), "{body}: {result}");
@@ -382,6 +441,8 @@ fn deletions_undos_and_resets_change_only_what_their_requests_name() {
     valid_keys_are_only_deleted_on_request(admin);
     an_undo_does_what_its_plan_has_shown(admin);
     only_its_own_revert_or_confirmation_ends_an_open_change(admin);
+    a_team_neither_sees_nor_opens_changes_and_undoes_within_its_bounds(admin);
+    only_a_change_that_can_be_reverted_is_guarded(admin);
     an_aborted_canary_gets_no_requests_until_its_restart(admin);
     a_reset_frees_only_the_selected_counts(&cluster);
 
