@@ -5,6 +5,8 @@ use std::process::Command;
 use phalanx_tests::{Cluster, Origin, http};
 use serde_json::{Value, json};
 
+const DAY_S: u64 = 86_400;
+
 fn apply(cluster: &Cluster, document: &Value) {
     cluster.admin(0).must(
         "POST",
@@ -207,6 +209,134 @@ fn a_revocation_needs_an_issuer_that_a_policy_has() {
         .map(|one| &one["spec"]["issuer"])
         .collect();
     assert_eq!(issuers, [issuer, issuer]);
+
+    // It lasts for 30 days, and also covers an issuer whose clock is 30 s ahead.
+    let revocation = &listed["items"][0]["spec"];
+    assert_eq!(revocation["tokens"], json!({"subject": "7f"}));
+    assert_eq!(
+        seconds(revocation, "issued_before_s", "ends_at_s"),
+        30 * DAY_S - 30
+    );
+    for ttl in ["0s", "3651d"] {
+        let request = json!({"issuer": issuer, "tokens": "all", "ttl": ttl});
+        let refused = admin.ask("POST", "/v1/revocations", &request).unwrap();
+        assert_eq!(refused.status, 400, "{ttl}");
+    }
+}
+
+#[test]
+fn rotations_and_revocations_end_credentials_at_the_requested_time() {
+    let cluster = Cluster::form(1);
+    let issuer = json!({"type": "token-issuer", "host": "api.example", "audience": ["a"]});
+    let document = json!({
+        "version": 1,
+        "policies": {"keys": {"type": "api-key"}, "other": issuer, "tokens": issuer},
+        "consumers": {"acme": {}},
+        "routes": {"r": {"policies": ["keys"], "respond": {"status": 200}}},
+    });
+    apply(&cluster, &document);
+    check_rotation_of_api_keys(&cluster);
+    check_rotation_of_signing_keys(&cluster);
+
+    // The cluster's own tokens need only a margin for the current second.
+    let request = json!({"issuer": "tokens", "tokens": "all", "ttl": "1h"});
+    cluster
+        .admin(0)
+        .must("POST", "/v1/revocations?wait=all", &request);
+    let revocation = &list(&cluster, "revocations")[0]["spec"];
+    assert_eq!(revocation["issuer"], "https://api.example/.auth/tokens");
+    assert_eq!(seconds(revocation, "issued_before_s", "ends_at_s"), 3_599);
+}
+
+fn check_rotation_of_api_keys(cluster: &Cluster) {
+    let admin = cluster.admin(0);
+    let rotate = |key: &Value, request: Value| {
+        let path = format!("/v1/keys/{}/rotate?wait=all", key["id"].as_str().unwrap());
+        admin.must("POST", &path, &request)
+    };
+    let spec = |key: &Value| {
+        let keys = list(cluster, "keys");
+        let stored = keys.iter().find(|stored| stored["name"] == key["id"]);
+        stored.unwrap()["spec"].clone()
+    };
+    let status = |key: &Value| {
+        let header = [("x-api-key", key["key"].as_str().unwrap())];
+        http::get(cluster.nodes[0].proxy, "/", &header)
+            .unwrap()
+            .status
+    };
+
+    let old = admin.must(
+        "POST",
+        "/v1/keys?wait=all",
+        &json!({"consumer": "acme", "ttl": "30d"}),
+    );
+    assert_eq!(
+        seconds(&spec(&old), "issued_at_s", "expires_at_s"),
+        30 * DAY_S
+    );
+    let new = rotate(&old, json!({}));
+    assert_eq!(
+        seconds(&spec(&new), "issued_at_s", "expires_at_s"),
+        30 * DAY_S
+    );
+    let overlap_end_s = spec(&new)["issued_at_s"].as_u64().unwrap() + 7 * DAY_S;
+    assert_eq!(spec(&old)["expires_at_s"], overlap_end_s);
+    assert_eq!([status(&old), status(&new)], [200, 200]);
+
+    // A second rotation can shorten the life of the old key, but not extend it.
+    rotate(&old, json!({"overlap": "100d"}));
+    assert_eq!(spec(&old)["expires_at_s"], overlap_end_s);
+    rotate(&old, json!({"overlap": "0s"}));
+    phalanx_tests::until_true("the old key is refused", || status(&old) == 401);
+    assert_eq!(status(&new), 200);
+}
+
+fn check_rotation_of_signing_keys(cluster: &Cluster) {
+    let keys = |policy: &str| -> Vec<Value> {
+        let all = list(cluster, "rotating_keys").into_iter();
+        all.filter(|key| key["spec"]["policy"] == policy).collect()
+    };
+    let rotate = |policy: &str, is_immediate: bool| {
+        let path = format!("/v1/issuers/{policy}/rotate?wait=all");
+        let answer = cluster
+            .admin(0)
+            .ask("POST", &path, &json!({"now": is_immediate}));
+        answer.unwrap().status
+    };
+    phalanx_tests::until_true("both issuers have a key", || {
+        keys("tokens").len() == 1 && keys("other").len() == 1
+    });
+    let other = keys("other");
+
+    assert_eq!(rotate("keys", true), 404);
+    assert_eq!(
+        [rotate("tokens", false), rotate("tokens", false)],
+        [200, 409]
+    );
+    let replaced = keys("tokens");
+    assert_eq!(replaced.len(), 2, "the old key stays");
+
+    assert_eq!(rotate("tokens", true), 200);
+    let remaining = keys("tokens");
+    assert!(
+        remaining.len() == 1 && !replaced.contains(&remaining[0]),
+        "{remaining:?}"
+    );
+    assert_eq!(keys("other"), other);
+}
+
+/// Returns all objects of a kind.
+fn list(cluster: &Cluster, kind: &str) -> Vec<Value> {
+    let listed = cluster
+        .admin(0)
+        .must("GET", &format!("/v1/{kind}"), &Value::Null);
+    listed["items"].as_array().unwrap().clone()
+}
+
+/// Returns the seconds between two fields of an object.
+fn seconds(spec: &Value, from: &str, to: &str) -> u64 {
+    spec[to].as_u64().unwrap() - spec[from].as_u64().unwrap()
 }
 
 #[test]
