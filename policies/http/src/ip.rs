@@ -152,6 +152,28 @@ mod tests {
     }
 
     #[test]
+    fn a_deny_list_refuses_each_of_its_ranges_and_unreadable_addresses() {
+        let built = KIT
+            .policy(r#"{"type":"ip","deny":["10.0.0.0/8","192.0.2.1"]}"#)
+            .unwrap();
+        for (address, is_denied) in [
+            ("10.0.0.1", true),
+            ("192.0.2.1", true),
+            ("192.0.2.2", false),
+        ] {
+            let ran = run(&built, |exchange| {
+                exchange.client = address.parse::<IpAddr>().unwrap().into();
+            });
+            assert_eq!(ran.is_err(), is_denied, "{address}");
+        }
+
+        let ran = run(&built, |exchange| {
+            exchange.client = testkit::unreadable_client_address()
+        });
+        assert_eq!(ran.unwrap_err().reason, reasons::ADDRESS_UNREADABLE);
+    }
+
+    #[test]
     fn an_invalid_range_is_reported_with_its_position() {
         let bad = KIT
             .policy(r#"{"type":"ip","allow":["::/0","x"],"deny":["1.2.3.4/33"]}"#)

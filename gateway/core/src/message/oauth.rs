@@ -227,4 +227,20 @@ mod tests {
             );
         }
     }
+
+    #[test]
+    fn a_provider_needs_https_unless_it_is_on_this_machine() {
+        for (url, is_accepted) in [
+            ("http://localhost:8080/", true),
+            ("http://127.0.0.1/", true),
+            ("http://[::1]/", true),
+            ("http://localhost.evil/", false),
+            ("http://evil.localhost/", false),
+            ("http://127.0.0.1.evil/", false),
+            ("http://10.0.0.1/", false),
+            ("ftp://localhost/", false),
+        ] {
+            assert_eq!(resolve_url(url, url, None).is_ok(), is_accepted, "{url}");
+        }
+    }
 }

@@ -257,4 +257,18 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn the_scopes_of_a_token_come_from_one_claim() {
+        for (claims, want) in [
+            (r#"{"scope":"a  b,c"}"#, "a|b,c"),
+            (r#"{"scp":["a b",7,"c"]}"#, "a b|c"),
+            (r#"{"scope":"a","scp":"b"}"#, "a"),
+            (r#"{"scope":{"a":true}}"#, ""),
+            (r#"{"roles":["a"]}"#, ""),
+        ] {
+            let token = AccessToken::new(Value::from_json(claims).unwrap(), "");
+            assert_eq!(token.scopes.join("|"), want, "{claims}");
+        }
+    }
 }

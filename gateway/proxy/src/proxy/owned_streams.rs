@@ -331,6 +331,31 @@ mod tests {
     }
 
     #[test]
+    fn a_caller_with_one_credential_loses_access_with_it() {
+        let compiled = CompiledConfig::empty();
+        let all = owner().caller.unwrap();
+        let nobody = CallerId::from(Caller::default());
+        assert!(nobody.has_access(&compiled, NOW));
+
+        for caller in [
+            CallerId {
+                consumer: all.consumer,
+                ..nobody.clone()
+            },
+            CallerId {
+                key: all.key,
+                ..nobody.clone()
+            },
+            CallerId {
+                token: all.token,
+                ..nobody
+            },
+        ] {
+            assert!(!caller.has_access(&compiled, NOW), "{caller:?}");
+        }
+    }
+
+    #[test]
     fn closed_streams_are_forgotten() {
         let compiled = CompiledConfig::empty();
         let streams = OwnedStreams::default();

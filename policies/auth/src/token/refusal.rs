@@ -65,4 +65,21 @@ mod tests {
              `token`."
         );
     }
+
+    #[test]
+    fn only_an_invalid_token_tells_the_client_to_get_a_new_one() {
+        for (reason, code) in [
+            (reasons::TOKEN_REVOKED, Code::Unauthenticated),
+            (reasons::TOKEN_KEY_UNKNOWN, Code::Unauthenticated),
+            (reasons::TOKEN_KEY_NEW, Code::Unavailable),
+            (Reason::KeysUnavailable, Code::Unavailable),
+            (Reason::OverBudget, Code::Unavailable),
+            (reasons::CONSUMER_UNKNOWN, Code::Denied),
+            (Reason::ConsumerDisabled, Code::Denied),
+            (Reason::ConsumerDiffers, Code::Denied),
+            (reasons::GROUPS_OMITTED, Code::Denied),
+        ] {
+            assert_eq!(refusal(reason, &[]).code, code, "{reason:?}");
+        }
+    }
 }

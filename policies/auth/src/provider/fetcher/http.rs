@@ -226,6 +226,31 @@ mod tests {
         ));
     }
 
+    #[tokio::test]
+    async fn a_document_must_be_short_and_have_the_status_200() {
+        for (status, body, is_accepted) in [
+            (200, "{}".to_owned(), true),
+            (203, "{}".to_owned(), false),
+            (302, "{}".to_owned(), false),
+            (200, ",".repeat(VALUES_MAX + 1), false),
+            (200, " ".repeat(1024 * 1024 + 1), false),
+        ] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let url = format!("http://{}/keys", listener.local_addr().unwrap());
+            let bytes = body.len();
+            let response = format!("HTTP/1.1 {status} X\r\nContent-Length: {bytes}\r\n\r\n{body}");
+            tokio::spawn(async move {
+                let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+                while !lines.next_line().await.unwrap().unwrap().is_empty() {}
+                // The client may stop reading.
+                let _ = lines.get_mut().write_all(response.as_bytes()).await;
+            });
+
+            let fetched = Client::default().get(&url, &KeySource::new(&url)).await;
+            assert_eq!(fetched.is_ok(), is_accepted, "{status} {bytes}");
+        }
+    }
+
     #[test]
     fn a_document_has_a_limit_of_values() {
         let check = |count| check_values("a", format!("{:?}", vec![0; count]).as_bytes());
