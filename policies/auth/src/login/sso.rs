@@ -168,4 +168,29 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn only_claims_that_other_customers_can_not_choose_name_an_owner() {
+        let names_owner =
+            |claim: &str| is_accepted(SHARED_ISSUERS[0], &format!("claims.{claim} == 'a'"));
+        for claim in [
+            "sub",
+            "repository",
+            "repository_id",
+            "repository_owner",
+            "repository_owner_id",
+            "workflow_ref",
+            "enterprise",
+            "enterprise_id",
+            "project_id",
+            "project_path",
+            "namespace_id",
+            "namespace_path",
+        ] {
+            assert!(names_owner(claim), "{claim}");
+        }
+        for claim in ["aud", "environment", "event_name", "iss", "ref", "workflow"] {
+            assert!(!names_owner(claim), "{claim}");
+        }
+    }
 }

@@ -388,6 +388,13 @@ fn a_session_domain_must_be_one_for_which_browsers_store_cookies() {
         "",
         "com",
         "co.uk",
+        "ac.uk",
+        "com.au",
+        "edu.au",
+        "gov.uk",
+        "net.au",
+        "org.uk",
+        "Corp.example",
         ".corp.example",
         "*.corp.example",
         "a.example:443",
@@ -434,5 +441,50 @@ fn a_login_that_forwards_the_token_declares_that_it_replaces_the_header() {
                 "{forward}"
             );
         }
+    }
+}
+
+#[test]
+fn no_parameter_can_replace_one_that_protects_the_login() {
+    for name in [
+        "code_challenge",
+        "code_challenge_method",
+        "nonce",
+        "redirect_uri",
+        "request",
+        "request_uri",
+        "response_mode",
+        "response_type",
+        "scope",
+        "state",
+    ] {
+        let spec = json!({
+            "type": "login", "issuer": "https://a", "client": {"id": "shop", "secret": "s"},
+            "parameters": {name: "x"},
+        });
+        let violations = KIT.policy(&spec.to_string()).unwrap_err();
+        assert_eq!(violations[0].path, format!("policies.p.parameters.{name}"));
+    }
+}
+
+#[test]
+fn a_session_with_few_claims_keeps_those_that_limit_what_the_others_prove() {
+    let rules = Rules {
+        claims: Some(Vec::new()),
+        ..rules()
+    };
+    for claim in [
+        "hasgroups",
+        "_claim_names",
+        "email_verified",
+        "phone_number_verified",
+    ] {
+        let session = begin(
+            &token(&json!({claim: false, "more": 1})),
+            json!({}),
+            &rules,
+            1,
+        );
+        assert_eq!(session.sizes(), [(claim.to_owned(), "false".len())]);
     }
 }

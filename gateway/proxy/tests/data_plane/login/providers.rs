@@ -124,3 +124,29 @@ async fn the_gateway_uses_the_internal_url_and_the_browser_uses_the_issuer() {
     assert_eq!(browser.redirect(&gateway, local(&callback)).await, "/a");
     assert_eq!(browser.send(&gateway, "GET /a", SCRIPT).await.status, 200);
 }
+
+#[tokio::test]
+async fn a_limit_by_address_protects_the_provider_from_callbacks_but_refuses_no_logout() {
+    let Shop { gateway, .. } = shop(json!({})).await;
+    let once = json!({"requests": 1, "per": "1d"});
+    let limit = json!({"type": "rate-limit", "by": "address", "limit": once});
+    let route = json!({"upstream": "u", "policies": ["shop", "limit"]});
+    gateway
+        .put(&[
+            (Kind::Policy, "limit", limit),
+            (Kind::Route, "pages", route),
+        ])
+        .await;
+
+    // The policy answers 405, without waiting for the provider.
+    for (endpoint, status) in [
+        ("callback", 405),
+        ("callback", 429),
+        ("logout", 405),
+        ("backchannel-logout", 405),
+    ] {
+        let request = format!("DELETE /.auth/shop/{endpoint}");
+        let response = Browser::default().send(&gateway, &request, "").await;
+        assert_eq!(response.status, status, "{endpoint}");
+    }
+}

@@ -306,3 +306,33 @@ fn only_local_hosts_get_a_callback_without_tls() {
         assert_eq!(callback, format!("{scheme}://{host}/.auth/p/callback"));
     }
 }
+
+#[test]
+fn userinfo_is_fetched_if_the_id_token_lacks_the_claim_of_a_scope() {
+    let scopes = ["openid", "offline_access", "profile", "phone", "groups"];
+    let mut shop = Shop::new(&json!({"scopes": scopes}));
+    let complete = json!({"name": "Ann", "phone_number": "1", "groups": []});
+    for (missing, requests) in [
+        ("email", 1),
+        ("name", 2),
+        ("phone_number", 2),
+        ("groups", 2),
+    ] {
+        let mut changes = complete.clone();
+        changes[missing] = json!(null);
+        shop.cookies.clear();
+        shop.log_in(&changes);
+        assert_eq!(shop.idp.requests.len(), requests, "{missing}");
+        shop.idp.requests.clear();
+    }
+}
+
+#[test]
+fn the_error_page_for_a_long_url_links_to_its_path_and_is_not_cached() {
+    let mut shop = Shop::new(&json!({}));
+    assert_eq!(shop.navigate(Some(&"q".repeat(2_000))), Outcome::ToProvider);
+    let url = shop.location();
+    assert_eq!(shop.call_back(&url, "error=access_denied"), FAILED);
+    assert!(shop.page.contains("href=\"/a\""), "{}", shop.page);
+    assert_eq!(shop.response[header::CACHE_CONTROL], "no-store");
+}
