@@ -39,6 +39,15 @@ pub(super) async fn serve(
     other_user_refusal: Option<&'static str>,
     handle: impl AsyncFn(Request<Incoming>) -> Response<Full<Bytes>> + 'static,
 ) {
+    serve_with(listener, other_user_refusal, is_from_same_user, handle).await;
+}
+
+async fn serve_with(
+    listener: TcpListener,
+    other_user_refusal: Option<&'static str>,
+    is_same_user: fn(&TcpStream, SocketAddr) -> bool,
+    handle: impl AsyncFn(Request<Incoming>) -> Response<Full<Bytes>> + 'static,
+) {
     let tasks = LocalSet::new();
     let handle = Rc::new(handle);
     loop {
@@ -48,10 +57,7 @@ pub(super) async fn serve(
             continue;
         };
 
-        let refusal = match other_user_refusal {
-            Some(text) if !is_from_same_user(&stream, client) => Some(text),
-            _ => None,
-        };
+        let refusal = other_user_refusal.filter(|_| !is_same_user(&stream, client));
         let handle = handle.clone();
         tasks.spawn_local(async move {
             let service = service_fn(move |request: Request<Incoming>| {
@@ -100,4 +106,48 @@ pub(super) fn text_response(status: StatusCode, text: &str) -> Response<Full<Byt
     let mut response = Response::new(Full::new(Bytes::from(format!("{text}\n"))));
     *response.status_mut() = status;
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    /// Looks up a connection that does not exist, and so has no owner.
+    fn is_unknown_client_same_user(stream: &TcpStream, client: SocketAddr) -> bool {
+        is_from_same_user(stream, SocketAddr::new(client.ip(), 0))
+    }
+
+    async fn get(
+        refusal: Option<&'static str>,
+        is_same_user: fn(&TcpStream, SocketAddr) -> bool,
+    ) -> String {
+        let (listener, _) = listen().await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let handle = async |_: Request<Incoming>| text_response(StatusCode::OK, "served");
+        let client = async {
+            let mut stream = TcpStream::connect(address).await.unwrap();
+            let request = b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
+            stream.write_all(request).await.unwrap();
+            let mut response = String::new();
+            stream.read_to_string(&mut response).await.unwrap();
+            response
+        };
+        tokio::select! {
+            () = Box::pin(serve_with(listener, refusal, is_same_user, handle)) => unreachable!(),
+            response = client => response,
+        }
+    }
+
+    #[tokio::test]
+    async fn other_users_are_refused_only_on_request() {
+        let refusal = Some("refused");
+        let own = get(refusal, is_from_same_user).await;
+        assert!(own.ends_with("served\n"), "{own}");
+        let other = get(refusal, is_unknown_client_same_user).await;
+        assert!(other.ends_with("refused\n"), "{other}");
+        let shared = get(None, is_unknown_client_same_user).await;
+        assert!(shared.ends_with("served\n"), "{shared}");
+    }
 }
