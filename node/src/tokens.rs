@@ -381,6 +381,12 @@ mod tests {
     }
 
     #[test]
+    fn a_join_secret_has_32_bytes_besides_white_space() {
+        assert!(JoinSecret::new(&"a".repeat(32)).is_some());
+        assert!(JoinSecret::new(&format!("{}\n", "a".repeat(31))).is_none());
+    }
+
+    #[test]
     fn an_admin_token_has_two_parts_and_at_most_512_bytes() {
         let parse = |parts: &str| Admin::parse(&append_checksum(format!("gwa1.{parts}"))).err();
         assert_eq!(parse(&format!("a.{}", "b".repeat(496))), None);
