@@ -5,6 +5,7 @@ use std::{
     io::{BufRead, BufReader, Read, Write},
     path::Path,
     process::{Child, ChildStderr, Stdio},
+    sync::atomic::Ordering::Relaxed,
     time::{SystemTime, UNIX_EPOCH},
 };
 
@@ -417,10 +418,20 @@ fn a_person_logs_in_with_pkce_for_eight_hours(dir: &Path, cluster: &Cluster) {
         .admin(0)
         .must("PUT", "/v1/sso/people?wait=all", &sso);
 
+    until_true("the node fetches the keys before the first login", || {
+        provider.key_fetches.load(Relaxed) > 0
+    });
+
+    let home = dir.join("person");
+    fs::create_dir(&home).unwrap();
+    let person = Gwctl::with_token(&home, cluster, "");
+    let read_context = || fs::read_to_string(&person.contexts).unwrap();
+    let with_socket = read_context() + "socket = { path = \"/admin.sock\" }\n";
+    fs::write(&person.contexts, with_socket).unwrap();
+
     let now_s = || UNIX_EPOCH.elapsed().unwrap().as_secs();
     let before_s = now_s();
-    let (person, options) = newcomer(dir, "person", cluster);
-    let mut login = Login::start(&person, &format!("{options} --sso people -o json"));
+    let mut login = Login::start(&person, "--sso people -o json");
     let url = login.url.clone();
     let [state, nonce, challenge] =
         ["state", "nonce", "code_challenge"].map(|name| parameter(&url, name).unwrap());
@@ -433,6 +444,8 @@ fn a_person_logs_in_with_pkce_for_eight_hours(dir: &Path, cluster: &Cluster) {
     login.paste(&format!("/callback?code={nonce}&state={state}"));
     let ran = login.finish();
     assert_eq!(ran.code, 0, "{ran:?}");
+    // With the socket, the context would have the role admin after a logout.
+    assert!(!read_context().contains("admin.sock"));
     let summary: Value = serde_json::from_str(&ran.out).unwrap();
     let created_s = summary["expires_at_ms"].as_u64().unwrap() / 1_000 - 8 * 3_600;
     assert!((before_s..=now_s()).contains(&created_s), "{summary}");

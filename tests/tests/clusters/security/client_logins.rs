@@ -26,6 +26,8 @@ pub(crate) struct Provider {
     key: EcdsaKeyPair,
     /// The number of refreshes.
     refreshes: AtomicUsize,
+    /// The number of requests for the keys.
+    pub(crate) key_fetches: AtomicUsize,
     /// The form of the last request for tokens.
     pub(crate) last_form: Mutex<String>,
 }
@@ -39,6 +41,7 @@ impl Provider {
             address,
             key,
             refreshes: AtomicUsize::new(0),
+            key_fetches: AtomicUsize::new(0),
             last_form: Mutex::default(),
         });
         let serving = provider.clone();
@@ -106,6 +109,7 @@ impl Provider {
         }
 
         if head.starts_with("GET /keys ") {
+            self.key_fetches.fetch_add(1, Relaxed);
             let (x, y) = self.key.public_key().as_ref()[1..].split_at(32);
             return json!({
                 "keys": [{"kty": "EC", "crv": "P-256", "kid": "k", "x": encode(x), "y": encode(y)}],
@@ -291,9 +295,20 @@ fn a_session_is_refreshed_once_for_all_nodes_and_ends_on_all_nodes() {
         200
     );
     let mut copy = Browser { cookies };
-    for node in nodes {
+    for &node in &nodes {
         until_true("the node refuses a copy of the cookies", || {
             copy.send(node, "/", "cors").status == 401
+        });
+    }
+
+    // A logout ends one session, and a rotation of the secrets ends all.
+    let mut other = Browser::log_in(&provider, nodes[0]);
+    assert_eq!(other.send(nodes[0], "/", "cors").status, 200);
+    admin.must("DELETE", "/v1/cluster/freeze", &Value::Null);
+    admin.must("POST", "/v1/cluster/rotate-secrets", &Value::Null);
+    for node in nodes {
+        until_true("the node refuses the session", || {
+            other.send(node, "/", "cors").status == 401
         });
     }
 }
