@@ -65,6 +65,59 @@ fn no_field_of_a_team_names_an_object_of_another_team() {
 }
 
 #[test]
+fn no_value_of_a_team_comes_from_a_secret_of_the_platform() {
+    let values = json!({"a": {"secret": "s"}});
+    let request = json!({"headers": {"set": values}});
+    let step = |field: &str| composed(&json!({"upstream": "u", "path": "/", field: values}));
+    let with_token = |secret: &str, parameters: &Value| {
+        let client = json!({"id": "a", "secret": secret});
+        let token = json!({"issuer": "https://a", "client": client, "parameters": parameters});
+        json!({"targets": [], "token": token})
+    };
+    for (kind, spec, field) in [
+        (
+            Kind::Route,
+            json!({"request": {"headers": {"add": values}}}),
+            "request.headers",
+        ),
+        (
+            Kind::Route,
+            json!({"request": {"query": {"set": values}}}),
+            "request.query",
+        ),
+        (
+            Kind::Route,
+            json!({"upstreams": [{"upstream": "u", "request": request}]}),
+            "upstreams[0].request",
+        ),
+        (
+            Kind::Route,
+            json!({"mirror": [{"upstream": "u", "request": request}]}),
+            "mirror[0].request",
+        ),
+        (
+            Kind::Route,
+            json!({"request": {"query": {"add": values}}}),
+            "request.query",
+        ),
+        (Kind::Route, step("headers"), "compose.steps.a.headers"),
+        (Kind::Route, step("query"), "compose.steps.a.query"),
+        (Kind::Upstream, with_token("s", &json!({})), "token.client"),
+        (
+            Kind::Upstream,
+            with_token("pay.s", &values),
+            "token.parameters",
+        ),
+    ] {
+        let paths = out_of_bounds(&[], put(kind, "pay.x", &spec));
+        assert!(
+            paths.iter().any(|path| path.contains(field)),
+            "{spec}: {paths:?}"
+        );
+    }
+}
+
+#[test]
 fn uses_offers_a_name_only_for_its_kind_and_only_if_the_platform_has_it() {
     for (spec, path) in [
         (json!({"upstream": "p"}), "routes.pay.x.upstream"),

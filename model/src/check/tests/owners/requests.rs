@@ -104,3 +104,27 @@ fn a_team_sees_no_name_that_only_resembles_its_own() {
         assert_eq!(names, [Name::new(expected).unwrap()]);
     }
 }
+
+#[test]
+fn an_owner_finds_only_its_own_consumers_and_groups_by_name_or_alias() {
+    let aliased = json!({"aliases": ["alias"]});
+    let config = with_owners().with_ops(&[
+        put(Kind::Consumer, "old.x", &aliased),
+        put(Kind::Group, "old.x", &aliased),
+        put(Kind::Consumer, "pay.x", &json!({})),
+        put(Kind::Group, "pay.x", &json!({})),
+    ]);
+    for (name, holder) in [
+        ("old.x", Owner::Platform),
+        ("alias", Owner::Platform),
+        ("pay.x", PAY),
+    ] {
+        for owner in [Owner::Platform, PAY, Owner::Team("web")] {
+            let found = [
+                config.consumer(owner, name).is_some(),
+                config.group(owner, name).is_some(),
+            ];
+            assert_eq!(found, [owner == holder; 2], "{name} for {owner}");
+        }
+    }
+}
