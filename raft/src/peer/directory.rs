@@ -543,6 +543,21 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn a_node_calls_no_removed_member_from_its_join_reply() {
+        let reply = [(1, "old"), (2, "two"), (11, "eleven")];
+        let directory = directory(answer(1, 0, &reply).members);
+        let keys = [1, 2, 3, 11, 12].map(|node| directory.public_key(NodeId(node)));
+        assert_eq!(
+            keys.each_ref().map(Option::as_deref),
+            [Some("one"), None, Some("three"), Some("eleven"), None]
+        );
+        assert_eq!(
+            directory.status(&certificate(11, "eleven")),
+            PeerStatus::RaftOnly
+        );
+    }
+
+    #[test]
     fn most_of_the_other_members_decide_who_was_removed() {
         let directory = directory(PublicKeys::new());
         let is_member = || directory.status(&certificate(1, "one")) == PeerStatus::Member;

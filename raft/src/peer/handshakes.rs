@@ -83,3 +83,33 @@ impl HandshakeLimiter {
         self.reserved.remove(|task| task.id() == ended);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_address_of_a_member_gets_reserved_slots_and_only_a_few() {
+        let member = IpAddr::from([192, 0, 2, 1]);
+        let other = IpAddr::from([192, 0, 2, 2]);
+        let members = MemberIps::default();
+        members.record(NodeId(1), Direction::Incoming, member);
+        let mut limiter = HandshakeLimiter::new(members);
+
+        let mut tasks = Vec::new();
+        for address in [member, other].repeat(RESERVED_MAX + 1) {
+            let task = tokio::spawn(std::future::pending::<()>());
+            limiter.add(address, task.abort_handle());
+            tasks.push(task);
+        }
+        assert_eq!(limiter.reserved.count(member), RESERVED_MAX);
+        assert_eq!(limiter.shared.count(member), 1);
+        assert_eq!(limiter.reserved.count(other), 0);
+
+        for task in &tasks {
+            limiter.remove(task.id());
+        }
+        assert_eq!(limiter.reserved.count(member), 0);
+        assert_eq!(limiter.shared.count(other), 0);
+    }
+}

@@ -222,14 +222,15 @@ async fn new_unauthenticated_connections_displace_old_ones_but_not_those_of_memb
     let member = ca.tls(1, &node.key);
     let attacker = ca.tls(1, &KeyPair::generate().unwrap());
     let mut streams = Vec::new();
-    for tls in std::iter::once(&member).chain([&attacker; 40]) {
+    // A member has a limit too, and displaces only its own connections.
+    for tls in [&member; 10].into_iter().chain([&attacker; 40]) {
         streams.push(
             handshake(connect_from([127, 0, 0, 1], &node).await, tls, &node)
                 .await
                 .unwrap(),
         );
     }
-    for (index, is_open) in [(0, true), (1, false), (40, true)] {
+    for (index, is_open) in [(0, false), (9, true), (10, false), (49, true)] {
         let stream = &mut streams[index];
         let mut received = Vec::new();
         let pinged = async {
