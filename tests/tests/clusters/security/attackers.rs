@@ -196,6 +196,7 @@ fn a_node_that_has_missed_the_deletion_of_a_token_makes_no_change_with_it() {
     let requests = [
         send("POST", "/v1/tokens", &body.to_string()),
         send("PUT", "/v1/consumers/after", "{}"),
+        send("POST", "/v1/cluster/transfer", "{}"),
     ];
     cluster.heal();
     for stream in requests {
