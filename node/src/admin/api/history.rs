@@ -583,7 +583,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_team_reads_the_messages_of_people_but_not_those_of_the_cluster() {
+    fn a_team_reads_no_verdicts_of_guards_and_no_messages_of_the_cluster() {
         let team = Visibility::new(Name::new("pay").ok());
         for (tool, visibility, message) in [
             (Tool::Cluster, &Visibility::ALL, "marker"),
@@ -596,13 +596,19 @@ mod tests {
                 author: "guard".into(),
                 action: Action {
                     tool,
+                    guard: Some(Box::new(model::rollout::GuardReport::confirmed_by(
+                        "ana",
+                        Revision(1),
+                    ))),
                     ..Action::of_cluster("", "marker".to_owned())
                 },
                 objects: Vec::new(),
                 objects_total: 0,
                 revision: None,
             };
-            assert_eq!(show_event(&event, visibility).action.message, message);
+            let shown = show_event(&event, visibility).action;
+            assert_eq!(shown.message, message);
+            assert_eq!(shown.guard.is_some(), visibility.is_all());
         }
     }
 
