@@ -74,6 +74,8 @@ async fn tls_between_nodes_shows_the_key_of_either_side_whoever_it_is() {
         .into();
     let server = one.peer_tls().unwrap().server;
     let client = other.peer_tls().unwrap().client;
+    // No session is resumed, so each connection proves its key again.
+    assert!(!server.session_storage.can_cache() && !server.ticketer.enabled());
     let shown = handshake(server, client, "any.name").await.unwrap();
     assert_eq!(
         leaf_public_key(&shown).unwrap(),

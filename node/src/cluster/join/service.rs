@@ -568,3 +568,22 @@ fn error_to_status(error: impl Into<identity::Error>) -> Status {
     let error = error.into();
     status(error.code(), error.to_string())
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_queue_handles_only_a_few_requests_at_a_time() {
+        let queue = Queue::new();
+        let mut slots = Vec::new();
+        for _ in 0..JOINS_MAX {
+            slots.push(queue.enter(ANY_ADDRESS).await.unwrap());
+        }
+        assert!(queue.enter(ANY_ADDRESS).now_or_never().is_none());
+        slots.pop();
+        assert!(queue.enter(ANY_ADDRESS).now_or_never().is_some());
+    }
+}

@@ -82,6 +82,42 @@ async fn a_member_can_repeat_its_request_with_a_spent_token_but_not_with_a_wrong
 }
 
 #[tokio::test]
+async fn a_new_member_keeps_its_voting_settings_and_gets_the_epoch_and_the_keys_of_the_cluster() {
+    let mut fixture = Fixture::new().await;
+    fixture.group.identity.epoch = 5;
+    let node = Newcomer::new().await;
+    let voting = model::cluster::Voting {
+        zone: "east".to_owned(),
+        never_votes: true,
+        voters_max: Some(7),
+    };
+    let info = NodeInfo {
+        voting,
+        ..node_info("new", &node.listener)
+    };
+    let request = JoinRequest {
+        token_id: fixture.token.id.clone(),
+        token_secret: fixture.token.secret.clone(),
+        ..request_without_token(&info, node.key.csr().unwrap())
+    };
+    let reply = node.send(&fixture.service(None), request).await.unwrap();
+
+    let dir = tempfile::tempdir().unwrap();
+    let identity = NodeIdentity::issued(&DataDir::plain(dir.path()), &node.key, reply).unwrap();
+    assert_eq!(identity.raft_identity(String::new()).epoch, 5);
+    let cluster = fixture.before();
+    assert_eq!(
+        identity.members[&NodeId(1)],
+        cluster.nodes[&NodeId(1)].public_key
+    );
+    let member = &cluster.nodes[&identity.node_id];
+    assert_eq!(
+        *member,
+        info.entry(node.key.public_key_sha256(), member.joined_at_ms)
+    );
+}
+
+#[tokio::test]
 async fn only_a_new_node_in_a_full_cluster_evicts_a_member() {
     let fixture = Fixture::new().await;
     fixture.modify(|cluster| {
