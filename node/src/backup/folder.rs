@@ -16,7 +16,7 @@ use raft::RestoreSource;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 use tempfile::NamedTempFile;
 
-use super::{Content, PART_BYTES};
+use super::PART_BYTES;
 use crate::traffic::backup::Days;
 
 /// The name of a draft is `.OWNER-`, this many random characters, and [`DRAFT_SUFFIX`].
@@ -184,17 +184,18 @@ impl Folder {
         builder.tempfile_in(&self.path).map(Draft::Hidden)
     }
 
-    /// Encrypts `content` to `keys`, reads the file back, and then names it after `time`.
+    /// Encrypts the content that `read_at` yields to `keys`, reads the file back, and then names it
+    /// after `time`. Returns the name.
     pub(super) fn write(
         &self,
-        content: &Content,
+        read_at: impl Fn(&mut [u8], u64) -> io::Result<usize>,
         keys: &[PublicKey],
         time: Timestamp,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<String> {
         // The node has no private key for `keys`, so it adds a temporary one to verify the file.
         let (encryptor, throwaway_key) = backup_keys::encryptor_with_throwaway_key(keys)?;
         let draft = self.create_draft().context("create a file")?;
-        encrypt(content, encryptor, draft.file()).context("write the file")?;
+        encrypt(read_at, encryptor, draft.file()).context("write the file")?;
 
         let name = self.file_name(time);
         let written = File::open(draft.path()).context("open the written file")?;
@@ -203,17 +204,20 @@ impl Folder {
         draft
             .publish(&self.path.join(&name))
             .with_context(|| format!("create {name}"))?;
-        tracing::info!(file = %name, revision = %content.state.revision, "wrote a backup");
-        Ok(())
+        Ok(name)
     }
 }
 
-fn encrypt(content: &Content, encryptor: age::Encryptor, file: &File) -> io::Result<()> {
+fn encrypt(
+    read_at: impl Fn(&mut [u8], u64) -> io::Result<usize>,
+    encryptor: age::Encryptor,
+    file: &File,
+) -> io::Result<()> {
     let mut writer = encryptor.wrap_output(file)?;
     let mut part = vec![0; PART_BYTES];
     let mut offset = 0_u64;
     loop {
-        let read = content.read_at(&mut part, offset)?;
+        let read = read_at(&mut part, offset)?;
         if read == 0 {
             return writer.finish()?.sync_all();
         }
@@ -346,14 +350,18 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_decrypts_but_restores_nothing_fails_its_check() {
-        let (encryptor, key) = backup_keys::encryptor_with_throwaway_key(&[]).unwrap();
-        let file = NamedTempFile::new().unwrap();
-        let mut writer = encryptor.wrap_output(file.as_file()).unwrap();
-        writer.write_all(b"something else").unwrap();
-        writer.finish().unwrap();
+    fn a_file_that_is_incomplete_or_restores_nothing_is_not_published() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = folder(dir.path());
+        let now = Timestamp::UNIX_EPOCH;
 
-        let error = check(Path::new("backup"), file.reopen().unwrap(), &*key).unwrap_err();
-        assert!(error.to_string().contains("not a snapshot"), "{error}");
+        let zeros = |_: &mut [u8], offset: u64| Ok(if offset == 0 { 16 } else { 0 });
+        let error = format!("{:#}", folder.write(zeros, &[], now).unwrap_err());
+        assert!(error.contains("not a snapshot"), "{error}");
+
+        let unreadable = |_: &mut [u8], _: u64| Err(io::Error::other("a bad disk"));
+        let error = format!("{:#}", folder.write(unreadable, &[], now).unwrap_err());
+        assert_eq!(error, "write the file: a bad disk");
+        assert!(names(dir.path()).is_empty());
     }
 }

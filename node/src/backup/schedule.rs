@@ -190,9 +190,10 @@ impl Scheduler<'_> {
             };
             let folder = folder.clone();
             let keys = self.settings.backup_encrypt_to.clone();
-            self.status
-                .run_blocking(WRITE_TIMEOUT, move || folder.write(&content, &keys, now))
-                .await?;
+            let revision = content.state.revision;
+            let write = move || folder.write(|part, at| content.read_at(part, at), &keys, now);
+            let name = self.status.run_blocking(WRITE_TIMEOUT, write).await?;
+            tracing::info!(file = %name, %revision, "wrote a backup");
             newest_s = now.as_second();
             *last_backup = Some(Written {
                 at_s: newest_s,

@@ -381,6 +381,9 @@ fn the_last_node_writes_backups_that_restore_the_cluster() {
         has_failed(&cluster).filter(|failed| !*failed)
     });
     let newest = &until("there is a backup", || list_backups(&folder, "").pop());
+    let metrics = cluster.admin(0).ask("GET", "/metrics", &Value::Null);
+    let metrics = String::from_utf8(metrics.unwrap().body).unwrap();
+    assert!(!metrics.contains("\nphalanx_backup_last_success_timestamp_seconds 0\n"));
     // A download needs a quorum, unless it may be stale.
     let download = cluster
         .admin(0)
