@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    io,
     sync::atomic::{AtomicUsize, Ordering},
     thread,
 };
@@ -69,6 +70,82 @@ fn a_rollback_brings_back_the_config_and_the_choice_of_routes() {
         );
         assert_eq!(behaviour(&cluster), *expected, "revision {revision}");
     }
+
+    assert_undoing_spares_keys_and_later_changes(admin);
+    assert_only_reversible_changes_are_opened(admin);
+}
+
+/// Asserts that a response is an error with this text.
+#[track_caller]
+fn assert_refused(answer: io::Result<http::Answer>, expected: &str) {
+    let answer = answer.unwrap();
+    let text = String::from_utf8_lossy(&answer.body);
+    assert!(answer.status >= 400 && text.contains(expected), "{text}");
+}
+
+fn exists(admin: &Admin, path: &str) -> bool {
+    let target = format!("{path}?consistency=linearizable");
+    admin.ask("GET", &target, &Value::Null).unwrap().status == 200
+}
+
+fn assert_undoing_spares_keys_and_later_changes(admin: &Admin) {
+    let put = |path: &str| admin.must("PUT", path, &json!({}))["revision"].take();
+    let before = put("/v1/groups/old");
+    let added = put("/v1/consumers/ann");
+    admin.must("POST", "/v1/keys", &json!({"consumer": "ann"}));
+    let last = put("/v1/groups/new");
+
+    let keeping = json!({"revision": before, "keep": ["consumer"]});
+    for (path, body, expected) in [
+        (
+            "/v1/rollback",
+            &json!({"revision": before}),
+            "but has a key",
+        ),
+        ("/v1/revert", &json!({"revision": added}), "has a key now"),
+        ("/v1/revert", &keeping, "leave out keep"),
+    ] {
+        assert_refused(admin.ask("POST", path, body), expected);
+    }
+    let outdated = format!("\"{added}\"");
+    let answer = admin.ask_with(
+        "POST",
+        "/v1/rollback",
+        &[("if-match", outdated.as_str())],
+        &keeping,
+    );
+    assert_refused(answer, "was made for revision");
+    admin.must(
+        "POST",
+        "/v1/revert",
+        &json!({"revision": last, "dry_run": true}),
+    );
+    assert!(exists(admin, "/v1/groups/new"));
+
+    admin.must("POST", "/v1/rollback", &keeping);
+    assert!(exists(admin, "/v1/consumers/ann") && !exists(admin, "/v1/groups/new"));
+}
+
+fn assert_only_reversible_changes_are_opened(admin: &Admin) {
+    let empty = json!({});
+    for within in ["999ms", "3601s"] {
+        let target = format!("/v1/groups/open?confirm_within={within}");
+        assert_refused(admin.ask("PUT", &target, &empty), "from 1s to 1h");
+    }
+    let secret = json!({"value": "hush"});
+    let answer = admin.ask("PUT", "/v1/secrets/open?confirm_within=1h", &secret);
+    assert_refused(answer, "confirm_within");
+
+    let open = admin.must("PUT", "/v1/groups/open?confirm_within=1h", &empty)["revision"].take();
+    let other = json!({"revision": 1});
+    assert_refused(admin.ask("POST", "/v1/confirm", &other), "does not wait");
+    let same = json!({"revision": open});
+    assert_refused(
+        admin.ask("PUT", "/v1/groups/other", &empty),
+        "must be confirmed first",
+    );
+    admin.must("POST", "/v1/revert", &same);
+    assert_refused(admin.ask("POST", "/v1/confirm", &empty), "no change waits");
 }
 
 /// Creates routes through any node that answers, until `made` has reached `count`.

@@ -94,3 +94,26 @@ fn the_last_changes_after_a_revision_are_listed_oldest_first() {
     let numbers: Vec<u64> = events.iter().map(|event| event.number).collect();
     assert_eq!(numbers, [3, 4]);
 }
+
+#[test]
+fn a_rollback_brings_back_no_credential_and_deletes_no_revocation() {
+    let kinds = [
+        Kind::Sso,
+        Kind::Key,
+        Kind::Secret,
+        Kind::Certificate,
+        Kind::RotatingKey,
+        Kind::Revocation,
+    ];
+    let mut log = Log::default();
+    let with_all = log.change(kinds.map(|kind| put(kind, "a", 1)).to_vec());
+    let rollback = |log: &Log, revision| log.past().rollback(Owner::Platform, revision, &[]);
+    assert!(rollback(&log, Revision(0)).unwrap().is_empty());
+
+    let deletions = kinds.map(|kind| Op::Delete {
+        kind,
+        name: name("a"),
+    });
+    log.change(deletions.to_vec());
+    assert!(rollback(&log, with_all).unwrap().is_empty());
+}
