@@ -362,3 +362,29 @@ impl RaftStateMachine<Types> for StateMachine {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use model::{Name, config::Secrets, lease::Lease};
+
+    use super::*;
+
+    #[test]
+    fn new_secrets_drains_and_leases_are_published_without_a_revision() {
+        let name = Name::new("a").unwrap();
+        let lease = Lease {
+            ttl: model::lease::TTL_DEFAULT,
+            is_held: false,
+        };
+        let old = Config::default();
+        let mut configs = [(); 3].map(|()| old.clone());
+        assert!(is_same_config(&old, &configs[0]));
+
+        configs[0].cluster_secrets = Some(Arc::new(Secrets::single([1; 32])));
+        configs[1].drains.insert(name.clone(), "10.0.0.1:80".into());
+        configs[2]
+            .leases
+            .insert(name, "10.0.0.1:80".parse().unwrap(), lease);
+        assert!(configs.iter().all(|new| !is_same_config(&old, new)));
+    }
+}

@@ -368,3 +368,53 @@ fn the_position_of_an_audit_sink_survives_a_restart() {
     machine.restart();
     assert_eq!(machine.state.history.delivered()[&name("siem")], 1);
 }
+
+#[test]
+fn a_join_token_expires_by_the_time_in_the_log_entry() {
+    let mut machine = Machine::default();
+    let mut change = put_join_token("j");
+    if let ClusterChange::PutJoinToken { token, .. } = &mut change {
+        token.expires_at_ms = 5_000;
+    }
+    machine.store(&change);
+
+    for (at_ms, members) in [(5_000, 0), (4_999, 1)] {
+        let admit = ClusterChange::Admit {
+            token_id: "j".into(),
+            token_digest: String::new(),
+            node: ClusterMember::default(),
+            feature_level: 0,
+        };
+        machine.apply(Request {
+            at_ms,
+            ..Request::new("test", Command::Cluster(admit))
+        });
+        assert_eq!(machine.state.cluster.nodes.len(), members);
+    }
+}
+
+#[test]
+fn a_retry_of_a_change_that_grants_or_revokes_access_is_not_applied_again() {
+    for change in [
+        put_join_token("j"),
+        put_admin_token("t", None),
+        log_in("l", None),
+        replace_secrets(1),
+        drain("a"),
+        ClusterChange::DeleteAdminToken { id: "t".into() },
+        ClusterChange::Unfreeze,
+        ClusterChange::Record,
+    ] {
+        assert!(!change.is_repeatable(), "{change:?}");
+    }
+
+    let mut machine = Machine::default();
+    let create = || Request {
+        idempotency_key: Some("once".into()),
+        ..Request::new("test", Command::Cluster(put_admin_token("t", None)))
+    };
+    machine.apply(create());
+    machine.store(&ClusterChange::DeleteAdminToken { id: "t".into() });
+    machine.apply(create());
+    assert!(machine.token_ids().is_empty());
+}

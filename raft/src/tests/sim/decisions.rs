@@ -5,13 +5,14 @@ use std::time::Duration;
 use model::{
     Code, Kind, Name, NodeId, Op, Revision,
     cluster::{ClusterChange, MemberSecrets, Secret},
+    event::Action,
     rollout::{Guard, GuardReport},
     usage::QuotaUsage,
 };
 
-use super::{callers::form_pair, group::Group};
+use super::{callers::form_pair, disk::End, group::Group};
 use crate::{
-    Consensus, Edit, Expect,
+    Command, Consensus, Edit, Expect, Request,
     consensus::{USAGE_ITEMS_MAX, forward::ForwardError, proposer::Conditions},
 };
 
@@ -254,5 +255,84 @@ async fn only_a_voter_gets_the_leadership_and_a_removal_ends_with_fresh_secrets(
     assert!(cluster.leaving.is_empty());
     let tickets = cluster.ticket_secret.as_ref().unwrap();
     assert_ne!(*tickets, cluster.gossip_keys[0].secret);
+    group.net.close();
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_token_and_the_idempotency_key_of_a_request_reach_the_leader() {
+    let (group, _, follower) = start().await;
+    let action = Some(Action {
+        token_id: "deleted".into(),
+        ..Action::of_cluster("", String::new())
+    });
+    let edit = Edit {
+        action: action.clone(),
+        ..put_consumer("a", "{}")
+    };
+    let refused = follower.change(edit, LONG).await.unwrap_err();
+    assert_eq!(refused.code(), Code::Unauthenticated);
+    let acting = follower.act(ClusterChange::Unfreeze, "test", action, None, LONG);
+    assert_eq!(acting.await.unwrap_err().code(), Code::Unauthenticated);
+
+    let key = || Some("once".to_owned());
+    let first = follower.cluster_change(ClusterChange::Unfreeze, "test", key(), LONG);
+    first.await.unwrap();
+    let edit = Edit {
+        idempotency_key: key(),
+        ..put_consumer("a", "{}")
+    };
+    let refused = follower.change(edit, LONG).await.unwrap_err();
+    assert!(refused.to_string().contains("already used"), "{refused}");
+    group.net.close();
+}
+
+#[tokio::test(start_paused = true)]
+async fn forwarded_calls_have_no_effect_behind_the_removal_of_their_node() {
+    let (group, leader, follower) = start().await;
+    let leader_id = leader.identity().node_id;
+    let node_id = follower.identity().node_id;
+    // The calls arrive while the leader stores the removal.
+    group.members.borrow()[&leader_id].disk.set_sync_ms(500);
+    let removal = Request::new("test", Command::Cluster(ClusterChange::Remove { node_id }));
+    let freeze = ClusterChange::Freeze {
+        reason: String::new(),
+        by: String::new(),
+    };
+    let reset = QuotaUsage {
+        resets: 1,
+        ..QuotaUsage::default()
+    };
+    let timeout = Duration::from_secs(5);
+    let (removed, ..) = tokio::join!(
+        biased;
+        Box::pin(leader.proposer().request(removal, Conditions::default(), LONG)),
+        Box::pin(follower.change(put_consumer("a", "{}"), timeout)),
+        Box::pin(follower.cluster_change(freeze, "test", None, timeout)),
+        Box::pin(follower.report_usage(vec![reset], timeout)),
+    );
+    removed.unwrap();
+
+    tokio::time::sleep(timeout).await;
+    let state = leader.state();
+    assert_eq!(state.config.revision, Revision(0));
+    assert!(state.cluster.freeze.is_none() && state.usage.key_count() == 0);
+    group.net.close();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restart_does_not_extend_the_time_for_a_confirmation() {
+    let (group, leader, follower) = start().await;
+    let tentative = Edit {
+        confirm_within: Some(LONG),
+        ..put_consumer("a", "{}")
+    };
+    leader.change(tentative, LONG).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+
+    let id = follower.identity().node_id;
+    group.end(id, End::Kill);
+    group.start(id).await;
+    let restarted = group.running().remove(1).1.consensus;
+    assert!(restarted.unconfirmed().unwrap().time_left <= Duration::from_secs(55));
     group.net.close();
 }
