@@ -270,8 +270,9 @@ mod tests {
         }
         assert_eq!(purges.check(&marks("/"), since), Purged::No);
         assert_eq!(purges.check(&marks("/"), since - 1), Purged::Hard);
+        let before = purges.newest();
         purges.purge_all();
-        assert_eq!(purges.check(&marks("/"), purges.newest() - 1), Purged::Hard);
+        assert_eq!(purges.check(&marks("/"), before), Purged::Hard);
         assert_eq!(purges.check(&marks("/"), purges.newest()), Purged::No);
     }
 

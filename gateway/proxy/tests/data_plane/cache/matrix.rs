@@ -196,7 +196,10 @@ async fn client_certificates_and_the_subjects_of_issuers_keep_callers_apart() {
 
     // The tokens are hidden, so that only their claims can tell the callers apart.
     let hide = json!({"hide": true});
-    let route = |path: &str, policies: &[&str]| json!({"match": [{"path": {"prefix": path}}], "upstream": "u", "policies": policies});
+    let route = |path: &str, policies: &[&str]| {
+        let matches = json!([{"path": {"prefix": path}}]);
+        json!({"match": matches, "upstream": "u", "policies": policies})
+    };
     let upstream = json!({"targets": [{"address": origin.address.to_string()}]});
     let callers = json!({"type": "any-of", "policies": ["staff", "guests"]});
     let objects = [

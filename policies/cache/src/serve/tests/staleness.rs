@@ -54,6 +54,15 @@ fn a_304_that_the_gateway_has_marked_as_personal_removes_the_page() {
 }
 
 #[test]
+fn a_304_can_add_a_name_to_vary() {
+    let rig = with_stale_page("{}");
+    let head = format!("{CONFIRMED}\nvary: x-plan");
+    rig.reply(rig.send("x-plan: a"), &head, "");
+    assert!(rig.is_hit("x-plan: a"));
+    assert!(!rig.is_hit("x-plan: b"));
+}
+
+#[test]
 fn a_304_adds_no_tag_beyond_the_limit() {
     let rig = Rig::new("{}");
     let tags: Vec<_> = (0..256_u16).map(|number| number.to_string()).collect();
