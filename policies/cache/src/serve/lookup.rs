@@ -86,7 +86,8 @@ impl Cache {
                     // If no background revalidation can start, this request revalidates the entry.
                     let may_serve = match usable {
                         Usable::WhileRevalidating(_) => {
-                            self.start_refresh(exchange, &request, &entry)
+                            // The request's own fetch would look like a running revalidation.
+                            fetch.is_none() && self.start_refresh(exchange, &request, &entry)
                         }
                         _ => true,
                     };
