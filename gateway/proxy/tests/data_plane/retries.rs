@@ -1,7 +1,7 @@
 //! Retries: which requests are resent, after which failures, and how often.
 
 use crate::support::{
-    Client, Origin, ReceivedResponse, TestGateway,
+    Client, Origin, ReceivedResponse, TestGateway, header,
     http2::{DATA, Frames, HEADERS, RST_STREAM},
     ok, settings, start_with_upstream, unused_address, wait_until, with_timeout,
 };
@@ -434,4 +434,31 @@ async fn a_refusal_counts_as_an_attempt_only_on_a_connection_that_was_not_idle()
         frames.ok(stream).await;
         assert!(client.head().await.starts_with("HTTP/1.1 200"), "{code}");
     }
+}
+
+#[tokio::test]
+async fn a_request_with_a_sticky_cookie_is_retried_at_another_target() {
+    let failing = Origin::with_response(|request| {
+        if header(&request.head, "x-fail").is_some() {
+            String::new()
+        } else {
+            ok("first")
+        }
+    })
+    .await;
+    let good = Origin::with_body("second").await;
+    let targets = json!([
+        {"address": failing.address.to_string()},
+        {"address": good.address.to_string(), "priority": 1},
+    ]);
+    let gateway = start_with_targets(&[], json!({"targets": targets, "sticky": {"cookie": "at"}}));
+    let first = ask(&gateway, GET).await;
+    let cookie = header(&first.head, "set-cookie").unwrap();
+    let pair = cookie.split(';').next().unwrap();
+
+    let request = format!("GET / HTTP/1.1\r\nHost: a\r\nCookie: {pair}\r\nX-Fail: 1\r\n\r\n");
+    let moved = ask(&gateway, &request).await;
+    assert_eq!(moved.body, "second");
+    // The new cookie is for the target that has responded.
+    assert!(header(&moved.head, "set-cookie").is_some_and(|new| new != cookie));
 }
