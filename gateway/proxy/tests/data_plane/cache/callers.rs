@@ -326,3 +326,35 @@ async fn expressions_in_redirects_and_in_policies_of_steps_count_too() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_connection_with_a_login_shares_no_page() {
+    let origin = counting("Cache-Control: max-age=60\r\n").await;
+    let gateway = cached(&origin, json!({}));
+    let mut anonymous = gateway.client().await;
+    let mut ann = gateway.client().await;
+    get(&mut ann, "/login", "Authorization: NTLM a\r\n").await;
+
+    assert_eq!(get(&mut ann, "/", "").await.body, "2");
+    assert_eq!(get(&mut anonymous, "/", "").await.body, "3");
+    assert_eq!(get(&mut ann, "/", "").await.body, "4");
+}
+
+#[tokio::test]
+async fn matches_that_replace_different_prefixes_share_no_page() {
+    let origin = counting("Cache-Control: max-age=60\r\n").await;
+    let route = json!({
+        "match": [
+            {"path": {"prefix": "/a/b"}, "headers": {"x-v": {"exact": "2"}}},
+            {"path": {"prefix": "/a"}},
+        ],
+        "request": {"path": {"prefix": "/v"}},
+        "upstream": "u",
+        "policies": ["pages"],
+    });
+    let gateway = cached_with(&origin, json!({}), &[(Kind::Route, "r", route)]);
+    let mut client = gateway.client().await;
+    for (headers, page) in [("X-V: 2\r\n", "1"), ("", "2"), ("X-V: 2\r\n", "1")] {
+        assert_eq!(get(&mut client, "/a/b/c", headers).await.body, page);
+    }
+}

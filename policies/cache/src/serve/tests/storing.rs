@@ -255,3 +255,66 @@ fn without_headers_clients_learn_nothing_about_the_cache() {
         assert!(!answer.headers.contains_key("cache-status"));
     }
 }
+
+#[test]
+fn each_way_to_store_a_page_keeps_its_variant_and_all_its_marks() {
+    const REQUEST: &str = "GET /a/b\nx-plan: a";
+    let page = format!("{FRESH}\nvary: x-plan\nsurrogate-key: red");
+    let stale = format!("{STALE}\nvary: x-plan\nsurrogate-key: red");
+    let marks = [
+        Mark::route("all"),
+        Mark::url("h", "/a/b"),
+        Mark::prefix("h", "/a/").unwrap(),
+        Mark::tag("red"),
+    ];
+
+    for way in ["miss", "revalidation", "refresh", "range"] {
+        for mark in marks {
+            let rig = Rig::new("{}");
+            match way {
+                "miss" => rig.store(REQUEST, &page),
+                "revalidation" => {
+                    rig.store(REQUEST, &stale);
+                    rig.reply(rig.send(REQUEST), "304\ncache-control: max-age=3600", "");
+                }
+                "refresh" => {
+                    rig.store(REQUEST, &page);
+                    rig.purge(PurgeKind::Soft);
+                    rig.send(REQUEST);
+                    rig.reply(rig.background().unwrap(), &page, "old");
+                }
+                _ => {
+                    let part = "206\ncontent-range: bytes 0-0/3\ncache-control: max-age=3600";
+                    rig.reply(rig.send(&format!("{REQUEST}\nrange: bytes=0-0")), part, "o");
+                    rig.reply(rig.background().unwrap(), &page, "old");
+                }
+            }
+
+            assert!(rig.is_hit(REQUEST), "{way}");
+            assert!(!rig.is_hit("GET /a/b"), "{way}");
+            rig.cache.node.purges.add(mark, PurgeKind::Hard);
+            assert!(!rig.is_hit(REQUEST), "{way} {mark:?}");
+        }
+    }
+}
+
+#[test]
+fn a_lifetime_is_guessed_only_on_request() {
+    let head = "200\nlast-modified: Sun, 06 Nov 1994 08:49:37 GMT";
+    for (fields, is_hit) in [("{}", false), (r#"{"heuristic": 0.1}"#, true)] {
+        let rig = Rig::new(fields);
+        rig.reply(rig.send(""), head, "");
+        assert_eq!(rig.is_hit(""), is_hit, "{fields}");
+    }
+}
+
+#[test]
+fn a_hit_has_the_date_and_the_age_of_the_target() {
+    let rig = Rig::new("{}");
+    let date = "Thu, 18 Aug 2050 02:01:18 GMT";
+    rig.store("", &format!("{FRESH}\nage: 100\ndate: {date}"));
+    let hit = rig.send("").answer();
+    assert_eq!(hit.headers["date"], date);
+    let age_s: u32 = hit.headers["age"].to_str().unwrap().parse().unwrap();
+    assert!(age_s >= 100, "{age_s}");
+}
