@@ -74,6 +74,33 @@ async fn the_proxy_header_sets_the_client_address() {
 }
 
 #[tokio::test]
+async fn the_address_in_the_proxy_header_decides_about_trust_in_identities() {
+    let origin = Origin::with_body("hello").await;
+    let request = "GET / HTTP/1.1\r\nHost: a\r\nX-Auth-User: root\r\nConnection: close\r\n\r\n";
+    for (trusted, user) in [
+        ("127.0.0.1/32", None),
+        ("192.0.2.8/32", None),
+        ("192.0.2.7/32", Some("root")),
+    ] {
+        let gateway = start_gateway(&origin, |settings| {
+            settings.options.proxy_protocol = Some(ProxyProtocol::V1);
+            settings.options.trusted_identity_proxies = vec![trusted.parse().unwrap()];
+        });
+        assert!(
+            gateway
+                .send([V1, request].concat())
+                .await
+                .ends_with("hello")
+        );
+        assert_eq!(
+            header(&origin.last().head, "x-auth-user"),
+            user,
+            "{trusted}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn the_proxy_header_can_precede_tls() {
     let origin = Origin::with_body("hello").await;
     let gateway = start_gateway(&origin, |settings| {
