@@ -70,3 +70,44 @@ async fn a_response_without_a_length_ends_an_http_1_0_connection_despite_keep_al
     assert_eq!(header(&head, "connection"), Some("close"), "{head}");
     assert_eq!(client.rest().await, "ok");
 }
+
+#[tokio::test]
+async fn a_body_that_stalls_after_its_response_ends_the_connection() {
+    let gateway = start_with_routes(settings(), to(&[unused_address()]));
+    let received = gateway
+        .send("POST /own HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\na")
+        .await;
+    assert!(received.ends_with("own"), "{received}");
+}
+
+#[tokio::test]
+async fn a_target_that_closes_its_connection_does_not_close_that_of_the_client() {
+    let closing = "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
+    let origin = Origin::with_response(move |_| closing.to_owned()).await;
+    let gateway = start_with_routes(settings(), to(&[origin.address]));
+    let received = gateway
+        .send(format!("GET / HTTP/1.1\r\nHost: a\r\n\r\n{LAST}"))
+        .await;
+    assert!(received.ends_with("own"), "{received}");
+}
+
+#[tokio::test]
+async fn no_request_is_served_after_one_that_is_invalid_or_closes_the_connection() {
+    let gateway = start_with_routes(settings(), to(&[unused_address()]));
+    for first in [
+        "GET /own HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n",
+        "GET /own HTTP/1.0\r\n\r\n",
+        "GET /own HTTP/1.1\r\nHost: a\r\nHost: a\r\n\r\n",
+        "GET /own HTTP/1.1\r\nHost: a\r\nExpect: tea\r\n\r\n",
+        "GET /own HTTP/1.1\r\nHost: a\r\nContent-Length: x\r\n\r\n",
+        // A gRPC call gets its errors in another format.
+        "POST /own HTTP/1.1\r\nHost: a\r\nHost: a\r\nContent-Type: application/grpc\r\n\r\n",
+    ] {
+        let received = gateway.send(format!("{first}{LAST}")).await;
+        assert_eq!(
+            received.matches("HTTP/1.1 ").count(),
+            1,
+            "{first:?}: {received}"
+        );
+    }
+}

@@ -74,6 +74,7 @@ async fn only_a_protocol_that_was_offered_opens_a_tunnel() {
         let head = client.head().await;
         assert_eq!(status(&head), want, "{requested} {chosen:?}");
         if want == "101" {
+            assert_eq!(header(&head, "connection"), Some("upgrade"));
             for name in [
                 "x-hop",
                 "transfer_encoding",
