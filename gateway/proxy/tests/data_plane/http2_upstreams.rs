@@ -417,3 +417,21 @@ async fn a_response_that_http1_can_not_carry_is_refused_or_loses_the_field() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_response_to_head_keeps_its_length_and_needs_no_end_of_its_stream() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let gateway = start_with_upstream(settings(), upstream(listener.local_addr().unwrap()));
+    let mut client = gateway.client().await;
+    client
+        .write("HEAD / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
+        .await;
+
+    let mut target = Frames::accept(&listener).await;
+    let stream = target.request().await.unwrap();
+    let block = fields(&[(":status", "200"), ("content-length", "5")]);
+    target.write(HEADERS, END_HEADERS, stream, &block).await;
+    let response = client.rest().await;
+    assert_eq!(header(&response, "content-length"), Some("5"));
+    assert!(response.ends_with("\r\n\r\n"), "{response}");
+}

@@ -112,3 +112,18 @@ async fn the_explanation_matches_routes_without_the_dropped_headers() {
     assert_eq!(explanation.route, None);
     assert_eq!(explanation.dropped_headers, ["x-auth-user"]);
 }
+
+#[tokio::test]
+async fn a_trailer_can_not_replace_a_header_that_the_upstream_sets() {
+    let origin = Origin::with_body("").await;
+    let mut upstream = to(&[origin.address]);
+    upstream["headers"] = json!({"x-tenant": "a"});
+    let gateway = crate::support::start_with_upstream(settings(), upstream);
+    let head = "POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nTransfer-Encoding: chunked";
+    gateway
+        .send(format!(
+            "{head}\r\n\r\n0\r\nX-Tenant: b\r\nX-Sum: 1\r\n\r\n"
+        ))
+        .await;
+    assert_eq!(origin.last().body, "0\r\nx-sum: 1\r\n\r\n");
+}

@@ -1,7 +1,10 @@
 //! Invalid responses of targets: the client gets a 502 or an incomplete response, and other clients
 //! are not affected.
 
-use crate::support::{Client, Origin, header, ok, start_with_target, status, with_timeout};
+use crate::support::{
+    Client, Origin, header, ok, settings, start_with_target, start_with_upstream, status, tcp::to,
+    with_timeout,
+};
 use tokio::{
     io::{AsyncWriteExt, BufReader},
     net::TcpListener,
@@ -365,5 +368,21 @@ async fn hop_by_hop_fields_are_removed_and_only_a_client_that_asks_gets_trailers
             header(&origin.last().head, "te").is_some(),
             te == "trailers"
         );
+    }
+}
+
+#[tokio::test]
+async fn head_bytes_max_also_limits_the_heads_of_targets() {
+    for (bytes, want) in [(19_000, 200), (21_000, 502)] {
+        let value = "y".repeat(bytes);
+        let response = format!("HTTP/1.1 200 OK\r\nX: {value}\r\nContent-Length: 0\r\n\r\n");
+        let origin = Origin::with_response(move |_| response.clone()).await;
+        let mut settings = settings();
+        settings.limits.head_bytes_max = 20_000;
+        let gateway = start_with_upstream(settings, to(&[origin.address]));
+
+        let mut client = gateway.client().await;
+        client.write(POST).await;
+        assert_eq!(client.response().await.status, want);
     }
 }
