@@ -206,3 +206,26 @@ async fn a_body_has_ended_only_when_its_last_byte_was_forwarded() {
         }
     }
 }
+
+/// A filter that rejects all data.
+#[derive(Debug)]
+struct Rejecting;
+
+impl BodyFilter for Rejecting {
+    fn data(&mut self, _: Bytes) -> Result<Bytes, BodyError> {
+        Err(BodyError::Base64)
+    }
+}
+
+#[tokio::test]
+async fn a_body_that_a_filter_rejects_is_broken_and_ends_the_connection() {
+    let (mut upload, _wire) = receive("Content-Length: 2", "a").await;
+    upload.filter(Rejecting);
+    assert!(upload.take().collect().await.is_err());
+    let error = ErrorResponse::bad_request("The request is refused: the body is not valid base64.");
+    assert_eq!(upload.progress().error(), Some(error));
+
+    let mut response = HeaderMap::new();
+    upload.discard(&mut response);
+    assert_eq!(response[header::CONNECTION], "close");
+}

@@ -75,3 +75,52 @@ impl AsyncWrite for TunnelStream {
         self.sender.poll_written(cx).map_err(io::Error::other)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use http::{Request, Response};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+    use crate::{
+        message::http2::{Chunk, Inboxes},
+        support::{
+            limits::Limits,
+            request_budget::{Account, RequestBudget},
+        },
+    };
+
+    #[tokio::test]
+    async fn a_tunnel_queues_little_data_and_does_not_take_a_failure_for_its_end() {
+        let (client_io, server_io) = tokio::io::duplex(1 << 16);
+        let (mut client, connection) = h2::client::handshake(client_io).await.unwrap();
+        tokio::spawn(connection);
+        let request = Request::post("http://a/").body(()).unwrap();
+        let _client_stream = client.send_request(request, false).unwrap();
+        let handshake = h2::server::Builder::new().handshake::<_, Chunk>(server_io);
+        let mut server = handshake.await.unwrap();
+        let (request, mut respond) = server.accept().await.unwrap().unwrap();
+
+        let budget = Rc::new(RequestBudget::new(&Limits::default()));
+        let account = Account::new(&budget, None, true);
+        let body = ReceivedBody::new(
+            request.into_body(),
+            None,
+            &Inboxes::default(),
+            account.clone(),
+        );
+        let stream = respond.send_response(Response::new(()), false).unwrap();
+        let mut tunnel = TunnelStream::new(body, Rc::new(BodySender::new(stream, account, 0)));
+
+        // Nothing polls the server, so h2 writes nothing. The backlog may have 32 KiB.
+        for is_queued in [true, true, false] {
+            let written = tunnel.write_all(&[0; 16 * 1024]).now_or_never();
+            assert_eq!(written.is_some(), is_queued);
+        }
+
+        drop(server);
+        assert!(tunnel.read_to_end(&mut Vec::new()).await.is_err());
+        assert!(tunnel.shutdown().await.is_err());
+    }
+}
