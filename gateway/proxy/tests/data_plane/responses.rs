@@ -5,6 +5,8 @@ use crate::support::{
     Client, Origin, header, ok, settings, start_with_target, start_with_upstream, status, tcp::to,
     with_timeout,
 };
+use model::Kind;
+use serde_json::json;
 use tokio::{
     io::{AsyncWriteExt, BufReader},
     net::TcpListener,
@@ -385,4 +387,23 @@ async fn head_bytes_max_also_limits_the_heads_of_targets() {
         client.write(POST).await;
         assert_eq!(client.response().await.status, want);
     }
+}
+
+#[tokio::test]
+async fn a_denial_of_forward_auth_loses_its_hop_by_hop_headers() {
+    let denial = "HTTP/1.1 403 Forbidden\r\nConnection: x-hop\r\nX-Hop: 1\r\nX-Why: no\r\n\
+                  Content_Length: 9\r\nContent-Length: 0\r\n\r\n";
+    let origin = Origin::with_response(move |_| denial.to_owned()).await;
+    let gateway = start_with_target(origin.address);
+    let policy = json!({"type": "forward-auth", "upstream": "u"});
+    let route = json!({"policies": ["ask"], "upstream": "u"});
+    gateway
+        .put(&[(Kind::Policy, "ask", policy), (Kind::Route, "r", route)])
+        .await;
+
+    let mut client = gateway.client().await;
+    client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    let head = client.head().await;
+    let values = ["x-why", "connection", "x-hop", "content_length"].map(|name| header(&head, name));
+    assert_eq!(values, [Some("no"), None, None, None], "{head}");
 }
