@@ -7,6 +7,7 @@
 //! | `# TEXT` | the claim of this case, and of the next cases without one |
 //! | `$ ARGUMENTS` | the command |
 //! | `stdin TEXT`, `terminal TEXT` | the input, from a file or typed on a terminal |
+//! | `screen` | standard output is a terminal |
 //! | `> REQUEST` | the next request: its method, target, preconditions and body |
 //! | `< NAME` | its response from `responses.txt`, or `truncated` |
 //! | `exit CODE` | the exit code, by default 0 |
@@ -53,7 +54,7 @@ impl Case<'_> {
     fn open_input(&self) -> std::io::Result<File> {
         if let Some(typed) = self.get("terminal") {
             // A new pseudoterminal echoes its input, so gwctl reads this line from it.
-            let mut terminal = File::options().read(true).write(true).open("/dev/ptmx")?;
+            let mut terminal = open_terminal()?;
             terminal.write_all(format!("{typed}\n").as_bytes())?;
             return Ok(terminal);
         }
@@ -74,6 +75,9 @@ impl Case<'_> {
             "SUDO_USER",
         ] {
             command.env_remove(name);
+        }
+        if self.get("screen").is_some() {
+            command.stdout(open_terminal()?);
         }
         command
             .args(self.get("$").unwrap_or_default().split(' '))
@@ -119,6 +123,10 @@ impl Case<'_> {
             assert!(name.starts_with(prefix), "{name}{report}");
         }
     }
+}
+
+fn open_terminal() -> std::io::Result<File> {
+    File::options().read(true).write(true).open("/dev/ptmx")
 }
 
 /// Lists the name, the start of the CA and the addresses of each context. `*` marks the current one.
