@@ -1,5 +1,7 @@
 //! The operations that delete, undo or reset change only what the request names.
 
+use std::{sync::Barrier, thread};
+
 use phalanx_tests::{Admin, Cluster, http, until_true};
 use serde_json::{Value, json};
 
@@ -80,11 +82,52 @@ fn apply(admin: &Admin, document: &Value) -> u64 {
     applied["revision"].as_u64().expect("a revision")
 }
 
+/// Sends requests at the same time, each of which leaves one group. Returns true if all succeed.
+fn race(admin: &Admin, request: &str, bodies: &[Value]) -> bool {
+    let start = &Barrier::new(bodies.len());
+    let statuses: Vec<u16> = thread::scope(|scope| {
+        let mut clients = Vec::new();
+        for body in bodies {
+            clients.push(scope.spawn(move || {
+                start.wait();
+                send(admin, request, &[], body).0
+            }));
+        }
+        clients
+            .into_iter()
+            .map(|client| client.join().expect("a client does not panic"))
+            .collect()
+    });
+
+    let groups = admin.must("GET", "/v1/groups?consistency=linearizable", &Value::Null);
+    assert_eq!(groups["total"], 1, "{request}: {statuses:?} {groups}");
+    statuses.iter().all(|status| *status == 200)
+}
+
+fn concurrent_prunes_and_rollbacks_do_not_mix(admin: &Admin) {
+    let prunes = ["x", "y", "z"].map(|name| {
+        let document = json!({"version": 1, "groups": {name: {}}});
+        json!({"document": document.to_string(), "prune": true})
+    });
+    let rollbacks = prunes
+        .each_ref()
+        .map(|body| json!({"revision": admin.must("POST", "/v1/apply", body)["revision"]}));
+
+    // The node plans again after a conflict, but only a few times.
+    for (request, bodies) in [("POST apply", &prunes), ("POST rollback", &rollbacks)] {
+        let rounds = [(); 4].map(|()| race(admin, request, bodies));
+        assert!(rounds.contains(&true), "{request} is never retried");
+    }
+    let empty = json!({"document": "{version: 1}", "prune": true});
+    admin.must("POST", "/v1/apply", &empty);
+}
+
 fn a_document_prunes_only_on_request(admin: &Admin) {
     create(admin, "groups/old");
     let base = apply(admin, &json!({"version": 1, "groups": {"listed": {}}}));
     assert!(exists(admin, "groups/old"));
     create(admin, "consumers/kept");
+    admin.must("PUT", "/v1/secrets/kept", &json!({"value": "hush"}));
 
     let document = "{version: 1, groups: {listed: {}}}";
     let mistyped = "{version: 1, gruops: {listed: {}}}";
@@ -111,6 +154,7 @@ fn a_document_prunes_only_on_request(admin: &Admin) {
     body["keep"] = json!(["consumer"]);
     assert_steps(admin, "POST apply", base, body, &["delete old"]);
     assert!(exists(admin, "consumers/kept") && !exists(admin, "groups/old"));
+    assert!(exists(admin, "secrets/kept"));
 }
 
 fn a_deletion_checks_its_options_and_preconditions(admin: &Admin) {
@@ -211,9 +255,15 @@ fn an_undo_does_what_its_plan_has_shown(admin: &Admin) {
         &body,
         PRECONDITION_FAILED,
     );
+    let late_key = issue_key(admin, &json!({"consumer": "late"}));
     body["keep"] = json!(["consumer"]);
     assert_steps(admin, "POST rollback", base, body, &["delete late"]);
     assert!(exists(admin, "consumers/late") && !exists(admin, "groups/late"));
+    assert!(exists(admin, &late_key));
+
+    let history = admin.must("GET", "/v1/history", &Value::Null);
+    let message = format!("roll back to revision {start}");
+    assert_eq!(history["items"][0]["message"], message);
 }
 
 fn only_its_own_revert_or_confirmation_ends_an_open_change(admin: &Admin) {
@@ -256,8 +306,15 @@ fn a_team_neither_sees_nor_opens_changes_and_undoes_within_its_bounds(admin: &Ad
     assert_eq!(put("routes/pay.a?team=pay", route)["guarded"], Value::Null);
     admin.must("DELETE", "/v1/cluster/guard", &Value::Null);
 
-    let deleted = admin.must("DELETE", "/v1/routes/pay.a?team=pay", &Value::Null);
-    let preview = json!({"revision": deleted["revision"], "dry_run": true});
+    let empty = json!({"document": "{version: 1}", "prune": true});
+    assert_steps(
+        admin,
+        "POST apply?team=pay",
+        revision(admin),
+        empty,
+        &["delete pay.a"],
+    );
+    let preview = json!({"revision": revision(admin), "dry_run": true});
     admin.must("POST", "/v1/revert?team=pay", &preview);
     put("teams/pay?wait=all", json!({"owns": ["cards.example"]}));
     assert_refused(admin, "POST revert?team=pay", &[], &preview, "routes.pay.a");
@@ -338,6 +395,8 @@ fn an_aborted_canary_gets_no_requests_until_its_restart(admin: &Admin) {
         let rollouts = admin.must("GET", "/v1/rollouts", &Value::Null);
         assert_eq!(rollouts["canaries"][0]["state"], state, "{action}");
         assert_eq!(rollouts["canaries"][0]["percent"], percent, "{action}");
+        let is_aborted = rollouts["canaries"][0]["reason"] == "person";
+        assert_eq!(is_aborted, state == "failed", "{action}");
     }
 }
 
@@ -427,13 +486,48 @@ fn a_reset_frees_only_the_selected_counts(cluster: &Cluster) {
     }
 }
 
+fn a_replaced_certificate_keeps_its_revocation_list(admin: &Admin) -> Result<(), rcgen::Error> {
+    let key = rcgen::KeyPair::generate()?;
+    let mut params = rcgen::CertificateParams::default();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let ca = params.self_signed(&key)?.pem();
+    let list = rcgen::CertificateRevocationListParams {
+        this_update: rcgen::date_time_ymd(2000, 1, 1),
+        next_update: rcgen::date_time_ymd(2001, 1, 1),
+        crl_number: 1_u64.into(),
+        issuing_distribution_point: None,
+        revoked_certs: Vec::new(),
+        key_identifier_method: rcgen::KeyIdMethod::Sha256,
+    };
+    let crl = list.signed_by(&rcgen::Issuer::new(params, key))?.pem()?;
+
+    let server = rcgen::generate_simple_self_signed(["a.example".to_owned()])?;
+    for (client, has_list) in [
+        (json!({"ca": ca, "crl": crl}), true),
+        (json!({"ca": ca, "forward_certificate": true}), true),
+        (json!({"ca": ca, "crl": ""}), false),
+    ] {
+        let spec = json!({
+            "chain": server.cert.pem(),
+            "key": server.signing_key.serialize_pem(),
+            "client": client,
+        });
+        admin.must("PUT", "/v1/certificates/a?wait=all", &spec);
+        let stored = admin.must("GET", "/v1/certificates/a", &Value::Null);
+        assert_eq!(stored["spec"].get("crls").is_some(), has_list, "{client}");
+    }
+    Ok(())
+}
+
 #[test]
 fn deletions_undos_and_resets_change_only_what_their_requests_name() {
     let cluster = Cluster::form(1);
     let admin = cluster.admin(0);
+    concurrent_prunes_and_rollbacks_do_not_mix(admin);
     a_document_prunes_only_on_request(admin);
 
-    // This key expires during the next steps.
+    // These keys expire during the next steps.
+    let other_key = issue_key(admin, &json!({"consumer": "kept", "ttl": "1s"}));
     let brief = create(admin, "consumers/brief");
     let brief_key = issue_key(admin, &json!({"consumer": "brief", "ttl": "1s"}));
 
@@ -449,5 +543,7 @@ fn deletions_undos_and_resets_change_only_what_their_requests_name() {
     until_true("an expired key does not prevent a revert", || {
         send(admin, "POST revert", &[], &json!({"revision": brief})).0 == 200
     });
-    assert!(!exists(admin, &brief_key));
+    assert!(!exists(admin, &brief_key) && exists(admin, &other_key));
+
+    a_replaced_certificate_keeps_its_revocation_list(admin).unwrap();
 }
