@@ -300,6 +300,46 @@ async fn remaining_retries_follow_when_all_hedges_fail() {
 }
 
 #[tokio::test]
+async fn each_hedge_uses_one_of_the_retries_and_one_token_of_their_budget() {
+    const BUSY: &str = "HTTP/1.1 503 X\r\nContent-Length: 0\r\n\r\n";
+    // Each request adds one token to the budget.
+    for (hedges, attempts, min_per_s, retries) in [
+        (1_u8, 1, 10, 0_u8),
+        (1, 2, 10, 1),
+        (2, 2, 10, 0),
+        (1, 3, 0, 0),
+    ] {
+        for failure in ["", BUSY] {
+            let mut slow = Vec::new();
+            for _ in 0..=hedges {
+                slow.push(ManualTarget::start().await);
+            }
+            let busy = Origin::with_response(|_| BUSY.to_owned()).await;
+            let mut targets: Vec<_> = slow.iter().map(ManualTarget::address).collect();
+            targets.push(busy.address);
+            let budget = json!({"percent": 100, "min_per_s": min_per_s});
+            let spec = json!({
+                "hedge": {"after": "1ms", "max": hedges},
+                "retry": {"attempts": attempts, "on": ["reset", 503], "budget": budget},
+            });
+            let gateway = start_with_targets(&targets, spec.clone());
+
+            let response = send_request(&gateway, GET).await;
+            let mut connections = Vec::new();
+            for target in &slow {
+                connections.push(target.next_request().await);
+            }
+            for mut connection in connections {
+                connection.write(failure).await;
+            }
+            assert!(response.await.unwrap().status >= 502);
+            let expected = f64::from(1 + hedges + retries);
+            assert_eq!(count(&gateway, "attempts_total"), expected, "{spec}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_saved_body_is_sent_completely_to_both_targets() {
     let slow = ManualTarget::start().await;
     let fast = Origin::with_body("fast").await;
