@@ -441,6 +441,44 @@ mod tests {
     }
 
     #[test]
+    fn each_mode_checks_the_node_the_expiry_and_the_origin() {
+        let certificate = new_certificate("acme", "a.example", "uri:a");
+        let consumers = config(&[(Kind::Consumer, "acme", "{}")]);
+        let compiled = KIT.compiled_config().install(&consumers).unwrap();
+        let late = policy::Timestamp::from_secs(certificate.info.not_after_s);
+        for fields in [
+            r#""consumer":"common-name""#,
+            r#""allow":{"names":["dns:a.example"]}"#,
+        ] {
+            let built = KIT
+                .policy(&format!(r#"{{"type":"client-certificate",{fields}}}"#))
+                .unwrap();
+            for want in [
+                None,
+                Some(Reason::Isolated),
+                Some(reasons::CERTIFICATE_EXPIRED),
+                Some(Reason::OriginDenied),
+            ] {
+                let world = testkit::World::default();
+                world.freshness.set_removed(want == Some(Reason::Isolated));
+                let prepare = |exchange: &mut Exchange<'_>| {
+                    exchange.certificate = Some(certificate);
+                    if want == Some(reasons::CERTIFICATE_EXPIRED) {
+                        exchange.now = late;
+                    }
+                    if want == Some(Reason::OriginDenied) {
+                        let site = HeaderValue::from_static("cross-site");
+                        exchange.headers.insert("sec-fetch-site", site);
+                        exchange.query = Some("_method=DELETE".into());
+                    }
+                };
+                let ran = testkit::run_under(&world, &compiled, &built, prepare, |_| ());
+                assert_eq!(ran.err().map(|refusal| refusal.reason), want, "{fields}");
+            }
+        }
+    }
+
+    #[test]
     fn an_expired_certificate_is_refused() {
         let mut certificate = new_certificate("acme", "a.example", "uri:a").clone();
         certificate.info.not_after_s = 1_000;

@@ -8,7 +8,7 @@ use testkit::{config, run_in, waits};
 use super::*;
 use crate::{
     KIT,
-    testing::{fit, with_request},
+    testing::{self, changed, config_with_keys, fit, with_object, with_request},
 };
 
 /// The bcrypt hash of `open-sesame`.
@@ -190,5 +190,44 @@ fn a_revocation_refuses_a_user_of_its_policy() {
             |_| (),
         );
         assert_eq!(sent.err().map(|refusal| refusal.reason), want);
+    }
+}
+
+#[test]
+fn each_kind_of_password_is_hidden_on_request_and_ends_with_its_user() {
+    let secret = json!({"value": format!("ann:{HASH}\nbob:b")});
+    let before = with_object(&config_with_keys(), Kind::Secret, "s", &secret);
+    let revocation =
+        json!({"issuer": "policy:p", "tokens": "all", "issued_before_s": 1, "ends_at_s": 2_000});
+    let after = with_object(&before, Kind::Revocation, "v", &revocation);
+    let after = with_object(&after, Kind::Consumer, "acme", &json!({"disabled": true}));
+    let open = KIT.compiled_config().install(&before).unwrap();
+    let closed = open.install(&after).unwrap();
+
+    let users = json!({"type": "basic", "users": {"secret": "s"}});
+    let key = format!("acme:{}", testing::credential(1));
+    for (spec, credential, reason) in [
+        (
+            json!({"type": "basic"}),
+            key.as_str(),
+            Reason::ConsumerDisabled,
+        ),
+        (users.clone(), "ann:open-sesame", reasons::TOKEN_REVOKED),
+        (users, "bob:b", reasons::TOKEN_REVOKED),
+    ] {
+        for hides in [true, false] {
+            let spec = changed(spec.clone(), &json!({"hide": hides})).to_string();
+            let policy = KIT.policy_in(&before, &spec).unwrap();
+            let prepare = |exchange: &mut Exchange<'_>| log_in(exchange, credential);
+            // For a hash, this first request waits.
+            let refusal = run_in(&closed, &policy, prepare, |_| ()).unwrap_err();
+            assert_eq!(refusal.reason, reason, "{spec}");
+
+            let inspect = |exchange: &Exchange<'_>| {
+                let is_forwarded = exchange.headers.contains_key(header::AUTHORIZATION);
+                assert_eq!(is_forwarded, !hides, "{spec}");
+            };
+            run_in(&open, &policy, prepare, inspect).unwrap();
+        }
     }
 }

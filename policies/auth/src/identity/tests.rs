@@ -28,15 +28,32 @@ impl Identity {
     }
 }
 
-/// Returns a policy of each type that has the field `on_partition`, except `login`.
-fn policies() -> [serde_json::Value; 5] {
+/// Returns a policy for each mode of each type that has the field `on_partition`, except `login`.
+fn policies() -> Vec<serde_json::Value> {
     let client = json!({"id": "gw", "secret": "s"});
-    [
-        json!({"type": "api-key"}),
+    let cookie = json!({"cookie": "t"});
+    let api_key = json!({"type": "api-key", "in": cookie});
+    let jwt = json!({"type": "jwt", "issuer": "https://idp", "audience": ["shop"], "in": cookie});
+    let introspect =
+        json!({"type": "introspect", "issuer": "https://idp", "client": client, "in": cookie});
+    let forward_auth = json!({"type": "forward-auth", "upstream": "a"});
+    let cache = json!({"send": ["cookie"], "cache": {"by": ["cookie"], "ttl": "10s"}});
+    vec![
+        api_key.clone(),
+        changed(
+            api_key,
+            &json!({"allow": {"groups": ["gold"]}, "hide": false}),
+        ),
         json!({"type": "basic"}),
-        json!({"type": "jwt", "issuer": "https://idp", "audience": ["shop"]}),
-        json!({"type": "introspect", "issuer": "https://idp", "client": client}),
-        json!({"type": "forward-auth", "upstream": "a"}),
+        json!({"type": "basic", "allow": {"groups": ["gold"]}}),
+        json!({"type": "basic", "users": {"secret": "s"}}),
+        jwt.clone(),
+        changed(jwt.clone(), &json!({"keys": {"secret": "s"}})),
+        changed(jwt, &json!({"issuer": {"policy": "tokens"}})),
+        introspect.clone(),
+        changed(introspect, &json!({"url": "https://idp/introspect"})),
+        forward_auth.clone(),
+        changed(forward_auth, &cache),
     ]
 }
 
@@ -76,11 +93,12 @@ fn a_removed_node_accepts_no_credential() {
 
 #[test]
 fn each_policy_refuses_a_forged_request() {
-    let [api_key, basic, jwt, introspect, _] = policies();
-    let [api_key, jwt, introspect] =
-        [api_key, jwt, introspect].map(|spec| changed(spec, &json!({"in": {"cookie": "t"}})));
     let head = "POST /\nsec-fetch-site: cross-site\ncookie: t=a\nauthorization: Basic YTpi";
-    for spec in [api_key, basic, jwt, introspect] {
+    // An auth service must check the origin itself.
+    for spec in policies()
+        .iter()
+        .filter(|spec| spec["type"] != "forward-auth")
+    {
         let policy = KIT.policy(&spec.to_string()).unwrap();
         let refusal = with_request(head, |exchange| policy.inner().request(exchange).err());
         assert_eq!(refusal.unwrap().reason, Reason::OriginDenied, "{spec}");

@@ -1,13 +1,15 @@
 //! Tests of the policy with made-up answers of the provider.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use model::Kind;
 use policy::{CompiledPolicy, Timestamp};
 use serde_json::json;
 
 use super::*;
 use crate::{
+    KIT,
     provider::{ProviderResponse, thread_tests::TestThread},
-    testing::{changed, decide, fit, with_request},
+    testing::{changed, config_with_keys, decide, fit, with_object, with_request, with_request_in},
 };
 
 const UNAVAILABLE: Result<(), Reason> = Err(Reason::KeysUnavailable);
@@ -251,5 +253,48 @@ fn opaque_tokens_fit_better_than_json_web_tokens() {
             want,
             "{head}"
         );
+    }
+}
+
+#[test]
+fn new_cached_and_stale_answers_get_the_steps_that_all_policies_share() {
+    let revocation = json!({
+        "issuer": "https://idp",
+        "tokens": {"subject": "acme"},
+        "issued_before_s": 1,
+        "ends_at_s": 2_000,
+    });
+    let config = with_object(&config_with_keys(), Kind::Revocation, "v", &revocation);
+    let compiled = KIT.compiled_config().install(&config).unwrap();
+
+    for (ttl, hides) in [("1h", true), ("0s", false)] {
+        let mut rig = Rig::new(&json!({
+            "cache": {"ttl": ttl, "stale_if_error": "1h"},
+            "consumer": "claims.sub",
+            "headers": {"x-mail": "{claims.mail}"},
+            "hide": hides,
+        }));
+        for (subject, want) in [
+            ("plain", Ok(())),
+            ("acme", Err(reasons::TOKEN_REVOKED)),
+            ("off", Err(Reason::ConsumerDisabled)),
+            ("eve", Err(reasons::CONSUMER_UNKNOWN)),
+        ] {
+            let head = format!("{}\nx-mail: forged", bearer(subject));
+            let first = answer(200, &json!({"sub": subject}));
+            for response in [first, Err(ProviderFailure::Unreachable)] {
+                let mut response = Some(response);
+                with_request_in(&compiled, &head, |exchange| {
+                    let decision = decide(&rig.policy, exchange, || {
+                        rig.thread.respond(response.take().unwrap());
+                    });
+                    assert_eq!(decision, want, "{ttl} {subject}");
+                    if decision.is_ok() {
+                        assert!(!exchange.headers.contains_key("x-mail"));
+                        assert_eq!(exchange.headers.contains_key("authorization"), !hides);
+                    }
+                });
+            }
+        }
     }
 }

@@ -201,3 +201,26 @@ fn a_client_can_not_describe_another_request_to_the_service() {
     });
     assert!(!requests[0].contains_key("x-forwarded-for"));
 }
+
+#[test]
+fn new_and_cached_approvals_replace_the_identity_headers_of_the_client() {
+    let policy = policy(&json!({
+        "take": ["x-user", "x-mail"],
+        "headers": {"x-contact": "{claims['x-mail']}"},
+        "send": ["x-key"],
+        "cache": {"by": ["x-key"], "ttl": "1h"},
+    }));
+    let service: &'static Service = Box::leak(Box::<Service>::default());
+    let head = "GET /\nx-key: a\nx-user: forged\nx-mail: forged\nx-contact: forged";
+    for _ in 0..2 {
+        with_request_in(&KIT.compiled_config(), head, |exchange| {
+            exchange.outbound = service;
+            assert_eq!(decide(&policy, exchange, || ()), Ok(()));
+            let users: Vec<_> = exchange.headers.get_all("x-user").iter().collect();
+            assert_eq!(users, ["ann"]);
+            assert!(!exchange.headers.contains_key("x-mail"));
+            assert!(!exchange.headers.contains_key("x-contact"));
+        });
+    }
+    assert_eq!(service.0.borrow().len(), 1);
+}
