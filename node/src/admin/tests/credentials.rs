@@ -133,5 +133,16 @@ pub(super) async fn tokens_are_checked_and_expire(data: &Path) {
         let created_s = token["expires_at_ms"].as_u64().unwrap() / 1_000 - ttl_s;
         let now_s = Timestamp::now().as_secs();
         assert!((before_s..=now_s).contains(&created_s), "{token}");
+        if path == "/v1/tokens" {
+            assert_eq!(token["role"], "viewer");
+        } else {
+            assert_eq!(token["uses_left"], 1);
+        }
+
+        let target = format!("{path}/{}", created["id"].as_str().unwrap());
+        for expected in [204, 404] {
+            let (status, _) = send(data, Method::DELETE, &target, Value::Null).await;
+            assert_eq!(status, expected, "{target}");
+        }
     }
 }

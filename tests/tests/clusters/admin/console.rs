@@ -332,6 +332,15 @@ fn a_session_is_valid_on_every_node_until_its_token_is_deleted() {
         [200, 204]
     );
 
+    // A valid cookie does not make up for a wrong token.
+    let both = [
+        ("cookie", cookie),
+        key,
+        ("sec-fetch-site", own),
+        ("authorization", "Bearer a"),
+    ];
+    assert_eq!(send(0, read, &both).status, 401);
+
     // A logout deletes the cookie, but not a token that an admin has created.
     let logout = send(0, ("DELETE", "/v1/session"), &[]);
     let deletion = logout.header("set-cookie").unwrap();
