@@ -177,6 +177,12 @@ fn each_role_has_exactly_its_permissions_on_every_node() {
         ),
         (
             "POST",
+            "/v1/keys",
+            json!({"consumer": "nobody", "import": "a-key-of-another-gateway"}),
+            [401, 401, 403, 404, 404],
+        ),
+        (
+            "POST",
             "/v1/usage/reset",
             json!({"consumer": "nobody"}),
             [401, 401, 403, 404, 404],

@@ -132,6 +132,11 @@ fn no_operation_shows_a_team_the_data_of_another_owner() {
             },
         );
     }
+    // The team decides what is hidden, not the role. A tap would not end.
+    for target in CONTROLS.into_iter().filter(|target| *target != "/v1/tap") {
+        let text = site.read_as_pay(target);
+        assert!(!has_leak(&Request::new(target), &text), "{target}: {text}");
+    }
     let before = site.foreign_state();
 
     let mut problems = Vec::new();

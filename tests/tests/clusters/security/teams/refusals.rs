@@ -347,6 +347,77 @@ fn closed_commands_are_denied_and_foreign_objects_do_not_exist() {
     }
 
     teams_share_no_idempotency_keys(cluster);
+    an_admin_who_acts_as_a_team_has_its_limits(cluster);
+}
+
+/// The tokens of teams are never admins, so they can't show that the team decides, not the role.
+fn an_admin_who_acts_as_a_team_has_its_limits(cluster: &Cluster) {
+    let admin = cluster.admin(0);
+    admin.must("PUT", "/v1/consumers/pay.acme?wait=all", &json!({}));
+    let import = json!({"consumer": "pay.acme", "import": "a-key-of-another-gateway"});
+    let explain = json!({"method": "GET", "url": "http://api.example/shop"});
+    for (request, body, status, reason) in [
+        ("POST /v1/keys?", import, 403, "can't import keys"),
+        (
+            "POST /v1/keys?",
+            json!({"consumer": "web.acme"}),
+            404,
+            "web.acme",
+        ),
+        ("GET /v1/routes/web.all?", Value::Null, 404, "web.all"),
+        ("DELETE /v1/routes/web.all?", Value::Null, 404, "web.all"),
+        (
+            "POST /v1/problems/web.all/accept?",
+            Value::Null,
+            404,
+            "no route web.all",
+        ),
+        ("POST /v1/explain?", explain, 403, "does not belong"),
+        (
+            "GET /v1/traffic?by=address&",
+            Value::Null,
+            403,
+            "closed to teams",
+        ),
+        ("GET /v1/cache?", Value::Null, 403, "must name its policy"),
+        (
+            "POST /v1/cache/purge?",
+            json!({"tags": ["a"]}),
+            403,
+            "only purge with --route",
+        ),
+        (
+            "PUT /v1/groups/pay.b?guard=1m&",
+            json!({}),
+            403,
+            "can't use --guard",
+        ),
+        (
+            "PUT /v1/groups/pay.b?confirm_within=10m&",
+            json!({}),
+            403,
+            "can't use --guard",
+        ),
+    ] {
+        let (method, target) = request.split_once(' ').expect("a method and a target");
+        let answer = admin.ask(method, &format!("{target}team=pay"), &body);
+        let answer = answer.expect("the node responds");
+        let detail = answer.json()["detail"].to_string();
+        assert!(
+            answer.status == status && detail.contains(reason),
+            "{request}: {} {detail}",
+            answer.status
+        );
+    }
+
+    for (query, has_closed_type) in [("", true), ("?team=pay", false)] {
+        let types = admin.must("GET", &format!("/v1/policy-types{query}"), &Value::Null);
+        assert_eq!(
+            types.to_string().contains("jwt"),
+            has_closed_type,
+            "{types}"
+        );
+    }
 }
 
 /// All callers on the socket have the same label.

@@ -320,6 +320,14 @@ impl Site {
         self.cluster.admin(0).must("GET", target, &Value::Null)
     }
 
+    /// Returns the body that an admin gets who acts as the team `pay`.
+    pub(super) fn read_as_pay(&self, target: &str) -> String {
+        let separator = if target.contains('?') { '&' } else { '?' };
+        let target = format!("{target}{separator}team=pay");
+        let answer = self.cluster.admin(0).ask("GET", &target, &Value::Null);
+        String::from_utf8_lossy(&answer.expect("the node responds").body).into_owned()
+    }
+
     /// Returns the objects that `pay` must not change.
     pub(super) fn foreign_state(&self) -> Vec<Value> {
         let mut state = vec![self.read("/v1/config"), self.read("/v1/config?team=hush")];
