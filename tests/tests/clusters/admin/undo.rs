@@ -124,6 +124,17 @@ fn assert_undoing_spares_keys_and_later_changes(admin: &Admin) {
 
     admin.must("POST", "/v1/rollback", &keeping);
     assert!(exists(admin, "/v1/consumers/ann") && !exists(admin, "/v1/groups/new"));
+
+    for (query, is_accepted, remains) in [
+        ("with_keys=false", false, true),
+        ("with_keys=true&dry_run=true", true, true),
+        ("with_keys=true&dry_run=false", true, false),
+    ] {
+        let target = format!("/v1/consumers/ann?{query}");
+        let answer = admin.ask("DELETE", &target, &Value::Null).unwrap();
+        assert_eq!(answer.status < 300, is_accepted, "{query}");
+        assert_eq!(exists(admin, "/v1/consumers/ann"), remains, "{query}");
+    }
 }
 
 fn assert_only_reversible_changes_are_opened(admin: &Admin) {

@@ -385,10 +385,11 @@ fn the_last_node_writes_backups_that_restore_the_cluster() {
     let metrics = String::from_utf8(metrics.unwrap().body).unwrap();
     assert!(!metrics.contains("\nphalanx_backup_last_success_timestamp_seconds 0\n"));
     // A download needs a quorum, unless it may be stale.
-    let download = cluster
-        .admin(0)
-        .ask("GET", "/v1/cluster/backup?timeout=1s", &Value::Null);
-    assert_eq!(download.unwrap().status, 503);
+    for query in ["timeout=1s", "timeout=1s&stale=false"] {
+        let target = format!("/v1/cluster/backup?{query}");
+        let download = cluster.admin(0).ask("GET", &target, &Value::Null);
+        assert_eq!(download.unwrap().status, 503, "{query}");
+    }
     cluster.nodes[0].kill();
 
     assert_eq!(

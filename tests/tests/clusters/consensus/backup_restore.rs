@@ -4,7 +4,7 @@
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
 use phalanx_tests::{
-    Cluster, Node, Origin, http,
+    Admin, Cluster, Node, Origin, http,
     invariant::{Restored, State},
     until_true,
 };
@@ -231,6 +231,55 @@ fn a_node_that_has_run_without_a_cluster_accepts_a_restore() {
     node.start();
     until_true("the restored node is the leader", || node.admin.is_ready());
     assert!(node.admin.has_route("a"));
+    assert_steps_after_a_restore_are_checked(&node.admin);
+}
+
+/// Sends invalid variants of the requests with which an admin takes over a restored cluster.
+fn assert_steps_after_a_restore_are_checked(admin: &Admin) {
+    let assert_refused = |method: &str, path: &str, body: &Value, expected: &str| {
+        let answer = admin.ask(method, path, body).unwrap();
+        let text = String::from_utf8_lossy(&answer.body);
+        assert!(answer.status >= 400 && text.contains(expected), "{text}");
+    };
+
+    assert_refused(
+        "DELETE",
+        "/v1/tokens/none",
+        &Value::Null,
+        "no such admin token",
+    );
+    assert_refused(
+        "DELETE",
+        "/v1/cluster/tokens/none",
+        &Value::Null,
+        "no such join token",
+    );
+    assert_refused(
+        "POST",
+        "/v1/cluster/transfer",
+        &json!({"to": 99}),
+        "has no vote",
+    );
+    for (addresses, expected) in [
+        (vec!["127.0.0.1:1"; 7], "give at most 6 addresses"),
+        (vec!["127.0.0.1:1", "127.0.0.1"], "is not an address"),
+        (vec!["127.0.0.1:0"], "is not an address"),
+        (vec![":7000"], "is not an address"),
+    ] {
+        let body = json!({"addresses": addresses});
+        assert_refused("POST", "/v1/cluster/reconnect", &body, expected);
+    }
+
+    let freeze = "/v1/cluster/freeze";
+    let too_long = "x".repeat(301);
+    for reason in ["", " ", "a\nb", too_long.as_str()] {
+        assert_refused("PUT", freeze, &json!({"reason": reason}), "1 to 300 bytes");
+    }
+    let reason = "x".repeat(300);
+    admin.must("PUT", freeze, &json!({"reason": reason}));
+    assert_refused("PUT", "/v1/consumers/ann", &json!({}), "is frozen");
+    admin.must("DELETE", freeze, &Value::Null);
+    admin.must("PUT", "/v1/consumers/ann", &json!({}));
 }
 
 #[test]
