@@ -326,9 +326,9 @@ async fn stale_responses_are_used_while_they_are_refreshed() {
         counting("Cache-Control: max-age=9, stale-while-revalidate=60\r\nAge: 10\r\n").await;
     let gateway = cached(&origin, json!({}));
     let mut client = gateway.client().await;
-    get(&mut client, "/", "X-Request: 1\r\n").await;
+    get(&mut client, "/a?q=1", "X-Request: 1\r\n").await;
 
-    let got = get(&mut client, "/", "X-Request: 2\r\n").await;
+    let got = get(&mut client, "/a?q=1", "X-Request: 2\r\n").await;
     assert_eq!(
         (&*got.body, cache_status(&got)),
         ("1", "phalanx; hit; ttl=-1"),
@@ -338,6 +338,7 @@ async fn stale_responses_are_used_while_they_are_refreshed() {
 
     wait_until(|| origin.count() == 2).await;
     assert_eq!(header(&origin.last().head, "x-request"), Some("2"));
+    assert!(origin.last().head.starts_with("GET /a?q=1 "));
     // The refresh is not a request of a client.
     assert_eq!(
         gateway.metric("phalanx_requests_total{class=\"2xx\"}"),
