@@ -128,6 +128,20 @@ fn a_stolen_node_cannot_confirm_its_own_removal() {
         3,
         "was removed earlier",
     );
+
+    // Nor does the stolen node count as the second node.
+    let (thief, thief_ca) = start_liar(&status);
+    status["members"][1]["admin"] = json!(thief.to_string());
+    let (first, first_ca) = start_liar(&status);
+    add_context(
+        &gwctl,
+        "stubs",
+        &format!("{first},{thief}"),
+        &(first_ca + &thief_ca),
+        &cluster.formed["admin_token"],
+    );
+    let printed = gwctl.must(&format!("--context stubs cluster remove {stolen}"));
+    assert!(printed.contains("No second node"), "{printed}");
 }
 
 #[test]
