@@ -23,13 +23,16 @@ use crate::{
 };
 
 /// The tools that the Python benchmarks need.
-const TOOLS: [Tool; 12] = [
+const TOOLS: [Tool; 15] = [
     Tool::Python,
     Tool::Curl,
     Tool::Iproute,
     Tool::Wrk,
     Tool::H2load,
     Tool::Nginx,
+    Tool::NginxRedis,
+    Tool::Redis,
+    Tool::Haproxy,
     Tool::Openssl,
     Tool::Chromium,
     Tool::Envoy,

@@ -55,6 +55,7 @@ pub(crate) enum Tool {
     Etcd,
     Fuse,
     H2load,
+    Haproxy,
     Helm,
     Iproute,
     Java,
@@ -72,6 +73,8 @@ pub(crate) enum Tool {
     Nextest,
     /// With the Lua module and cjson.
     Nginx,
+    /// The Redis client for the Lua module of `Nginx`.
+    NginxRedis,
     Openssl,
     Pebble,
     /// `llvm-profdata`, from the version of LLVM that the pinned rustc has.
@@ -83,6 +86,7 @@ pub(crate) enum Tool {
     /// With the packages of `tests/requirements.txt`.
     Python,
     Rclone,
+    Redis,
     /// With the module for TLS.
     Rsyslog,
     SeaweedFs,
@@ -172,6 +176,7 @@ impl Tool {
             Self::Etcd => debian(&["etcd-server"], &["usr/bin/etcd"]),
             Self::Fuse => debian(&["fuse3"], &["usr/bin/fusermount3"]),
             Self::H2load => debian(&["nghttp2-client"], &["usr/bin/h2load"]),
+            Self::Haproxy => debian(&["haproxy"], &["usr/sbin/haproxy"]),
             Self::Helm => conda("kubernetes-helm", "3", &["helm"]),
             Self::Iproute => debian(&["iproute2"], &["usr/bin/ip"]),
             Self::Java => conda("openjdk", "17", &["java"]),
@@ -201,6 +206,8 @@ impl Tool {
                 ],
                 &["usr/sbin/nginx"],
             ),
+            // The package is one Lua file, but it depends on all modules of nginx.
+            Self::NginxRedis => Source::DebianData("lua-nginx-redis"),
             Self::Openssl => debian(&["openssl"], &["usr/bin/openssl"]),
             Self::Pebble => debian(&["pebble"], &["usr/bin/pebble"]),
             Self::Profdata => debian_only(&["llvm-22"], &["usr/lib/llvm-22/bin/llvm-profdata"]),
@@ -210,6 +217,7 @@ impl Tool {
             }
             Self::Python => pip("tests/requirements.txt", "python", &[]),
             Self::Rclone => conda("rclone", "1.73", &["rclone"]),
+            Self::Redis => debian(&["redis-server"], &["usr/bin/redis-server"]),
             Self::Rsyslog => debian_only(&["rsyslog", "rsyslog-gnutls"], &["usr/sbin/rsyslogd"]),
             Self::SeaweedFs => conda("seaweedfs", "4.18", &["weed"]),
             Self::Strace => debian(&["strace"], &["usr/bin/strace"]),
