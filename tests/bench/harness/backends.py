@@ -15,6 +15,8 @@ NGINX_FILES = "access_log off;" + "".join(
     f" {kind}_temp_path {kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
 NGINX_PROXY = """proxy_http_version 1.1; proxy_set_header Connection "";
     proxy_set_header X-Forwarded-For $remote_addr;"""
+NGINX_MODULES = os.environ.get("PHALANX_NGINX_MODULES", "/usr/lib/nginx/modules")
+NGINX_LUA = "".join(f'load_module "{NGINX_MODULES}/{name}_module.so";' for name in ("ndk_http", "ngx_http_lua"))
 
 
 def start_origin(body="x" * 1024, content_type="text/plain", **keywords):
@@ -42,13 +44,12 @@ def run_nginx(config):
 
 def start_nginx(server, http="", origin=None, listen=""):
     """Starts nginx with Lua and one server on a free `port`. It may proxy to `http://origin`."""
-    modules, port = os.environ.get("PHALANX_NGINX_MODULES", "/usr/lib/nginx/modules"), free_port()
+    port = free_port()
     keepalive = "keepalive_requests 1000000000;"
     if origin:
         http += f"upstream origin {{ server 127.0.0.1:{origin.port}; keepalive 256; {keepalive} }} {NGINX_PROXY}"
     nginx = run_nginx(f"""
-        load_module "{modules}/ndk_http_module.so";
-        load_module "{modules}/ngx_http_lua_module.so";
+        {NGINX_LUA}
         events {{}}
         http {{ {NGINX_FILES} {keepalive} {http}
           server {{ listen 127.0.0.1:{port} {listen}; {server} }}
