@@ -182,10 +182,9 @@ fn name_to_title_case(name: &mut [u8]) {
     }
 }
 
+#[inline(always)]
 fn write_field(out: &mut Vec<u8>, name: &HeaderName, value: &[u8]) {
-    let name = name.as_str().as_bytes();
-    out.reserve(name.len() + value.len() + ": \r\n".len());
-    out.extend_from_slice(name);
+    out.extend_from_slice(name.as_str().as_bytes());
     out.extend_from_slice(b": ");
     out.extend_from_slice(value);
     out.extend_from_slice(b"\r\n");

@@ -75,6 +75,7 @@ pub(crate) fn read_trailers(trailers: &Bytes, lines: &Lines) -> Result<HeaderMap
 }
 
 /// Parses the name and the value of a line.
+#[inline(always)]
 fn parse_line(head: &Bytes, bounds: Range<usize>) -> Result<(HeaderName, HeaderValue), ParseError> {
     let start = bounds.start;
     let line = &head[bounds];
@@ -90,6 +91,7 @@ fn parse_line(head: &Bytes, bounds: Range<usize>) -> Result<(HeaderName, HeaderV
 
 /// Parses a name. The most common names need no conversion to lower case and no validation. For
 /// the names that the crate `http` lacks, this also saves an allocation.
+#[inline(always)]
 fn parse_name(text: &[u8]) -> Result<HeaderName, ParseError> {
     Ok(match text {
         b"Accept" => header::ACCEPT,
