@@ -3,9 +3,20 @@
 
 use http::{HeaderMap, HeaderName};
 
+/// The result of [`resembles_hyphen`] for each byte. A look-up is faster than four comparisons.
+static RESEMBLES_HYPHEN: [bool; 256] = {
+    let mut table = [true; 256];
+    let mut byte = 0_u8;
+    while byte.is_ascii() {
+        table[byte as usize] = !byte.is_ascii_alphanumeric() && byte != b'-';
+        byte += 1;
+    }
+    table
+};
+
 /// True for a character other than a hyphen that some servers treat like a hyphen.
 pub(super) fn resembles_hyphen(byte: u8) -> bool {
-    !byte.is_ascii_alphanumeric() && byte != b'-'
+    RESEMBLES_HYPHEN[usize::from(byte)]
 }
 
 /// True if the name has other characters than letters, digits and hyphens.
@@ -57,6 +68,14 @@ pub fn remove_spellings(headers: &mut HeaderMap, names: &[HeaderName]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn all_bytes_but_letters_digits_and_the_hyphen_resemble_a_hyphen() {
+        for byte in 0..=u8::MAX {
+            let is_plain = byte.is_ascii_alphanumeric() || byte == b'-';
+            assert_eq!(resembles_hyphen(byte), !is_plain, "{byte}");
+        }
+    }
 
     #[test]
     fn names_are_the_same_if_they_differ_only_in_punctuation() {
