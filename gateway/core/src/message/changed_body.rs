@@ -22,7 +22,7 @@ pub const DIGEST_HEADERS: [HeaderName; 6] = [
 
 /// The headers that replace `Cache-Control` for CDNs (RFC 9213, and the Edge Architecture
 /// Specification) and for nginx.
-pub const CDN_DIRECTIVES: [HeaderName; 3] = [
+pub static CDN_DIRECTIVES: [HeaderName; 3] = [
     HeaderName::from_static("cdn-cache-control"),
     HeaderName::from_static("surrogate-control"),
     HeaderName::from_static("x-accel-expires"),

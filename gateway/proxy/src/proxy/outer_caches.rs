@@ -29,39 +29,38 @@ enum Audience {
 
 impl Audience {
     fn from_headers(headers: &HeaderMap) -> Self {
+        let mut has_lifetime = false;
+        let mut is_for_cdn = false;
+        let mut is_private = false;
+        let mut is_public = false;
+        // One pass over all headers is faster than a look-up for each name.
+        for (name, value) in headers {
+            match *name {
+                header::CACHE_CONTROL => {
+                    has_lifetime = true;
+                    for directive in value.as_bytes().split(|byte| *byte == b',') {
+                        let directive = directive.trim_ascii();
+                        is_private |= directive.eq_ignore_ascii_case(b"private")
+                            || directive.eq_ignore_ascii_case(b"no-store");
+                        is_public |= directive.eq_ignore_ascii_case(b"public");
+                    }
+                }
+                // With `Last-Modified`, a cache can choose a lifetime itself (RFC 9111, section
+                // 4.2.2).
+                header::EXPIRES | header::LAST_MODIFIED => has_lifetime = true,
+                _ => is_for_cdn |= CDN_DIRECTIVES.contains(name),
+            }
+        }
+
         // Headers for CDNs can allow what `Cache-Control` forbids, so the response may be stored
         // after all.
-        let is_for_cdn = CDN_DIRECTIVES.iter().any(|name| headers.contains_key(name));
-        let if_uncacheable = if is_for_cdn {
+        if is_public && !is_private {
+            Self::Public
+        } else if is_for_cdn || (has_lifetime && !is_private) {
             Self::Unstated
         } else {
             Self::Nobody
-        };
-        let lines = headers.get_all(header::CACHE_CONTROL).iter();
-        let mut directives = lines
-            .flat_map(|line| line.as_bytes().split(|byte| *byte == b','))
-            .peekable();
-
-        // With `Last-Modified`, a cache can choose a lifetime itself (RFC 9111, section 4.2.2).
-        let has_lifetime = directives.peek().is_some()
-            || headers.contains_key(header::EXPIRES)
-            || headers.contains_key(header::LAST_MODIFIED);
-        let mut audience = if has_lifetime {
-            Self::Unstated
-        } else {
-            if_uncacheable
-        };
-        for directive in directives.map(<[u8]>::trim_ascii) {
-            if directive.eq_ignore_ascii_case(b"private")
-                || directive.eq_ignore_ascii_case(b"no-store")
-            {
-                return if_uncacheable;
-            }
-            if directive.eq_ignore_ascii_case(b"public") {
-                audience = Self::Public;
-            }
         }
-        audience
     }
 }
 
