@@ -20,6 +20,7 @@ use std::{
 
 use base::{clock::Timestamp, log_writer::LogWriter};
 
+pub(crate) use format::write_address;
 pub(crate) use line::millis;
 pub use line::{Field, Fields, Line};
 pub use policy_fields::{LogField, PolicyFields};

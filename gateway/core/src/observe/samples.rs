@@ -22,7 +22,7 @@ use traffic::{Sampled, path_shape};
 
 pub use self::recent::{MatchedNames, RecentRequest};
 use self::{groups::PendingGroups, rate::SamplingRate, recent::RecentRequests};
-use crate::{message::matcher::Head, support::timer};
+use crate::{message::matcher::Head, observe::access::write_address, support::timer};
 
 /// The target number of requests per second that are counted for their group. Such a count needs no
 /// allocation, so the rate can be high enough for exact shares of a short burst.
@@ -163,10 +163,14 @@ impl Drop for Sampler {
 /// Returns the key under which a client is counted. IPv6 clients are grouped by network, because
 /// they can choose any address in it.
 fn client_key(client: IpAddr) -> String {
-    match network(client) {
-        IpAddr::V4(address) => address.to_string(),
-        IpAddr::V6(network) => format!("{network}/64"),
+    let network = network(client);
+    let mut key = Vec::with_capacity("255.255.255.255.".len());
+    write_address(network, &mut key);
+    if network.is_ipv6() {
+        key.extend_from_slice(b"/64");
     }
+    // An address is ASCII, so the fallback is never used.
+    String::from_utf8(key).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -229,6 +233,13 @@ mod tests {
                 .zip([0.7, 0.25, 0.05])
                 .all(|(have, want)| (have - want).abs() < 0.05);
             assert!(is_close, "{shares:?}");
+        }
+    }
+
+    #[test]
+    fn clients_with_ipv4_count_by_address() {
+        for address in ["0.0.0.0", "9.10.99.100", "255.255.255.255"] {
+            assert_eq!(client_key(address.parse().unwrap()).as_str(), address);
         }
     }
 

@@ -231,7 +231,7 @@ fn write_millis(duration: Duration, out: &mut Vec<u8>) {
     out.extend_from_slice(&decimals[..=last]);
 }
 
-fn write_address(ip: IpAddr, out: &mut Vec<u8>) {
+pub(crate) fn write_address(ip: IpAddr, out: &mut Vec<u8>) {
     match ip {
         // This is several times faster than `Display`.
         IpAddr::V4(ip) => {
