@@ -273,7 +273,7 @@ impl RateLimit {
     fn add_headers(
         &self,
         partition: &Partition,
-        limit_header: fields::LimitHeader,
+        limit_header: &fields::LimitHeader,
         exchange: &mut Exchange<'_>,
     ) {
         let Some(remaining) = limit_header.finish() else {

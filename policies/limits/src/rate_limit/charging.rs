@@ -76,7 +76,7 @@ impl ChargingLimit {
                 request.rule.period().is_some() || matches!(policy.cost, Cost::Response(_));
             if !is_provisional {
                 let decision = limiter.acquire(request, now);
-                progress = self.record(progress, request, decision, exchange)?;
+                self.record(&mut progress, request, decision, exchange)?;
                 continue;
             }
 
@@ -84,7 +84,7 @@ impl ChargingLimit {
             match hold(limiter, request, now) {
                 Reserving::Decided(reserved) => {
                     let decision = reserved.into_decision();
-                    progress = self.record(progress, request, decision, exchange)?;
+                    self.record(&mut progress, request, decision, exchange)?;
                 }
                 Reserving::Waiting(future) => {
                     // The peers must be asked. Afterwards the proxy calls the inner closure, which
@@ -94,7 +94,7 @@ impl ChargingLimit {
                         let reserved = future.await;
                         move |exchange: &mut Exchange<'_>| {
                             let decision = reserved.into_decision();
-                            let progress = this.record(progress, request, decision, exchange)?;
+                            this.record(&mut progress, request, decision, exchange)?;
                             this.charge(progress, exchange)
                         }
                     }));
@@ -102,7 +102,7 @@ impl ChargingLimit {
             }
         }
 
-        policy.add_headers(&progress.partition, progress.limit_header, exchange);
+        policy.add_headers(&progress.partition, &progress.limit_header, exchange);
         exchange.hooks.on_response(progress.charges);
         Ok(Verdict::Pass)
     }
@@ -110,11 +110,11 @@ impl ChargingLimit {
     /// Records the decision of the next limit. A refusal refunds the earlier limits.
     fn record(
         &self,
-        mut progress: Progress,
+        progress: &mut Progress,
         request: Request,
         decision: Decision,
         exchange: &mut Exchange<'_>,
-    ) -> Result<Progress, Refusal> {
+    ) -> Result<(), Refusal> {
         let policy = &*self.policy;
         let limit = &policy.limits[progress.next_limit()];
         policy.name_key(limit, request.key, &decision, exchange);
@@ -123,8 +123,8 @@ impl ChargingLimit {
             progress.charges.refund(exchange.rates);
             // With `shadow`, the request passes anyway, so the hook must still remove the cost
             // header from the response.
-            if matches!(policy.cost, Cost::Response(_)) {
-                exchange.hooks.on_response(progress.charges);
+            if let Some(header) = policy.cost.response_header() {
+                exchange.hooks.on_response(Charges::new(Some(header)));
             }
             let (limit, shortage) = policy.find_longest_wait(
                 &progress.partition,
@@ -141,6 +141,6 @@ impl ChargingLimit {
         progress
             .limit_header
             .add(limit, admission.remaining, refill_after);
-        Ok(progress)
+        Ok(())
     }
 }

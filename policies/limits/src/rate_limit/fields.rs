@@ -130,9 +130,9 @@ impl LimitHeader {
     }
 
     /// Returns the header value, or `None` if the builder is disabled or empty.
-    pub(super) fn finish(self) -> Option<HeaderValue> {
-        let text = self.text.filter(|text| !text.is_empty())?;
-        transient_value(&text)
+    pub(super) fn finish(&self) -> Option<HeaderValue> {
+        let text = self.text.as_ref().filter(|text| !text.is_empty())?;
+        transient_value(text)
     }
 }
 

@@ -182,7 +182,7 @@ impl ReservingLimit {
             reservations.extend(reserved.reservation);
         }
 
-        policy.add_headers(&claim.partition, limit_header, exchange);
+        policy.add_headers(&claim.partition, &limit_header, exchange);
         Meter::start(&policy.cost, claim.estimate, reservations, exchange);
         Ok(Verdict::Pass)
     }
