@@ -13,11 +13,20 @@ use tokio::sync::oneshot;
 const WAIT_MAX: Duration = RESERVATION_ROUND_TIMEOUT.saturating_mul(4);
 
 /// The result of [`hold`] or [`reserve`].
-pub(crate) enum Reserving {
+pub(crate) enum Reserving<T = Reserved> {
     /// This node has decided alone.
-    Decided(Reserved),
+    Decided(T),
     /// This node asks the other nodes first. Dropping the future costs nothing.
     Waiting(Pin<Box<dyn Future<Output = Reserved>>>),
+}
+
+impl Reserving<Decision> {
+    fn with_reservation(self, limiter: &Arc<Limiter>) -> Reserving {
+        match self {
+            Self::Decided(decision) => Reserving::Decided(Reserved::new(limiter, decision)),
+            Self::Waiting(future) => Reserving::Waiting(future),
+        }
+    }
 }
 
 /// The decision about a reservation.
@@ -104,6 +113,15 @@ impl Waiter for WaitingExchange {
 
 /// Holds a permit or a provisional cost: see [`Limiter::hold`].
 pub(crate) fn hold(limiter: &Arc<Limiter>, request: Request, now: Timestamp) -> Reserving {
+    hold_with_receipt(limiter, request, now).with_reservation(limiter)
+}
+
+/// Like [`hold`], but the caller must settle or refund the receipt of an immediate decision.
+pub(crate) fn hold_with_receipt(
+    limiter: &Arc<Limiter>,
+    request: Request,
+    now: Timestamp,
+) -> Reserving<Decision> {
     begin(limiter, request, |waiter| {
         limiter.hold(request, now, waiter)
     })
@@ -114,6 +132,7 @@ pub(crate) fn reserve(limiter: &Arc<Limiter>, request: Request, now: Timestamp) 
     begin(limiter, request, |waiter| {
         limiter.reserve(request, now, waiter)
     })
+    .with_reservation(limiter)
 }
 
 /// Begins a reservation. `submit` passes the request to the limiter, which either decides at once,
@@ -122,7 +141,7 @@ fn begin(
     limiter: &Arc<Limiter>,
     request: Request,
     submit: impl FnOnce(&mut dyn FnMut() -> Box<dyn Waiter>) -> Option<Decision>,
-) -> Reserving {
+) -> Reserving<Decision> {
     let mut receiver = None;
     let mut create_waiter = || -> Box<dyn Waiter> {
         let (sender, decided) = oneshot::channel();
@@ -133,7 +152,7 @@ fn begin(
         })
     };
     if let Some(decision) = submit(&mut create_waiter) {
-        return Reserving::Decided(Reserved::new(limiter, decision));
+        return Reserving::Decided(decision);
     }
 
     let limiter = limiter.clone();

@@ -1,6 +1,6 @@
 //! The charges of a request, which are corrected when its final cost is known.
 
-use std::sync::Arc;
+use std::{cell::RefCell, rc::Rc, sync::Arc};
 
 use http::{HeaderMap, HeaderName, Response};
 use limits::{Limiter, Receipt};
@@ -32,6 +32,26 @@ impl CostHeader {
     }
 }
 
+/// A worker's reference to the limiter. With a clone of the `Arc` for each request, all workers
+/// would write to one reference count.
+#[derive(Debug)]
+struct WorkerLimiter(Arc<Limiter>);
+
+impl WorkerLimiter {
+    fn get(limiter: &Arc<Limiter>) -> Rc<Self> {
+        thread_local! {
+            static LATEST: RefCell<Option<Rc<WorkerLimiter>>> = const { RefCell::new(None) };
+        }
+        LATEST.with_borrow_mut(|latest| {
+            // A thread may use several limiters, as in tests.
+            latest.take_if(|latest| !Arc::ptr_eq(&latest.0, limiter));
+            latest
+                .get_or_insert_with(|| Rc::new(Self(limiter.clone())))
+                .clone()
+        })
+    }
+}
+
 /// Corrects the counters when the response arrives, or when a later limit refuses the request.
 #[derive(Debug)]
 pub(super) struct Charges {
@@ -41,7 +61,7 @@ pub(super) struct Charges {
     header: Option<Arc<CostHeader>>,
     /// Set if some receipts are for holds: provisional charges, which must be settled even if no
     /// response arrives.
-    limiter: Option<Arc<Limiter>>,
+    limiter: Option<Rc<WorkerLimiter>>,
 }
 
 impl Charges {
@@ -64,7 +84,8 @@ impl Charges {
 
     /// Makes the costs final if the exchange ends without a response.
     pub(super) fn settle_on_drop(&mut self, limiter: &Arc<Limiter>) {
-        self.limiter.get_or_insert_with(|| limiter.clone());
+        self.limiter
+            .get_or_insert_with(|| WorkerLimiter::get(limiter));
     }
 }
 
@@ -72,7 +93,7 @@ impl Drop for Charges {
     fn drop(&mut self) {
         let Some(limiter) = &self.limiter else { return };
         for receipt in self.receipts.drain(..) {
-            limiter.confirm(receipt);
+            limiter.0.confirm(receipt);
         }
     }
 }
@@ -114,6 +135,21 @@ impl ResponseHook for Charges {
             } else {
                 limiter.settle(receipt, cost, (facts.now)());
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_of_a_worker_share_one_reference_to_their_own_limiter() {
+        for rates in [RateLimits::standalone(), RateLimits::standalone()] {
+            let first = WorkerLimiter::get(rates.limiter());
+            let second = WorkerLimiter::get(rates.limiter());
+            assert!(Arc::ptr_eq(&first.0, rates.limiter()));
+            assert!(Rc::ptr_eq(&first, &second));
         }
     }
 }

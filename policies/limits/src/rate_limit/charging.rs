@@ -9,7 +9,7 @@ use super::{RateLimit, charges::Charges, cost::Cost, fields::LimitHeader, refill
 use crate::{
     decision_time,
     partition::Partition,
-    reservation::{Reserving, hold},
+    reservation::{Reserving, hold_with_receipt},
 };
 
 /// A rate limit or quota that does not read the body of the response.
@@ -81,9 +81,8 @@ impl ChargingLimit {
             }
 
             progress.charges.settle_on_drop(limiter);
-            match hold(limiter, request, now) {
-                Reserving::Decided(reserved) => {
-                    let decision = reserved.into_decision();
+            match hold_with_receipt(limiter, request, now) {
+                Reserving::Decided(decision) => {
                     self.record(&mut progress, request, decision, exchange)?;
                 }
                 Reserving::Waiting(future) => {
