@@ -87,8 +87,10 @@ pub(crate) struct MergeEffect {
     pub(crate) excess: u64,
 }
 
-/// The work that waits for the pusher.
+/// The work that waits for the pusher. Aligned to a cache line, to avoid false sharing with the
+/// fields of the limiter that each request reads.
 #[derive(Default)]
+#[repr(align(64))]
 pub(crate) struct Queues {
     /// Keys to push with [`Priority::Urgent`].
     pub(crate) urgent: VecDeque<Key>,
