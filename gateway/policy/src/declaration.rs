@@ -187,7 +187,10 @@ impl Declaration {
 
     /// Returns the request headers that can have credentials.
     pub fn credential_headers(&self) -> impl Iterator<Item = HeaderName> {
-        self.credentials.iter().filter_map(CredentialSource::header)
+        self.credentials
+            .iter()
+            .filter_map(CredentialSource::header)
+            .cloned()
     }
 
     /// Returns all request headers that the policy sets or adds by name.

@@ -383,7 +383,8 @@ pub(crate) fn hide(
     }
 
     for source in sources {
-        if !has_credential(source, exchange) {
+        // A header is searched below anyway.
+        if !matches!(source, CredentialSource::Header(_)) && !has_credential(source, exchange) {
             continue;
         }
         match source {
@@ -401,10 +402,12 @@ pub(crate) fn hide(
                 }
             }
             _ => {
-                if let Some(name) = source.header()
-                    && let Some(value) = exchange.headers.get(&name)
+                // Clone the request's name, because all workers would contend on the config's.
+                if let Some(wanted) = source.header()
+                    && let Some((name, value)) =
+                        exchange.headers.iter().find(|(name, _)| *name == wanted)
                 {
-                    hidden.add_header(name, value.clone());
+                    hidden.add_header(name.clone(), value.clone());
                 }
             }
         }

@@ -143,7 +143,7 @@ impl Identity {
     ) {
         caller.has_checked_authorization |= sources
             .iter()
-            .any(|source| source.header() == Some(header::AUTHORIZATION));
+            .any(|source| source.header() == Some(&header::AUTHORIZATION));
 
         exchange.remove_headers(&self.header_names);
         if self.hides_credential {

@@ -27,11 +27,13 @@ pub enum CredentialSource {
 
 impl CredentialSource {
     /// Returns the request header of this source, unless it is a cookie.
-    pub fn header(&self) -> Option<HeaderName> {
+    pub fn header(&self) -> Option<&HeaderName> {
+        static AUTHORIZATION: HeaderName = header::AUTHORIZATION;
+        static SUBPROTOCOL: HeaderName = header::SEC_WEBSOCKET_PROTOCOL;
         match self {
-            Self::Bearer | Self::Basic => Some(header::AUTHORIZATION),
-            Self::Header(name) => Some(name.clone()),
-            Self::Subprotocol(_) => Some(header::SEC_WEBSOCKET_PROTOCOL),
+            Self::Bearer | Self::Basic => Some(&AUTHORIZATION),
+            Self::Header(name) => Some(name),
+            Self::Subprotocol(_) => Some(&SUBPROTOCOL),
             Self::Cookie(_) | Self::Query(_) | Self::Certificate => None,
         }
     }

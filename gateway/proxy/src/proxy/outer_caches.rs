@@ -172,7 +172,7 @@ fn vary_by_credentials(policy: &Declaration, headers: &mut HeaderMap) {
             CredentialSource::Subprotocol(_) => {}
             _ => {
                 if let Some(name) = source.header() {
-                    vary::add(headers, &name);
+                    vary::add(headers, name);
                 }
             }
         }
