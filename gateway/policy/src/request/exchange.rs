@@ -156,7 +156,7 @@ impl<'a> Exchange<'a> {
         if let Some(consumer) = &caller.consumer
             && let Ok(value) = HeaderValue::from_str(consumer.as_str())
         {
-            let name = HeaderName::from_static(CONSUMER_HEADER);
+            let name = const { HeaderName::from_static(CONSUMER_HEADER) };
             self.headers.insert(name, value);
         }
         self.caller = Some(caller);
