@@ -242,6 +242,11 @@ impl Provider {
         self.keys.load_full()
     }
 
+    /// Returns the version of the [keys](Self::keys), without writing to their reference count.
+    pub(crate) fn keys_version(&self) -> Option<u64> {
+        self.keys.load().as_deref().map(KeySet::version)
+    }
+
     /// Returns the provider's endpoints, or `None` if they are not discovered yet.
     pub(crate) fn endpoints(&self) -> Option<Arc<Endpoints>> {
         self.endpoints.load_full()

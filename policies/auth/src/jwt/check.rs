@@ -22,6 +22,14 @@ impl Keys {
             Self::Provider(provider) => provider.keys(),
         }
     }
+
+    /// Returns the version of the current key set. All workers would contend on a clone of the set.
+    fn version(&self) -> Option<u64> {
+        match self {
+            Self::Config(keys) => Some(keys.version()),
+            Self::Provider(provider) => provider.keys_version(),
+        }
+    }
 }
 
 impl Jwt {
@@ -34,10 +42,9 @@ impl Jwt {
             return Err(reasons::TOKEN_MALFORMED.into());
         }
 
-        let keys = self.rules.keys.current();
         let cache = &self.providers.tokens;
-        if let Some(keys) = &keys
-            && let Some(cached) = cache.get(self.cache_id, text, keys.version())
+        if let Some(version) = self.rules.keys.version()
+            && let Some(cached) = cache.get(self.cache_id, text, version)
         {
             if is_expired(cached.expires_s, now_s) {
                 return Err(reasons::TOKEN_EXPIRED.into());
@@ -45,6 +52,7 @@ impl Jwt {
             return Ok(cached);
         }
 
+        let keys = self.rules.keys.current();
         let checked = Arc::new(self.verify(text, keys.as_deref(), now_s)?);
         cache.insert(self.cache_id, text, checked.clone());
         Ok(checked)
