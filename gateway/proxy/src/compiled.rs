@@ -389,7 +389,7 @@ impl Directory for CompiledConfig {
 
     fn consumer(&self, owner: Owner<'_>, name_or_alias: &str) -> Option<(&Name, &Consumer)> {
         match self.consumers.get_key_value(name_or_alias) {
-            Some((name, consumer)) if self.config.belongs_to(owner, name) => {
+            Some((name, consumer)) if self.config.belongs_to(owner, name.as_str()) => {
                 Some((name, &**consumer))
             }
             _ => self.config.consumer(owner, name_or_alias),

@@ -11,7 +11,7 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
         let Op::Put { kind, name, .. } = op else {
             continue;
         };
-        if !after.belongs_to(Owner::Platform, name) {
+        if !after.belongs_to(Owner::Platform, name.as_str()) {
             continue;
         }
         let (aliases, all_aliases) = match kind {

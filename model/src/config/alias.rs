@@ -59,10 +59,10 @@ impl Config {
     /// True if the name belongs to this existing team. For any other owner, true if it belongs to
     /// no team. This is faster than [`Self::owner`].
     #[inline]
-    pub fn belongs_to(&self, owner: Owner<'_>, name: &Name) -> bool {
+    pub fn belongs_to(&self, owner: Owner<'_>, name: &str) -> bool {
         match owner.team() {
-            Some(team) => team_prefix(name.as_str()) == Some(team),
-            None => self.teams.is_empty() || self.owner(name.as_str()).team().is_none(),
+            Some(team) => team_prefix(name) == Some(team),
+            None => self.teams.is_empty() || self.owner(name).team().is_none(),
         }
     }
 
@@ -77,7 +77,7 @@ impl Config {
         let find = |text: &str| {
             objects
                 .get_key_value(text)
-                .filter(|(name, _)| self.belongs_to(owner, name))
+                .filter(|(name, _)| self.belongs_to(owner, name.as_str()))
         };
         find(name_or_alias).or_else(|| find(aliases.holders(name_or_alias).first()?.as_str()))
     }

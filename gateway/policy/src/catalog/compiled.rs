@@ -222,7 +222,7 @@ impl CompiledPolicy {
 
         let removed_caller = exchange
             .caller
-            .take_if(|caller| caller.found_by.as_ref() == Some(decider));
+            .take_if(|caller| caller.found_by.as_deref() == Some(decider.as_str()));
         if removed_caller.is_some() {
             exchange.headers.remove(CONSUMER_HEADER);
             // The policy may have removed the credential, but the request is not anonymous.

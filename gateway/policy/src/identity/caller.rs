@@ -47,8 +47,10 @@ pub struct Caller<'a> {
     pub key: Option<CompactString>,
     /// The verified access token of the request, if it has one.
     pub token: Option<Arc<AccessToken>>,
-    /// The first policy that has accepted a credential of the request.
-    pub found_by: Option<Name>,
+    /// The first policy that has accepted a credential of the request. This is a copy of its name,
+    /// because all workers would contend on the reference count of a [`Name`]. Only a name of more
+    /// than 24 bytes needs an allocation.
+    pub found_by: Option<CompactString>,
     /// True if a policy has checked the credential in `Authorization`. Otherwise it is for the
     /// target.
     pub has_checked_authorization: bool,

@@ -120,7 +120,7 @@ impl<'a> ScopedDirectory<'a> {
             || original
                 .found_by
                 .as_ref()
-                .is_some_and(|policy| self.includes(policy))
+                .is_some_and(|policy| self.all.config().belongs_to(self.owner, policy))
         {
             let groups = original.groups.iter().filter(|group| self.includes(group));
             *caller = Some(Caller {
@@ -135,6 +135,6 @@ impl<'a> ScopedDirectory<'a> {
 
     #[inline]
     fn includes(&self, name: &Name) -> bool {
-        self.all.config().belongs_to(self.owner, name)
+        self.all.config().belongs_to(self.owner, name.as_str())
     }
 }

@@ -152,7 +152,9 @@ impl<'a> Exchange<'a> {
     /// Records the caller that this policy has identified, and sends the consumer's name to the
     /// target.
     pub fn set_caller(&mut self, mut caller: Caller<'a>, policy: &Name) {
-        caller.found_by.get_or_insert_with(|| policy.clone());
+        caller
+            .found_by
+            .get_or_insert_with(|| policy.as_str().into());
         if let Some(consumer) = &caller.consumer
             && let Ok(value) = HeaderValue::from_str(consumer.as_str())
         {

@@ -229,7 +229,7 @@ fn record_chain(ending: &mut Ending, exchange: &mut Exchange<'_>, refused: Optio
         && let Some(policy) = &caller.found_by
         && let Some(details) = &mut ending.record.details
     {
-        details.auth = Some(policy.as_str().into());
+        details.auth = Some(policy.clone());
     }
 
     ending

@@ -292,7 +292,7 @@ fn unused_key_warnings(catalog: &Catalog, config: &Config, consumer: &Name) -> V
     let owner = config.owner(consumer.as_str());
     let mut key_policies = BTreeSet::new();
     for (name, entry) in &config.policies {
-        if config.belongs_to(owner, name)
+        if config.belongs_to(owner, name.as_str())
             && let Some(declared) = catalog.credentials(name, &entry.spec)
             && declared.accepts_api_keys
         {

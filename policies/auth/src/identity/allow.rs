@@ -49,7 +49,9 @@ impl Allow {
             (Kind::Consumer, &self.consumers),
         ] {
             for name in names {
-                if config.belongs_to(owner, name) || config.uses(owner, kind).contains(name) {
+                if config.belongs_to(owner, name.as_str())
+                    || config.uses(owner, kind).contains(name)
+                {
                     continue;
                 }
                 let message = format!(

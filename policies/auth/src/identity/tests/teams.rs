@@ -80,7 +80,7 @@ fn rules_of_the_platform_see_only_what_the_platform_has_verified() {
                 groups: vec![name("pay.admins"), name("gold")].into(),
                 key: Some("k3".into()),
                 token: has_token.then(|| AccessToken::new(claims, "https://idp").into()),
-                found_by: Some(name(found_by)),
+                found_by: Some(found_by.into()),
                 ..Caller::default()
             });
             let original = policy.enter(exchange).unwrap();
