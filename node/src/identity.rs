@@ -317,6 +317,11 @@ impl NodeIdentity {
         self.live.0.load().ca_pem.clone()
     }
 
+    /// The [`ca_fingerprint`] of the CA that signed this node's certificate.
+    pub(crate) fn ca_fingerprint(&self) -> String {
+        self.live.0.load().ca_fingerprint.clone()
+    }
+
     /// The SHA-256 digest of the CA's certificate (DER), as join tokens carry it.
     pub(crate) fn ca_sha256(&self) -> Result<[u8; 32], Error> {
         certificate_sha256(&self.ca_pem())

@@ -303,7 +303,7 @@ impl Node {
             certificate_expires_at_ms: cluster
                 .map_or(0, |cluster| cluster.identity.certificate_expires_at_ms()),
             ca: cluster
-                .map(|cluster| identity::ca_fingerprint(&cluster.identity.ca_pem()))
+                .map(|cluster| cluster.identity.ca_fingerprint())
                 .unwrap_or_default(),
             admin_certificate: self.settings.admin_certificate.clone(),
             policy_types: policy_types.join(" "),

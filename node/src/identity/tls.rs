@@ -20,7 +20,7 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 
-use super::{Error, Key, ca, certificate_error};
+use super::{Error, Key, ca, ca_fingerprint, certificate_error};
 
 /// The certificate of this node. Renewals replace it, and new handshakes use the newest one.
 #[derive(Debug)]
@@ -49,6 +49,8 @@ pub(super) struct Certificate {
     pub(super) pem: String,
     /// The certificate of the CA that signed it.
     pub(super) ca_pem: String,
+    /// The [`ca_fingerprint`] of `ca_pem`. Gossip needs it several times a second.
+    pub(super) ca_fingerprint: String,
     pub(super) expires_at_ms: u64,
 }
 
@@ -81,6 +83,7 @@ impl Certificate {
             certified,
             pem: pem.to_owned(),
             ca_pem: ca_pem.to_owned(),
+            ca_fingerprint: ca_fingerprint(ca_pem),
             expires_at_ms,
         })
     }
