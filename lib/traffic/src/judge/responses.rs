@@ -460,18 +460,37 @@ impl Responses {
 
     /// Adds up all clients, except the busiest addresses and consumers. Likewise for revisions.
     pub(super) fn keep_busiest(&mut self, addresses_max: usize, consumers_max: usize) {
-        let addresses = self.busiest(addresses_max, |key| key.address);
-        let revisions = self.busiest(REVISIONS_MAX, |key| Some(key.revision));
-        for (key, _) in &mut self.rows {
-            if !revisions.contains(&key.revision) {
-                key.revision = NO_REVISION;
+        // Rankings are expensive, so each is skipped if all values fit.
+        if self.count_runs(|key| key.address) > addresses_max {
+            let addresses = self.busiest(addresses_max, |key| key.address);
+            for (key, _) in &mut self.rows {
+                key.address
+                    .take_if(|address| addresses.binary_search(address).is_err());
             }
-            key.address
-                .take_if(|address| addresses.binary_search(address).is_err());
         }
 
-        let consumers = self.busiest(consumers_max, |key| key.consumer.clone());
-        self.keep_consumers(&consumers.into_iter().collect());
+        if self.count_runs(|key| key.revision) > REVISIONS_MAX {
+            let revisions = self.busiest(REVISIONS_MAX, |key| Some(key.revision));
+            for (key, _) in &mut self.rows {
+                if !revisions.contains(&key.revision) {
+                    key.revision = NO_REVISION;
+                }
+            }
+        }
+
+        if self.rows.len() > consumers_max {
+            let consumers = self.busiest(consumers_max, |key| key.consumer.clone());
+            self.keep_consumers(&consumers.into_iter().collect());
+        } else {
+            self.compact();
+        }
+    }
+
+    /// Counts the runs of adjacent rows with the same value. There are no more distinct values.
+    fn count_runs<T: Eq>(&self, field: impl Fn(&Key) -> T) -> usize {
+        self.rows
+            .chunk_by(|(left, _), (right, _)| field(left) == field(right))
+            .count()
     }
 
     /// Adds up all consumers except these.
@@ -582,5 +601,48 @@ impl Responses {
             }
             is_same
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, prelude::*};
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn skipped_rankings_change_nothing(
+            rows in vec((0..4_u8, 0..4_u8, 1..6_u64, any::<bool>(), 1..9_u32), 0..8),
+            kept in 1..4_usize,
+        ) {
+            let mut responses = Responses::default();
+            for (address, consumer, revision, is_error, count) in rows {
+                let key = Key {
+                    address: Some(IpAddr::from([192, 0, 2, address])),
+                    consumer: Some(Arc::from(consumer.to_string())),
+                    symptom: is_error.then_some(Symptom::Errors),
+                    revision,
+                    ..Key::default()
+                };
+                responses.rows.push((key, count));
+            }
+
+            let addresses = responses.busiest(kept, |key| key.address);
+            let consumers = responses.busiest(kept, |key| key.consumer.clone());
+            let revisions = responses.busiest(REVISIONS_MAX, |key| Some(key.revision));
+            let mut expected = responses.clone();
+            for (key, _) in &mut expected.rows {
+                key.address.take_if(|address| !addresses.contains(address));
+                key.consumer.take_if(|name| !consumers.contains(name));
+                if !revisions.contains(&key.revision) {
+                    key.revision = NO_REVISION;
+                }
+            }
+            expected.compact();
+
+            responses.keep_busiest(kept, kept);
+            prop_assert_eq!(responses, expected);
+        }
     }
 }
