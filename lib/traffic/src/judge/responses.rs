@@ -550,7 +550,10 @@ impl Responses {
 
     /// Returns the end for [`Self::age`], once a batch of slices is no longer recent.
     pub(super) fn find_aged(&self) -> Option<u64> {
-        let has_full_batch = self.times_s().len() >= RECENT_SLICES + AGING_BATCH_SLICES;
+        let older_rows = self.rows.partition_point(|(key, _)| key.at_s == OLDER_S);
+        let slices =
+            self.rows[older_rows..].chunk_by(|(left, _), (right, _)| left.at_s == right.at_s);
+        let has_full_batch = slices.count() >= RECENT_SLICES + AGING_BATCH_SLICES;
         has_full_batch.then(|| self.start_of_last(RECENT_SLICES))
     }
 
