@@ -14,7 +14,7 @@ use super::{
 use crate::{
     Counts, RequestStats, SUMMARY_ROWS_MAX,
     grid::Grid,
-    names::{Names, OTHERS},
+    names::{Names, OTHERS, OTHERS_ID},
     stats::Mergeable,
 };
 
@@ -48,6 +48,32 @@ fn busiest<'a, K: Ord + Copy, T: Mergeable>(
     );
     result.sort_unstable_by_key(|(key, _)| *key);
     result
+}
+
+/// Names in alphabetical order. The *rank* of a name is its index in that order.
+struct SortedNames<'a> {
+    names: Vec<&'a str>,
+    ranks_by_id: Vec<usize>,
+}
+
+impl<'a> SortedNames<'a> {
+    fn new(names: &'a Names) -> Self {
+        let mut sorted: Vec<(&str, usize)> = names.iter().zip(0..).collect();
+        sorted.sort_unstable();
+
+        let mut ranks_by_id = vec![0; sorted.len()];
+        for (rank, (_, id)) in sorted.iter().enumerate() {
+            ranks_by_id[*id] = rank;
+        }
+        Self {
+            names: sorted.into_iter().map(|(name, _)| name).collect(),
+            ranks_by_id,
+        }
+    }
+
+    fn rank(&self, id: u32) -> usize {
+        self.ranks_by_id[id as usize]
+    }
 }
 
 /// Writes each distinct name to a column once, so that rows can refer to names by position.
@@ -164,22 +190,27 @@ impl Counts {
             failures: self.grid_columns(&self.failures),
             ..Callers::default()
         };
-        let name =
-            |(route, consumer)| (self.routes.names.name(route), self.consumers.name(consumer));
-        let callers = self
-            .callers
-            .iter()
-            .map(|(ids, caller)| (name(*ids), caller));
-        let rows = busiest(callers, |(route, _)| (route, OTHERS));
+        // There are many more rows than names, so the rows are sorted by ranks instead of strings.
+        let routes = SortedNames::new(&self.routes.names);
+        let consumers = SortedNames::new(&self.consumers);
+        let callers = self.callers.iter().map(|((route, consumer), caller)| {
+            ((routes.rank(*route), consumers.rank(*consumer)), caller)
+        });
+        let rows = busiest(callers, |(route, _)| (route, consumers.rank(OTHERS_ID)));
 
-        // Number the distinct consumers in the order of their names.
-        let mut positions: BTreeMap<&str, u32> = rows
-            .iter()
-            .map(|((_, consumer), _)| (*consumer, 0))
-            .collect();
-        for (position, (consumer, entry)) in (0..).zip(&mut positions) {
-            part.consumers.push(consumer);
-            *entry = position;
+        // Number the consumers that have rows, in the order of their names.
+        let mut has_rows = vec![false; consumers.names.len()];
+        for ((_, consumer), _) in &rows {
+            has_rows[*consumer] = true;
+        }
+        let mut positions = Vec::with_capacity(has_rows.len());
+        let mut next = 0_u32;
+        for (name, has_rows) in consumers.names.iter().zip(has_rows) {
+            positions.push(next);
+            if has_rows {
+                part.consumers.push(name);
+                next += 1;
+            }
         }
 
         // The rows are sorted by route, so each route is stored once, with the number of its rows.
@@ -187,14 +218,13 @@ impl Counts {
         for ((route, consumer), caller) in &rows {
             if last_route != Some(*route) {
                 last_route = Some(*route);
-                part.routes.push(route);
+                part.routes.push(routes.names[*route]);
                 part.lengths.push(0);
             }
             if let Some(length) = part.lengths.last_mut() {
                 *length += 1;
             }
-            part.positions
-                .push(positions.get(consumer).copied().unwrap_or_default());
+            part.positions.push(positions[*consumer]);
             part.tallies.push(&caller.tally);
             part.idle_s.push(to_s.saturating_sub(caller.last_request_s));
         }

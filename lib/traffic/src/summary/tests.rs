@@ -1,4 +1,4 @@
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use base::clock::Timestamp;
 use proptest::prelude::*;
@@ -70,6 +70,36 @@ fn use_summary(summary: &Summary) {
 }
 
 proptest! {
+    #[test]
+    fn callers_are_in_the_order_of_their_names(
+        requests in proptest::collection::vec(("[a-c]{1,2}", "[a-c]{1,2}"), 0..30),
+    ) {
+        let mut counts = Counts::default();
+        counts.consumer_id("b-idle");
+        let mut expected = BTreeMap::<(&str, &str), u64>::new();
+        for (route, consumer) in &requests {
+            let record = Record {
+                route: counts.route_id(route),
+                consumer: counts.consumer_id(consumer),
+                status: 200,
+                ..Record::default()
+            };
+            counts.count(&record);
+            *expected.entry((route.as_str(), consumer.as_str())).or_default() += 1;
+        }
+
+        let summary = counts.summary(Timestamp::range_from_secs(0..60), Parts::ALL);
+        let callers = summary.callers.unwrap();
+        let routes: Vec<&str> = callers.routes.iter().collect();
+        let consumers: Vec<&str> = callers.consumers.iter().collect();
+        let mut rows = Vec::new();
+        for (route, consumer, stats) in callers.rows(60) {
+            rows.push(((routes[route], consumers[consumer]), stats.tally.requests));
+        }
+        prop_assert_eq!(rows, Vec::from_iter(expected));
+        prop_assert!(consumers.is_sorted() && !consumers.contains(&"b-idle"));
+    }
+
     #[test]
     fn any_bytes_are_decoded_or_rejected(bytes: Vec<u8>) {
         if let Ok(summary) = Summary::decode(&bytes, Parts::ALL) {
