@@ -2,6 +2,7 @@
 
 use std::{borrow::Cow, cmp::Reverse, collections::BTreeMap, ops::Range};
 
+use ahash::HashMap;
 use base::clock::Timestamp;
 
 use super::{
@@ -80,7 +81,7 @@ impl<'a> SortedNames<'a> {
 #[derive(Default)]
 struct Dictionary<'a> {
     column: StringColumn,
-    positions: BTreeMap<&'a str, u32>,
+    positions: HashMap<&'a str, u32>,
 }
 
 impl<'a> Dictionary<'a> {
