@@ -23,7 +23,10 @@ pub(super) fn has_user(host: &str) -> bool {
 /// Returns a path without the values of its parameters, such as `;jsessionid=…`.
 pub(super) fn path(path: &str) -> Cow<'_, str> {
     // `%3` covers the encoded semicolon in both cases: `%3B` and `%3b`.
-    if !path.contains(';') && !path.contains("%3") {
+    let bytes = path.as_bytes();
+    let may_have_parameters = memchr::memchr2_iter(b';', b'%', bytes)
+        .any(|at| matches!(bytes[at..], [b';', ..] | [b'%', b'3', ..]));
+    if !may_have_parameters {
         return path.into();
     }
     path.split('/')
@@ -114,6 +117,8 @@ mod tests {
             ("/a%3bid%3Dhush/b%3Bid=hush", "/a%3bid%3D/b%3Bid="),
             ("/a=1;x//..;/%3", "/a=1;x//..;/%3"),
             ("/é;é=é", "/é;é="),
+            ("/a%20b%%3Bid=hush", "/a%20b%%3Bid="),
+            ("/a%20b=1%", "/a%20b=1%"),
         ] {
             assert_eq!(path(sent), expected);
         }
