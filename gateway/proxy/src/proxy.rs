@@ -108,7 +108,7 @@ pub(crate) async fn handle(
     body: Incoming,
     stream: Option<Rc<Stream>>,
 ) -> Response<ClientBody> {
-    let ending = Box::new(Ending::begin(services.clone(), connection.clone(), stream));
+    let ending = Ending::begin(services.clone(), connection.clone(), stream);
     let id = services.ids.for_request(&head.headers, connection.trusted);
     // HTTP/2 heads are converted, so that all later phases see one format.
     let head_error = if ending.stream.is_some() {

@@ -87,7 +87,7 @@ impl Ending {
         services: Rc<Services>,
         connection: Rc<Connection>,
         stream: Option<Rc<Stream>>,
-    ) -> Self {
+    ) -> Box<Self> {
         connection.begin_exchange();
         Self::new(services, connection, stream, Initiator::Client)
     }
@@ -97,22 +97,24 @@ impl Ending {
         services: &Rc<Services>,
         connection: &Rc<Connection>,
     ) -> Box<Self> {
-        Box::new(Self::new(
+        Self::new(
             services.clone(),
             connection.clone(),
             None,
             Initiator::Gateway,
-        ))
+        )
     }
 
-    #[inline]
     fn new(
         services: Rc<Services>,
         connection: Rc<Connection>,
         stream: Option<Rc<Stream>>,
         initiator: Initiator,
-    ) -> Self {
-        Self {
+    ) -> Box<Self> {
+        let began = timer::refresh();
+        // Allocating first lets the compiler write the fields directly to the heap.
+        let memory = Box::new_uninit();
+        let ending = Self {
             services,
             connection,
             stream,
@@ -125,11 +127,12 @@ impl Ending {
             resources: Vec::new(),
             cost: None,
             bytes_out: 0,
-            began: timer::refresh(),
+            began,
             latency: None,
             call: None,
             initiator,
-        }
+        };
+        Box::write(memory, ending)
     }
 
     /// Reports a panic that ended request `id` before its response began. Returns the error for the
