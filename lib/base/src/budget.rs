@@ -159,10 +159,13 @@ impl Permit {
     /// Acquires more units. Returns `false` and acquires nothing if that would exceed a limit.
     pub fn grow(&mut self, amount: usize) -> bool {
         let held = self.held_by_network().saturating_add(amount);
-        for (index, counter) in self.counters().enumerate() {
-            if !counter.try_add(amount, held) {
+        let counters = self.counters();
+        for (index, counter) in counters.iter().enumerate() {
+            if let Some(counter) = counter
+                && !counter.try_add(amount, held)
+            {
                 // Roll back the counters that had room.
-                for earlier in self.counters().take(index) {
+                for earlier in counters[..index].iter().flatten() {
                     earlier.subtract(amount);
                 }
                 return false;
@@ -197,7 +200,8 @@ impl Permit {
     }
 
     /// Returns the counters that include this permit.
-    fn counters(&self) -> impl Iterator<Item = Counter<'_>> {
+    #[inline]
+    fn counters(&self) -> [Option<Counter<'_>>; 3] {
         let budget = &*self.budget;
         let network = self.used_by_network().map(|used| Counter {
             used,
@@ -214,13 +218,13 @@ impl Permit {
             max: budget.max,
             reserve: if network.is_some() { budget.reserve } else { 0 },
         };
-        network.into_iter().chain(unauthenticated).chain([total])
+        [network, unauthenticated, Some(total)]
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        for counter in self.counters() {
+        for counter in self.counters().iter().flatten() {
             counter.subtract(self.amount);
         }
     }
