@@ -16,6 +16,7 @@ mod steps;
 mod tests;
 
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     ops::Range,
     sync::Arc,
@@ -164,15 +165,18 @@ impl RouteGroup {
         &self,
         nodes: impl IntoIterator<Item = &'a BTreeMap<String, Responses>>,
     ) -> Responses {
-        let mut sum = Responses::default();
+        let mut parts: Vec<Cow<'_, Responses>> = Vec::new();
         for node in nodes {
             for series in self.routes.iter().filter_map(|route| node.get(route)) {
-                sum.merge(series);
+                parts.push(Cow::Borrowed(series));
             }
             for series in self.receivers.iter().filter_map(|route| node.get(route)) {
-                sum.merge(&series.with_symptom(Symptom::ClientErrors));
+                parts.push(Cow::Owned(series.with_symptom(Symptom::ClientErrors)));
             }
         }
+
+        let mut sum = Responses::default();
+        sum.merge_all(parts.iter().map(|part| &**part));
         sum
     }
 }

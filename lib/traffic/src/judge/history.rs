@@ -380,13 +380,15 @@ impl History {
         watcher: Watcher,
         routes: impl Iterator<Item = &'r str>,
     ) -> Measurement {
-        let mut sum = Measurement::default();
         let measurements = &self.measurements[watcher as usize];
+        let mut parts = Vec::new();
         let mut measured = 0;
         for (name, measurement) in routes.filter_map(|name| measurements.get_key_value(name)) {
-            sum.merge(measurement);
+            parts.push(measurement);
             measured |= route_set(name);
         }
+        let mut sum = Measurement::default();
+        sum.merge_all(&parts);
 
         // A regular of other routes may never have had access to these.
         if let Some(before) = &self.before_change {

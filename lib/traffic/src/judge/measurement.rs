@@ -214,10 +214,19 @@ impl Measurement {
 
     /// Adds the measurement of another node or route. It begins when the last of them does.
     pub fn merge(&mut self, other: &Self) {
-        self.before.merge(&other.before);
-        self.after.merge(&other.after);
-        self.visits.merge(&other.visits);
-        self.from_s = self.from_s.max(other.from_s);
+        self.merge_all(&[other]);
+    }
+
+    /// Like [`Self::merge`] for each of `others`, but without sorting all rows each time.
+    pub(super) fn merge_all(&mut self, others: &[&Self]) {
+        self.before
+            .merge_all(others.iter().map(|other| &other.before));
+        self.after
+            .merge_all(others.iter().map(|other| &other.after));
+        for other in others {
+            self.visits.merge(&other.visits);
+            self.from_s = self.from_s.max(other.from_s);
+        }
     }
 
     /// Returns the measurement without the delays of busy machines.

@@ -180,17 +180,32 @@ pub(super) fn whole_seconds(times: &Range<Timestamp>) -> Range<u64> {
 impl Responses {
     /// Adds the responses of another node or route in about the same time. Their rates add up.
     pub fn merge(&mut self, other: &Self) {
-        let existing = self.sum().requests();
-        let added = other.sum().requests();
-        // Choose the length so that the merged rate is the sum of both rates.
-        let seconds = (existing as f64 + added as f64) / (self.rate(existing) + other.rate(added));
-        #[expect(
-            clippy::cast_possible_truncation,
-            reason = "it lies between the two lengths"
-        )]
-        let seconds = seconds.round() as u64;
-        self.seconds = seconds;
-        self.rows.extend_from_slice(&other.rows);
+        self.merge_all([other]);
+    }
+
+    /// Like [`Self::merge`] for each of `others`, but without sorting all rows each time.
+    pub fn merge_all<'a>(&mut self, others: impl IntoIterator<Item = &'a Self>) {
+        let mut existing = self.sum().requests();
+        let mut compacted_rows = self.rows.len();
+        for other in others {
+            // Bound the memory that rows with equal keys take.
+            if self.rows.len() > 2 * compacted_rows {
+                self.compact();
+                compacted_rows = self.rows.len();
+            }
+
+            let added = other.sum().requests();
+            // Choose the length so that the merged rate is the sum of both rates.
+            let rate = self.rate(existing) + other.rate(added);
+            #[expect(
+                clippy::cast_possible_truncation,
+                reason = "it lies between the two lengths"
+            )]
+            let seconds = ((existing as f64 + added as f64) / rate).round() as u64;
+            self.seconds = seconds;
+            self.rows.extend_from_slice(&other.rows);
+            existing += added;
+        }
         self.compact();
     }
 
@@ -613,7 +628,41 @@ mod tests {
 
     use super::*;
 
+    fn table() -> impl Strategy<Value = Responses> {
+        let row = (0..20_u64, 0..3_u64, 1..1_000_u32).prop_map(|(at_s, revision, count)| {
+            let key = Key {
+                at_s,
+                revision,
+                ..Key::default()
+            };
+            (key, count)
+        });
+        (vec(row, 0..8), 0..100_u64).prop_map(|(rows, seconds)| Responses { rows, seconds })
+    }
+
     proptest! {
+        #[test]
+        fn merged_tables_have_the_sums_of_the_counts_and_rates(tables in vec(table(), 0..30)) {
+            let mut counts = BTreeMap::<Key, u32>::new();
+            let mut requests = 0.0;
+            let mut seconds = 0.0_f64;
+            for table in &tables {
+                let mut added = 0.0;
+                for (key, count) in &table.rows {
+                    *counts.entry(key.clone()).or_default() += count;
+                    added += f64::from(*count);
+                }
+                let rate = requests / seconds.max(1.0) + added / table.seconds.max(1) as f64;
+                requests += added;
+                seconds = if rate > 0.0 { (requests / rate).round() } else { 0.0 };
+            }
+
+            let mut merged = Responses::default();
+            merged.merge_all(&tables);
+            prop_assert_eq!(merged.rows, Vec::from_iter(counts));
+            prop_assert_eq!(merged.seconds as f64, seconds);
+        }
+
         #[test]
         fn skipped_rankings_change_nothing(
             rows in vec((0..4_u8, 0..4_u8, 1..6_u64, any::<bool>(), 1..9_u32), 0..8),
