@@ -18,7 +18,7 @@ use crate::{
 pub const HIDDEN: &str = "<hidden from viewers>";
 
 /// Substrings that mark a name as a credential.
-const CREDENTIAL_SUBSTRINGS: [&str; 14] = [
+const CREDENTIAL_SUBSTRINGS: [Marker; 14] = markers([
     "authorization",
     "authentication",
     "apikey",
@@ -33,20 +33,63 @@ const CREDENTIAL_SUBSTRINGS: [&str; 14] = [
     "signature",
     "token",
     "websocket-protocol",
-];
+]);
 /// Whole words that mark a name as a credential, as in `x-auth-user`.
-const CREDENTIAL_WORDS: [&str; 10] = [
+const CREDENTIAL_WORDS: [Marker; 10] = markers([
     "auth", "cred", "creds", "key", "pass", "pin", "pwd", "sid", "sig", "sign",
-];
+]);
+
+/// A text that marks a name as a credential.
+#[derive(Clone, Copy)]
+struct Marker {
+    text: &'static str,
+    /// The [`letter_set`] of the text.
+    letters: u32,
+}
+
+const fn markers<const N: usize>(texts: [&'static str; N]) -> [Marker; N] {
+    let mut markers = [Marker {
+        text: "",
+        letters: 0,
+    }; N];
+    let mut index = 0;
+    while index < N {
+        markers[index].text = texts[index];
+        markers[index].letters = letter_set(texts[index]);
+        index += 1;
+    }
+    markers
+}
+
+/// Returns a set with one bit for each letter of a text, in either case. Other bytes share these
+/// bits.
+const fn letter_set(text: &str) -> u32 {
+    let mut letters = 0;
+    let mut rest = text.as_bytes();
+    while let [byte, tail @ ..] = rest {
+        letters |= 1 << (*byte % 32);
+        rest = tail;
+    }
+    letters
+}
 
 /// Returns true if a header, cookie or query parameter with this name usually contains a
 /// credential.
 pub fn is_credential(name: &str) -> bool {
-    let has_substring = CREDENTIAL_SUBSTRINGS
-        .iter()
-        .any(|substring| contains_ignoring_case(name, substring));
-    let mut words = name.split(|char: char| !char.is_ascii_alphanumeric());
-    has_substring || words.any(is_credential_word)
+    // The headers of requests are checked too. Most names lack a letter of each marker, which saves
+    // the search.
+    let missing_letters = !letter_set(name);
+    for marker in &CREDENTIAL_SUBSTRINGS {
+        if marker.letters & missing_letters == 0 && contains_ignoring_case(name, marker.text) {
+            return true;
+        }
+    }
+    for marker in &CREDENTIAL_WORDS {
+        if marker.letters & missing_letters == 0 && contains_word(name, marker.text) {
+            return true;
+        }
+    }
+    false
 }
 
 fn contains_ignoring_case(text: &str, part: &str) -> bool {
@@ -55,10 +98,9 @@ fn contains_ignoring_case(text: &str, part: &str) -> bool {
         .any(|window| window.eq_ignore_ascii_case(part.as_bytes()))
 }
 
-fn is_credential_word(word: &str) -> bool {
-    CREDENTIAL_WORDS
-        .iter()
-        .any(|listed| listed.eq_ignore_ascii_case(word))
+fn contains_word(text: &str, word: &str) -> bool {
+    text.split(|char: char| !char.is_ascii_alphanumeric())
+        .any(|part| part.eq_ignore_ascii_case(word))
 }
 
 /// Replaces all texts in an object that can be credentials by [`HIDDEN`], as a whole or in parts.
@@ -212,6 +254,20 @@ mod tests {
             "x-design",
         ] {
             assert!(!is_credential(name), "{name}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn the_letters_of_a_name_never_rule_out_a_marker_that_it_contains(
+            name in "([a-zA-Z0-9_.é-]|-|jWt|KEY|Sig|toKen|webSocket-protocol){0,5}",
+        ) {
+            let lower = name.to_ascii_lowercase();
+            let has_substring = CREDENTIAL_SUBSTRINGS
+                .iter()
+                .any(|marker| lower.contains(marker.text));
+            let has_word = CREDENTIAL_WORDS.iter().any(|marker| contains_word(&name, marker.text));
+            assert_eq!(is_credential(&name), has_substring || has_word);
         }
     }
 
