@@ -4,7 +4,6 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Version, header};
-use memchr::memchr;
 
 use super::{ParseError, buffers, lines::Lines};
 use crate::message::{
@@ -79,7 +78,7 @@ pub(crate) fn read_trailers(trailers: &Bytes, lines: &Lines) -> Result<HeaderMap
 fn parse_line(head: &Bytes, bounds: Range<usize>) -> Result<(HeaderName, HeaderValue), ParseError> {
     let start = bounds.start;
     let line = &head[bounds];
-    let colon = memchr(b':', line).ok_or_else(|| invalid_name_error(line))?;
+    let colon = find_colon(line).ok_or_else(|| invalid_name_error(line))?;
     let name = parse_name(&line[..colon])?;
 
     let trimmed = trim_value(line, colon + 1);
@@ -87,6 +86,23 @@ fn parse_line(head: &Bytes, bounds: Range<usize>) -> Result<(HeaderName, HeaderV
     let bytes = head.slice(start + trimmed.start..start + trimmed.end);
     let value = HeaderValue::from_maybe_shared(bytes).map_err(|_| ParseError::Syntax)?;
     Ok((name, value))
+}
+
+/// Returns the position of the first colon. Names are so short that a call of `memchr` would cost
+/// more than the search, so this function tests eight bytes at a time.
+#[inline]
+fn find_colon(line: &[u8]) -> Option<usize> {
+    let mut start = 0;
+    while let Some(word) = line[start..].first_chunk() {
+        // Each colon becomes zero. The lowest zero byte is the first to borrow in the subtraction.
+        let word = u64::from_le_bytes(*word) ^ u64::from_le_bytes([b':'; 8]);
+        let borrows = word.wrapping_sub(0x0101_0101_0101_0101) & !word & 0x8080_8080_8080_8080;
+        if borrows != 0 {
+            return Some(start + borrows.trailing_zeros() as usize / 8);
+        }
+        start += 8;
+    }
+    (start..line.len()).find(|position| line[*position] == b':')
 }
 
 /// Parses a name. The most common names need no conversion to lower case and no validation. For
@@ -216,6 +232,21 @@ mod tests {
             ["b c", ""]
         );
         assert_eq!(framing, Framing::default());
+    }
+
+    #[test]
+    fn the_first_colon_is_found_among_any_other_bytes() {
+        for filler in 0..=u8::MAX {
+            for colon in 0..20 {
+                let mut line = [filler; 22];
+                line[colon] = b':';
+                line[colon + 2] = b':';
+                for length in 0..=line.len() {
+                    let line = &line[..length];
+                    assert_eq!(find_colon(line), memchr::memchr(b':', line), "{line:?}");
+                }
+            }
+        }
     }
 
     #[test]
