@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The tools that the Python benchmarks need.
-const TOOLS: [Tool; 15] = [
+const TOOLS: [Tool; 16] = [
     Tool::Python,
     Tool::Curl,
     Tool::Iproute,
@@ -39,6 +39,7 @@ const TOOLS: [Tool; 15] = [
     Tool::Etcd,
     Tool::Keepalived,
     Tool::UtilLinux,
+    Tool::Valgrind,
 ];
 /// The Rust benchmarks that start real nodes. The others measure code in their own process.
 const RUST_ON_NODES: [&str; 2] = ["limits_live", "training"];
@@ -212,7 +213,9 @@ fn run_full(sh: &Shell, benchmark: &Benchmark, arguments: &[String]) -> Result<(
             tools::install(sh, &TOOLS)?;
             tools::install(sh, benchmark.conda_tools())?;
             tools::install(sh, benchmark.full_run_tools())?;
-            build_measured_node(sh, &release_dir)?;
+            if !arguments.iter().any(|word| word.starts_with("--build")) {
+                build_measured_node(sh, &release_dir)?;
+            }
             release_dir
         }
         Language::Rust if RUST_ON_NODES.contains(&benchmark.name.as_str()) => {
@@ -235,6 +238,8 @@ fn build_measured_node(sh: &Shell, release_dir: &Path) -> Result<()> {
             sh,
             "cargo build --release --locked --package gwnode --package ctl"
         )
+        // Profilers need the symbols.
+        .args(["--config", "profile.release.package.gwnode.strip=false"])
         .run()?;
         sh.set_var("PHALANX_GWNODE", release_dir.join("gwnode"));
     }

@@ -98,6 +98,8 @@ pub(crate) enum Tool {
     Tomcat,
     /// mount, nsenter, setpriv and unshare.
     UtilLinux,
+    /// With vgdb.
+    Valgrind,
     Wrk,
 }
 
@@ -242,6 +244,10 @@ impl Tool {
                     "usr/bin/setpriv",
                     "usr/bin/unshare",
                 ],
+            ),
+            Self::Valgrind => debian_only(
+                &["valgrind"],
+                &["usr/bin/valgrind.bin", "usr/bin/valgrind", "usr/bin/vgdb"],
             ),
             Self::Wrk => debian(&["wrk"], &["usr/bin/wrk"]),
         }

@@ -37,7 +37,7 @@ from harness import sizes
 from harness.backends import NGINX_FILES, NGINX_LUA, NGINX_PROXY, run_nginx, start_nginx
 from harness.client import Client, encode_request
 from harness.load import HANDSHAKES_S, Wrk
-from harness.nodes import Node, create_certificate, form_cluster, upstream
+from harness.nodes import GWNODE, Node, create_certificate, form_cluster, upstream
 from harness.processes import Process, check, free_port, repeating, temporary_file, temporary_path, until
 from harness.report import print_heading, print_row
 from harness.sizes import add_size, size
@@ -124,7 +124,12 @@ def add_options(parser):
 def prepare(_options):
     # PSS divides shared pages among processes, so the origin is no node.
     origin = start_nginx(f"return 200 {'x' * 1024};")
-    nodes = [start_logging_node() for _ in range(NODES)]
+    return origin, *start_cluster(origin, GWNODE, WORKERS)
+
+
+def start_cluster(origin, program, workers):
+    """Returns the nodes, which have no routes yet, and the API keys."""
+    nodes = [start_logging_node(program, workers) for _ in range(NODES)]
     form_cluster(nodes)
 
     first = nodes[0]
@@ -132,13 +137,13 @@ def prepare(_options):
     first.apply(upstreams={"origin": upstream(origin.port)}, policies=POLICIES,
                 consumers={name: {} for name in CONSUMERS})
     keys = {name: first.issue_key(name)["key"] for name in CONSUMERS}
-    return origin, nodes, Credentials("X-Api-Key", keys)
+    return nodes, Credentials("X-Api-Key", keys)
 
 
-def start_logging_node():
+def start_logging_node(program, workers):
     tls_port = free_port()
-    node = Node("--workers", WORKERS, "--io-uring", "off", "--proxy-tls", f"127.0.0.1:{tls_port}",
-                "--access-log", temporary_path("access.log"), "--log-format", "json")
+    node = Node("--workers", workers, "--io-uring", "off", "--proxy-tls", f"127.0.0.1:{tls_port}",
+                "--access-log", temporary_path("access.log"), "--log-format", "json", program=program)
     node.tls_port = tls_port
     return node
 

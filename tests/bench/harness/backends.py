@@ -50,7 +50,7 @@ def start_nginx(server, http="", origin=None, listen=""):
         http += f"upstream origin {{ server 127.0.0.1:{origin.port}; keepalive 256; {keepalive} }} {NGINX_PROXY}"
     nginx = run_nginx(f"""
         {NGINX_LUA}
-        events {{}}
+        events {{ worker_connections 2048; }}
         http {{ {NGINX_FILES} {keepalive} {http}
           server {{ listen 127.0.0.1:{port} {listen}; {server} }}
         }}""")

@@ -51,6 +51,14 @@ class Client(http.client.HTTPConnection):
         response.body = response.read()
         return response
 
+    def send_encoded(self, request):
+        """Like `send_request`, for the bytes from `encode_request`."""
+        self.send(request)
+        response = http.client.HTTPResponse(self.sock)
+        response.begin()
+        response.body = response.read()
+        return response
+
     def status(self, *request):
         return self.send_request(*request).status
 

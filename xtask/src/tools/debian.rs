@@ -30,6 +30,7 @@ pub(super) fn set_environment(sh: &Shell) -> Result<()> {
     sh.set_var("PHALANX_NGINX_MODULES", root.join("usr/lib/nginx/modules"));
     sh.set_var("LUA_PATH", root.join("usr/share/lua/5.1/?.lua;;"));
     sh.set_var("LUA_CPATH", libraries.join("lua/5.1/?.so;;"));
+    sh.set_var("VALGRIND_LIB", root.join("usr/libexec/valgrind"));
     configure_fonts(sh)
 }
 
