@@ -133,7 +133,7 @@ async fn answer(node: &Arc<Node>, request: Request<Incoming>, origin: &Origin) -
             .response(&request_id)
     });
     tracing::debug!(%method, path, status = response.status().as_u16(), request_id, "admin");
-    if let Ok(id) = header::HeaderValue::from_str(&request_id) {
+    if let Ok(id) = base::header_value::from_text(&request_id) {
         response.headers_mut().insert("x-request-id", id);
     }
     response

@@ -50,7 +50,7 @@ pub fn take_private_cookies(headers: &mut HeaderMap, prefixes: &[&str]) -> Optio
     let line = pairs.join(&b"; "[..]);
     remove_cookies(headers, is_private);
 
-    let mut line = HeaderValue::try_from(line).ok()?;
+    let mut line = HeaderValue::from_maybe_shared(bytes::Bytes::from(line)).ok()?;
     line.set_sensitive(true);
     Some(PrivateCookies(HeaderMap::from_iter([(
         header::COOKIE,

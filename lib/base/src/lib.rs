@@ -16,6 +16,7 @@ pub mod cookie;
 pub mod file;
 pub mod handover;
 pub mod hash_secret;
+pub mod header_value;
 pub mod hex;
 pub mod html;
 pub mod log_limit;

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use base::regex::RegexError;
-use http::{HeaderName, HeaderValue};
+use http::HeaderName;
 use regex_syntax::hir::Hir;
 
 /// The maximum length of a host name (RFC 1035, section 2.3.4).
@@ -178,7 +178,7 @@ pub fn is_hop_by_hop(name: &str) -> bool {
 
 /// Accepts a header value without ASCII control characters, except tabs.
 pub(super) fn check_header_value(text: &str) -> Result<(), String> {
-    HeaderValue::from_str(text)
+    base::header_value::from_text(text)
         .map(drop)
         .map_err(|_| format!("{text:?} is not a valid header value"))
 }

@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, str, sync::Arc};
 
 use base::cidr::Cidr;
 use expression::{EvalError, Program, Scope};
-use http::{HeaderValue, Method, header};
+use http::{Method, header};
 use model::{Kind, Name, policy::Reference};
 use policy::{
     BodyUse, BuildContext, BuildResult, Declaration, Exchange, FieldNames, Policy, PolicyType,
@@ -494,7 +494,7 @@ fn refuse(exchange: &mut Exchange<'_>, denial: &Denial<'_>) -> Refusal {
             r#"Bearer error="insufficient_scope", scope="{}""#,
             scopes.join(" ")
         );
-        if let Ok(value) = HeaderValue::try_from(challenge) {
+        if let Ok(value) = base::header_value::from_text(challenge) {
             refusal.headers.push((header::WWW_AUTHENTICATE, value));
         }
     }

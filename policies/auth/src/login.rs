@@ -378,7 +378,7 @@ impl Login {
 
         if self.rules.forwards_token
             && let Some(token) = session.access_token()
-            && let Ok(mut value) = HeaderValue::try_from(format!("Bearer {token}"))
+            && let Ok(mut value) = base::header_value::from_text(format!("Bearer {token}"))
         {
             value.set_sensitive(true);
             exchange.headers.insert(header::AUTHORIZATION, value);

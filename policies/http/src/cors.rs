@@ -274,7 +274,7 @@ fn has_wildcard(names: &[String]) -> bool {
 
 /// Returns a header value that lists these names, or `None` if there are none.
 fn join_names(names: &[String]) -> Option<HeaderValue> {
-    HeaderValue::try_from(names.join(", "))
+    base::header_value::from_text(names.join(", "))
         .ok()
         .filter(|value| !value.is_empty())
 }
@@ -489,7 +489,7 @@ fn extend_list(response: &mut HeaderMap, list: HeaderName, added: &[HeaderName])
         }
     }
 
-    if let Ok(names) = HeaderValue::try_from(names.join(", "))
+    if let Ok(names) = base::header_value::from_text(names.join(", "))
         && !names.is_empty()
     {
         response.insert(list, names);

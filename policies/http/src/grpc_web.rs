@@ -98,7 +98,7 @@ impl Policy for GrpcWeb {
         };
 
         let is_text = accepts_text(exchange.headers).unwrap_or(request_type.is_text);
-        if let Ok(grpc) = HeaderValue::try_from(format!("{GRPC}{}", request_type.rest)) {
+        if let Ok(grpc) = base::header_value::from_text(format!("{GRPC}{}", request_type.rest)) {
             exchange.headers.insert(header::CONTENT_TYPE, grpc);
         }
         if request_type.is_text {
@@ -187,7 +187,7 @@ impl ResponseHook for ToGrpcWeb {
         }
 
         let media_type = if self.is_text { TEXT } else { WEB };
-        let content_type = HeaderValue::try_from(format!("{media_type}{rest}"));
+        let content_type = base::header_value::from_text(format!("{media_type}{rest}"));
         let headers = response.headers_mut();
         if let Ok(content_type) = content_type {
             headers.insert(header::CONTENT_TYPE, content_type);

@@ -99,7 +99,7 @@ impl RefusalSpec {
         }
 
         let content_type = self.content_type.as_deref().unwrap_or(DEFAULT_CONTENT_TYPE);
-        let Ok(content_type) = HeaderValue::from_str(content_type) else {
+        let Ok(content_type) = base::header_value::from_text(content_type) else {
             let message = "is not a valid header value";
             violations.add(format!("{path}.content_type"), message.to_owned());
             return None;

@@ -270,7 +270,7 @@ impl Transcode {
             Match::OtherMethods(allowed) => {
                 let text = "This path has other methods: see the header Allow.";
                 let mut refusal = Refusal::new(Code::NotFound, reasons::OPERATION_UNKNOWN, text);
-                if let Ok(allow) = HeaderValue::try_from(allowed.join(", ")) {
+                if let Ok(allow) = base::header_value::from_text(allowed.join(", ")) {
                     refusal.headers.push((header::ALLOW, allow));
                 }
                 Err(refusal.with_status(StatusCode::METHOD_NOT_ALLOWED))

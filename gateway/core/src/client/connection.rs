@@ -207,7 +207,7 @@ impl Connection {
         Self {
             peer,
             local: None,
-            peer_value: HeaderValue::try_from(address)
+            peer_value: base::header_value::from_text(address)
                 .unwrap_or(HeaderValue::from_static("unknown")),
             trusted,
             is_identity_trusted: false,

@@ -162,7 +162,7 @@ mod tests {
     fn head(version: Version, target: &str, hosts: &[&str]) -> Parts {
         let mut request = Request::get(target).version(version);
         for host in hosts {
-            request = request.header(header::HOST, *host);
+            request = request.header(header::HOST, host.as_bytes());
         }
         request.body(()).unwrap().into_parts().0
     }

@@ -163,8 +163,8 @@ pub fn make_private<B>(response: &mut Response<B>) {
 
     directives.retain(|directive| applies_to_private(directive));
     directives.push("private");
-    let value =
-        HeaderValue::try_from(directives.join(", ")).unwrap_or(HeaderValue::from_static("private"));
+    let value = base::header_value::from_text(directives.join(", "))
+        .unwrap_or(HeaderValue::from_static("private"));
     headers.insert(header::CACHE_CONTROL, value);
     response.extensions_mut().insert(AddedPrivate);
 }
@@ -187,7 +187,7 @@ pub fn remove_charset(headers: &mut HeaderMap) {
     if let Some(content_type) = headers.get(header::CONTENT_TYPE)
         && let Ok(content_type) = content_type.to_str()
         && let Some(stripped) = decoding::without_charset(content_type)
-        && let Ok(value) = HeaderValue::try_from(stripped)
+        && let Ok(value) = base::header_value::from_text(stripped)
     {
         headers.insert(header::CONTENT_TYPE, value);
     }
@@ -220,7 +220,7 @@ pub fn map_tags(
     }
 
     let mapped: Vec<String> = tags.into_iter().filter_map(&mut map).collect();
-    match HeaderValue::try_from(mapped.join(", ")) {
+    match base::header_value::from_text(mapped.join(", ")) {
         Ok(value) if !mapped.is_empty() => {
             headers.insert(name, value);
         }

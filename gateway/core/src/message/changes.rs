@@ -389,7 +389,10 @@ impl HeaderText {
             Self::Expressions(template) => template,
         };
         let texts = render_limited(template, facts, cost_max)?;
-        let values: Result<Vec<_>, _> = texts.into_iter().map(HeaderValue::try_from).collect();
+        let values: Result<Vec<_>, _> = texts
+            .into_iter()
+            .map(base::header_value::from_text)
+            .collect();
         values.map_err(|_| {
             EvalError::invalid(format!("the value of the header {name} is not valid"))
                 .with_names(template.names())
@@ -432,7 +435,7 @@ pub(super) fn header_value(
     path: &str,
     violations: &mut Violations,
 ) -> Option<HeaderValue> {
-    let parsed = HeaderValue::from_str(value).ok();
+    let parsed = base::header_value::from_text(value).ok();
     if parsed.is_none() {
         violations.add(
             path.to_owned(),

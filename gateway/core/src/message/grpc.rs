@@ -297,7 +297,7 @@ fn encode_message(text: &str) -> HeaderValue {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
     let encoded = utf8_percent_encode(text, ESCAPED).to_string();
     // The string is printable ASCII now, so this can't fail.
-    HeaderValue::try_from(encoded).unwrap_or(HeaderValue::from_static(""))
+    base::header_value::from_text(encoded).unwrap_or(HeaderValue::from_static(""))
 }
 
 /// Copies the status of a call from the trailers to the head, for a response that is in memory.

@@ -104,10 +104,11 @@ pub fn parse(lines: &[(String, String)], lines_max: usize) -> Result<HeaderMap, 
     for (name, value) in lines {
         let key = HeaderName::from_bytes(name.as_bytes())
             .map_err(|_| ParseHeadersError::InvalidName(name.clone()))?;
-        let value = HeaderValue::from_str(value).map_err(|_| ParseHeadersError::InvalidValue {
-            name: name.clone(),
-            value: value.clone(),
-        })?;
+        let value =
+            base::header_value::from_text(value).map_err(|_| ParseHeadersError::InvalidValue {
+                name: name.clone(),
+                value: value.clone(),
+            })?;
         headers.append_line(key, value);
     }
     Ok(headers)

@@ -106,7 +106,7 @@ fn set_host(headers: &mut HeaderMap, authority: &Authority) -> Result<(), ErrorR
             "The Host header and :authority have different hosts",
         )),
         None => {
-            let host = HeaderValue::try_from(authority)
+            let host = base::header_value::from_text(authority)
                 .map_err(|_| ErrorResponse::bad_request("The :authority is not valid"))?;
             headers.insert(header::HOST, host);
             Ok(())

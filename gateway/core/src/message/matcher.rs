@@ -489,7 +489,6 @@ fn format_value(actual: Option<Cow<'_, [u8]>>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use http::HeaderValue;
 
     use super::*;
 
@@ -508,7 +507,7 @@ mod tests {
         for (name, value) in headers {
             map.try_append(
                 HeaderName::from_bytes(name.as_bytes()).unwrap(),
-                HeaderValue::from_str(value).unwrap(),
+                base::header_value::from_text(*value).unwrap(),
             )
             .unwrap();
         }

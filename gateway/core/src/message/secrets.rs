@@ -64,7 +64,7 @@ pub fn header_value(
     let text = text(spec, secrets, path, violations)?;
     // Receivers strip white space at both ends of a value (RFC 9110, section 5.5).
     let is_trimmed = text.trim_matches([' ', '\t']).len() == text.len();
-    if is_trimmed && let Ok(mut value) = HeaderValue::from_str(&text) {
+    if is_trimmed && let Ok(mut value) = base::header_value::from_text(&text) {
         value.set_sensitive(true);
         return Some(value);
     }
@@ -210,7 +210,8 @@ impl AddedSecrets {
                 .collect();
             if redacted != text {
                 // If the result is invalid, send an empty value rather than the secret.
-                *value = HeaderValue::try_from(redacted).unwrap_or(HeaderValue::from_static(""));
+                *value =
+                    base::header_value::from_text(redacted).unwrap_or(HeaderValue::from_static(""));
             }
         }
     }

@@ -35,7 +35,7 @@ pub(crate) fn to_http1(
 
     let mut random = [0; KEY_BYTES];
     rand::fill(&mut random).map_err(|_| ErrorResponse::unavailable(Reason::Internal))?;
-    let key = HeaderValue::try_from(STANDARD.encode(random))
+    let key = base::header_value::from_text(STANDARD.encode(random))
         .map_err(|_| ErrorResponse::unavailable(Reason::Internal))?;
 
     head.method = Method::GET;
@@ -81,7 +81,7 @@ pub fn accept_for_request<B: Body>(request: &Request<B>) -> Result<HeaderValue, 
     }
 
     if let Some(key) = valid_key(headers)
-        && let Ok(accept) = HeaderValue::try_from(accept_value(key))
+        && let Ok(accept) = base::header_value::from_text(accept_value(key))
     {
         return Ok(accept);
     }

@@ -5,7 +5,7 @@ use std::{collections::HashMap, error::Error, io, sync::Arc, time::Duration};
 use base::address::without_brackets;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use http::{HeaderValue, Request, Response, Uri, header};
+use http::{Request, Response, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -211,7 +211,7 @@ fn to_origin_form(mut request: Request<Bytes>) -> Request<Full<Bytes>> {
     let uri = std::mem::take(request.uri_mut());
     if let Some(authority) = uri.authority()
         && let Some(host) = authority.as_str().rsplit('@').next()
-        && let Ok(host) = HeaderValue::from_str(host)
+        && let Ok(host) = base::header_value::from_text(host)
     {
         request.headers_mut().append_line(header::HOST, host);
     }

@@ -139,7 +139,7 @@ fn basic_authorization(credentials: &str) -> Option<HeaderValue> {
     // Unlike in a form, `+` is not a space.
     let escaped = credentials.replace('+', "%2B");
     let encoded = STANDARD.encode(base::percent::decode_form(&escaped));
-    let mut value = HeaderValue::try_from(format!("Basic {encoded}")).ok()?;
+    let mut value = base::header_value::from_text(format!("Basic {encoded}")).ok()?;
     value.set_sensitive(true);
     Some(value)
 }

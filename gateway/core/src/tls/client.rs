@@ -228,7 +228,7 @@ impl ClientCertificate {
         let mut headers = Vec::with_capacity(texts.len());
         for (name, text) in texts {
             if !text.is_empty() && text.len() <= VALUE_BYTES_MAX {
-                headers.push((name, HeaderValue::try_from(text).ok()?));
+                headers.push((name, base::header_value::from_text(text).ok()?));
             }
         }
 

@@ -61,7 +61,7 @@ pub fn remove_cookies(headers: &mut HeaderMap, is_removed: impl Fn(&[u8]) -> boo
     let line = remaining.join(&b"; "[..]);
     headers.remove(header::COOKIE);
     if !line.is_empty()
-        && let Ok(line) = HeaderValue::try_from(line)
+        && let Ok(line) = HeaderValue::from_maybe_shared(bytes::Bytes::from(line))
     {
         headers.insert(header::COOKIE, line);
     }

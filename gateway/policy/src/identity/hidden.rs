@@ -102,5 +102,5 @@ fn join_cookies(headers: &HeaderMap, added: &HeaderValue) -> Option<HeaderValue>
         .chain([added])
         .map(HeaderValue::as_bytes)
         .collect();
-    HeaderValue::try_from(lines.join(&b"; "[..])).ok()
+    HeaderValue::from_maybe_shared(bytes::Bytes::from(lines.join(&b"; "[..]))).ok()
 }

@@ -86,7 +86,7 @@ impl ChangeVersion {
         };
         if let Ok(tag) = tag.to_str()
             && let Some(changed) = self.changed_tag(tag)
-            && let Ok(changed) = HeaderValue::try_from(changed)
+            && let Ok(changed) = base::header_value::from_text(changed)
         {
             headers.insert(header::ETAG, changed);
         }
@@ -145,7 +145,10 @@ mod tests {
         let foreign = other.changed_tag("\"3\"").unwrap();
         let all = format!("{one}, {foreign},{two}");
         let mut request = headers(&[("accept-encoding", "gzip")]);
-        request.insert(header::IF_NONE_MATCH, HeaderValue::try_from(&all).unwrap());
+        request.insert(
+            header::IF_NONE_MATCH,
+            base::header_value::from_text(&all).unwrap(),
+        );
         version.prepare_request(&mut request);
 
         let text = |name| {

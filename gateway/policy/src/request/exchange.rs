@@ -156,7 +156,7 @@ impl<'a> Exchange<'a> {
             .found_by
             .get_or_insert_with(|| policy.as_str().into());
         if let Some(consumer) = &caller.consumer
-            && let Ok(value) = HeaderValue::from_str(consumer.as_str())
+            && let Ok(value) = base::header_value::from_text(consumer.as_str())
         {
             let name = const { HeaderName::from_static(CONSUMER_HEADER) };
             self.headers.insert(name, value);

@@ -427,7 +427,7 @@ impl ParsedRequest {
             .ok_or_else(|| invalid(format!("{authority:?} is not a valid host")))?
             .into_owned();
         let host_value =
-            HeaderValue::from_str(authority).map_err(|error| invalid(error.to_string()))?;
+            base::header_value::from_text(authority).map_err(|error| invalid(error.to_string()))?;
 
         let (path, query) = match target.split_once('?') {
             Some((path, query)) => (path, Some(query.to_owned())),

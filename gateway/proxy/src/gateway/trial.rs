@@ -22,7 +22,7 @@ use gateway_core::{
     message::{h1, header_map},
     support::{limits::Limits, rate_limits::RateLimits},
 };
-use http::{HeaderName, HeaderValue, Request};
+use http::{HeaderName, Request};
 use http_body_util::Full;
 use model::{
     Config, Entry, Name, Objects, Revision, Route, Visibility,
@@ -376,7 +376,8 @@ async fn divert_to_recorders(
         });
         let recorder = Recorder {
             has_side_effects: step_has_side_effects(&entry.spec, step),
-            host: target.and_then(|target| HeaderValue::from_str(target.address.as_deref()?).ok()),
+            host: target
+                .and_then(|target| base::header_value::from_text(target.address.as_deref()?).ok()),
             headers: headers.map(Arc::from),
             has_token: real_upstream.is_some_and(|real_upstream| real_upstream.token.is_some()),
             step: step.to_owned(),

@@ -213,7 +213,7 @@ fn rewrite_values(
 ) {
     let rewrite_value = |value: &HeaderValue| {
         let text = rewrite(value.to_str().ok()?)?;
-        HeaderValue::try_from(text).ok()
+        base::header_value::from_text(text).ok()
     };
     let old_and_new: Vec<_> = headers
         .get_all(name)

@@ -8,7 +8,7 @@ use gateway_core::{
         redirect::{CompiledRedirect, RedirectedRequest},
     },
 };
-use http::{HeaderValue, Response, header, request::Parts};
+use http::{Response, header, request::Parts};
 
 use super::{Rejection, RequestTarget};
 use crate::compiled::{Matched, new_path::join_queries};
@@ -55,7 +55,7 @@ pub(super) fn build_redirect(
         return Err(ErrorResponse::REDIRECT_LOOP.into());
     }
 
-    let location = HeaderValue::try_from(location)
+    let location = base::header_value::from_text(location)
         .map_err(|_| ErrorResponse::bad_request("The request can't be redirected"))?;
     let mut response = Response::new(ResponseBody::empty());
     *response.status_mut() = redirect.status;

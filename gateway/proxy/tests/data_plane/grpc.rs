@@ -54,8 +54,11 @@ fn zeros(length: usize) -> Frame<Bytes> {
 
 fn trailers(status: &str, text: &str, more: Option<&HeaderValue>) -> Frame<Bytes> {
     let mut trailers = HeaderMap::new();
-    trailers.insert("grpc-status", HeaderValue::try_from(status).unwrap());
-    trailers.insert("grpc-message", HeaderValue::try_from(text).unwrap());
+    trailers.insert(
+        "grpc-status",
+        base::header_value::from_text(status).unwrap(),
+    );
+    trailers.insert("grpc-message", base::header_value::from_text(text).unwrap());
     if let Some(value) = more {
         trailers.insert("x-trailing-bin", value.clone());
     }

@@ -147,7 +147,7 @@ impl Cookie {
 
     /// True if the name and the attributes are allowed in a header. The values always are.
     fn is_valid_in_header(&self) -> bool {
-        HeaderValue::from_str(&format!("{}={}", self.name, self.attributes)).is_ok()
+        base::header_value::from_text(format!("{}={}", self.name, self.attributes)).is_ok()
     }
 }
 
@@ -237,7 +237,7 @@ impl AffinityRules {
             .iter()
             .find(|(_, endpoint)| *endpoint == index)?;
         let value = std::str::from_utf8(value).ok()?;
-        HeaderValue::try_from(format!("{}={value}{}", cookie.name, cookie.attributes)).ok()
+        base::header_value::from_text(format!("{}={value}{}", cookie.name, cookie.attributes)).ok()
     }
 }
 

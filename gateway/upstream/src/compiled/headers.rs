@@ -98,7 +98,8 @@ impl UpstreamHeaders {
     /// never keeps its own `Host`, which could lead them to another virtual host.
     pub fn add_to(&self, headers: &mut HeaderMap, authority: &str) {
         if self.has_secrets {
-            let host = HeaderValue::from_str(authority).unwrap_or(HeaderValue::from_static(""));
+            let host =
+                base::header_value::from_text(authority).unwrap_or(HeaderValue::from_static(""));
             headers.insert(header::HOST, host);
         }
         for (name, value) in &self.values {

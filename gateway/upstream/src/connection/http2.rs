@@ -160,7 +160,7 @@ mod tests {
             ] {
                 request
                     .headers_mut()
-                    .insert(name, HeaderValue::from_str(value).unwrap());
+                    .insert(name, base::header_value::from_text(value).unwrap());
             }
 
             let request = to_http2(&request, "b:1", true);

@@ -141,7 +141,8 @@ async fn check_connection(to: Destination<'_>) -> Result<(), Option<CheckFailure
 
 /// Sets the headers that all checks of this target have. `host` is the check's own host, or empty.
 fn add_headers(headers: &mut HeaderMap, to: Destination<'_>, host: &str) {
-    let value = |text: &str| HeaderValue::from_str(text).unwrap_or(HeaderValue::from_static(""));
+    let value =
+        |text: &str| base::header_value::from_text(text).unwrap_or(HeaderValue::from_static(""));
     headers.insert(header::HOST, value(&to.target.authority));
     headers.insert(header::USER_AGENT, USER_AGENT);
     if let Some(upstream_headers) = &to.upstream.headers {

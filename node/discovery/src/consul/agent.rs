@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use base::percent::encode_component;
 use bytes::Bytes;
 use gateway_core::outside::{Connector, HttpClient, RequestOptions};
-use http::{HeaderValue, Request, Response, StatusCode};
+use http::{Request, Response, StatusCode};
 use resolver::Resolver;
 use tokio::{
     sync::{Semaphore, watch},
@@ -188,7 +188,7 @@ impl Subscription {
         let url = format!("{base}{path}{service}?{}", parameters.join("&"));
         let mut request = Request::get(url.trim_end_matches('?'));
         if let Some(token) = &self.access.token {
-            let mut value = HeaderValue::from_str(token.trim())
+            let mut value = base::header_value::from_text(token.trim())
                 .map_err(|_| "the token has control characters")?;
             value.set_sensitive(true);
             request = request.header("x-consul-token", value);

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::{HeaderValue, header};
+use http::header;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use model::api::GetBackup;
@@ -84,7 +84,7 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
         .with_header("x-phalanx-revision", revision.0)
         .with_header("x-phalanx-traffic-days", traffic_days)
         .with_header("x-phalanx-silent", silent_nodes);
-    Ok(match HeaderValue::try_from(secrets) {
+    Ok(match base::header_value::from_text(secrets) {
         Ok(secrets) => reply.with_header("x-phalanx-secrets", secrets),
         Err(_) => reply,
     })

@@ -91,5 +91,5 @@ fn set_cookie<T>(reply: Reply<T>, value: &str, lifetime_s: u64) -> Answer<T> {
 }
 
 fn header_value(text: &str) -> Result<HeaderValue, ApiError> {
-    HeaderValue::from_str(text).map_err(|error| ApiError::invalid(error.to_string()))
+    base::header_value::from_text(text).map_err(|error| ApiError::invalid(error.to_string()))
 }

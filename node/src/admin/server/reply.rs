@@ -284,7 +284,7 @@ impl<T> Reply<T> {
 
     /// Adds the revision of the content as the ETag, and the revision of the config that was read.
     pub(crate) fn with_revisions(mut self, etag: Revision, config: Revision) -> Self {
-        if let Ok(quoted) = HeaderValue::from_str(&format!("\"{etag}\"")) {
+        if let Ok(quoted) = base::header_value::from_text(format!("\"{etag}\"")) {
             self.headers.insert(header::ETAG, quoted);
         }
         self.with_header("x-phalanx-revision", config.0)

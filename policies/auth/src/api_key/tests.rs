@@ -25,7 +25,7 @@ fn run(
                 .headers
                 .try_append(
                     HeaderName::from_static(name),
-                    HeaderValue::from_str(value).unwrap(),
+                    base::header_value::from_text(*value).unwrap(),
                 )
                 .unwrap();
         }
@@ -49,7 +49,7 @@ fn deny_on_partition_refuses_all_requests_of_an_isolated_node() {
 
     let when_confirmed = |doc: &str| {
         let built = KIT.policy(doc).unwrap();
-        let value = HeaderValue::from_str(&key).unwrap();
+        let value = base::header_value::from_text(&key).unwrap();
         let prepare = |exchange: &mut Exchange<'_>| {
             exchange.headers.try_append("x-api-key", value).unwrap();
         };
@@ -73,7 +73,7 @@ fn a_refusal_says_where_the_key_belongs_but_not_whether_it_exists() {
     let compiled = KIT.compiled_config().install(&config_with_keys()).unwrap();
     let built = KIT.policy(r#"{"type":"api-key"}"#).unwrap();
     let detail = |name: &'static str, text: &str| {
-        let value = HeaderValue::from_str(text).unwrap();
+        let value = base::header_value::from_text(text).unwrap();
         let prepare = |exchange: &mut Exchange<'_>| {
             exchange.headers.try_append(name, value).unwrap();
         };
@@ -180,7 +180,7 @@ fn the_target_gets_the_consumer_but_not_the_key() {
         let prepare = |exchange: &mut Exchange<'_>| {
             exchange.headers.insert(
                 HeaderName::from_static(header),
-                HeaderValue::from_str(&value).unwrap(),
+                base::header_value::from_text(&value).unwrap(),
             );
             exchange
                 .headers

@@ -23,7 +23,8 @@ fn build(users: &str) -> CompileResult {
 }
 
 fn log_in(exchange: &mut Exchange<'_>, credential: &str) {
-    let value = HeaderValue::try_from(format!("Basic {}", STANDARD.encode(credential))).unwrap();
+    let value =
+        base::header_value::from_text(format!("Basic {}", STANDARD.encode(credential))).unwrap();
     exchange.headers.insert(header::AUTHORIZATION, value);
 }
 

@@ -109,7 +109,7 @@ pub(super) fn remove(source: &Subprotocol, headers: &mut HeaderMap) {
         return;
     }
 
-    let remaining = HeaderValue::try_from(offer.others.join(&b", "[..]))
+    let remaining = HeaderValue::from_bytes(&offer.others.join(&b", "[..]))
         .ok()
         .filter(|remaining| !remaining.is_empty());
     headers.remove(SEC_WEBSOCKET_PROTOCOL);

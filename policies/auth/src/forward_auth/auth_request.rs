@@ -1,5 +1,7 @@
 //! Builds the subrequest to the auth service.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use expression::COST_ON_WORKER;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Version, header};
@@ -87,8 +89,8 @@ pub(super) fn readings(exchange: &Exchange<'_>) -> Result<Vec<(Method, String)>,
 }
 
 /// Sets a header to a part of a valid request, which is always a valid header value.
-fn insert_text(headers: &mut HeaderMap, name: HeaderName, text: impl TryInto<HeaderValue>) {
-    if let Ok(value) = text.try_into() {
+fn insert_text<'a>(headers: &mut HeaderMap, name: HeaderName, text: impl Into<Cow<'a, str>>) {
+    if let Ok(value) = base::header_value::from_text(text) {
         headers.insert(name, value);
     }
 }
@@ -170,7 +172,7 @@ impl Service {
         });
         for (_, template) in &self.headers {
             let text = template.render(&facts, COST_ON_WORKER).ok();
-            let Some(value) = text.and_then(|text| HeaderValue::try_from(text).ok()) else {
+            let Some(value) = text.and_then(|text| base::header_value::from_text(text).ok()) else {
                 let text = "The request lacks something that the gateway needs to check it.";
                 return Err(Refusal::new(Code::Invalid, Reason::Invalid, text));
             };

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use expression::{Scope, Template};
-use http::{HeaderName, HeaderValue, Uri, header};
+use http::{HeaderName, Uri, header};
 use model::Name;
 use policy::{Review, Violations, message::changes};
 use schemars::JsonSchema;
@@ -186,7 +186,7 @@ fn compile_service_headers(
         let path = format!("service_headers.{name}");
         let template = violations.compile_template(&path, text, &scope);
         if let Some(literal) = template.as_ref().and_then(Template::as_literal)
-            && HeaderValue::from_str(literal).is_err()
+            && base::header_value::from_text(literal).is_err()
         {
             let message = format!("{literal:?} is not a valid header value");
             violations.add(path.clone(), message);

@@ -124,7 +124,7 @@ impl Identity {
     fn claimed_headers(&self, claims: &Value) -> Vec<(HeaderName, HeaderValue)> {
         let render = |template: &Template| {
             let text = template.render(&ClaimFacts(claims), COST_ON_WORKER).ok()?;
-            HeaderValue::try_from(text)
+            base::header_value::from_text(text)
                 .ok()
                 .filter(|value| value.len() <= HEADER_BYTES_MAX)
         };

@@ -52,7 +52,7 @@ pub(super) fn extend(challenge: &HeaderValue, parameter: &str) -> Option<HeaderV
     // The first parameter follows the scheme without a comma (RFC 9110, section 11.6.1).
     let has_parameters = text.contains(' ');
     let separator = if has_parameters { ", " } else { " " };
-    HeaderValue::try_from(format!("{text}{separator}{parameter}")).ok()
+    base::header_value::from_text(format!("{text}{separator}{parameter}")).ok()
 }
 
 #[cfg(test)]

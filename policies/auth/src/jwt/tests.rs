@@ -95,7 +95,7 @@ fn claims(more: Value) -> Value {
 }
 
 fn send(policy: &CompiledPolicy, token: &str) -> Result<(), Reason> {
-    let value = HeaderValue::try_from(format!("Bearer {token}")).unwrap();
+    let value = base::header_value::from_text(format!("Bearer {token}")).unwrap();
     run(policy, |exchange| {
         drop(exchange.headers.insert(AUTHORIZATION, value))
     })

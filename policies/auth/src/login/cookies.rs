@@ -185,7 +185,7 @@ fn expire_cookie(name: &str, scope: &str) -> Option<HeaderValue> {
 fn set_cookie(name: &str, value: &str, scope: &str, lifetime_s: u64) -> Option<HeaderValue> {
     let cookie =
         format!("{name}={value}; {scope}; Secure; HttpOnly; SameSite=Lax; Max-Age={lifetime_s}");
-    let mut cookie = HeaderValue::try_from(cookie).ok()?;
+    let mut cookie = base::header_value::from_text(cookie).ok()?;
     cookie.set_sensitive(true);
     Some(cookie)
 }

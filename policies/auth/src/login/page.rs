@@ -197,7 +197,7 @@ pub(super) fn redirect(to: &str) -> Option<Response<ResponseBody>> {
     *response.status_mut() = StatusCode::SEE_OTHER;
     response
         .headers_mut()
-        .insert(header::LOCATION, HeaderValue::try_from(to).ok()?);
+        .insert(header::LOCATION, base::header_value::from_text(to).ok()?);
     Some(response)
 }
 
@@ -208,7 +208,7 @@ pub(super) fn wrong_method(supported: &Method) -> Refusal {
         Reason::Invalid,
         "This path does not support the method.",
     );
-    if let Ok(value) = HeaderValue::from_str(supported.as_str()) {
+    if let Ok(value) = base::header_value::from_text(supported.as_str()) {
         refusal.headers.push((header::ALLOW, value));
     }
     refusal.with_status(StatusCode::METHOD_NOT_ALLOWED)

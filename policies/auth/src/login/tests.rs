@@ -182,7 +182,7 @@ fn sent(set: &[HeaderValue], before: &str) -> HeaderMap {
         .join("; ");
     HeaderMap::from_iter([(
         header::COOKIE,
-        HeaderValue::try_from(format!("{before}; {line}")).unwrap(),
+        base::header_value::from_text(format!("{before}; {line}")).unwrap(),
     )])
 }
 
@@ -235,7 +235,7 @@ fn a_session_has_up_to_three_cookies_and_targets_get_none_of_them() {
     );
 
     for odd in ["", "0x", "4x", "9", "x", "1", "2x", "\u{e9}"] {
-        let line = HeaderValue::try_from(format!("__Host-auth-shop.1={odd}")).unwrap();
+        let line = base::header_value::from_text(format!("__Host-auth-shop.1={odd}")).unwrap();
         let headers = HeaderMap::from_iter([(header::COOKIE, line)]);
         assert!(
             cookies

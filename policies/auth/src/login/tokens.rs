@@ -6,7 +6,7 @@ use base::{clock::Timestamp, log_limit::LogLimit, percent};
 use bytes::Bytes;
 use expression::Value;
 use futures::{FutureExt, future::BoxFuture};
-use http::{HeaderValue, Response, StatusCode};
+use http::{Response, StatusCode};
 use model::Name;
 use policy::{Reason, caller::without_unverified};
 use serde::Deserialize;
@@ -260,7 +260,7 @@ impl RelyingParty<'_> {
     ) -> Option<Bytes> {
         let url = self.provider.endpoints()?.userinfo.clone()?;
         let token = grant.access_token.as_ref()?;
-        let mut authorization = HeaderValue::try_from(format!("Bearer {token}")).ok()?;
+        let mut authorization = base::header_value::from_text(format!("Bearer {token}")).ok()?;
         authorization.set_sensitive(true);
 
         let send_request = || {

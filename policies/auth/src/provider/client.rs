@@ -116,7 +116,7 @@ impl Credentials {
             return None;
         }
 
-        let mut value = HeaderValue::try_from(&self.authorization).ok()?;
+        let mut value = base::header_value::from_text(&self.authorization).ok()?;
         value.set_sensitive(true);
         Some(value)
     }

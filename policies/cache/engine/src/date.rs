@@ -60,7 +60,7 @@ pub fn format(time: Timestamp) -> Option<HeaderValue> {
         return None;
     }
     let time = UNIX_EPOCH.checked_add(Duration::from_secs(seconds))?;
-    HeaderValue::try_from(httpdate::fmt_http_date(time)).ok()
+    base::header_value::from_text(httpdate::fmt_http_date(time)).ok()
 }
 
 /// Normalizes the case: capitalized day and month names, and `GMT` in upper case.

@@ -71,7 +71,7 @@ impl CacheStatus {
                 text
             }
         };
-        HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static("phalanx"))
+        base::header_value::from_text(text).unwrap_or(HeaderValue::from_static("phalanx"))
     }
 }
 

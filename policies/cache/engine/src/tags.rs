@@ -132,7 +132,7 @@ mod tests {
         headers
             .try_append(
                 "surrogate-key",
-                HeaderValue::from_str(&"x ".repeat(257)).unwrap(),
+                base::header_value::from_text("x ".repeat(257)).unwrap(),
             )
             .unwrap();
         assert_eq!(read(&headers, &names), Err(Unstorable::Tags));

@@ -22,7 +22,7 @@ use cache_engine::{
     status::{CACHE_STATUS, CacheStatus, Forwarded},
     tags, update, variant,
 };
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
+use http::{HeaderMap, HeaderName, Method, Response, StatusCode, header};
 use http_body::Body;
 use model::{Name, Visibility};
 use panics::Operation;
@@ -381,7 +381,7 @@ impl StoreResponse {
             .filter(|directive| directive.trim() != "private")
             .collect();
         let mut headers = headers.clone();
-        if let Ok(value) = HeaderValue::try_from(directives.join(",")) {
+        if let Ok(value) = base::header_value::from_text(directives.join(",")) {
             headers.insert(header::CACHE_CONTROL, value);
         }
         Cow::Owned(headers)

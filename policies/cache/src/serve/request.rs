@@ -163,14 +163,14 @@ fn is_plain_read(exchange: &Exchange<'_>) -> bool {
 fn normalize_headers(headers: &mut HeaderMap) {
     if let Some(host) = headers.get_mut(header::HOST)
         && host.as_bytes().iter().any(u8::is_ascii_uppercase)
-        && let Ok(lower) = HeaderValue::try_from(host.as_bytes().to_ascii_lowercase())
+        && let Ok(lower) = HeaderValue::from_bytes(&host.as_bytes().to_ascii_lowercase())
     {
         *host = lower;
     }
 
     if headers.contains_key(header::ACCEPT_ENCODING) {
         let encodings = variant::common_encodings(headers);
-        if let Ok(value) = HeaderValue::try_from(&*encodings)
+        if let Ok(value) = base::header_value::from_text(&*encodings)
             && !value.is_empty()
         {
             headers.insert(header::ACCEPT_ENCODING, value);

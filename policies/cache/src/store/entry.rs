@@ -232,7 +232,7 @@ pub(crate) fn may_have_length(status: StatusCode) -> bool {
 }
 
 fn insert_text(headers: &mut HeaderMap, name: HeaderName, value: &str) {
-    if let Ok(value) = HeaderValue::from_str(value) {
+    if let Ok(value) = base::header_value::from_text(value) {
         headers.insert(name, value);
     }
 }

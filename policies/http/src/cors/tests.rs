@@ -21,7 +21,7 @@ fn cors_headers(
             let name = HeaderName::from_bytes(name.as_bytes()).unwrap();
             exchange
                 .headers
-                .try_append(name, HeaderValue::from_str(value).unwrap())
+                .try_append(name, base::header_value::from_text(value).unwrap())
                 .unwrap();
         }
     };

@@ -15,7 +15,7 @@ use std::{
 use base::budget::Permit;
 use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD};
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
+use http::{HeaderMap, HeaderName, Response, StatusCode, header};
 use http_body::{Body, Frame};
 use model::{Code, Name};
 use percent_encoding::percent_decode;
@@ -346,12 +346,12 @@ impl ResponseHook for ToJson {
             let content_type = stream
                 .reply
                 .as_ref()
-                .and_then(|reply| HeaderValue::try_from(reply.content_type()).ok());
+                .and_then(|reply| base::header_value::from_text(reply.content_type()).ok());
             *response.body_mut() = ResponseBody::stream(stream);
             content_type
         } else {
             response.body_mut().replace(self.json.into());
-            HeaderValue::try_from(reply.content_type()).ok()
+            base::header_value::from_text(reply.content_type()).ok()
         };
         if let Some(content_type) = content_type {
             response

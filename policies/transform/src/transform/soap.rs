@@ -29,10 +29,10 @@ impl SoapRequest {
             return Err(invalid_action());
         }
 
-        let content_type =
-            HeaderValue::try_from(version.content_type(action)).map_err(|_| invalid_action())?;
+        let content_type = base::header_value::from_text(version.content_type(action))
+            .map_err(|_| invalid_action())?;
         let action =
-            HeaderValue::try_from(format!("\"{action}\"")).map_err(|_| invalid_action())?;
+            base::header_value::from_text(format!("\"{action}\"")).map_err(|_| invalid_action())?;
         Ok(Self {
             content_type,
             action: (version == SoapVersion::V1_1).then_some(action),

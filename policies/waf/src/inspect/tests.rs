@@ -23,7 +23,7 @@ fn run(
         exchange.query = Some(Cow::Owned(query.to_owned()));
         exchange
             .headers
-            .insert(header.0, HeaderValue::from_str(header.1).unwrap());
+            .insert(header.0, base::header_value::from_text(header.1).unwrap());
         std::mem::swap(exchange.body, &mut upload);
     };
     let refusal = run_under(&World::default(), &compiled, policy, prepare, |_| ()).err()?;

@@ -42,7 +42,7 @@ fn check_messages(target: &str, body: &[u8]) {
     let mut headers =
         HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static(JSON))]);
     headers.extend(
-        HeaderValue::try_from(query)
+        base::header_value::from_text(query)
             .ok()
             .map(|value| (header::COOKIE, value)),
     );

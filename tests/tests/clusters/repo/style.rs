@@ -190,6 +190,23 @@ fn no_file_has_a_packed_form() {
     assert!(report.is_empty(), "{}", report.join("\n"));
 }
 
+/// Clippy can forbid `from_str`, but not one implementation of `TryFrom`.
+#[test]
+fn no_file_converts_to_a_header_value_in_a_way_that_refuses_utf_8() {
+    let mut files = BTreeSet::new();
+    find_files(Path::new(""), ".rs", &mut files).unwrap();
+    let forms = ["HeaderValue::try_from", "TryInto<HeaderValue>"];
+
+    files.retain(|file| {
+        let source = fs::read_to_string(Path::new(ROOT).join(file)).unwrap();
+        file != Path::new(file!()) && forms.iter().any(|form| source.contains(form))
+    });
+    assert!(
+        files.is_empty(),
+        "use `base::header_value::from_text` or `HeaderValue::from_bytes` in {files:#?}"
+    );
+}
+
 #[test]
 fn each_packed_form_is_found() {
     let cases = [

@@ -305,7 +305,7 @@ impl Body for ReceivedBody {
 mod tests {
     use std::any::Any;
 
-    use http::{HeaderValue, Request};
+    use http::Request;
     use http_body_util::BodyExt;
 
     use super::*;
@@ -344,7 +344,7 @@ mod tests {
             .send_data(Bytes::from_static(b"a"), trailer_count == 0)
             .unwrap();
         if trailer_count > 0 {
-            let value = HeaderValue::try_from("b".repeat(5_000)).unwrap();
+            let value = base::header_value::from_text("b".repeat(5_000)).unwrap();
             let trailers = std::iter::repeat_n((header::ETAG, value), trailer_count);
             upload.send_trailers(trailers.collect()).unwrap();
         }

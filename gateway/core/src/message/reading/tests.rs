@@ -1,7 +1,5 @@
 use std::collections::BTreeSet;
 
-use http::HeaderValue;
-
 use super::*;
 
 /// Shows values as `a|b`, with `-` for a missing value.
@@ -16,7 +14,7 @@ fn map(lines: &[(&'static str, &str)]) -> HeaderMap {
     let line = |(name, value): &(&'static str, &str)| {
         (
             HeaderName::from_static(name),
-            HeaderValue::from_str(value).unwrap(),
+            base::header_value::from_text(*value).unwrap(),
         )
     };
     lines.iter().map(line).collect()

@@ -409,7 +409,7 @@ mod tests {
         let header = |(name, value): &(&'static str, &str)| {
             (
                 HeaderName::from_static(name),
-                HeaderValue::from_str(value).unwrap(),
+                base::header_value::from_text(*value).unwrap(),
             )
         };
         let headers: HeaderMap = headers.iter().map(header).collect();

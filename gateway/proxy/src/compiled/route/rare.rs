@@ -283,7 +283,7 @@ fn compile_mirrors(
 
 fn compile_host(host: &str, location: &str, violations: &mut Violations) -> Option<HeaderValue> {
     if host.parse::<http::uri::Authority>().is_ok()
-        && let Ok(value) = HeaderValue::from_str(host)
+        && let Ok(value) = base::header_value::from_text(host)
     {
         return Some(value);
     }

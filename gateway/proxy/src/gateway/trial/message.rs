@@ -53,7 +53,7 @@ pub(super) fn strip_forwarding_entries(headers: &mut HeaderMap) {
             .map(str::trim)
             .collect();
         entries.pop_if(|last| *last == gateway_entry);
-        match HeaderValue::try_from(entries.join(", ")) {
+        match base::header_value::from_text(entries.join(", ")) {
             Ok(value) if !value.is_empty() => {
                 headers.insert(name, value);
             }

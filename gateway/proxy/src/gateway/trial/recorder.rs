@@ -178,7 +178,7 @@ impl Recorder {
             return error_response("There is no upstream.");
         };
         let selector = relay_header_value(&self.secret, &self.upstream);
-        if let Ok(selector) = HeaderValue::from_str(&selector) {
+        if let Ok(selector) = base::header_value::from_text(&selector) {
             head.headers.insert(RELAY_HEADER, selector);
         }
         message::strip_forwarding_entries(&mut head.headers);

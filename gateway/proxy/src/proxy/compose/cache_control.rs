@@ -108,7 +108,7 @@ impl MergedCacheControl {
         if directives.is_empty() {
             return None;
         }
-        HeaderValue::try_from(directives.join(", ")).ok()
+        base::header_value::from_text(directives.join(", ")).ok()
     }
 }
 

@@ -129,7 +129,7 @@ impl<T: Targets> Run<'_, T> {
         if list.is_empty() {
             None
         } else {
-            HeaderValue::try_from(list).ok()
+            base::header_value::from_text(list).ok()
         }
     }
 }

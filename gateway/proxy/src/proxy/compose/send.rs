@@ -278,7 +278,7 @@ impl Upstreams<'_> {
         headers.entry(header::ACCEPT).or_insert(ACCEPT);
         headers.entry(header::ACCEPT_ENCODING).or_insert(IDENTITY);
         if !headers.contains_key(header::HOST) {
-            let host = host.and_then(|host| HeaderValue::from_str(host).ok());
+            let host = host.and_then(|host| base::header_value::from_text(host).ok());
             headers.insert(header::HOST, host.unwrap_or(HeaderValue::from_static("")));
         }
 

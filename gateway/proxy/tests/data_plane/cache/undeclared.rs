@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use gateway_proxy::{Gateway, Registry};
-use http::{HeaderName, HeaderValue, Method};
+use http::{HeaderName, Method};
 use model::Config;
 use policy::{
     BuildContext, BuildResult, Declaration, Dependence, Exchange, Policy, PolicyType, Refusal,
@@ -50,7 +50,7 @@ impl<const KIND: usize> Policy for Changer<KIND> {
             .get("x-who")
             .map_or("nobody", |who| who.to_str().unwrap())
             .to_owned();
-        let value = HeaderValue::from_str(&who).unwrap();
+        let value = base::header_value::from_text(&who).unwrap();
         match exchange.path {
             "/set" => {
                 exchange.headers.insert("x-user", value);

@@ -29,7 +29,7 @@ impl Webhook {
     /// If the secret is no header value.
     pub(super) fn new(url: &str, secret: Option<&str>, client: HttpClient) -> anyhow::Result<Self> {
         let authorization = secret
-            .map(HeaderValue::from_str)
+            .map(base::header_value::from_text)
             .transpose()
             .context("acme.dns.secret is not a valid value for Authorization")?;
         Ok(Self {

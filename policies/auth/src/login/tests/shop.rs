@@ -295,7 +295,7 @@ impl Shop {
             .collect();
         let mut headers = HeaderMap::new();
         headers.insert(header::HOST, HeaderValue::from_static(self.host));
-        let line = HeaderValue::try_from(pairs.join("; ")).unwrap();
+        let line = base::header_value::from_text(pairs.join("; ")).unwrap();
         headers.insert(header::COOKIE, line);
         for &(name, value) in others {
             headers.insert(name, HeaderValue::from_static(value));

@@ -168,12 +168,12 @@ impl Client {
 /// Adds `X-Forwarded-Host` and `X-Forwarded-Proto` for the public URL of a provider.
 fn add_forwarded_headers(headers: &mut HeaderMap, public: &Uri) {
     if let Some(authority) = public.authority()
-        && let Ok(value) = HeaderValue::from_str(authority.as_str())
+        && let Ok(value) = base::header_value::from_text(authority.as_str())
     {
         headers.insert("x-forwarded-host", value);
     }
     if let Some(scheme) = public.scheme_str()
-        && let Ok(value) = HeaderValue::from_str(scheme)
+        && let Ok(value) = base::header_value::from_text(scheme)
     {
         headers.insert("x-forwarded-proto", value);
     }

@@ -118,7 +118,7 @@ fn parse_grant(response: &Response<Bytes>) -> Result<(HeaderValue, Duration), St
 
     let grant: Grant = serde_json::from_slice(response.body())
         .map_err(|error| format!("the provider's answer is not valid: {error}"))?;
-    let mut value = HeaderValue::try_from(format!("Bearer {}", grant.access_token))
+    let mut value = base::header_value::from_text(format!("Bearer {}", grant.access_token))
         .map_err(|_| "the provider's token has characters that a header can't have".to_owned())?;
     value.set_sensitive(true);
 

@@ -27,7 +27,7 @@ fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
         .map(|(name, value)| {
             (
                 HeaderName::from_static(name),
-                HeaderValue::from_str(value).unwrap(),
+                base::header_value::from_text(*value).unwrap(),
             )
         })
         .collect()
