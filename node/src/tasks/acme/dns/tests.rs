@@ -64,7 +64,7 @@ fn respond(zones: Zones, request: &[u8]) -> Vec<u8> {
             "SOA" => RData::SOA(SOA::new(Name::root(), Name::root(), 1, 1, 1, 1, 1)),
             "NS" => RData::NS(NS(name(row[2]))),
             "CNAME" => RData::CNAME(CNAME(name(row[2]))),
-            "TXT" => RData::TXT(TXT::new(vec![row[2].to_owned()])),
+            "TXT" => RData::TXT(TXT::try_from(row[2].to_owned()).unwrap()),
             "A" => RData::from(row[2].parse::<std::net::IpAddr>().unwrap()),
             _ => {
                 response.metadata.response_code = ResponseCode::ServFail;

@@ -89,7 +89,7 @@ fn encode_update(action: Action, zone: &Name, txt: &TxtRecord) -> anyhow::Result
     let mut record = Record::from_rdata(
         txt.name.clone(),
         TTL_S,
-        RData::TXT(TXT::new(vec![txt.value.clone()])),
+        RData::TXT(TXT::try_from(txt.value.clone())?),
     );
     if matches!(action, Action::Delete) {
         // In an update, the class NONE means "delete this record".
