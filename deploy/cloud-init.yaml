@@ -19,7 +19,7 @@ write_files:
       cluster_size = 3
 runcmd:
   - set -e
-  - curl --fail --silent --show-error --retry 5 -o /tmp/phalanx.deb https://files.example/phalanx_0.3.0-1_amd64.deb
+  - curl --fail --silent --show-error --retry 5 -o /tmp/phalanx.deb https://files.example/phalanx_0.4.0-1_amd64.deb
   - apt-get install -y -o DPkg::Lock::Timeout=300 /tmp/phalanx.deb
   - install -o phalanx -m 600 /root/phalanx/join-secret /etc/phalanx/
   - install -m 644 /root/phalanx/settings.toml /etc/phalanx/
