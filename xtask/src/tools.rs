@@ -68,6 +68,8 @@ pub(crate) enum Tool {
     Kubernetes,
     /// The OpenAPI document of Kubernetes, as a large real input.
     KubernetesApi,
+    /// `llvm-cov` and `llvm-profdata`, from the version of LLVM that the pinned rustc has.
+    Llvm,
     Machete,
     Mutants,
     Nextest,
@@ -77,8 +79,6 @@ pub(crate) enum Tool {
     NginxRedis,
     Openssl,
     Pebble,
-    /// `llvm-profdata`, from the version of LLVM that the pinned rustc has.
-    Profdata,
     /// The packages of `tests/requirements-programs.txt`, in `$PHALANX_TOOLS/programs`.
     ProgramLibraries,
     /// With promtool.
@@ -191,6 +191,13 @@ impl Tool {
             Self::Kubectl => conda("kubernetes-client", KUBERNETES, &["kubectl"]),
             Self::Kubernetes => conda("kubernetes-server", KUBERNETES, KUBERNETES_PROGRAMS),
             Self::KubernetesApi => Source::DebianData("golang-k8s-kube-openapi-dev"),
+            Self::Llvm => debian_only(
+                &["llvm-22"],
+                &[
+                    "usr/lib/llvm-22/bin/llvm-cov",
+                    "usr/lib/llvm-22/bin/llvm-profdata",
+                ],
+            ),
             Self::Machete => cargo("cargo-machete", "0.9.1"),
             Self::Mutants => cargo("cargo-mutants", "27.1.0"),
             Self::Nextest => Source::Cargo {
@@ -212,7 +219,6 @@ impl Tool {
             Self::NginxRedis => Source::DebianData("lua-nginx-redis"),
             Self::Openssl => debian(&["openssl"], &["usr/bin/openssl"]),
             Self::Pebble => debian(&["pebble"], &["usr/bin/pebble"]),
-            Self::Profdata => debian_only(&["llvm-22"], &["usr/lib/llvm-22/bin/llvm-profdata"]),
             Self::ProgramLibraries => pip("tests/requirements-programs.txt", "programs", &[]),
             Self::Prometheus => {
                 debian(&["prometheus"], &["usr/bin/prometheus", "usr/bin/promtool"])
@@ -266,6 +272,19 @@ pub(crate) fn install(sh: &Shell, tools: &[Tool]) -> Result<()> {
         install_one(sh, &tool.source()).with_context(|| format!("can't install {tool:?}"))?;
     }
     Ok(())
+}
+
+/// Returns the path of a program of [`Tool::Llvm`], after installing it if it is missing. The format
+/// of profiles changes between versions of LLVM, so the version must be the compiler's.
+pub(crate) fn install_llvm(sh: &Shell, program: &str) -> Result<PathBuf> {
+    let libraries = PathBuf::from(cmd!(sh, "rustc --print target-libdir").read()?);
+    let from_rustup = libraries.with_file_name("bin").join(program);
+    if from_rustup.exists() || cmd!(sh, "rustup component add llvm-tools").run().is_ok() {
+        return Ok(from_rustup);
+    }
+
+    install(sh, &[Tool::Llvm])?;
+    Ok(program.into())
 }
 
 /// False if a tool comes from conda-forge, and neither its programs nor micromamba are in `PATH`.

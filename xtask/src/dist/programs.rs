@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use xshell::{Shell, cmd};
 
 use super::VERSION;
-use crate::tools::{self, Tool};
+use crate::tools;
 
 /// The binaries in a release.
 pub(super) const NAMES: [&str; 2] = ["gwnode", "gwctl"];
@@ -40,7 +40,7 @@ pub(super) fn build_debug(sh: &Shell) -> Result<PathBuf> {
 
 /// Profiles the training load, builds the binaries with that profile, and returns their directory.
 pub(super) fn build_with_pgo(sh: &Shell) -> Result<PathBuf> {
-    let profdata = install_profdata(sh)?;
+    let profdata = tools::install_llvm(sh, "llvm-profdata")?;
     let work = crate::target_dir().join("pgo");
     let profiles = work.join("profiles");
     sh.remove_path(&profiles)?;
@@ -127,22 +127,4 @@ pub(super) fn read_rustc_property(sh: &Shell, name: &str) -> Result<String> {
         .find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
         .with_context(|| format!("`rustc -vV` printed no line for `{name}`"))?;
     Ok(value.to_owned())
-}
-
-/// Returns the path of `llvm-profdata`, after installing it if it is missing. The format of
-/// profiles changes between versions of LLVM, so the version must be the compiler's.
-fn install_profdata(sh: &Shell) -> Result<PathBuf> {
-    let libraries = PathBuf::from(cmd!(sh, "rustc --print target-libdir").read()?);
-    let rustup_profdata = libraries.with_file_name("bin").join("llvm-profdata");
-    if rustup_profdata.exists() {
-        return Ok(rustup_profdata);
-    }
-
-    let installation = cmd!(sh, "rustup component add llvm-tools").run();
-    if installation.is_ok() {
-        return Ok(rustup_profdata);
-    }
-
-    tools::install(sh, &[Tool::Profdata])?;
-    Ok("llvm-profdata".into())
 }
