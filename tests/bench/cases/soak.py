@@ -19,6 +19,7 @@ import signal
 import statistics
 import subprocess
 import time
+import traceback
 
 from harness import lan, sizes
 from harness.backends import start_origin
@@ -81,6 +82,23 @@ def add_options(parser):
     add_size(parser, "--rate", 1500, 1, "requests per second on short connections, for all nodes together")
     parser.add_argument("--crs", default=SAMPLE_CRS, metavar="FOLDER",
                         help="a release of the OWASP Core Rule Set (default: a small sample)")
+
+
+class Errors:
+    """Counts exceptions. They fail the run at its end, so that one of them does not cost hours of results."""
+
+    def __init__(self):
+        self.count = 0
+
+    def attempt(self, action, *arguments):
+        """Returns the result of the action, or None if it raises an exception."""
+        try:
+            return action(*arguments)
+        except Exception:
+            self.count += 1
+            if self.count <= FAILURES_SHOWN:
+                print(f"{time.strftime('%T')} {traceback.format_exc()}", end="", flush=True)
+            return None
 
 
 def start_nodes(machines):
@@ -253,7 +271,8 @@ class Operator:
         node, number = self.nodes[-1], (signal.SIGTERM, signal.SIGKILL)[round_number % 2]
         if round_number % 4 < 2 and find_leader(self.nodes) is not node:
             ids = {member["address"]: member["id"] for member in node.call("GET", "/v1/cluster")["members"]}
-            node.call("POST", "/v1/cluster/transfer", {"to": ids[node.peer_address]})
+            # On a busy machine, another node can win the election.
+            until(lambda: node.call("POST", "/v1/cluster/transfer", {"to": ids[node.peer_address]}))
         role = "leader" if find_leader(self.nodes) is node else "follower"
         node.phase += 1
         node.stop(number)
@@ -290,14 +309,14 @@ class Operator:
         self.done["wrong reads"] += register.wrong_reads
         self.done[f"partitions of the {role}: {kind}"] += 1
 
-    def run_round(self, number, end):
-        (self.guard_harmless, self.guard_harmful)[number % 2]()
-        self.restart(number)
-        self.partition(number)
-        self.change()
+    def run_round(self, number, end, errors):
+        errors.attempt((self.guard_harmless, self.guard_harmful)[number % 2])
+        errors.attempt(self.restart, number)
+        errors.attempt(self.partition, number)
+        errors.attempt(self.change)
         while time.monotonic() + 1 < end:
             time.sleep(1)
-            self.change()
+            errors.attempt(self.change)
 
 
 def measure(node, origin):
@@ -344,24 +363,28 @@ def soak(options):
     traffic = [Traffic(node, *protocol, headers) for node in nodes for protocol in PROTOCOLS]
     lasting = [each for each in traffic if each.node in steady]
     times = max(1, round(options.rate / len(traffic) / (len(GET_ROUTES) + len(POST_POLICIES))))
-    rounds = max(4, options.seconds // ROUND_S)
+    rounds, errors = max(4, options.seconds // ROUND_S), Errors()
     with contextlib.ExitStack() as stack:
         for each in lasting:
             each.start_lasting()
         for each in traffic:
-            stack.enter_context(repeating(lambda each=each: each.send_batch(times), 1))
+            stack.enter_context(repeating(lambda each=each: errors.attempt(each.send_batch, times), 1))
         # A guard needs 100 requests to a route from before the change, or it ends undecided.
         time.sleep(5)
         until(lambda: total(traffic, "sent") >= 200 * (len(GET_ROUTES) + len(POST_POLICIES)))
         start = time.monotonic()
-        samples = stack.enter_context(repeating(lambda: [measure(node, origin) for node in steady], SAMPLE_INTERVAL_S))
+        samples = []
+        stack.enter_context(repeating(
+            lambda: errors.attempt(lambda: samples.append([measure(node, origin) for node in steady])),
+            SAMPLE_INTERVAL_S))
         for number in range(rounds):
-            operator.run_round(number, end := start + options.seconds * (number + 1) / rounds)
+            operator.run_round(number, end := start + options.seconds * (number + 1) / rounds, errors)
             time.sleep(max(0, end - time.monotonic()))
             usage = ", ".join(f"{memory:.1f} MB, {descriptors} descriptors" for memory, descriptors, *_ in samples[-1])
-            print(f"{time.monotonic() - start:5.0f} s: {total(traffic, 'failed')} failed; {usage}", flush=True)
+            print(f"{time.monotonic() - start:5.0f} s: {total(traffic, 'failed')} failed, {errors.count} errors; "
+                  f"{usage}", flush=True)
     for each in lasting:
-        each.stop_lasting()
+        errors.attempt(each.stop_lasting)
 
     print()
     show("duration", f"{time.monotonic() - start:,.0f} s")
@@ -372,6 +395,7 @@ def soak(options):
     show("failed requests to the node that restarts, during its restarts", f"{total(traffic, 'excused'):,}")
     show("all other failed requests", f"{total(traffic, 'failed'):,}")
     has_grown = print_growth(samples)
+    check(not errors.count, "a step has raised an exception")
     check(not total(traffic, "failed"), "requests have failed")
     check(not operator.done["wrong verdicts"], "a guard has decided wrongly")
     check(not operator.done["wrong reads"], "a read has missed an acknowledged change")

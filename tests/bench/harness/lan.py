@@ -50,8 +50,10 @@ class Machine:
     def cut_to(self, other):
         """While the block runs, packets to the other machine are lost. No machine has this MAC address."""
         ip(f"neighbor replace {other.address} lladdr 02:00:00:00:00:ff dev eth0", self.prefix)
-        yield
-        ip(f"neighbor delete {other.address} dev eth0", self.prefix)
+        try:
+            yield
+        finally:
+            ip(f"neighbor delete {other.address} dev eth0", self.prefix)
 
     def is_holder(self):
         return f" {FLOATING_IP}/" in run(*self.prefix, "ip", "address").stdout
