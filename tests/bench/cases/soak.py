@@ -147,7 +147,7 @@ class Traffic:
     def __init__(self, node, scheme, version, headers):
         self.node, self.version, self.headers = node, version, headers
         self.url = f"{scheme}://{node.host.address}:{node.ports[scheme]}"
-        self.counts, self.lasting = collections.Counter(), None
+        self.counts, self.lasting, self.counted_lines = collections.Counter(), None, 0
 
     def _arguments(self, names, times):
         # curl counts through the range, and removes it from the path together with the dots.
@@ -182,11 +182,13 @@ class Traffic:
         self.lasting = Process("curl", "--rate", "10/s", *self._arguments(GET_ROUTES, 10**8),
                                stdout=subprocess.DEVNULL)
 
-    def stop_lasting(self):
-        check(self.lasting.popen.poll() is None, "curl has ended early")
-        self.lasting.stop()
+    def count_lasting(self):
+        """Counts the responses on that connection since the last call."""
         # The last line is empty or incomplete.
-        self._count(self.lasting.log.read_text().split("\n")[:-1])
+        lines = self.lasting.log.read_text().split("\n")[self.counted_lines:-1]
+        self.counted_lines += len(lines)
+        self._count(lines)
+        check(self.lasting.popen.poll() is None, "curl has ended early")
 
 
 class Register:
@@ -240,6 +242,10 @@ class Operator:
         # Unlike a route, a secret leaves no old versions in memory, which would hide a leak.
         node.put("secrets/ballast", {"value": os.urandom(BALLAST_BYTES // 2).hex()})
         self.done["changes"] += 6
+
+    def fill_audit_log(self):
+        while self.done["changes"] < AUDIT_RECORDS:
+            self.change()
 
     def guard(self, kind, routes, duration):
         """Makes a change with a guard, and returns the verdict."""
@@ -330,6 +336,15 @@ def measure(node, origin):
     return node.memory_mb(), descriptors, disk_bytes / 2**20, latency * 100
 
 
+def describe(samples):
+    """Returns a text with the summary of each of `RESOURCES`, for each steady node."""
+    texts = []
+    for node_samples in zip(*samples):
+        figures = [summarize(values) for (summarize, _), values in zip(RESOURCES.values(), zip(*node_samples))]
+        texts.append("{:.1f} MB, {:.1f} descriptors, disk {:.0f} MiB, latency {:.0f}%".format(*figures))
+    return "; ".join(texts)
+
+
 def print_growth(samples):
     """`samples` has the measurements of all steady nodes, at equal intervals. Returns True if any has grown."""
     print_heading("resource", "second quarter", "last quarter", "ratio", "limit", "within the limit")
@@ -357,8 +372,8 @@ def soak(options):
     origin = start_origin(ORDER, "application/json", proxy_ip="0.0.0.0")
     headers, steady, operator = configure(nodes[0], origin, options.crs), nodes[:-1], Operator(nodes)
     is_full_run = options.seconds >= FULL_RUN_S
-    while is_full_run and operator.done["changes"] < AUDIT_RECORDS:
-        operator.change()
+    if is_full_run:
+        show("filling the audit log", f"{time_ms(operator.fill_audit_log) / 1000:,.0f} s")
 
     traffic = [Traffic(node, *protocol, headers) for node in nodes for protocol in PROTOCOLS]
     lasting = [each for each in traffic if each.node in steady]
@@ -378,13 +393,14 @@ def soak(options):
             lambda: errors.attempt(lambda: samples.append([measure(node, origin) for node in steady])),
             SAMPLE_INTERVAL_S))
         for number in range(rounds):
+            first_sample = max(0, len(samples) - 1)
             operator.run_round(number, end := start + options.seconds * (number + 1) / rounds, errors)
             time.sleep(max(0, end - time.monotonic()))
-            usage = ", ".join(f"{memory:.1f} MB, {descriptors} descriptors" for memory, descriptors, *_ in samples[-1])
-            print(f"{time.monotonic() - start:5.0f} s: {total(traffic, 'failed')} failed, {errors.count} errors; "
-                  f"{usage}", flush=True)
-    for each in lasting:
-        errors.attempt(each.stop_lasting)
+            for each in lasting:
+                errors.attempt(each.count_lasting)
+            print(f"{time.monotonic() - start:5.0f} s: {total(traffic, 'sent'):,} requests, "
+                  f"{total(traffic, 'failed')} failed, {errors.count} errors; {describe(samples[first_sample:])}",
+                  flush=True)
 
     print()
     show("duration", f"{time.monotonic() - start:,.0f} s")
