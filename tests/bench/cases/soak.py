@@ -225,6 +225,9 @@ class Operator:
     def __init__(self, nodes):
         self.nodes, self.done, self.numbers = nodes, collections.Counter(), itertools.count()
 
+    def count(self, prefix):
+        return sum(count for what, count in self.done.items() if what.startswith(prefix))
+
     def _changed_route(self):
         headers = {"headers": {"set": {"x-change": str(next(self.numbers))}}}
         return route("/changed", upstream="origin", policies=["rate"], request=headers)
@@ -346,17 +349,22 @@ def describe(samples):
 
 
 def print_growth(samples):
-    """`samples` has the measurements of all steady nodes, at equal intervals. Returns True if any has grown."""
+    """`samples` has the measurements of all steady nodes, at equal intervals.
+
+    Returns the names of the resources that have grown, and the largest ratio of the memory.
+    """
     print_heading("resource", "second quarter", "last quarter", "ratio", "limit", "within the limit")
-    quarter, has_grown = len(samples) // 4, False
+    quarter, grown, ratios = len(samples) // 4, [], collections.defaultdict(list)
     for number, node_samples in enumerate(zip(*samples), 1):
         for (name, (summarize, to_limit)), values in zip(RESOURCES.items(), zip(*node_samples)):
             second, last = summarize(values[quarter:2 * quarter]), summarize(values[-quarter:])
             is_within = last <= to_limit(second)
             print_row(f"node {number}: {name}", f"{second:.1f}", f"{last:.1f}", f"{last / second:.3f}",
                       f"{to_limit(second):.1f}", "yes" if is_within else "NO")
-            has_grown |= not is_within
-    return has_grown
+            ratios[name].append(last / second)
+            if not is_within:
+                grown.append(f"node {number}: {name}")
+    return grown, max(ratios["mean memory, MB"])
 
 
 def total(traffic, name):
@@ -402,20 +410,29 @@ def soak(options):
                   f"{total(traffic, 'failed')} failed, {errors.count} errors; {describe(samples[first_sample:])}",
                   flush=True)
 
+    duration = f"{time.monotonic() - start:,.0f} s"
     print()
-    show("duration", f"{time.monotonic() - start:,.0f} s")
+    show("duration", duration)
     for version in "1.1", "2":
         show(f"requests with HTTP/{version}", f"{total([e for e in traffic if e.version == version], 'sent'):,}")
     for what, count in sorted(operator.done.items()):
         show(what, f"{count:,}")
     show("failed requests to the node that restarts, during its restarts", f"{total(traffic, 'excused'):,}")
     show("all other failed requests", f"{total(traffic, 'failed'):,}")
-    has_grown = print_growth(samples)
-    check(not errors.count, "a step has raised an exception")
-    check(not total(traffic, "failed"), "requests have failed")
-    check(not operator.done["wrong verdicts"], "a guard has decided wrongly")
-    check(not operator.done["wrong reads"], "a read has missed an acknowledged change")
-    check(not (is_full_run and has_grown), "a resource has grown")
+    grown, memory_ratio = print_growth(samples)
+
+    checks = {
+        "a step has raised an exception": errors.count,
+        "requests have failed": total(traffic, "failed"),
+        "a guard has decided wrongly": operator.done["wrong verdicts"],
+        "a read has missed an acknowledged change": operator.done["wrong reads"],
+        f"a resource has grown ({'; '.join(grown)})": is_full_run and grown,
+    }
+    faults = "; ".join(fault for fault, has_happened in checks.items() if has_happened)
+    print(f"\n{duration}, {total(traffic, 'sent'):,} requests, {total(traffic, 'failed'):,} failed, "
+          f"{operator.count('restarts')} restarts, {operator.count('partitions')} partitions, "
+          f"largest memory ratio {memory_ratio:.3f}" + (f"; FAILED: {faults}" if faults else ""), flush=True)
+    check(not faults, faults)
 
 
 PARTS = [soak]
