@@ -194,17 +194,6 @@ pub(crate) fn list_elements(value: &HeaderValue) -> impl Iterator<Item = &[u8]> 
         .map(<[u8]>::trim_ascii)
 }
 
-/// True for a name that can't be sent in HTTP/1.1, because it is not a token (RFC 9110, section
-/// 5.1). A quote is the only other character that the library for HTTP/2 accepts in names.
-pub(crate) fn is_invalid_name(name: &HeaderName) -> bool {
-    name.as_str().contains('"')
-}
-
-/// Removes the headers of an HTTP/2 message whose names are invalid.
-pub fn remove_invalid_names(headers: &mut HeaderMap) {
-    remove_where(headers, is_invalid_name);
-}
-
 /// Headers that are not allowed in the trailers of a request (RFC 9110, section 6.5.1): they
 /// authenticate the client, or change the framing, the routing or the meaning of the request.
 const NEVER_IN_TRAILERS: [HeaderName; 17] = [
@@ -245,9 +234,7 @@ pub fn clean_trailers(trailers: &mut HeaderMap) {
 /// not allow them (RFC 9113, section 8.2.2), and a client could reject the response.
 pub fn clean_response_trailers(trailers: &mut HeaderMap) {
     let is_removed = |name: &HeaderName| {
-        is_hop_by_hop(name)
-            || matches!(*name, header::CONTENT_LENGTH | header::TRAILER)
-            || is_invalid_name(name)
+        is_hop_by_hop(name) || matches!(*name, header::CONTENT_LENGTH | header::TRAILER)
     };
     remove_where(trailers, is_removed);
 }

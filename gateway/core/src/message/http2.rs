@@ -18,7 +18,6 @@ pub use self::{
 use crate::message::{
     error::ErrorResponse,
     h1::{date, request::ADDED_LINES},
-    headers::is_invalid_name,
     websocket,
 };
 
@@ -140,16 +139,13 @@ fn has_path(uri: &Uri) -> bool {
 }
 
 /// Rejects headers that HTTP/1.1 would change. White space around a value would be removed, so the
-/// target would see another value than routes and policies (RFC 9113, section 8.2.1). Names must be
-/// tokens, and only one `Content-Length` is allowed.
+/// target would see another value than routes and policies (RFC 9113, section 8.2.1). Only one
+/// `Content-Length` is allowed.
 fn check_fields(headers: &HeaderMap) -> Result<(), ErrorResponse> {
     if headers.values().any(has_outer_space) {
         return Err(ErrorResponse::bad_request(
             "A header value begins or ends with white space",
         ));
-    }
-    if headers.keys().any(is_invalid_name) {
-        return Err(ErrorResponse::bad_request("A header name contains a quote"));
     }
     if headers.get_all(header::CONTENT_LENGTH).iter().count() > 1 {
         return Err(ErrorResponse::bad_request(
@@ -217,16 +213,6 @@ mod tests {
         assert!(convert("ftp://a.example/", &[]).is_err());
         assert_eq!(convert("/b", &[("host", "a")]).unwrap().uri, "/b");
         assert_eq!(convert("https://a.example", &[]).unwrap().uri, "/");
-    }
-
-    #[test]
-    fn a_name_that_is_not_a_token_is_refused() {
-        let mut head = convert("https://a/", &[]).unwrap();
-        head.headers.insert(
-            HeaderName::from_lowercase(b"a\"b").unwrap(),
-            HeaderValue::from(1),
-        );
-        assert!(to_http1(&mut head).is_err());
     }
 
     #[test]

@@ -395,9 +395,9 @@ async fn a_response_with_too_many_headers_is_invalid() {
 }
 
 #[tokio::test]
-async fn a_response_that_http1_can_not_carry_is_refused_or_loses_the_field() {
+async fn a_response_that_http1_can_not_carry_is_refused() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    for (field, want) in [(("a\"b", "1"), 200), (("content-length", "0"), 502)] {
+    for field in [("a\"b", "1"), ("content-length", "0")] {
         let mut spec = upstream(listener.local_addr().unwrap());
         spec["retry"] = json!({"attempts": 0});
         let gateway = start_with_upstream(settings(), spec);
@@ -410,11 +410,7 @@ async fn a_response_that_http1_can_not_carry_is_refused_or_loses_the_field() {
         target
             .write(HEADERS, END_HEADERS | END_STREAM, stream, &block)
             .await;
-        let response = client.response().await;
-        assert_eq!(
-            (response.status, header(&response.head, "a\"b")),
-            (want, None)
-        );
+        assert_eq!(client.response().await.status, 502, "{field:?}");
     }
 }
 

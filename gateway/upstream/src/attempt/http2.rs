@@ -171,7 +171,7 @@ fn stream_failure(
 /// Wraps the response on this stream. Fails if its framing is invalid.
 pub(super) fn response_on_stream(
     slot: StreamSlot,
-    mut response: Response<RawBody>,
+    response: Response<RawBody>,
     head: Box<Request<RequestBody>>,
 ) -> AttemptResult {
     slot.record_response();
@@ -180,7 +180,6 @@ pub(super) fn response_on_stream(
     {
         return Err(FailedAttempt::invalid_response());
     }
-    headers::remove_invalid_names(response.headers_mut());
 
     let open_request = OpenRequest {
         stream: Some(slot),

@@ -226,21 +226,13 @@ fn dangerous_response_trailers_are_removed() {
     assert_eq!(names(&trailers), ["grpc-status", "x-request-id"]);
 }
 
+/// `h2` reads names with `from_lowercase`, and the gateway writes them to HTTP/1.1 unchecked.
 #[test]
-fn a_name_from_http2_stays_exactly_if_it_is_valid_in_http1() {
+fn each_name_from_http2_is_valid_in_http1() {
     for byte in 0..=u8::MAX {
         let text = [b'a', byte, b'b'];
-        let Ok(name) = HeaderName::from_lowercase(&text) else {
-            continue;
-        };
-        for clean in [remove_invalid_names, clean_response_trailers] {
-            let mut headers = HeaderMap::from_iter([(name.clone(), HeaderValue::from(1))]);
-            clean(&mut headers);
-            assert_eq!(
-                headers.contains_key(&name),
-                HeaderName::from_bytes(&text).is_ok(),
-                "{name}"
-            );
+        if let Ok(name) = HeaderName::from_lowercase(&text) {
+            assert!(HeaderName::from_bytes(&text).is_ok(), "{name}");
         }
     }
 }
