@@ -1,4 +1,4 @@
-//! Header values from texts that may contain UTF-8.
+//! Conversions between header values and texts that may contain UTF-8.
 
 use std::borrow::Cow;
 
@@ -18,6 +18,14 @@ pub fn from_text<'a>(text: impl Into<Cow<'a, str>>) -> Result<HeaderValue, Inval
         Cow::Borrowed(text) => HeaderValue::from_bytes(text.as_bytes()),
         Cow::Owned(text) => text.into_bytes().try_into(),
     }
+}
+
+/// Returns the text of a header value, with U+FFFD for bytes that are not UTF-8.
+///
+/// `HeaderValue::to_str` fails for any byte outside ASCII. So with it, one such byte hides all
+/// other elements of a list.
+pub fn to_text(value: &HeaderValue) -> Cow<'_, str> {
+    String::from_utf8_lossy(value.as_bytes())
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! caches. Policies append a *mark* such as `;compressed` to the ETag of a changed body. The mark
 //! is removed again when a client sends the ETag back.
 
-use base::media_type;
+use base::{header_value, media_type};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 
 use super::decoding;
@@ -150,12 +150,12 @@ pub fn make_private<B>(response: &mut Response<B>) {
         headers.remove(name);
     }
 
-    let mut directives: Vec<&str> = headers
-        .get_all(header::CACHE_CONTROL)
+    let lines = headers.get_all(header::CACHE_CONTROL).iter();
+    let lines: Vec<_> = lines.map(header_value::to_text).collect();
+    let mut directives: Vec<&str> = lines
         .iter()
-        .filter_map(|line| line.to_str().ok())
         .flat_map(|line| line.split(','))
-        .map(str::trim)
+        .map(str::trim_ascii)
         .collect();
     if directives.iter().copied().any(forbids_sharing) {
         return;
@@ -163,7 +163,7 @@ pub fn make_private<B>(response: &mut Response<B>) {
 
     directives.retain(|directive| applies_to_private(directive));
     directives.push("private");
-    let value = base::header_value::from_text(directives.join(", "))
+    let value = header_value::from_text(directives.join(", "))
         .unwrap_or(HeaderValue::from_static("private"));
     headers.insert(header::CACHE_CONTROL, value);
     response.extensions_mut().insert(AddedPrivate);
@@ -185,9 +185,8 @@ fn applies_to_private(directive: &str) -> bool {
 /// 8259, section 11).
 pub fn remove_charset(headers: &mut HeaderMap) {
     if let Some(content_type) = headers.get(header::CONTENT_TYPE)
-        && let Ok(content_type) = content_type.to_str()
-        && let Some(stripped) = decoding::without_charset(content_type)
-        && let Ok(value) = base::header_value::from_text(stripped)
+        && let Some(stripped) = decoding::without_charset(&header_value::to_text(content_type))
+        && let Ok(value) = header_value::from_text(stripped)
     {
         headers.insert(header::CONTENT_TYPE, value);
     }
@@ -220,7 +219,7 @@ pub fn map_tags(
     }
 
     let mapped: Vec<String> = tags.into_iter().filter_map(&mut map).collect();
-    match base::header_value::from_text(mapped.join(", ")) {
+    match header_value::from_text(mapped.join(", ")) {
         Ok(value) if !mapped.is_empty() => {
             headers.insert(name, value);
         }
@@ -292,7 +291,7 @@ mod tests {
             .map(|(name, value)| {
                 (
                     HeaderName::from_static(name),
-                    HeaderValue::from_static(value),
+                    header_value::from_text(*value).unwrap(),
                 )
             })
             .collect()
@@ -418,6 +417,7 @@ mod tests {
                 "Private, max-age=1",
             ),
             (&[("cache-control", "no-store")], "no-store"),
+            (&[("cache-control", "a=é, no-store")], "a=é, no-store"),
         ] {
             let mut response = Response::new(());
             *response.headers_mut() = headers(lines);

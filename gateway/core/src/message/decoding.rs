@@ -64,10 +64,13 @@ impl BodyEncoding {
         let charset = headers
             .get_all(header::CONTENT_TYPE)
             .iter()
-            .filter_map(|value| value.to_str().ok())
-            .flat_map(|value| value.split(';'))
-            .find_map(charset_value)
-            .map_or(Charset::Unspecified, Charset::from_label);
+            .find_map(|value| {
+                let text = base::header_value::to_text(value);
+                text.split(';')
+                    .find_map(charset_value)
+                    .map(Charset::from_label)
+            })
+            .unwrap_or(Charset::Unspecified);
         Self {
             compression: headers.get(header::CONTENT_ENCODING).cloned(),
             charset,
@@ -147,9 +150,9 @@ impl BodyEncoding {
 /// Returns the value of a parameter of `Content-Type` if it is the charset.
 fn charset_value(parameter: &str) -> Option<&str> {
     let (name, value) = parameter.split_once('=')?;
-    name.trim()
+    name.trim_ascii()
         .eq_ignore_ascii_case("charset")
-        .then(|| value.trim().trim_matches('"'))
+        .then(|| value.trim_ascii().trim_matches('"'))
 }
 
 /// Returns this `Content-Type` without its charset, or `None` if it has none.
@@ -239,7 +242,7 @@ mod tests {
     fn encoding(headers: &[(header::HeaderName, &str)]) -> BodyEncoding {
         let headers = headers
             .iter()
-            .map(|(name, value)| (name.clone(), value.parse().unwrap()));
+            .map(|(name, value)| (name.clone(), base::header_value::from_text(*value).unwrap()));
         BodyEncoding::from_headers(&headers.collect())
     }
 
@@ -297,6 +300,7 @@ mod tests {
             "; charset=iso-8859-1",
             ";v=1;Charset=\"Windows-1252\"",
             "; charset=latin1",
+            "; a=é; charset=latin1",
         ] {
             assert_eq!(
                 text(charset, latin, 100).as_deref(),

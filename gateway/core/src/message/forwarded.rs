@@ -204,8 +204,8 @@ fn count_hops(headers: &HeaderMap) -> usize {
     headers
         .get_all(header::VIA)
         .iter()
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|value| value.split(','))
+        .flat_map(list_elements)
+        .filter_map(|entry| str::from_utf8(entry).ok())
         // An entry is a protocol version and a name, such as `1.1 phalanx`.
         .filter(|entry| entry.split_whitespace().nth(1) == Some(PSEUDONYM))
         .count()
@@ -347,7 +347,8 @@ mod tests {
         headers
             .try_append(
                 header::VIA,
-                HeaderValue::from_static("1.1 a, 1.1 b, 1.1 c, 1.0 d (phalanx), 1.1 phalanx"),
+                HeaderValue::from_bytes(b"1.1 \xe9, 1.1 b, 1.1 c, 1.0 d (phalanx), 1.1 phalanx")
+                    .unwrap(),
             )
             .unwrap();
         for _ in 0..HOPS_MAX - 1 {

@@ -375,8 +375,10 @@ impl StoreResponse {
         let lines = headers
             .get_all(header::CACHE_CONTROL)
             .iter()
-            .filter_map(|line| line.to_str().ok());
+            .map(base::header_value::to_text);
+        let lines: Vec<_> = lines.collect();
         let directives: Vec<&str> = lines
+            .iter()
             .flat_map(|line| line.split(','))
             .filter(|directive| directive.trim() != "private")
             .collect();

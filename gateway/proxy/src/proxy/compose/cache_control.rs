@@ -52,11 +52,9 @@ impl MergedCacheControl {
     pub(super) fn add(&mut self, headers: &HeaderMap) {
         let mut max_age_s = None;
         let mut shared_max_age_s = None;
-        let lines = headers
-            .get_all(header::CACHE_CONTROL)
-            .iter()
-            .filter_map(|value| value.to_str().ok());
-        for directive in lines.flat_map(|line| line.split(',')) {
+        let lines = headers.get_all(header::CACHE_CONTROL).iter();
+        let lines: Vec<_> = lines.map(base::header_value::to_text).collect();
+        for directive in lines.iter().flat_map(|line| line.split(',')) {
             let (name, value) = directive.split_once('=').unwrap_or((directive, ""));
             // An invalid number means that the response is stale (RFC 9111, section 4.2.1).
             let seconds = || Some(value.trim().trim_matches('"').parse::<u64>().unwrap_or(0));
@@ -129,6 +127,7 @@ mod tests {
                 Some("private, max-age=9"),
             ),
             (&[&["Private"], &[]], Some("private")),
+            (&[&["a=é, private"], &[]], Some("private")),
             (&[&["max-age=60"], &["no-store"]], Some("no-store")),
             (&[&["no-cache"], &["max-age=60"]], Some("no-cache")),
             (&[&["max-age=60, s-maxage=10"]], Some("max-age=10")),
@@ -141,8 +140,12 @@ mod tests {
         ] {
             let mut strictest = MergedCacheControl::new(false);
             for lines in parts {
-                let line =
-                    |line: &&'static str| (header::CACHE_CONTROL, HeaderValue::from_static(line));
+                let line = |line: &&'static str| {
+                    (
+                        header::CACHE_CONTROL,
+                        base::header_value::from_text(*line).unwrap(),
+                    )
+                };
                 strictest.add(&lines.iter().map(line).collect());
             }
             assert_eq!(
