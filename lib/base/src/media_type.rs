@@ -1,5 +1,14 @@
 //! Reads media types, as in `Content-Type` (RFC 9110, section 8.3.1).
 
+use http::{HeaderMap, header};
+
+/// Returns the [`essence`] of the first `Content-Type`, whichever bytes its parameters have.
+/// Returns `None` if the header is missing, or the essence is not UTF-8.
+pub fn from_headers(headers: &HeaderMap) -> Option<&str> {
+    let value = headers.get(header::CONTENT_TYPE)?;
+    str::from_utf8(essence(value.as_bytes())).ok()
+}
+
 /// Returns `type/subtype` without parameters and white space. The case is unchanged.
 pub fn essence(value: &[u8]) -> &[u8] {
     value

@@ -8,9 +8,10 @@ mod response;
 
 use std::{borrow::Cow, sync::Arc};
 
+use base::media_type;
 use bytes::Bytes;
 use contract::{CheckBudget, Contract, Operation, Options, VIOLATIONS_MAX};
-use http::{HeaderMap, HeaderName, StatusCode, header};
+use http::{HeaderMap, HeaderName, StatusCode};
 use model::{Code, Config, Kind, Name, policy::Reference};
 use policy::{
     BuildContext, BuildResult, Content, Declaration, Exchange, FieldNames, Policy, PolicyType,
@@ -306,8 +307,8 @@ impl Validate {
     ) -> Result<Verdict, Refusal> {
         let outcome = outcome.unwrap_or_else(overloaded);
         // A missing body is always checked, because the operation may require one.
-        let skips_body =
-            exchange.body.is_some() && !operation.reads_body(content_type(exchange.headers));
+        let skips_body = exchange.body.is_some()
+            && !operation.reads_body(media_type::from_headers(exchange.headers));
         if outcome.is_err() || skips_body {
             return self.finish(exchange, Some(operation), outcome);
         }
@@ -335,7 +336,7 @@ impl Validate {
 
         let is_unambiguous = has_unambiguous_format(&operation, exchange.headers, &body);
         let encoding = BodyEncoding::from_headers(exchange.headers);
-        let content_type = content_type(exchange.headers).map(str::to_owned);
+        let content_type = media_type::from_headers(exchange.headers).map(str::to_owned);
         let bytes_max = self.bytes_max;
         let operation_copy = operation.clone();
         let is_long = encoding.is_long(body.len());
@@ -423,10 +424,6 @@ fn decode(
         return Err(DecodeError::TooLarge);
     }
     Ok(decoded)
-}
-
-fn content_type(headers: &HeaderMap) -> Option<&str> {
-    headers.get(header::CONTENT_TYPE)?.to_str().ok()
 }
 
 fn unknown_operation() -> Refusal {

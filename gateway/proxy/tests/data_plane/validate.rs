@@ -160,3 +160,41 @@ async fn a_page_with_206_is_checked_like_200() {
     );
     assert_eq!(status(&get(&gateway, "range: items=0-0\r\n").await), "502");
 }
+
+#[tokio::test]
+async fn bytes_outside_ascii_hide_no_header_or_body_from_the_checks() {
+    let document = "
+openapi: 3.1.0
+paths:
+  /:
+    post:
+      parameters: [{name: x-name, in: header, schema: {type: string, maxLength: 3}}]
+      requestBody: {content: {application/json: {schema: {type: object}}, '*/*': {}}}
+";
+    let files =
+        gateway_proxy::pack(&[("api.yaml".to_owned(), document.to_owned())].into()).unwrap();
+    let objects = [
+        (Kind::Schema, "api", serde_json::to_value(files).unwrap()),
+        (
+            Kind::Policy,
+            "validate",
+            json!({"type": "validate", "schema": "api"}),
+        ),
+        (
+            Kind::Route,
+            "r",
+            json!({"policies": ["validate"], "respond": {"status": 200}}),
+        ),
+    ];
+    let gateway = start(settings(), &objects);
+
+    for (lines, wanted) in [
+        ("content-type: text/plain\r\nx-name: Zoë", "200"),
+        ("content-type: text/plain\r\nx-name: Chloë", "400"),
+        ("content-type: application/json; a=é", "400"),
+    ] {
+        let head = "POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\ncontent-length: 2";
+        let response = gateway.send(format!("{head}\r\n{lines}\r\n\r\n[]")).await;
+        assert_eq!(status(&response), wanted, "{lines}: {response}");
+    }
+}

@@ -226,9 +226,7 @@ impl Operation {
         if let Some(body_rules) = responses.body(status)
             && let Some(body) = body
         {
-            let content_type = headers
-                .get(CONTENT_TYPE)
-                .and_then(|value| value.to_str().ok());
+            let content_type = base::media_type::from_headers(headers);
             violations.extend(check_metered("body", body.len(), budget, |meter| {
                 let expects_body = false;
                 body_rules.check(

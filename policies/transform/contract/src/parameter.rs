@@ -19,9 +19,6 @@ use crate::{
     validators::Values,
 };
 
-/// Stands for a header or cookie value that is not valid text.
-const REPLACEMENT_CHARACTER: &str = "\u{fffd}";
-
 /// A parameter of an operation.
 #[derive(Debug)]
 pub(crate) struct Parameter {
@@ -110,7 +107,7 @@ impl Parameter {
     ) -> Result<(), Violation> {
         // A JSON parameter that is missing or repeated is handled below, like any other.
         if self.style == Style::Json
-            && let [json] = *self.raw_values(head)
+            && let [json] = self.raw_values(head).as_slice()
         {
             let json = self.decode(json);
             return values.add_json(&self.schema, &self.label, json.as_bytes(), meter);
@@ -216,7 +213,7 @@ impl Parameter {
         // If the schema allows a list or a scalar, a single value is a scalar.
         let is_list = self.shape.is_list && (has_several_values || !self.shape.allows_scalar());
         if is_list && self.style != Style::Json {
-            return Ok(Some(self.parse_list(raw_values)));
+            return Ok(Some(self.parse_list(&raw_values)));
         }
 
         if raw_values.len() > 1 {
@@ -230,9 +227,11 @@ impl Parameter {
     }
 
     /// Returns one list with the elements of all occurrences of the parameter.
-    fn parse_list(&self, raw_values: Vec<&str>) -> Value {
+    fn parse_list(&self, raw_values: &[Cow<'_, str>]) -> Value {
         let elements: Vec<&str> = match self.location {
-            Location::Query | Location::Cookie if self.is_exploded => raw_values,
+            Location::Query | Location::Cookie if self.is_exploded => {
+                raw_values.iter().map(|text| &**text).collect()
+            }
             _ => raw_values
                 .iter()
                 .flat_map(|text| self.split(text))
@@ -245,10 +244,10 @@ impl Parameter {
     }
 
     /// Returns the values that a request has for the parameter, still encoded.
-    fn raw_values<'h>(&self, head: &Head<'h>) -> Vec<&'h str> {
+    fn raw_values<'h>(&self, head: &Head<'h>) -> Vec<Cow<'h, str>> {
         match self.location {
             Location::Path(index) => match head.path.get(index) {
-                Some(variable) => vec![variable.as_str()],
+                Some(variable) => vec![Cow::Borrowed(variable.as_str())],
                 None => Vec::new(),
             },
             Location::Query => {
@@ -259,25 +258,20 @@ impl Parameter {
                 head.query
                     .iter()
                     .filter(|(name, _)| *name == self.name || self.is_bracketed_part(name))
-                    .map(|(_, value)| *value)
+                    .map(|(_, value)| Cow::Borrowed(*value))
                     .collect()
             }
             Location::Header => {
                 let values = head.headers.get_all(&self.name).iter();
-                // Non-ASCII bytes are opaque (RFC 9110, section 5.5).
                 values
-                    .map(|value| value.to_str().unwrap_or(REPLACEMENT_CHARACTER).trim())
+                    .map(|value| String::from_utf8_lossy(value.as_bytes().trim_ascii()))
                     .collect()
             }
             Location::Cookie => {
                 let values =
                     cookie::pairs(head.headers).filter_map(|pair| cookie::value(pair, &self.name));
                 values
-                    .map(|value| {
-                        std::str::from_utf8(value)
-                            .unwrap_or(REPLACEMENT_CHARACTER)
-                            .trim()
-                    })
+                    .map(|value| String::from_utf8_lossy(value.trim_ascii()))
                     .collect()
             }
         }

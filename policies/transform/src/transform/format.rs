@@ -157,7 +157,7 @@ impl Format {
         ) {
             return Some(Self::Json);
         }
-        let content_type = headers.get(header::CONTENT_TYPE)?.to_str().ok()?;
+        let content_type = media_type::from_headers(headers)?;
         let content_type = media_type::lowercase_essence(content_type);
         match &*content_type {
             "application/xml" | "text/xml" => Some(Self::Xml),
@@ -190,9 +190,7 @@ pub(super) fn is_data(headers: &HeaderMap) -> bool {
     ];
     const STREAM_SUFFIXES: [&str; 3] = ["dash+xml", "mpegurl", "ogg"];
 
-    let content_type = headers
-        .get(header::CONTENT_TYPE)
-        .and_then(|content_type| content_type.to_str().ok());
+    let content_type = media_type::from_headers(headers);
     let essence = media_type::lowercase_essence(content_type.unwrap_or_default());
     match essence.split_once('/') {
         Some(("audio" | "font" | "image" | "video", _)) => false,
@@ -416,7 +414,7 @@ mod tests {
     }
 
     fn headers(name: header::HeaderName, value: &'static str) -> HeaderMap {
-        HeaderMap::from_iter([(name, HeaderValue::from_static(value))])
+        HeaderMap::from_iter([(name, base::header_value::from_text(value).unwrap())])
     }
 
     #[test]
@@ -448,6 +446,7 @@ mod tests {
         for (kind, format) in [
             ("application/json", Some(Format::Json)),
             ("text/XML; charset=utf-8", Some(Format::Xml)),
+            ("text/xml; a=é", Some(Format::Xml)),
             ("application/atom+xml", Some(Format::Xml)),
             ("application/x-www-form-urlencoded", Some(Format::Form)),
             ("text/html", None),

@@ -2,6 +2,7 @@
 
 use std::pin::Pin;
 
+use base::media_type;
 use contract::{Operation, Violation};
 use http::{HeaderMap, Method, Response, StatusCode};
 use policy::{
@@ -12,7 +13,7 @@ use policy::{
 use super::{
     Validate,
     budget::{self, Budget, Overloaded},
-    content_type, decode,
+    decode,
 };
 use crate::reasons;
 
@@ -39,9 +40,10 @@ impl CheckResponse {
     /// True if the response has a body that the description constrains.
     fn checks_body(&self, response: &Response<ResponseBody>) -> bool {
         changed_body::has_whole_body(&self.method, response)
-            && self
-                .operation
-                .reads_response(response.status().as_u16(), content_type(response.headers()))
+            && self.operation.reads_response(
+                response.status().as_u16(),
+                media_type::from_headers(response.headers()),
+            )
     }
 
     fn describe_buffer_error(&self, error: BufferError) -> String {
@@ -68,7 +70,7 @@ impl ResponseHook for CheckResponse {
         let partial_status = StatusCode::PARTIAL_CONTENT.as_u16();
         let is_read = |headers| {
             self.operation
-                .reads_response(partial_status, content_type(headers))
+                .reads_response(partial_status, media_type::from_headers(headers))
         };
         !self.policy.is_shadow
             && self.operation.needs_whole_response()
