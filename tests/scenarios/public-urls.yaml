@@ -3,9 +3,9 @@ origins:
   app:
     status: 302
     headers:
-      location: /login?next=/
+      location: /login?next=/é
       link: '</page/2>; rel="next"'
-      set-cookie: [a=1; Path=/; HttpOnly, b=2; path=/sub]
+      set-cookie: [a=1; Path=/; HttpOnly, b=é; path=/sub]
 config:
   version: 1
   upstreams: {app: {targets: [{address: <origin.app>}]}}
@@ -20,9 +20,9 @@ steps:
   - send: GET /ng/dir
     expect:
       headers:
-        location: /ng/login?next=/
+        location: /ng/login?next=/é
         link: '</ng/page/2>; rel="next"'
-        set-cookie: [a=1; Path=/ng; HttpOnly, b=2; path=/ng/sub]
+        set-cookie: [a=1; Path=/ng; HttpOnly, b=é; path=/ng/sub]
       seen: [{origin: app, target: /dir}]
   # Another route may take the path `/login`.
-  - {send: GET /default/dir, expect: {headers: {location: /login?next=/, set-cookie: [a=1; Path=/; HttpOnly, b=2; path=/sub]}}}
+  - {send: GET /default/dir, expect: {headers: {location: /login?next=/é, set-cookie: [a=1; Path=/; HttpOnly, b=é; path=/sub]}}}

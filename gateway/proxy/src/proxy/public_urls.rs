@@ -212,7 +212,7 @@ fn rewrite_values(
     rewrite: impl Fn(&str) -> Option<String>,
 ) {
     let rewrite_value = |value: &HeaderValue| {
-        let text = rewrite(value.to_str().ok()?)?;
+        let text = rewrite(str::from_utf8(value.as_bytes()).ok()?)?;
         base::header_value::from_text(text).ok()
     };
     let old_and_new: Vec<_> = headers

@@ -100,7 +100,7 @@ impl ResponseHook for Invalidate {
         marks.push(Mark::url(&self.host, &self.path));
         for name in [header::LOCATION, header::CONTENT_LOCATION] {
             if let Some(value) = response.headers().get(name)
-                && let Ok(reference) = value.to_str()
+                && let Ok(reference) = str::from_utf8(value.as_bytes())
                 && let Some(address) =
                     PageAddress::from_reference(reference, &self.host, &self.path)
             {
