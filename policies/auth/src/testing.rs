@@ -37,7 +37,7 @@ pub(crate) fn with_request_in<T>(
             let name: HeaderName = name.parse().unwrap();
             exchange
                 .headers
-                .try_append(name, value.parse().unwrap())
+                .try_append(name, base::header_value::from_text(value).unwrap())
                 .unwrap();
         }
         call(exchange)
