@@ -21,7 +21,7 @@ from harness import network
 from harness.backends import NGINX_COMMAND, NGINX_FILES
 from harness.nodes import create_certificate, start_node
 from harness.processes import Process, check, enter, free_port, scope, temporary_file, temporary_path
-from harness.report import print_heading, print_row, show
+from harness.report import print_heading, print_row
 from harness.sizes import add_size
 
 ROUND_TRIP_S = 0.15
@@ -207,8 +207,7 @@ def failures(options):
                 ejections = int(node.metric("upstream_ejections_total"))
                 print_row(seed, scenario, by_nginx, by_node, ejections)
                 worse += by_node > by_nginx or (ejections > 0 and not has_reset_handshakes(scenario, node))
-    print()
-    show("scenarios in which Phalanx fails more than nginx, or ejects a target", f"{worse} of {len(scenarios)}")
+    print(f"\nin {worse} of {len(scenarios)} scenarios, Phalanx fails more than nginx, or ejects a target")
     check(not worse, "busy targets count as dead ones")
 
 

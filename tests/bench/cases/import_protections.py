@@ -244,9 +244,9 @@ def import_protections(options):
                     examples.setdefault(host, f"The node {fault} {request} from {source}:\n{top}\n{servers[host]}")
 
     print(*list(examples.values())[:EXAMPLES_MAX], sep="\n")
-    show("configs; requests; requests that nginx admits", f"{options.configs}; {count}; {by_nginx}")
+    show("requests that nginx admits", by_nginx)
     show("requests that both admit", f"{by_both} ({by_both / max(by_nginx, 1):.1%})")
-    show("requests that only the import lets in; configs with such requests", f"{let_in}; {len(examples)}")
+    print(f"only the import admits {let_in} of {count:,} requests, in {len(examples)} of {options.configs} configs")
     check(by_both, "the import admits nothing")
     check(not let_in, "the import lets in requests that nginx refuses")
 

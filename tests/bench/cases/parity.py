@@ -392,8 +392,7 @@ def parity(options):
 
     for row in sorted(rows):
         show(row, counts[row])
-    show("\nnames of request headers; requests; unlisted differences",
-         f"{len(REQUEST_NAMES)}; {requests}; {len(unlisted)}")
+    print(f"\n{len(unlisted)} unlisted differences in {requests:,} requests with {len(REQUEST_NAMES)} header names")
     check(not unlisted, "\n".join([f"{DOCS.name} does not list these differences:", *unlisted.values()]))
     check(rows == counts.keys(), f"these rows of {DOCS.name} never occur: {sorted(rows - counts.keys())}")
 

@@ -138,7 +138,9 @@ fn main() -> ExitCode {
             seed,
             cluster,
             keep,
-        } => run_seeds(seed, count, |seed| record(cluster, operations, seed, &keep)),
+        } => run_seeds(seed, count, &keep, |seed| {
+            Some(record(cluster, operations, seed))
+        }),
         Command::Power {
             count,
             losses,
@@ -152,8 +154,8 @@ fn main() -> ExitCode {
             } else {
                 DiskMode::LosesUnsynced
             };
-            run_seeds(seed, count, |seed| {
-                power(cluster, losses, seed, disk_mode, &keep)
+            run_seeds(seed, count, &keep, |seed| {
+                power(cluster, losses, seed, disk_mode)
             })
         }
         Command::Matrix {
@@ -189,17 +191,32 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs a test for this many seeds. Returns true if all runs passed.
-fn run_seeds(first: u64, count: u64, run: impl Fn(u64) -> bool) -> bool {
+/// Records and checks a history for this many seeds. Returns true if all runs passed.
+fn run_seeds(first: u64, count: u64, keep: &Path, run: impl Fn(u64) -> Option<History>) -> bool {
     let mut failed = Vec::new();
+    let mut operations = 0;
+    let mut unknown = 0;
     for seed in first..first + count {
+        let run_and_check = || {
+            let Some(history) = run(seed) else {
+                return false;
+            };
+            operations += history.operations.len();
+            unknown += count_unknown(&history);
+            check_and_save(&history, seed, keep)
+        };
         // A panic, such as a timeout, is a failure of this seed only.
-        if !catch_unwind(AssertUnwindSafe(|| run(seed))).unwrap_or(false) {
+        if !catch_unwind(AssertUnwindSafe(run_and_check)).unwrap_or(false) {
             failed.push(seed);
         }
     }
+
+    if !failed.is_empty() {
+        println!("failed seeds: {failed:?}");
+    }
     println!(
-        "{} of {count} passed; failed seeds: {failed:?}",
+        "{} of {count} histories are consistent; {operations} operations, {unknown} of unknown \
+         outcome",
         count - failed.len() as u64
     );
     failed.is_empty()
@@ -247,19 +264,21 @@ fn matrix(names: &[String], cluster: ClusterOptions, runs: u64, first: u64, keep
         println!("\n{}", matrix::table(&rows, &not_run));
     }
 
-    rows.iter()
-        .flat_map(|row| &row.runs)
-        .all(|run| run.problems.is_empty())
+    let all_runs: Vec<_> = rows.iter().flat_map(|row| &row.runs).collect();
+    let passed = all_runs
+        .iter()
+        .filter(|run| run.problems.is_empty())
+        .count();
+    println!(
+        "{passed} of {} runs kept all promises and limits; skipped faults: {}",
+        all_runs.len(),
+        not_run.len()
+    );
+    passed == all_runs.len()
 }
 
-/// Simulates power failures of a cluster, and checks the history. Returns true if it is consistent.
-fn power(
-    cluster: ClusterOptions,
-    losses: u64,
-    seed: u64,
-    disk_mode: DiskMode,
-    keep: &Path,
-) -> bool {
+/// Simulates power failures of a cluster. Returns the history, or `None` after printing an error.
+fn power(cluster: ClusterOptions, losses: u64, seed: u64, disk_mode: DiskMode) -> Option<History> {
     let lost = match power::lose_all(
         cluster.platform(),
         cluster.nodes.into(),
@@ -270,7 +289,7 @@ fn power(
         Ok(lost) => lost,
         Err(error) => {
             eprintln!("{error}");
-            return false;
+            return None;
         }
     };
     let longest = |times: &[Duration]| {
@@ -287,7 +306,7 @@ fn power(
         longest(&lost.proxying),
         longest(&lost.writing)
     );
-    check_and_save(&lost.history, seed, keep)
+    Some(lost.history)
 }
 
 /// Prints the violations in a history. Returns true if there are none.
@@ -299,8 +318,8 @@ fn check(history: &History) -> bool {
     violations.is_empty()
 }
 
-/// Records a history, and checks it. Returns true if it is consistent.
-fn record(cluster: ClusterOptions, operations: usize, seed: u64, keep: &Path) -> bool {
+/// Records a history under random faults.
+fn record(cluster: ClusterOptions, operations: usize, seed: u64) -> History {
     let began = Instant::now();
     let mut nodes = cluster
         .platform()
@@ -319,16 +338,20 @@ fn record(cluster: ClusterOptions, operations: usize, seed: u64, keep: &Path) ->
         "seed {seed}: recorded in {:.0} s",
         began.elapsed().as_secs_f64()
     );
-    check_and_save(&history, seed, keep)
+    history
+}
+
+fn count_unknown(history: &History) -> usize {
+    history
+        .operations
+        .iter()
+        .filter(|operation| operation.has_unknown_outcome())
+        .count()
 }
 
 /// Checks a history, and saves it if it has violations. Returns true if it has none.
 fn check_and_save(history: &History, seed: u64, keep: &Path) -> bool {
-    let unknown = history
-        .operations
-        .iter()
-        .filter(|operation| operation.has_unknown_outcome())
-        .count();
+    let unknown = count_unknown(history);
     let passed = check(history);
     let verdict = if passed {
         "consistent"

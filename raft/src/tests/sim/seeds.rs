@@ -82,7 +82,7 @@ fn run_seeds(first: u64, count: u64) {
 
     let acknowledged = acknowledged.into_inner();
     let blown = blown.into_inner().unwrap();
-    println!("{count} seeds from {first} on: {acknowledged} answers, crashes {blown:?}");
+    println!("crashes {blown:?}\nno violation in {acknowledged} responses");
 }
 
 /// `cargo xtask simulate` names this test, and selects the seeds with these variables.
