@@ -1,4 +1,4 @@
-//! Random faults. `FLOATING_RUNS` sets the number of runs, and `PHALANX_SEED` selects one.
+//! Random faults. `FLOATING_RUNS` sets the number of runs, and `PHALANX_SEED` their first seed.
 
 use super::world::{STEP_MS, World};
 use crate::Obstacle;
@@ -102,12 +102,9 @@ fn simulate(seed: u64) {
 #[test]
 #[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn after_any_faults_each_address_has_one_holder_and_the_nodes_are_even() {
-    if let Some(seed) = proptest::selected_seed() {
-        simulate(seed);
-        return;
-    }
+    let first = proptest::selected_seed().unwrap_or_default();
     let runs = std::env::var("FLOATING_RUNS").map_or(500, |runs| runs.parse().unwrap());
-    for seed in 0..runs {
-        simulate(seed);
+    for run in 0..runs {
+        simulate(first.wrapping_add(run));
     }
 }
