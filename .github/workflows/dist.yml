@@ -20,6 +20,7 @@ defaults:
     shell: bash
 
 jobs:
+  # `linux` and `macos` upload in their last step, so an artifact has passed all tests of its job.
   linux:
     strategy:
       fail-fast: false
@@ -118,8 +119,12 @@ jobs:
           if-no-files-found: error
           overwrite: true
 
+  # Without `!cancelled()`, a failed build for arm64 or macOS would skip this job and all later ones.
   collect:
     needs: [linux, macos, docs]
+    if: ${{ !cancelled() && needs.docs.result == 'success' }}
+    outputs:
+      missing: ${{ steps.builds.outputs.missing }}
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     permissions: {}
@@ -127,13 +132,28 @@ jobs:
       - uses: actions/download-artifact@v4
         with:
           pattern: part-*
+      - name: Find the builds that have failed
+        id: builds
+        run: |
+          if [ ! -d part-linux-x86_64 ]; then
+            echo "::error::A release needs the build for Linux on x86_64. Re-run the failed jobs."
+            exit 1
+          fi
+          missing=
+          for build in linux-aarch64 macos-aarch64 macos-x86_64; do
+            if [ ! -d "part-$build" ]; then
+              echo "::warning::The build $build has failed, so the release lacks its files."
+              missing=${missing:+$missing, }$build
+            fi
+          done
+          echo "missing=$missing" >> "$GITHUB_OUTPUT"
       - name: Write one list of checksums for all files
         run: |
           for part in part-*; do
             (cd "$part" && sha256sum --check --strict SHA256SUMS && rm SHA256SUMS)
           done
           # Both Linux jobs package the chart. Any other duplicate name makes cp fail.
-          rm part-linux-aarch64/phalanx-*.tgz
+          rm -f part-linux-aarch64/phalanx-*.tgz
           mkdir dist
           cp part-*/* dist
           (cd dist && sha256sum -- *) > SHA256SUMS
@@ -149,7 +169,7 @@ jobs:
   # artifact, because the build script of any dependency could then read the key.
   sign:
     needs: collect
-    if: github.ref_type == 'tag'
+    if: ${{ !cancelled() && needs.collect.result == 'success' && github.ref_type == 'tag' }}
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     environment: release
@@ -182,7 +202,8 @@ jobs:
 
   # Only this job may write to the repository. Like `sign`, it must run no code of the repository.
   draft:
-    needs: sign
+    needs: [collect, sign]
+    if: ${{ !cancelled() && needs.sign.result == 'success' }}
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
@@ -200,6 +221,11 @@ jobs:
         run: |
           ssh-keygen -Y check-novalidate -n file -s SHA256SUMS.sig < SHA256SUMS
           sha256sum --check --strict SHA256SUMS
+      - name: Name the missing builds in the notes
+        if: needs.collect.outputs.missing != ''
+        env:
+          MISSING: ${{ needs.collect.outputs.missing }}
+        run: printf '\n**This release has no files for %s.**\n' "$MISSING" >> notes.md
       - name: Make the draft release
         env:
           GH_TOKEN: ${{ github.token }}
