@@ -68,16 +68,16 @@ pub(super) const FAULTS: &[Fault] = &[
     },
 ];
 
-/// The path of libfaketime, or `None` if it is not installed.
+/// The path of libfaketime, or `None` if neither the system nor `cargo xtask` has installed it.
 pub(super) fn library() -> Option<PathBuf> {
-    let paths = [
-        "/usr/lib/x86_64-linux-gnu/faketime",
-        "/usr/lib/aarch64-linux-gnu/faketime",
-        "/usr/lib/faketime",
-    ];
-    paths
+    let multiarch = format!("usr/lib/{}-linux-gnu", std::env::consts::ARCH);
+    let mut folders = vec![Path::new("/").join(&multiarch), PathBuf::from("/usr/lib")];
+    if let Some(tools) = std::env::var_os("PHALANX_TOOLS") {
+        folders.push(Path::new(&tools).join("debian").join(&multiarch));
+    }
+    folders
         .into_iter()
-        .map(|path| Path::new(path).join("libfaketimeMT.so.1"))
+        .map(|folder| folder.join("faketime/libfaketimeMT.so.1"))
         .find(|path| path.exists())
 }
 
