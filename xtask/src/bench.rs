@@ -232,7 +232,7 @@ fn run_full(sh: &Shell, benchmark: &Benchmark, arguments: &[String]) -> Result<(
 }
 
 /// Points `PHALANX_GWNODE` to a new release build, unless the variable is already set.
-fn build_measured_node(sh: &Shell, release_dir: &Path) -> Result<()> {
+pub(crate) fn build_measured_node(sh: &Shell, release_dir: &Path) -> Result<()> {
     if sh.var_os("PHALANX_GWNODE").is_none() {
         cmd!(
             sh,

@@ -7,6 +7,7 @@ mod dist;
 mod fuzz;
 mod generate;
 mod io_uring;
+mod long;
 mod mutate;
 mod nextest;
 mod simulate;
@@ -28,6 +29,7 @@ use xshell::Shell;
 enum Command {
     Test(test::Args),
     Ci(ci::Args),
+    Long(long::Args),
     Generate(generate::Args),
     Bench(bench::Args),
     Fuzz(fuzz::Args),
@@ -55,6 +57,7 @@ fn run(command: &Command) -> anyhow::Result<()> {
     match command {
         Command::Test(args) => test::run(sh, args),
         Command::Ci(args) => ci::run(sh, args),
+        Command::Long(args) => long::run(sh, args),
         Command::Generate(args) => generate::run(sh, args),
         Command::Bench(args) => bench::run(sh, args),
         Command::Fuzz(args) => fuzz::run(sh, args),

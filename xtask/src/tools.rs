@@ -53,6 +53,8 @@ pub(crate) enum Tool {
     /// With the Python packages of `tests/requirements-envoy.txt`, in `$PHALANX_TOOLS/envoy`.
     Envoy,
     Etcd,
+    /// libfaketime, in `$PHALANX_TOOLS/debian`.
+    Faketime,
     Fuse,
     H2load,
     Haproxy,
@@ -176,6 +178,7 @@ impl Tool {
                 &["envoy/_bin/envoy"],
             ),
             Self::Etcd => debian(&["etcd-server"], &["usr/bin/etcd"]),
+            Self::Faketime => debian_only(&["libfaketime"], &[]),
             Self::Fuse => debian(&["fuse3"], &["usr/bin/fusermount3"]),
             Self::H2load => debian(&["nghttp2-client"], &["usr/bin/h2load"]),
             Self::Haproxy => debian(&["haproxy"], &["usr/sbin/haproxy"]),
