@@ -109,6 +109,11 @@ impl Arguments {
         Ok(())
     }
 
+    /// See [`Fields::keep_next_name_whole`].
+    pub(crate) fn keep_next_name_whole(&mut self) {
+        self.fields.keep_next_name_whole();
+    }
+
     /// Counts a name against the size limit for names, and returns the name to store.
     pub(crate) fn count_name<'n>(&mut self, name: &'n [u8]) -> Result<&'n [u8], Unclear> {
         if self.name_bytes + name.len() <= NAME_BYTES_MAX {

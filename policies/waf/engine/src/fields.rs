@@ -31,6 +31,8 @@ pub struct Fields {
     /// Each name, and then its value. Rules read them here instead of copying them.
     bytes: Arc<Vec<u8>>,
     ends: Vec<FieldEnds>,
+    /// The indexes of the fields whose names rules must see in full, in ascending order.
+    whole_names: Vec<usize>,
 }
 
 /// The offsets in the buffer at which the name and the value of a field end.
@@ -56,6 +58,16 @@ impl Fields {
             name: u32::try_from(name_end).unwrap_or(u32::MAX),
             value: u32::try_from(bytes.len()).unwrap_or(u32::MAX),
         });
+    }
+
+    /// Makes rules see the name of the next field in full, with the parts that look like indexes.
+    pub(crate) fn keep_next_name_whole(&mut self) {
+        self.whole_names.push(self.ends.len());
+    }
+
+    /// Returns the indexes of the fields whose names rules must see in full, in ascending order.
+    pub(crate) fn whole_names(&self) -> &[usize] {
+        &self.whole_names
     }
 
     /// Returns the number of fields.

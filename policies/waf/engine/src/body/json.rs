@@ -183,6 +183,14 @@ async fn add_text(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear>
     arguments.add(b"json", text).await
 }
 
+/// True if the name of a member has text, and also a part that looks like an index of a list:
+/// `http://10.0.0.1/`.
+fn has_false_index(name: &[u8]) -> bool {
+    let is_digits = |part: &[u8]| !part.is_empty() && part.iter().all(u8::is_ascii_digit);
+    let mut parts = name.split(|byte| *byte == b'.');
+    name.contains(&b'.') && parts.clone().any(is_digits) && !parts.all(is_digits)
+}
+
 /// An open object or array.
 #[derive(Debug)]
 struct Container {
@@ -242,7 +250,7 @@ impl<'a> Reader<'a> {
             }
 
             match self.close_containers()? {
-                AfterValue::Member => self.read_member_name().await?,
+                AfterValue::Member => self.read_member_name(arguments).await?,
                 AfterValue::Element(index) => self.push_index(index),
                 AfterValue::End => return Ok(()),
             }
@@ -300,7 +308,7 @@ impl<'a> Reader<'a> {
                 if is_array {
                     self.push_index(0);
                 } else {
-                    self.read_member_name().await?;
+                    self.read_member_name(arguments).await?;
                 }
                 return Ok(true);
             }
@@ -354,12 +362,16 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the name of a member, up to its value.
-    async fn read_member_name(&mut self) -> Result<(), Unclear> {
+    async fn read_member_name(&mut self, arguments: &mut Arguments) -> Result<(), Unclear> {
         if self.skip_spaces_and_peek() != Some(b'"') {
             return Err(INVALID);
         }
 
         let name = self.read_string().await?;
+        if has_false_index(&name) {
+            arguments.keep_next_name_whole();
+        }
+
         self.name.push(b'.');
         self.name.extend_from_slice(&name);
         if self.skip_spaces_and_peek() != Some(b':') {

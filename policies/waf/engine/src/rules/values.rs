@@ -174,16 +174,16 @@ impl Values {
             List::RequestId => builder.add_one(request.id.as_bytes()),
             List::BodySyntax => builder.add_one(syntax_name(request).as_bytes()),
             List::Headers => builder.add_fields(&request.headers),
-            List::HeaderNames => builder.add_names(List::Headers),
+            List::HeaderNames => builder.add_names(List::Headers, &[]),
             List::Cookies => builder.add_fields(&request.cookies),
-            List::CookieNames => builder.add_names(List::Cookies),
+            List::CookieNames => builder.add_names(List::Cookies, &[]),
             List::QueryArguments => builder.add_fields(&request.query),
-            List::QueryNames => builder.add_names(List::QueryArguments),
+            List::QueryNames => builder.add_names(List::QueryArguments, &[]),
             List::BodyArguments => {
                 builder.reserve_for_body(body);
                 builder.add_arguments(&body.arguments)
             }
-            List::BodyNames => builder.add_names(List::BodyArguments),
+            List::BodyNames => builder.add_names(List::BodyArguments, body.arguments.whole_names()),
             List::ArgumentsSize => builder.add_number(arguments_size(request)),
             List::Files => builder.add_all(&body.files, |file| (&file.field, &file.name)),
             List::FileFields => builder.add_all(&body.files, |file| (&file.field, &file.field)),
@@ -199,7 +199,7 @@ impl Values {
             List::BodySize => builder.add_number(body.raw.len() + body.multipart_len),
             List::ResponseStatus => builder.add_number(response.status.into()),
             List::ResponseHeaders => builder.add_fields(&response.headers),
-            List::ResponseHeaderNames => builder.add_names(List::ResponseHeaders),
+            List::ResponseHeaderNames => builder.add_names(List::ResponseHeaders, &[]),
             List::ResponseBody => builder.add_one(&response.body),
         }
     }
@@ -320,14 +320,20 @@ impl ListBuilder<'_> {
     }
 
     /// Adds the names of a list as values. Names that differ only in the indexes of JSON lists are
-    /// added once, since bulk requests have thousands of them.
-    fn add_names(&mut self, list: List) -> Result<(), Yielded> {
+    /// added once, since bulk requests have thousands of them. The names at the positions
+    /// `whole_names` of the list are added unchanged.
+    fn add_names(&mut self, list: List, whole_names: &[usize]) -> Result<(), Yielded> {
         for index in self.values.range(list).skip(self.values.resume_index) {
             self.texts.work.check()?;
+            let is_whole = whole_names.binary_search(&self.values.resume_index).is_ok();
             self.values.resume_index += 1;
             let Some(Value { name, .. }) = self.values.get(index) else {
                 break;
             };
+            if is_whole {
+                self.push(name, name);
+                continue;
+            }
 
             let Values {
                 values,

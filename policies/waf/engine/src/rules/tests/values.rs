@@ -75,6 +75,27 @@ fn each_variable_has_its_values() {
 }
 
 #[test]
+fn names_of_json_lose_their_indexes_but_not_their_own_numbers() {
+    let json = r#"[{"a": 1, "1.5": 1}, {"a": 1, "//10.1/": 1, "//10.0.0.1/": [1]}]"#;
+    let mut request = Request {
+        headers: vec![field("content-type", "application/json")],
+        ..Request::default()
+    };
+    crate::yielding::run_to_end(request.read_body(json.into())).unwrap();
+
+    let inspection = inspect(r#"SecRule ARGS_NAMES "@rx .+" "id:1,phase:2""#, &request);
+    let names: Vec<_> = inspection
+        .findings()
+        .iter()
+        .map(|finding| String::from_utf8_lossy(&finding.matched))
+        .collect();
+    assert_eq!(
+        names,
+        ["json.a", "json", "json.//10.1/", "json.1.//10.0.0.1/.0"]
+    );
+}
+
+#[test]
 fn selectors_choose_values_by_name() {
     let found = |variables: &str| {
         targets(&format!("SecRule {variables} \"@rx .+\" \"id:1,phase:2\"")).len()
