@@ -4,13 +4,17 @@ The commands come from docs/recipes/upgrade.md. Only the package manager is repl
 of the node and its announcer with the other binaries. In each mixed state, the trial lifts the
 freeze, and makes changes under an old and a new leader. At the end, it uses a new feature, if any.
 
+Clients use new connections, keep-alive, TLS and HTTP/2. None of them repeats a request.
+
 The first run builds the previous release from its commit, in about 10 minutes. A smoke run only
 restarts one node, with the same build.
 """
+import asyncio
 import collections
 import contextlib
 import functools
 import http.client
+import itertools
 import json
 import os
 import re
@@ -22,7 +26,8 @@ from pathlib import Path
 
 from harness import ROOT
 from harness.backends import Backend
-from harness.lan import FLOATING_IP, PORT, enter_namespace, network
+from harness.lan import BRIDGE_IP, FLOATING_IP, PORT, enter_namespace, network
+from harness.lasting import Http1Client, Http2Client
 from harness.nodes import GWNODE, ONE_WORKER, Node, find_leader, form_cluster, route
 from harness.processes import Process, check, enter, repeating, run, temporary_file, temporary_path, until
 from harness.report import show
@@ -40,7 +45,15 @@ NEW_FEATURE = ("cluster", "raise-level")
 
 NEW = GWNODE.parent
 RECIPE = ROOT / "docs/recipes/upgrade.md"
-BRIDGE_IP = "192.0.2.1"
+TLS_PORT = 8443
+# The clients with lasting connections, by their protocols. Each takes the address of a server.
+PROTOCOLS = {
+    "keep-alive": lambda address: Http1Client(address, PORT),
+    "tls": lambda address: Http1Client(address, TLS_PORT, "http/1.1"),
+    "http2": lambda address: Http2Client(address, TLS_PORT),
+}
+# The upstreams take this long, so that a node has open requests when it stops.
+UPSTREAM_DELAY_S = 0.05
 # Each client sends at most this share of its limit.
 LIMIT_PER_S, LOAD = 10, 0.8
 SMALL_LIMIT = 12
@@ -82,10 +95,8 @@ def build_old_release():
 
 def get(address, path, key=""):
     """Returns the status and the body of a request on a new connection."""
-    with contextlib.closing(http.client.HTTPConnection(address, PORT, timeout=30)) as client:
-        client.request("GET", path, headers={"x-api-key": key})
-        response = client.getresponse()
-        return response.status, response.read()
+    with contextlib.closing(Http1Client(address, PORT)) as client:
+        return client.get(path, {"x-api-key": key})
 
 
 class Server(Node):
@@ -104,6 +115,7 @@ class Server(Node):
         key.chmod(0o600)
         # On a busy machine, a debug build can stall for longer than the default of `takeover_after`.
         super().__init__(*ONE_WORKER, "--announcer", socket, "--takeover-after", "5s", "--data-key-file", key,
+                         "--proxy-tls", f"0.0.0.0:{TLS_PORT}",
                          program=self.bin / "gwnode", host=machine, port=PORT, proxy_ip="0.0.0.0")
 
     def replace(self, build):
@@ -143,6 +155,7 @@ class Server(Node):
 
 def start_upstream(body):
     async def respond(_request):
+        await asyncio.sleep(UPSTREAM_DELAY_S)
         return 200, {}, body
 
     return {"targets": [{"address": f"{BRIDGE_IP}:{Backend(respond, (BRIDGE_IP, 0)).port}"}]}
@@ -150,6 +163,27 @@ def start_upstream(body):
 
 def limit(kind, requests, per):
     return {"type": kind, "by": "consumer", "limit": {"requests": requests, "per": per}}
+
+
+class Consumer:
+    """A client that uses `nodes` in turn, or else the floating IP. Without a `protocol`, it keeps no connection."""
+
+    def __init__(self, nodes=(), protocol=None):
+        self.nodes = {node.address: node for node in nodes} or {FLOATING_IP: None}
+        self.addresses = itertools.cycle(self.nodes)
+        self.lasting = {address: PROTOCOLS[protocol](address) for address in self.nodes} if protocol else {}
+        self.outcomes = collections.Counter()
+
+    def get(self, address, path, key):
+        if self.lasting:
+            return self.lasting[address].get(path, {"x-api-key": key})
+        return get(address, path, key)
+
+    def describe(self):
+        counts = [f"{count:,} {outcome}" for outcome, count in self.outcomes.most_common()]
+        if self.lasting:
+            counts.append(f"on {sum(client.connections for client in self.lasting.values())} connections")
+        return ", ".join(counts)
 
 
 class Trial:
@@ -161,10 +195,11 @@ class Trial:
         self.first = self.nodes[0]
         form_cluster(self.nodes)
 
-        # The nodes that each client uses in turn. None is the floating IP.
-        self.clients = {f"node-{n}": [node] for n, node in enumerate(self.nodes)}
-        self.clients |= {"all-nodes": self.nodes, "floating": [None]}
-        self.outcomes = {client: collections.Counter() for client in self.clients}
+        self.clients = {f"node-{n}": Consumer([node]) for n, node in enumerate(self.nodes)}
+        self.clients |= {"all-nodes": Consumer(self.nodes), "floating": Consumer()}
+        for protocol in PROTOCOLS:
+            self.clients[f"all-nodes-{protocol}"] = Consumer(self.nodes, protocol)
+            self.clients[f"floating-{protocol}"] = Consumer(protocol=protocol)
         self.faults = []
         # The kind of fault, the path, the key and the status of requests that each node must answer so.
         self.expected = []
@@ -177,6 +212,7 @@ class Trial:
 
     def configure(self):
         consumers = [*self.clients, "spent", "half-spent", "greedy"]
+        self.first.set_certificate()
         self.first.apply(
             floating_ips={"public": {"ip": FLOATING_IP}},
             consumers={name: {} for name in consumers},
@@ -215,17 +251,17 @@ class Trial:
         for n in range(count):
             until(lambda: get(self.nodes[n % 3].address, path, self.keys[consumer])[0] == 200)
 
-    def send(self, client):
+    def send(self, name):
         """Sends the next request of a client, without a retry. Returns its duration in seconds."""
-        outcomes, nodes = self.outcomes[client], self.clients[client]
-        node = nodes[outcomes.total() % len(nodes)]
+        client = self.clients[name]
+        address = next(client.addresses)
         start = time.monotonic()
         try:
-            status, body = get(node.address if node else FLOATING_IP, "/api", self.keys[client])
+            status, body = client.get(address, "/api", self.keys[name])
         except (OSError, http.client.HTTPException) as error:
             status, body = None, error
 
-        details = f"client {client}, {node.address if node else FLOATING_IP}: {status} {body!r}"
+        node, details = client.nodes[address], f"client {name}, {address}: {status} {body!r}"
         if status == 200:
             outcome = "admitted"
         elif status == 429:
@@ -236,7 +272,7 @@ class Trial:
         else:
             self.expect(False, FAILED, details)
             outcome = "failed"
-        outcomes[outcome] += 1
+        client.outcomes[outcome] += 1
 
         # A fixed schedule would exceed the limit when it catches up.
         seconds = time.monotonic() - start
@@ -247,13 +283,13 @@ class Trial:
     def traffic(self):
         start = time.monotonic()
         with contextlib.ExitStack() as stack:
-            times = {client: stack.enter_context(repeating(functools.partial(self.send, client), 0))
-                     for client in self.clients}
+            times = {name: stack.enter_context(repeating(functools.partial(self.send, name), 0))
+                     for name in self.clients}
             yield
         allowed = (time.monotonic() - start) * LIMIT_PER_S
-        for client, outcomes in self.outcomes.items():
-            show(f"{client}: at {outcomes.total() / allowed:.0%} of its limit, slowest {max(times[client]):.1f} s",
-                 ", ".join(f"{count:,} {outcome}" for outcome, count in outcomes.most_common()))
+        for name, client in self.clients.items():
+            show(f"{name}: at {client.outcomes.total() / allowed:.0%} of its limit, slowest {max(times[name]):.1f} s",
+                 client.describe())
 
     def check_export(self):
         refused = REFUSED_ROUTES if self.old != NEW else {}
@@ -332,10 +368,10 @@ class Trial:
             for node in self.nodes:
                 report = node.call("GET", "/v1/usage?policy=plan")
                 used = {row["by"]: row["used"] for row in report["items"]}
-                for client, outcomes in self.outcomes.items():
-                    excess = used.get(f"consumer {client}", 0) - outcomes["admitted"]
-                    if not 0 <= excess <= outcomes["failed"] + outcomes["failed in a restart"]:
-                        yield f"{node.address} counts {excess:+} for client {client}"
+                for name, client in self.clients.items():
+                    excess = used.get(f"consumer {name}", 0) - client.outcomes["admitted"]
+                    if not 0 <= excess <= client.outcomes["failed"] + client.outcomes["failed in a restart"]:
+                        yield f"{node.address} counts {excess:+} for client {name}"
 
         # Nodes store their counts every 5 s.
         with contextlib.suppress(RuntimeError):
