@@ -2,7 +2,8 @@
 
 The commands come from docs/recipes/upgrade.md. Only the package manager is replaced: by a restart
 of the node and its announcer with the other binaries. In each mixed state, the trial lifts the
-freeze, and makes changes under an old and a new leader. At the end, it uses a new feature, if any.
+freeze, makes changes under an old and a new leader, and checks that the nodes share their limits.
+At the end, it asks `gwctl doctor`, and uses a new feature, if any.
 
 Clients use new connections, keep-alive, TLS and HTTP/2. None of them repeats a request.
 
@@ -211,7 +212,7 @@ class Trial:
             print(f"  {fault}: {details}", flush=True)
 
     def configure(self):
-        consumers = [*self.clients, "spent", "half-spent", "greedy"]
+        consumers = [*self.clients, "spent", "half-spent"]
         self.first.set_certificate()
         self.first.apply(
             floating_ips={"public": {"ip": FLOATING_IP}},
@@ -245,6 +246,13 @@ class Trial:
         self.spend("/quota", "half-spent", SMALL_LIMIT // 2)
         self.expected.append((WRONG_USAGE, "/quota", self.keys["spent"], 429))
         until(lambda: get(FLOATING_IP, "/key"))
+
+    def add_consumer(self):
+        """Returns the key of a new consumer, whose limits are unused."""
+        name = f"consumer-{len(self.keys)}"
+        self.first.apply(consumers={name: {}})
+        self.keys[name] = self.first.issue_key(name)["key"]
+        return self.keys[name]
 
     def spend(self, path, consumer, count):
         """Gets `count` requests admitted, on all nodes in turn."""
@@ -325,7 +333,10 @@ class Trial:
                 for node in pair:
                     refusal = run(NEW / "gwctl", "--socket", node.socket, *NEW_FEATURE, statuses=range(1, 10))
                     check(node.build != NEW or "upgrade node" in refusal.stderr, f"unclear: {refusal.stderr}")
+        key = self.add_consumer()
         self.first.gwctl("cluster", "freeze", "upgrade")
+        self.check_limit("/quota", key)
+        self.check_limit("/rate", key)
         self.check_state()
 
     def change(self, node, build):
@@ -348,6 +359,17 @@ class Trial:
                 self.expect(status == expected, fault, f"{node.address}{path}: {status} instead of {expected}")
             [canary] = node.call("GET", "/v1/rollouts")["canaries"]
             self.expect((canary["state"], canary["percent"]) == ("running", 50), LOST_CANARY, canary)
+
+    def check_doctor(self):
+        """Checks that the doctor names the refused routes, and the command that raises the feature level."""
+        def names_all():
+            report = self.first.gwctl("doctor", "-o", "json", statuses=range(10)).stdout
+            for text in *REFUSED_ROUTES, " ".join(NEW_FEATURE):
+                check(text in report, f"`gwctl doctor` misses `{text}`:\n{report}")
+            return True
+
+        # A node checks its stored config in the background.
+        until(names_all)
 
     def use_new_feature(self):
         """Raises the feature level. Then the old build must refuse to start, and must not damage the data."""
@@ -379,16 +401,14 @@ class Trial:
         for difference in differences():
             self.expect(False, WRONG_USAGE, difference)
 
-    def check_limits(self):
-        """Checks that all nodes together admit the rest of a quota and of a rate limit, and no more."""
-        for path, consumer, rest in ("/quota", "half-spent", SMALL_LIMIT // 2), ("/rate", "greedy", SMALL_LIMIT):
-            admitted = 0
-            for node in self.nodes * (rest // 3 + 2):
-                admitted += get(node.address, path, self.keys[consumer])[0] == 200
-                # Lets the counts reach the other nodes. A smoke run must not depend on that.
-                time.sleep(size(0.3, 0))
-            is_enforced = size(admitted == rest, admitted >= rest)
-            self.expect(is_enforced, NOT_ENFORCED, f"{path} admits {admitted} requests instead of {rest}")
+    def check_limit(self, path, key, rest=SMALL_LIMIT):
+        """Checks that all nodes together admit the rest of a limit, and no more."""
+        # A smoke run does not wait for counts to reach the other nodes, so each node may admit the rest.
+        admitted, admitted_max = 0, size(rest, rest * len(self.nodes))
+        for node in self.nodes * (admitted_max // len(self.nodes) + 2):
+            admitted += get(node.address, path, key)[0] == 200
+            time.sleep(size(0.3, 0))
+        self.expect(rest <= admitted <= admitted_max, NOT_ENFORCED, f"{path} admits {admitted} instead of {rest}")
 
 
 def upgrade(options, old):
@@ -402,10 +422,13 @@ def upgrade(options, old):
             trial.roll("Go back", options.seconds)
             trial.roll("Upgrade node by node", options.seconds)
         trial.first.follow("When all nodes are upgraded", old)
-        if old != NEW and NEW_FEATURE:
-            trial.use_new_feature()
+        if old != NEW:
+            trial.check_doctor()
+            if NEW_FEATURE:
+                trial.use_new_feature()
     trial.check_usage()
-    trial.check_limits()
+    trial.check_limit("/quota", trial.keys["half-spent"], SMALL_LIMIT // 2)
+    trial.check_limit("/rate", trial.add_consumer())
 
     for fault in FAULTS:
         show(fault, trial.faults.count(fault))
