@@ -8,13 +8,15 @@ At the end, it asks `gwctl doctor`, and uses a new feature, if any.
 Clients use new connections, keep-alive, TLS and HTTP/2. None of them repeats a request.
 
 The first run builds the previous release from its commit, in about 10 minutes. A smoke run only
-restarts one node, with the same build.
+restarts one node, with the same build, and plants the faults.
 """
 import asyncio
 import collections
+import concurrent.futures
 import contextlib
 import functools
 import http.client
+import io
 import itertools
 import json
 import os
@@ -29,7 +31,7 @@ from harness import ROOT
 from harness.backends import Backend
 from harness.lan import BRIDGE_IP, FLOATING_IP, PORT, enter_namespace, network
 from harness.lasting import Http1Client, Http2Client
-from harness.nodes import GWNODE, ONE_WORKER, Node, find_leader, form_cluster, route
+from harness.nodes import GWNODE, ONE_WORKER, WAIT, Node, find_leader, form_cluster, route
 from harness.processes import Process, check, enter, repeating, run, temporary_file, temporary_path, until
 from harness.report import show
 from harness.sizes import add_size, size
@@ -73,6 +75,8 @@ def add_options(parser):
     parser.add_argument("--old", type=Path, default=size(None, NEW), metavar="FOLDER",
                         help="gwnode and gwctl of the previous release (default: build them)")
     add_size(parser, "--seconds", 12, 0, "how long the traffic continues after each restart")
+    parser.add_argument("--plant-faults", action="store_true", default=size(False, True),
+                        help="after the upgrade, cause a fault for each counter, and fail unless all counters fire")
 
 
 def prepare(options):
@@ -201,7 +205,7 @@ class Trial:
         for protocol in PROTOCOLS:
             self.clients[f"all-nodes-{protocol}"] = Consumer(self.nodes, protocol)
             self.clients[f"floating-{protocol}"] = Consumer(protocol=protocol)
-        self.faults = []
+        self.faults, self.restarts = [], 0
         # The kind of fault, the path, the key and the status of requests that each node must answer so.
         self.expected = []
         self.configure()
@@ -311,6 +315,7 @@ class Trial:
             roles += ["with the floating IP"] * node.host.is_holder()
             show(heading, f"{node.address}, {' '.join(roles)}")
             node.follow(heading, self.old)
+            self.restarts += 1
             self.check_state()
             time.sleep(seconds)
             if done < len(self.nodes):
@@ -340,7 +345,7 @@ class Trial:
         self.check_state()
 
     def change(self, node, build):
-        """Adds a route and two keys with the gwctl of `build`, and revokes one of the keys."""
+        """Adds a route, and a consumer with a valid and a revoked key, by the gwctl of `build`. Returns their name."""
         def gwctl(*arguments, **options):
             return run(build / "gwctl", "--socket", node.socket, *arguments, "--wait", "all", **options).stdout
 
@@ -351,6 +356,7 @@ class Trial:
         gwctl("key", "revoke", revoked["id"])
         self.expected += [(LOST_CHANGES, f"/{name}", "", 200), (LOST_KEYS, "/key", kept["key"], 200),
                           (LOST_KEYS, "/key", revoked["key"], 401)]
+        return name
 
     def check_state(self):
         for node in self.nodes:
@@ -384,7 +390,7 @@ class Trial:
         node.follow("Upgrade node by node", self.old)
         self.check_state()
 
-    def check_usage(self):
+    def check_usage(self, seconds=30):
         """Compares the quota usage that each node reports with the responses that the clients got."""
         def differences():
             for node in self.nodes:
@@ -397,7 +403,7 @@ class Trial:
 
         # Nodes store their counts every 5 s.
         with contextlib.suppress(RuntimeError):
-            until(lambda: not any(differences()), 30)
+            until(lambda: not any(differences()), seconds)
         for difference in differences():
             self.expect(False, WRONG_USAGE, difference)
 
@@ -409,6 +415,60 @@ class Trial:
             admitted += get(node.address, path, key)[0] == 200
             time.sleep(size(0.3, 0))
         self.expect(rest <= admitted <= admitted_max, NOT_ENFORCED, f"{path} admits {admitted} instead of {rest}")
+
+    @contextlib.contextmanager
+    def planting(self, fault, description, count_min=1):
+        """The block causes a fault and runs the usual check. The counter must fire then, and not before."""
+        check(fault not in self.faults, f"`{fault}` has fired before its fault was planted")
+        with contextlib.redirect_stdout(io.StringIO()):
+            yield
+        count = self.faults.count(fault)
+        show(f"planted: {description}", f"{count} {fault}")
+        check(count >= count_min, f"`{fault}` has fired {count} times instead of at least {count_min}")
+
+    def send_until_all_get(self, outcome):
+        def has_got(name):
+            self.send(name)
+            return self.clients[name].outcomes[outcome]
+
+        with concurrent.futures.ThreadPoolExecutor(len(self.clients)) as pool:
+            list(pool.map(lambda name: until(lambda: has_got(name)), self.clients))
+
+    def plant_faults(self):
+        """Damages the cluster in one way for each counter. A fault of the traffic must show for every client."""
+        node, clients = self.first, len(self.clients)
+        name = self.change(node, NEW)
+        with self.planting(LOST_CHANGES, "a route is deleted"):
+            node.call("DELETE", f"/v1/routes/{name}?{WAIT}")
+            self.check_state()
+        with self.planting(LOST_KEYS, "a consumer is disabled"):
+            node.put(f"consumers/{name}", {"disabled": True})
+            self.check_state()
+        with self.planting(LOST_CANARY, "the canary starts again"):
+            node.gwctl("rollout", "restart", "api")
+            self.check_state()
+        with self.planting(NOT_ENFORCED, "a rate limit is in shadow mode"):
+            node.put("policies/small-rate", limit("rate-limit", SMALL_LIMIT, "1h") | {"shadow": True})
+            self.check_limit("/rate", self.add_consumer())
+        with self.planting(WRONG_USAGE, "a quota is reset", clients):
+            node.gwctl("usage", "reset", "--policy", "plan", "--all")
+            self.check_usage(seconds=0)
+        with self.planting(FALSE_429, "a rate limit is lowered", clients):
+            node.put("policies/short", limit("rate-limit", 1, "1h"))
+            self.send_until_all_get("429")
+        with self.planting(FAILED, "all nodes are killed", clients):
+            for each in self.nodes:
+                # Without an announcer, the floating IP stays, so clients need not wait for a timeout.
+                each.announcer.stop()
+                each.stop()
+            self.send_until_all_get("failed")
+
+    def summarize(self):
+        """Returns the key figures in one line."""
+        requests = sum(client.outcomes.total() for client in self.clients.values())
+        lasting = sum(client.outcomes.total() for client in self.clients.values() if client.lasting)
+        counts = ", ".join(f"{self.faults.count(fault)} {fault}" for fault in FAULTS)
+        return f"{self.restarts} restarts, {requests:,} requests ({lasting:,} on lasting connections): {counts}"
 
 
 def upgrade(options, old):
@@ -430,9 +490,12 @@ def upgrade(options, old):
     trial.check_limit("/quota", trial.keys["half-spent"], SMALL_LIMIT // 2)
     trial.check_limit("/rate", trial.add_consumer())
 
-    for fault in FAULTS:
-        show(fault, trial.faults.count(fault))
-    check(not trial.faults, "the upgrade was not free of faults")
+    summary, is_clean = trial.summarize(), not trial.faults
+    if is_clean and options.plant_faults:
+        trial.plant_faults()
+        summary += f"; planted faults fire all {len(FAULTS)} counters"
+    print(summary)
+    check(is_clean, "the upgrade was not free of faults")
 
 
 PARTS = [upgrade]
