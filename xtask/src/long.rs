@@ -29,8 +29,6 @@ const BUILD_PREVIOUS_RELEASE: &str = "\
 from cases.upgrade import build_old_release
 from harness.processes import scope
 with scope(): print(build_old_release())";
-/// The summary marker of a command whose last line is its summary.
-const ANY_TEXT: &str = " ";
 /// The number of lines that are printed from the log of a failed check.
 const FAILURE_LINES: usize = 40;
 
@@ -230,8 +228,8 @@ fn prepare<'a>(sh: &'a Shell, part: Part, seed: &str, folder: &Path) -> Result<V
             vec![Check {
                 name: "upgrade",
                 size: "from the previous release, back, and again",
-                command: cmd!(sh, "{xtask} bench upgrade --old {previous}"),
-                summary_marker: Some(ANY_TEXT),
+                command: cmd!(sh, "{xtask} bench upgrade --old {previous} --plant-faults"),
+                summary_marker: Some("on lasting connections):"),
             }]
         }
     };
