@@ -71,7 +71,8 @@ struct Check<'a> {
     name: &'static str,
     size: &'static str,
     command: Cmd<'a>,
-    /// The last line of the output that contains this text has the figures for the table.
+    /// The last line of the output that contains this text has the figures for the table. Without
+    /// such a line, the check fails, because the command has not done all of its work.
     summary_marker: Option<&'static str>,
 }
 
@@ -143,26 +144,32 @@ fn run_part(sh: &Shell, part: Part, seed: u64, folder: &Path, table: &mut String
         let minutes = start.elapsed().as_secs_f64() / 60.0;
 
         let output = String::from_utf8_lossy(&fs::read(&log)?).into_owned();
-        if !status.success() {
+        let (has_passed, result) = judge(status.success(), &output, check.summary_marker);
+        if !has_passed {
             have_all_passed = false;
             let lines: Vec<&str> = output.lines().collect();
             let first = lines.len().saturating_sub(FAILURE_LINES);
             eprintln!("{}", lines[first..].join("\n"));
         }
-        let result = describe_result(status.success(), &output, check.summary_marker);
         eprintln!("{name}: {result}");
         table.push_str(&format!("| {name} | {size} | {result} | {minutes:.0} |\n"));
     }
     Ok(have_all_passed)
 }
 
-fn describe_result(has_passed: bool, output: &str, summary_marker: Option<&str>) -> String {
-    let verdict = if has_passed { "passed" } else { "**failed**" };
-    let summary =
-        summary_marker.and_then(|marker| output.lines().rfind(|line| line.contains(marker)));
-    match summary {
-        Some(summary) => format!("{verdict}: {}", summary.trim()),
-        None => verdict.to_owned(),
+/// Returns whether a check has passed, and its result for the table.
+fn judge(has_succeeded: bool, output: &str, summary_marker: Option<&str>) -> (bool, String) {
+    let verdict = if has_succeeded {
+        "passed"
+    } else {
+        "**failed**"
+    };
+    let Some(marker) = summary_marker else {
+        return (has_succeeded, verdict.to_owned());
+    };
+    match output.lines().rfind(|line| line.contains(marker)) {
+        Some(summary) => (has_succeeded, format!("{verdict}: {}", summary.trim())),
+        None => (false, format!("**failed**: no line has `{marker}`")),
     }
 }
 
@@ -187,7 +194,8 @@ fn prepare<'a>(sh: &'a Shell, part: Part, seed: &str, folder: &Path) -> Result<V
                 size: "each fault once",
                 command: cmd!(sh, "{chaos} matrix --runs 1 --seed {seed} --keep {keep}")
                     .env("PHALANX_GWNODE_BEFORE", previous.join("gwnode")),
-                summary_marker: Some("runs kept all promises"),
+                // `chaos` also succeeds if this machine can't inject some of the faults.
+                summary_marker: Some("skipped faults: 0"),
             }]
         }
         Part::Simulation => vec![Check {
@@ -333,10 +341,15 @@ mod tests {
     #[test]
     fn a_result_has_the_last_line_with_the_marker_and_never_hides_a_failure() {
         let output = "1 of 1 runs\n1 of 2 runs\nerror: exit code 1\n";
-        let describe = |has_passed, marker| describe_result(has_passed, output, marker);
-        assert_eq!(describe(false, Some("runs")), "**failed**: 1 of 2 runs");
-        assert_eq!(describe(false, Some("seeds")), "**failed**");
-        assert_eq!(describe(true, None), "passed");
+        let failed = (false, "**failed**: 1 of 2 runs".to_owned());
+        assert_eq!(judge(false, output, Some("runs")), failed);
+        assert_eq!(judge(true, output, None), (true, "passed".to_owned()));
+    }
+
+    #[test]
+    fn a_command_that_succeeds_without_its_summary_fails() {
+        let failed = (false, "**failed**: no line has `seeds`".to_owned());
+        assert_eq!(judge(true, "running 0 tests\n", Some("seeds")), failed);
     }
 
     #[test]
