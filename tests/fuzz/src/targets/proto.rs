@@ -58,12 +58,19 @@ fn check_round_trip<M: Name + Default + PartialEq + Debug>(bytes: &[u8]) {
 }
 
 fn change(bytes: &[u8]) {
-    let Some(message) = round_trip::<command::Change>(bytes) else {
+    let Some(mut message) = round_trip::<command::Change>(bytes) else {
         return;
     };
     let Ok(change) = Change::try_from(message.clone()) else {
         return;
     };
+
+    // An operation that has a document ignores `created`.
+    for op in &mut message.ops {
+        if op.doc.is_some() {
+            op.created = None;
+        }
+    }
     let written = command::Change::from(&change);
     assert_eq!(written, message, "the model changes the message");
     assert_eq!(Change::try_from(written), Ok(change));
