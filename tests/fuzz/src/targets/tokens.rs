@@ -179,4 +179,10 @@ fn check_session(bytes: &[u8], at: usize, to: u8) {
         credentials::cookie(headers)
             .is_none_or(|cookie| !is_valid(cookie, credentials::key(headers)))
     );
+
+    request.headers_mut().insert("sec-fetch-site", value);
+    assert_eq!(
+        credentials::is_same_origin(&request),
+        bytes == b"same-origin"
+    );
 }
