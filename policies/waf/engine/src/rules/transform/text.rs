@@ -8,7 +8,7 @@ use std::ops::Range;
 use memchr::memmem;
 
 use super::{
-    ByteSet, append_whole,
+    ByteSet, SPACES, append_whole,
     decode::{Escape, replace},
     map,
 };
@@ -38,15 +38,30 @@ pub(super) fn length(value: &[u8], _: Range<usize>, output: &mut Vec<u8>) -> usi
 }
 
 pub(super) fn trim(value: &[u8], _: Range<usize>, output: &mut Vec<u8>) -> usize {
-    append_whole(value, value.trim_ascii(), output)
+    append_whole(
+        value,
+        without_trailing_spaces(without_leading_spaces(value)),
+        output,
+    )
 }
 
 pub(super) fn trim_start(value: &[u8], _: Range<usize>, output: &mut Vec<u8>) -> usize {
-    append_whole(value, value.trim_ascii_start(), output)
+    append_whole(value, without_leading_spaces(value), output)
 }
 
 pub(super) fn trim_end(value: &[u8], _: Range<usize>, output: &mut Vec<u8>) -> usize {
-    append_whole(value, value.trim_ascii_end(), output)
+    append_whole(value, without_trailing_spaces(value), output)
+}
+
+/// Unlike `trim_ascii_start`, this also removes vertical tabs, as `trim` does in PHP.
+fn without_leading_spaces(value: &[u8]) -> &[u8] {
+    let start = value.iter().position(|byte| !SPACES.contains(*byte));
+    slice(value, start.unwrap_or(value.len())..value.len())
+}
+
+fn without_trailing_spaces(value: &[u8]) -> &[u8] {
+    let last = value.iter().rposition(|byte| !SPACES.contains(*byte));
+    slice(value, 0..last.map_or(0, |offset| offset + 1))
 }
 
 pub(super) fn remove_nulls(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
@@ -126,7 +141,7 @@ fn skip_comment<'t>(comment: &'t [u8], terminator: &[u8]) -> &'t [u8] {
 /// Removes comments of C, HTML and SQL.
 pub(super) fn remove_comments(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     for_each_token(value, chunk, |first, after| match (first, after) {
-        (b'/', [b'*', ..]) => skip_comment(after, b"*/"),
+        (b'/', [b'*', comment @ ..]) => skip_comment(comment, b"*/"),
         (b'<', [b'!', b'-', b'-', ..]) => skip_comment(after, b"-->"),
         // A line comment removes the rest of the value.
         (b'-', [b'-', ..]) | (b'#', _) => b"",
