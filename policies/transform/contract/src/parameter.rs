@@ -305,6 +305,7 @@ impl Parameter {
                 .collect(),
             Style::Separated('|') => unprefixed
                 .split("%7C")
+                .flat_map(|part| part.split("%7c"))
                 .flat_map(|part| part.split('|'))
                 .collect(),
             // Many clients percent-encode the separator. Only strings can contain a literal comma.
@@ -313,6 +314,7 @@ impl Parameter {
             {
                 unprefixed
                     .split("%2C")
+                    .flat_map(|part| part.split("%2c"))
                     .flat_map(|part| part.split(','))
                     .collect()
             }

@@ -63,6 +63,7 @@ fn no_value_hides_behind_another_one() {
     let operation = operation(
         "requestBody: {content: {application/json: {}}}, parameters: [
             {name: ids, in: query, explode: false, schema: {type: array, items: {type: integer}}},
+            {name: pipes, in: query, style: pipeDelimited, schema: {type: array, items: {type: integer}}},
             {name: deep, in: query, style: deepObject, schema: {type: object, properties: {n: {type: integer}}}},
             {name: flat, in: query, schema: {type: object, properties: {n: {type: integer}}}},
             {name: json, in: query, content: {application/json: {schema: {type: integer}}}},
@@ -71,6 +72,8 @@ fn no_value_hides_behind_another_one() {
     );
     for (query, violation) in [
         ("ids=1%2C2&deep[n]=1&n=1&json=1", ""),
+        ("ids=1%2c2&pipes=1%7c2%7C3|4", ""),
+        ("pipes=1%7cx", "query.pipes[1] must be an integer"),
         ("ids=1&ids=x", "query.ids[1] must be an integer"),
         ("deep[n]=x&deep[n]=1", "query.deep.n may occur only once"),
         ("deep[n][0]=x", "query.deep.n must be an integer"),
