@@ -9,9 +9,12 @@ pub(super) fn fuzz(data: &[u8]) {
     let mut xml = Xml::default();
     xml.list("a.b").expect("the path is valid");
     xml.number("a.@c").expect("the path is valid");
+    xml.boolean("a.@d").expect("the path is valid");
     xml.namespace("n", "urn:n").expect("the namespace is new");
 
     let _ = formats::declared_encoding(data);
+    let _ = Xml::memory(data);
+    let _ = Form::memory(data);
     if let Ok(RootElement { name: root, json }) = xml.read_named(data) {
         let value = Value::from_json(json).expect("a document becomes JSON");
         if let Ok(written) = xml.write_named(&root, &value, BYTES_MAX) {

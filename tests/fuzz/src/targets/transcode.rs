@@ -45,11 +45,19 @@ fn check_request(data: &[u8]) {
     let target = String::from_utf8_lossy(lines.next().unwrap_or_default());
     let (path, query) = target.split_once('?').unwrap_or((&target, ""));
     let body = lines.next().unwrap_or_default();
-    for method in ["GET", "POST"] {
+    for method in ["GET", "POST", "PATCH"] {
         let Match::Call(call) = SCHEMA.find(method, path) else {
             continue;
         };
-        let Some(frames) = to_frames(&call, query, body).filter(|_| path != "/files") else {
+        let mut options = Options {
+            unknown_query: UnknownNames::Ignore,
+            ..Options::default()
+        };
+        if method == "PATCH" {
+            options.unknown_members = UnknownNames::Ignore;
+        }
+        let Some(frames) = to_frames(&call, query, body, options).filter(|_| path != "/files")
+        else {
             continue;
         };
 
@@ -116,11 +124,7 @@ fn frame(message: &[u8]) -> Vec<u8> {
     [&[0], &length.to_be_bytes()[..], message].concat()
 }
 
-fn to_frames(call: &Call, query: &str, body: &[u8]) -> Option<Vec<u8>> {
-    let options = Options {
-        unknown_query: UnknownNames::Ignore,
-        ..Options::default()
-    };
+fn to_frames(call: &Call, query: &str, body: &[u8], options: Options) -> Option<Vec<u8>> {
     let budget = ConversionBudget {
         work: WORK_MAX,
         bytes: BYTES_MAX,

@@ -41,11 +41,10 @@ fn check_messages(target: &str, body: &[u8]) {
 
     let mut headers =
         HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static(JSON))]);
-    headers.extend(
-        base::header_value::from_text(query)
-            .ok()
-            .map(|value| (header::COOKIE, value)),
-    );
+    if let Ok(value) = base::header_value::from_text(query) {
+        headers.insert("x-list", value.clone());
+        headers.insert(header::COOKIE, value);
+    }
 
     let json = operation.check_body(Some(JSON), body, &Unlimited);
     assert!(

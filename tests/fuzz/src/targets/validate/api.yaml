@@ -18,6 +18,21 @@ paths:
           application/x-www-form-urlencoded: {schema: {$ref: "#/schemas/Order"}}
       responses:
         "200": {content: {application/json: {schema: {$ref: "#/schemas/Node"}}}}
+  /parts/{ids}/{pair}:
+    post:
+      parameters:
+        - {name: ids, in: path, style: label, explode: true, schema: {type: array}}
+        - {name: pair, in: path, explode: true, schema: {type: object}}
+        - {name: spaced, in: query, style: spaceDelimited, schema: {type: array}}
+        - {name: piped, in: query, style: pipeDelimited, schema: {type: array}}
+        - {name: each, in: query, required: true, schema: {type: array}}
+        - {name: x-list, in: header, schema: {type: array}}
+      requestBody:
+        required: true
+        content:
+          application/*: {schema: {$ref: "#/schemas/Order"}}
+      responses:
+        "200": {content: {application/json: {schema: {$ref: "#/schemas/Node"}}}}
 schemas:
   Order:
     type: object

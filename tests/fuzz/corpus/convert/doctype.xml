@@ -1,0 +1,1 @@
+<?xml version="1.0" encoding='latin1'?><!DOCTYPE a [<!ENTITY b "c">]><a>&b;</a>

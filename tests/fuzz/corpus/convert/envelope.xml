@@ -1,0 +1,1 @@
+<Envelope xmlns="http://www.w3.org/2003/05/soap-envelope"><Header/><Body><a/></Body></Envelope>

@@ -1,0 +1,1 @@
+<Envelope xmlns="http://www.w3.org/2003/05/soap-envelope"><Body><Fault><Code><Value>Sender</Value></Code><Reason><Text>a</Text></Reason><Detail><b/></Detail></Fault></Body></Envelope>

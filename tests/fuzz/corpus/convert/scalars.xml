@@ -1,0 +1,1 @@
+<?xml version="1.0" encoding = "utf-16"?><r><a c="-01.50e+3" d="1"/><a c=".5" d="false"/><a c="1e" xml:lang="a&#9;&#13;"/></r>
