@@ -1,5 +1,6 @@
 //! HTTP/1.1 request framing. The gateway must find the same messages as another strict parser. The
-//! first input byte is the read size, and the rest is the client's byte stream.
+//! first input byte is the read size, and the rest is the client's byte stream. A read size above
+//! 128 also lowers the size limits, so that short inputs reach them.
 
 use bytes::BytesMut;
 use gateway_core::{
@@ -19,14 +20,24 @@ pub(super) fn fuzz(data: &[u8]) {
     let mut input = Input(data);
     let cut = usize::from(input.byte());
     let stream = input.0;
-    let whole = read(stream, stream.len().max(1));
+    let limits = if cut < 128 {
+        Limits::default()
+    } else {
+        Limits {
+            head_bytes_max: 256,
+            target_bytes_max: 128,
+            ..Limits::default()
+        }
+    };
+
+    let whole = read(stream, stream.len().max(1), &limits);
     assert_eq!(
-        read(stream, 1),
+        read(stream, 1, &limits),
         whole,
         "the result differs if the stream arrives byte by byte"
     );
     assert_eq!(
-        read(stream, cut + 1),
+        read(stream, cut + 1, &limits),
         whole,
         "the result differs if the stream arrives in pieces"
     );
@@ -35,11 +46,11 @@ pub(super) fn fuzz(data: &[u8]) {
 
 /// Parses a client's byte stream in the same way as a connection does.
 #[derive(Debug)]
-struct Stream {
+struct Stream<'l> {
     buf: BytesMut,
     reader: h1::request::Reader,
     decoder: Decoder,
-    limits: Limits,
+    limits: &'l Limits,
 }
 
 /// An item of a stream.
@@ -53,14 +64,14 @@ enum Item {
     Refused(&'static str),
 }
 
-impl Stream {
+impl<'l> Stream<'l> {
     /// Creates the reader for a new stream.
-    fn new() -> Self {
+    fn new(limits: &'l Limits) -> Self {
         Self {
             buf: BytesMut::new(),
             reader: h1::request::Reader::default(),
             decoder: Decoder::Length(0),
-            limits: Limits::default(),
+            limits,
         }
     }
 
@@ -86,7 +97,7 @@ impl Stream {
     }
 
     fn head(&mut self) -> Result<Option<Item>, h1::ParseError> {
-        let Some(head) = self.reader.read(&mut self.buf, &self.limits)? else {
+        let Some(head) = self.reader.read(&mut self.buf, self.limits)? else {
             return Ok(None);
         };
         self.decoder = head.decoder;
@@ -111,8 +122,8 @@ impl Stream {
 }
 
 /// Parses a stream in reads of `piece` bytes. Each body is returned as one item.
-fn read(stream: &[u8], piece: usize) -> Vec<Item> {
-    let mut reader = Stream::new();
+fn read(stream: &[u8], piece: usize, limits: &Limits) -> Vec<Item> {
+    let mut reader = Stream::new(limits);
     let mut items = Vec::new();
     for bytes in stream.chunks(piece) {
         for item in reader.feed(bytes) {
