@@ -3,12 +3,14 @@
 
 use std::borrow::Cow;
 
-use gateway_proxy::path::normalise;
+use gateway_proxy::path::{RawPath, fully_decoded, normalise, original_position};
 
 pub(super) fn fuzz(data: &[u8]) {
     let Ok(path) = std::str::from_utf8(data) else {
         return;
     };
+    check_raw(path);
+
     let Ok(normal) = normalise(path) else { return };
     assert!(
         normal.starts_with('/') && normal.is_ascii() && !normal.contains("//"),
@@ -51,6 +53,20 @@ pub(super) fn fuzz(data: &[u8]) {
         decode(&normal),
         remove_dots(&decode(path)),
         "{path:?} became {normal:?}"
+    );
+}
+
+/// Checks the readings of a path for a route with `raw_path`.
+fn check_raw(path: &str) {
+    let Ok(raw) = RawPath::read(path) else { return };
+    assert_eq!(decode(&raw.equivalent), decode(path), "{raw:?}");
+    assert_eq!(RawPath::read(&raw.equivalent).as_ref(), Ok(&raw));
+    assert_eq!(original_position(path, raw.equivalent.len()), path.len());
+
+    let decoded = fully_decoded(path);
+    assert!(
+        raw.readings().any(|reading| reading == &*decoded),
+        "{decoded:?} is missing in {raw:?}"
     );
 }
 
