@@ -36,7 +36,7 @@ pub(super) fn create(backend: SocketAddr, syslog: SocketAddr) -> Config {
     config
 }
 
-fn create_other_objects() -> [(Kind, &'static str, Value); 7] {
+fn create_other_objects() -> [(Kind, &'static str, Value); 8] {
     let files = |name: &str, text: &str| {
         json!(
             gateway_proxy::pack(&[(name.to_owned(), text.to_owned())].into())
@@ -59,6 +59,7 @@ fn create_other_objects() -> [(Kind, &'static str, Value); 7] {
             "idp",
             json!({"value": "the secret of the gateway at the provider"}),
         ),
+        (Kind::Secret, "hook", json!({"value": "whsec_c2VjcmV0"})),
         (
             Kind::RotatingKey,
             "sessions",

@@ -20,17 +20,25 @@ policies:
     type: jwt
     issuer: "http://BACKEND/idp"
     audience: [shop]
-    in: [bearer, {query: token}, {cookie: token}]
+    in: [bearer, {query: token}, {cookie: token}, {subprotocol: {base64url: jwt.}}, {subprotocol: {after: jwt}}]
     resource: "https://a.test/private/jwt"
   issuer: {type: token-issuer, host: a.test, audience: [shop], scopes: [read]}
   issued: {type: jwt, issuer: {policy: issuer}, audience: [shop]}
   introspect: {type: introspect, issuer: "http://BACKEND/idp", client: {id: gateway, secret: idp}}
   login: {type: login, issuer: "http://BACKEND/idp", client: {id: gateway, secret: idp}}
   forward-auth: {type: forward-auth, upstream: plain, path: /forward-auth, take: [x-auth-user]}
+  github: {type: signature, format: github, secrets: [hook]}
+  stripe: {type: signature, format: stripe, secrets: [hook]}
+  webhook: {type: signature, format: standard-webhooks, secrets: [hook]}
   any: {type: any-of, policies: [certificate, key, basic, jwt, issued, introspect, login]}
 
   addresses: {type: ip, allow: [127.0.0.0/8, 10.0.0.0/8, "fd00::/8"], deny: [10.6.6.0/24]}
-  rules: {type: authorize, deny: [{methods: [DELETE]}, {when: "request.query.?debug.orValue('') == '1'"}]}
+  rules:
+    type: authorize
+    deny:
+      - methods: [DELETE]
+      - when: "request.query.?debug.orValue('') == '1'"
+      - when: "request.cookies.?debug.orValue('') == '1'"
   limit: {type: rate-limit, by: [address, {header: x-user}], limit: {requests: 1000000, per: 1s}}
   cors:
     type: cors
@@ -62,6 +70,9 @@ routes:
   jwt: {match: [{path: {prefix: /private/jwt}}], policies: [jwt], upstream: plain}
   login: {match: [{path: {prefix: /private/login}}], policies: [login], upstream: plain}
   forward-auth: {match: [{path: {prefix: /private/service}}], policies: [forward-auth], upstream: plain}
+  github: {match: [{path: {prefix: /private/github}}], policies: [github], upstream: plain}
+  stripe: {match: [{path: {prefix: /private/stripe}}], policies: [stripe], upstream: plain}
+  webhook: {match: [{path: {prefix: /private/webhook}}], policies: [webhook], upstream: plain}
 
   all: {match: [{path: {prefix: /}}], upstream: plain}
   limits: {match: [{path: {prefix: /limits}}], policies: [addresses, rules, limit, id], upstream: sticky}
