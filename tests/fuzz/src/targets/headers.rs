@@ -105,12 +105,23 @@ const ALIASED: [&str; 6] = [
     "host",
     "connection",
 ];
+/// Headers that policies change, so that other spellings of them are dangerous too.
+const CHANGED_BY_POLICIES: [&str; 8] = [
+    "accept-charset",
+    "accept-encoding",
+    "content-digest",
+    "if-match",
+    "if-modified-since",
+    "if-none-match",
+    "if-range",
+    "if-unmodified-since",
+];
 /// Headers that control the framing of a message.
 const FRAMING: [&str; 2] = ["content-length", "transfer-encoding"];
 /// Headers that are not allowed in any trailers (RFC 9110, section 6.5.1).
 const NEVER_IN_TRAILERS: [&str; 2] = ["content-length", "trailer"];
 /// Headers that are not allowed in the trailers of a request (RFC 9110, section 6.5.1).
-const NEVER_IN_REQUEST_TRAILERS: [&str; 15] = [
+const NEVER_IN_REQUEST_TRAILERS: [&str; 18] = [
     "authorization",
     "cache-control",
     "content-encoding",
@@ -126,6 +137,9 @@ const NEVER_IN_REQUEST_TRAILERS: [&str; 15] = [
     "max-forwards",
     "range",
     "host",
+    "x-http-method",
+    "x-http-method-override",
+    "x-method-override",
 ];
 
 pub(super) fn fuzz(data: &[u8]) {
@@ -173,7 +187,11 @@ fn alias(name: &str) -> Option<String> {
 
 fn is_forbidden(name: &str, trust: Trust) -> bool {
     match alias(name) {
-        Some(plain) => is_identity_header(&plain) || ALIASED.contains(&&*plain),
+        Some(plain) => {
+            is_identity_header(&plain)
+                || ALIASED.contains(&&*plain)
+                || CHANGED_BY_POLICIES.contains(&&*plain)
+        }
         None if CLIENT_CONNECTION_HEADERS.contains(&name) => !trust.addresses,
         None => !trust.identity && is_identity_header(name),
     }
