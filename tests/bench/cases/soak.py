@@ -336,7 +336,8 @@ def measure(node, origin):
             with contextlib.suppress(FileNotFoundError):
                 disk_bytes += os.path.getsize(f"{folder}/{name}")
     latency = time_ms(fetch, node, "/changed") / time_ms(origin.client().fetch)
-    return node.memory_mb(), descriptors, disk_bytes / 2**20, latency * 100
+    # The kernel may reclaim the pages of the binary, which would hide a leak in the resident size.
+    return node.memory_mb("RssAnon"), descriptors, disk_bytes / 2**20, latency * 100
 
 
 def describe(samples):
