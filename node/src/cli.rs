@@ -164,6 +164,10 @@ const EXIT_STORAGE: u8 = 78;
 const EXIT_USAGE: u8 = 2;
 /// The number of worker threads of the control plane.
 const CONTROL_THREADS: usize = 2;
+/// How long a blocking thread of the control plane waits for work before it ends. Idle threads take
+/// turns, so with tokio's 10 s, a few tasks per second keep all threads of the largest burst alive.
+/// Each of them holds about 2 MB in the allocator.
+const THREAD_IDLE_MAX: Duration = Duration::from_millis(100);
 /// How long the process waits for blocking tasks before it exits.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -301,16 +305,22 @@ fn with_settings(
     }
 }
 
-/// Runs a future to completion on the threads of the control plane. The data plane has its own
-/// threads.
-fn run_to_exit(running: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
+/// Returns the builder of the control plane's runtime.
+fn control_runtime() -> tokio::runtime::Builder {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder
         .worker_threads(CONTROL_THREADS)
         .thread_name("control")
         .thread_stack_size(panics::STACK_BYTES)
-        .enable_all()
-        .build();
-    let runtime = match runtime {
+        .thread_keep_alive(THREAD_IDLE_MAX)
+        .enable_all();
+    builder
+}
+
+/// Runs a future to completion on the threads of the control plane. The data plane has its own
+/// threads.
+fn run_to_exit(running: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
+    let runtime = match control_runtime().build() {
         Ok(runtime) => runtime,
         Err(error) => {
             terminal::print_error(format_args!("start threads: {error}"));
@@ -372,7 +382,45 @@ fn start_log(filter: &str, is_json: bool) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::{
+        Arc, Barrier,
+        atomic::{AtomicUsize, Ordering},
+    };
+
     use super::*;
+
+    #[test]
+    fn threads_of_a_burst_end_although_some_work_goes_on() {
+        const BURST: usize = 64;
+        let ended = Arc::new(AtomicUsize::new(0));
+        let counter = ended.clone();
+        let runtime = control_runtime()
+            .on_thread_stop(move || {
+                counter.fetch_add(1, Ordering::Relaxed);
+            })
+            .build()
+            .unwrap();
+
+        let barrier = Arc::new(Barrier::new(BURST + 1));
+        for _ in 0..BURST {
+            let barrier = barrier.clone();
+            runtime.spawn_blocking(move || barrier.wait());
+        }
+        barrier.wait();
+
+        runtime.block_on(async {
+            let mut ticks = tokio::time::interval(Duration::from_millis(20));
+            let working = async {
+                while ended.load(Ordering::Relaxed) < BURST / 2 {
+                    ticks.tick().await;
+                    tokio::task::spawn_blocking(|| ()).await.unwrap();
+                }
+            };
+            tokio::time::timeout(Duration::from_secs(30), working)
+                .await
+                .expect("the idle threads end");
+        });
+    }
 
     #[test]
     fn options_of_other_servers_lead_to_the_right_ones() {
