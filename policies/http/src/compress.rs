@@ -174,10 +174,7 @@ const COMPRESSED_ETAG_SUFFIX: &str = ";compressed\"";
 /// Restores the target's ETags in `If-None-Match`. Returns `true` if the header had the ETag of a
 /// compressed response.
 fn restore_etags(request: &mut HeaderMap) -> bool {
-    let is_marked = |line: &HeaderValue| {
-        line.to_str()
-            .is_ok_and(|line| line.contains(COMPRESSED_ETAG_SUFFIX))
-    };
+    let is_marked = |line| base::header_value::to_text(line).contains(COMPRESSED_ETAG_SUFFIX);
     if !request.get_all(header::IF_NONE_MATCH).iter().any(is_marked) {
         return false;
     }

@@ -212,7 +212,7 @@ pub fn map_tags(
     let lines = headers
         .get_all(name)
         .iter()
-        .filter_map(|line| line.to_str().ok());
+        .filter_map(|line| str::from_utf8(line.as_bytes()).ok());
     let tags: Vec<&str> = lines.flat_map(split_tags).collect();
     if tags.is_empty() || tags.contains(&"*") {
         return;
@@ -278,7 +278,7 @@ fn split_tags(line: &str) -> impl Iterator<Item = &str> {
         }
         character == ',' && !is_quoted
     });
-    members.map(str::trim).filter(|tag| !tag.is_empty())
+    members.map(str::trim_ascii).filter(|tag| !tag.is_empty())
 }
 
 #[cfg(test)]
@@ -373,6 +373,7 @@ mod tests {
         for (sent, want) in [
             (r#"W/"a;compressed", "b""#, r#""a", "b""#),
             (r#""a;s0123abcd""#, r#""a""#),
+            (r#"W/"é;compressed""#, r#""é""#),
             (r#"W/"a;b;w0123abcd""#, r#"W/"a;b""#),
             (r#"W/"a;s0123abcd;w4567abcd""#, r#""a""#),
             (r#"W/"a;standards""#, r#"W/"a;standards""#),
@@ -381,7 +382,7 @@ mod tests {
         ] {
             let mut request = headers(&[("if-match", sent)]);
             restore_if_match(&mut request);
-            assert_eq!(request[header::IF_MATCH], want);
+            assert_eq!(request[header::IF_MATCH], want.as_bytes());
         }
     }
 

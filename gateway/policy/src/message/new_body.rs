@@ -84,7 +84,7 @@ impl ChangeVersion {
         let Some(tag) = headers.remove(header::ETAG) else {
             return;
         };
-        if let Ok(tag) = tag.to_str()
+        if let Ok(tag) = str::from_utf8(tag.as_bytes())
             && let Some(changed) = self.changed_tag(tag)
             && let Ok(changed) = base::header_value::from_text(changed)
         {
@@ -165,5 +165,18 @@ mod tests {
             (stale.get("if-none-match"), stale.get("if-match").is_some()),
             (None, true)
         );
+    }
+
+    #[test]
+    fn an_etag_with_utf_8_validates_a_changed_response() {
+        let version = ChangeVersion::new(b"1");
+        let original = base::header_value::from_text("\"menü-7\"").unwrap();
+        let mut response = HeaderMap::from_iter([(header::ETAG, original.clone())]);
+        version.change_tag(&mut response);
+
+        let changed = response[header::ETAG].clone();
+        let mut request = HeaderMap::from_iter([(header::IF_NONE_MATCH, changed)]);
+        version.prepare_request(&mut request);
+        assert_eq!(request[header::IF_NONE_MATCH], original);
     }
 }

@@ -276,6 +276,14 @@ fn revalidation_returns_the_etag_of_the_cached_response() {
 }
 
 #[test]
+fn an_etag_with_utf_8_is_restored() {
+    let marked = base::header_value::from_text("W/\"menü;compressed\"").unwrap();
+    let mut request = HeaderMap::from_iter([(header::IF_NONE_MATCH, marked)]);
+    assert!(restore_etags(&mut request));
+    assert_eq!(request[header::IF_NONE_MATCH], "\"menü\"".as_bytes());
+}
+
+#[test]
 fn available_data_is_sent_while_the_target_pauses() {
     for encoding in ["gzip", "br", "zstd"] {
         let events: [&[u8]; 2] = [b"data: one\n\n", b"data: two\n\n"];
