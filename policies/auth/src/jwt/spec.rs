@@ -120,7 +120,7 @@ fn mark_key_names(schema: &mut Schema) {
 impl OwnFields for Spec {}
 
 impl Spec {
-    /// Reports fields without effect.
+    /// Reports fields and keys without effect.
     pub(super) fn review(&self, review: &mut Review) {
         let fetches_keys =
             !self.is_own_issuer() && matches!(self.keys, None | Some(KeysSpec::Url(_)));
@@ -128,6 +128,15 @@ impl Spec {
             review.refuse(
                 "tls.ca",
                 "has no effect, because the policy fetches no keys: remove it",
+            );
+        }
+        if let Some(KeysSpec::Set(set)) = &self.keys
+            && let Ok((keys, _)) = KeySet::read(&serde_json::to_vec(set).unwrap_or_default())
+            && keys.has_forgeable_key()
+        {
+            review.refuse(
+                "keys.set",
+                "has an Ed25519 key of small order, for which everybody can sign: remove that key",
             );
         }
         if self.audience.iter().any(|audience| audience.contains('*')) {

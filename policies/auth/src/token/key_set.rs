@@ -29,6 +29,15 @@ const UNCOMPRESSED_POINT: u8 = 4;
 /// The sizes of one coordinate of a point on each curve.
 const P256_COORDINATE_BYTES: usize = 32;
 const P384_COORDINATE_BYTES: usize = 48;
+/// The y coordinates of the Ed25519 points whose order divides 8, in little-endian order: 0, 1,
+/// -1, and the two of order 8. No signature is valid for a key with an unreduced coordinate.
+const SMALL_ORDER_COORDINATES: [&str; 5] = [
+    "0000000000000000000000000000000000000000000000000000000000000000",
+    "0100000000000000000000000000000000000000000000000000000000000000",
+    "ecffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f",
+    "26e8958fc2b227b045c3f489f2ef98f0d5dfac05d3c63339b13802886d53fc05",
+    "c7176a703d4dd84fba3c0b760d10670f2a2053fa2c39ccc64ec7fd7792ac037a",
+];
 /// The algorithms of RSA keys.
 const RSA: [Algorithm; 6] = [
     Algorithm::RS256,
@@ -73,7 +82,7 @@ pub(crate) struct KeySet {
 /// A key for checking signatures.
 pub(crate) struct Key {
     id: Option<Box<str>>,
-    /// The algorithms for which the key may be used.
+    /// The algorithms for which the key may be used. Empty if everybody can sign for the key.
     verifiers: Vec<(Algorithm, DecodingKey)>,
 }
 
@@ -221,6 +230,11 @@ impl KeySet {
             .any(|(algorithm, _)| is_symmetric(*algorithm))
     }
 
+    /// True if everybody can sign for one of the keys. The set accepts no token for that key.
+    pub(crate) fn has_forgeable_key(&self) -> bool {
+        self.keys.iter().any(|key| key.verifiers.is_empty())
+    }
+
     /// Returns the unique id of this key set.
     pub(crate) fn version(&self) -> u64 {
         self.version
@@ -310,6 +324,11 @@ impl Key {
             }
         }
 
+        // This is no error, because 0.3.0 has stored configs with such keys.
+        if jwk.has_small_order() {
+            verifiers.clear();
+        }
+
         Ok(Self {
             id: jwk.kid.as_deref().map(Box::from),
             verifiers,
@@ -356,6 +375,19 @@ impl Jwk {
             ("EC" | "OKP", _) => Err("has a curve (`crv`) that is not supported"),
             _ => Err("has a type (`kty`) that is not supported"),
         }
+    }
+
+    /// True for an Ed25519 key that needs no private key for a signature, such as a placeholder of
+    /// zeros. AWS-LC accepts such keys.
+    fn has_small_order(&self) -> bool {
+        // AWS-LC also accepts a key in DER, which ends with the point.
+        let mut key = decode_bytes(&self.x).unwrap_or_default();
+        let Some(coordinate) = key.last_chunk_mut::<32>() else {
+            return false;
+        };
+        // The highest bit is the sign of x (RFC 8032, section 5.1.2).
+        coordinate[31] &= 0x7f;
+        self.kty == "OKP" && SMALL_ORDER_COORDINATES.contains(&&*base::hex::encode(coordinate))
     }
 
     fn rsa(&self) -> Result<Vec<(Algorithm, DecodingKey)>, &'static str> {

@@ -4,7 +4,10 @@ use aws_lc_rs::{
     hmac,
     rand::SystemRandom,
     rsa,
-    signature::{Ed25519KeyPair, KeyPair, RSA_PKCS1_SHA256, RsaPublicKeyComponents},
+    signature::{
+        ED25519, Ed25519KeyPair, KeyPair, RSA_PKCS1_SHA256, RsaPublicKeyComponents,
+        UnparsedPublicKey,
+    },
 };
 use base64::{
     Engine,
@@ -259,6 +262,47 @@ fn a_token_is_tried_with_the_key_that_it_names_or_with_the_first_four() {
         let found = keys.verify(token.algorithm, id, token.message, &token.signature);
         assert_eq!(found, want, "{id:?}");
     }
+}
+
+#[test]
+fn an_ed25519_key_for_which_everybody_can_sign_verifies_nothing() {
+    // The neutral point and a scalar of zero: valid for at least one in eight messages.
+    let mut forged = [0; 64];
+    forged[0] = 1;
+
+    for hex in [
+        "0000000000000000000000000000000000000000000000000000000000000000",
+        "0000000000000000000000000000000000000000000000000000000000000080",
+        "0100000000000000000000000000000000000000000000000000000000000000",
+        "ecffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f",
+        "26e8958fc2b227b045c3f489f2ef98f0d5dfac05d3c63339b13802886d53fc85",
+        "c7176a703d4dd84fba3c0b760d10670f2a2053fa2c39ccc64ec7fd7792ac037a",
+        // Zeros in DER.
+        "302a300506032b65700321000000000000000000000000000000000000000000000000000000000000000000",
+    ] {
+        let key = base::hex::decode(hex).unwrap();
+        let library = UnparsedPublicKey::new(&ED25519, &key);
+        let mut messages = (0..=u8::MAX).map(|byte| [byte]);
+        let message = messages.find(|message| library.verify(message, &forged).is_ok());
+
+        let set = json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "x": encode(&key)}]});
+        let (keys, _) = KeySet::read(set.to_string().as_bytes()).unwrap();
+        let verdict = keys.verify(Algorithm::EdDSA, None, &message.unwrap(), &forged);
+        assert_eq!(verdict, Signature::UnknownKey, "{hex}");
+    }
+}
+
+#[test]
+fn only_a_change_is_refused_for_a_key_for_which_everybody_can_sign() {
+    let key = json!({"kty": "OKP", "crv": "Ed25519", "x": encode([0; 32])});
+    let mut spec = json!({"issuer": "i", "audience": ["a"], "keys": {"set": {"keys": [key]}}});
+    let mut review = policy::Review::default();
+    let fields: crate::jwt::spec::Spec = serde_json::from_value(spec.clone()).unwrap();
+    fields.review(&mut review);
+    assert_eq!(review.refusals[0].path, "keys.set");
+
+    spec["type"] = json!("jwt");
+    KIT.policy(&spec.to_string()).unwrap();
 }
 
 #[test]
