@@ -62,7 +62,11 @@ async fn put(
         ));
     }
 
-    let set = gateway_proxy::pack(&files).map_err(ApiError::invalid)?;
+    let config = node.cluster()?.consensus.config().borrow().clone();
+    let stored = config
+        .get(kind, &name)
+        .and_then(|object| serde_json::from_slice(&object.doc).ok());
+    let set = pack(&files, stored)?;
     let doc = document::canonical(&json!(FileSet {
         skip_unsupported,
         ..set.clone()
@@ -89,6 +93,20 @@ async fn put(
         applied.warnings.extend(listing.await.unwrap_or_default());
     }
     reply::tagged(&applied, applied.revision, applied.revision)
+}
+
+/// Packs files, unless the stored set has the same files. Versions of Zstandard compress
+/// differently, so after an upgrade, the same upload would otherwise become a new revision.
+fn pack(files: &BTreeMap<String, String>, stored: Option<FileSet>) -> Result<FileSet, ApiError> {
+    if let Some(stored) = stored
+        && gateway_proxy::unpack(&stored).is_ok_and(|stored_files| stored_files == *files)
+    {
+        return Ok(FileSet {
+            skip_unsupported: false,
+            ..stored
+        });
+    }
+    gateway_proxy::pack(files).map_err(ApiError::invalid)
 }
 
 /// Returns a warning for each part that `skip_unsupported` has left out. These parts are found by
@@ -123,7 +141,24 @@ pub(super) fn add_facts(spec: &mut Value) {
 
 #[cfg(test)]
 mod tests {
+    use base64::{Engine, engine::general_purpose::STANDARD};
+
     use super::*;
+
+    #[test]
+    fn the_same_files_keep_the_compression_of_another_version() {
+        let files = |text: &str| BTreeMap::from([("a.yaml".to_owned(), text.repeat(100))]);
+        let json = serde_json::to_vec(&files("old")).unwrap();
+        let stored = FileSet {
+            packed: STANDARD.encode(zstd::encode_all(json.as_slice(), 1).unwrap()),
+            skip_unsupported: false,
+        };
+        assert_ne!(pack(&files("old"), None).unwrap(), stored);
+        assert_eq!(pack(&files("old"), Some(stored.clone())).unwrap(), stored);
+
+        let changed = pack(&files("new"), Some(stored)).unwrap();
+        assert_eq!(gateway_proxy::unpack(&changed).unwrap(), files("new"));
+    }
 
     #[test]
     fn unsupported_operations_are_found_without_a_policy() {
