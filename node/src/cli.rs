@@ -4,20 +4,17 @@ mod check;
 mod demo;
 mod describe;
 mod local;
+mod log;
 mod origin;
 mod restore;
 mod terminal;
 
-use std::{
-    ffi::OsString, io::IsTerminal, net::SocketAddr, path::PathBuf, process::ExitCode,
-    time::Duration,
-};
+use std::{ffi::OsString, net::SocketAddr, path::PathBuf, process::ExitCode, time::Duration};
 
-use anyhow::Context;
 use base::{
     cidr::Cidr,
     command_line::{innermost_command, suggest_option, without_empty_variables},
-    stderr::{self, Stderr},
+    stderr,
 };
 use clap::{CommandFactory, FromArgMatches, Parser};
 use gateway_proxy::Catalog;
@@ -247,7 +244,7 @@ fn dispatch(command: Command, catalog: Catalog) -> ExitCode {
 
 async fn run_announcer(socket: PathBuf, allow: Vec<Cidr>) -> anyhow::Result<()> {
     let is_json = false;
-    start_log("info", is_json)?;
+    log::start("info", is_json)?;
     tokio::select! {
         Err(error) = Box::pin(announcer::run(&socket, &allow)) => Err(error.into()),
         () = os::shutdown_signal() => Ok(()),
@@ -284,7 +281,7 @@ async fn run_node(
         })?;
     }
 
-    start_log(&settings.log, settings.log_json)?;
+    log::start(&settings.log, settings.log_json)?;
     let registry = gateway_proxy::Registry::new();
     Box::pin(run::run(settings, catalog, registry, files)).await
 }
@@ -356,28 +353,6 @@ fn report_failure(error: &anyhow::Error) -> ExitCode {
          gwctl cluster join HOST:PORT --token-file FILE --data DIR",
     );
     ExitCode::from(EXIT_STORAGE)
-}
-
-fn start_log(filter: &str, is_json: bool) -> anyhow::Result<()> {
-    stderr::start().context("start the thread that writes the log")?;
-    // h2 logs a warning for each unexpected frame, so any client could fill the log. kube logs
-    // unreadable responses, which can have private keys. The setting `log` can override this.
-    let filter = tracing_subscriber::EnvFilter::try_new(format!(
-        "h2=off,kube_client=off,kube_runtime=off,{filter}"
-    ))
-    .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info"));
-    let log = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_ansi(std::io::stderr().is_terminal())
-        // Otherwise the subscriber prints its own errors directly, which can block or panic.
-        .log_internal_errors(false)
-        .with_writer(|| Stderr);
-    if is_json {
-        log.json().init();
-    } else {
-        log.init();
-    }
-    Ok(())
 }
 
 #[cfg(test)]

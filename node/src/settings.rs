@@ -34,11 +34,6 @@ use crate::{
     tokens::JoinSecret,
 };
 
-/// The default of the `log` setting. openraft warns about every failed call, many times a second
-/// while a member is down, and `raft_inner` logs a normal stop as an error. The `raft` crate
-/// reports the relevant events once.
-const DEFAULT_LOG_FILTER: &str =
-    "info,openraft=error,openraft::raft::raft_inner=off,chitchat=warn,sled=warn";
 /// The default of the setting `proxy`.
 const DEFAULT_PROXY: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8080);
 /// The minimum of the setting `remove_after`.
@@ -125,9 +120,9 @@ model::declare_settings! {
         /// days. 1 to 1,000,000
         pub(crate) backup_keep: usize = setting(Backups, number_in(1..=1_000_000), "14"),
         /// What to log: `info`, or `info,raft=debug`. Lines with the target `audit` say who changed
-        /// what. The library `h2` logs only if it is named [default: `info`, with `openraft` at
-        /// `error`, `chitchat` and `sled` at `warn`]
-        pub(crate) log: String = setting(Logs, values::log_filter(), DEFAULT_LOG_FILTER),
+        /// what. Unless they are named, `h2` logs nothing, `openraft` only errors, and `chitchat`
+        /// and `sled` at most warnings
+        pub(crate) log: String = setting(Logs, values::log_filter(), "info"),
         /// Format of the log and the access log: `text` or `json`. The log goes to stderr
         pub(crate) log_json: bool =
             setting(Logs, one_of("LOG_FORMAT", &[("text", false), ("json", true)]), "text")

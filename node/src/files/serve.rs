@@ -29,7 +29,7 @@ use crate::{
 /// The target of the log lines of `serve`.
 pub(super) const LOG_TARGET: &str = "serve";
 /// The default of the setting `log`: the lines of `serve`, and all warnings.
-const DEFAULT_LOG_FILTER: &str = "warn,serve=info,openraft=error,openraft::raft::raft_inner=off";
+const DEFAULT_LOG_FILTER: &str = "warn,serve=info";
 /// The name of gwctl's context.
 const CONTEXT: &str = "serve";
 /// The label of the context's admin token. Each start replaces the token.

@@ -63,7 +63,10 @@ fn a_node_with_a_blocked_standard_error_serves_changes_and_stops() {
 
     let log = node.data.with_extension("log");
     let _pipe = full_pipe(&log);
-    for (name, value) in [("PHALANX_LOG", "trace"), ("PHALANX_ACCESS_LOG", "stderr")] {
+    for (name, value) in [
+        ("PHALANX_LOG", "trace,openraft=trace"),
+        ("PHALANX_ACCESS_LOG", "stderr"),
+    ] {
         node.environment.insert(name.to_owned(), value.to_owned());
     }
     node.start_in_background();
