@@ -54,6 +54,8 @@ struct State {
     quality: BTreeMap<(Protocol, Link), NetworkQuality>,
     /// For each thin link: its bytes per second, and when its queue will be empty.
     queues: BTreeMap<Link, (u64, Instant)>,
+    /// The time of the last [`Links::heal`].
+    healed_at: Instant,
     rng: Rng,
     closed: bool,
 }
@@ -98,6 +100,7 @@ impl Links {
             default_quality: NetworkQuality::default(),
             quality: BTreeMap::new(),
             queues: BTreeMap::new(),
+            healed_at: Instant::now(),
             rng: Rng::new(seed, 0),
             closed: false,
         };
@@ -184,11 +187,14 @@ impl Links {
             .insert([from, to], (bytes_per_s, Instant::now()));
     }
 
-    /// Reopens all links, and restores their quality and bandwidth.
+    /// Reopens all links, and restores their quality and bandwidth. Delayed TCP data arrives now.
     pub fn heal(&self) {
-        self.shared.lock().queues.clear();
         self.set_quality(&NetworkQuality::default());
-        self.shared.lock().cut.clear();
+
+        let mut state = self.shared.lock();
+        state.queues.clear();
+        state.cut.clear();
+        state.healed_at = Instant::now();
         self.shared.healed.notify_all();
     }
 }

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Link, Protocol, Shared, sender::connecting_node};
+use super::{Link, Protocol, Shared, State, sender::connecting_node};
 
 /// How long to wait for a link before giving up a connection: as long as Linux by default (tcp(7),
 /// `tcp_syn_retries`).
@@ -22,8 +22,14 @@ const SEGMENT_BYTES_MAX: usize = 64 << 10;
 /// wait.
 const IN_TRANSIT_MAX: usize = 64;
 
-/// Bytes of a stream, and the earliest time to deliver them. An empty segment ends the stream.
-type Segment = (Instant, Vec<u8>);
+/// A part of a stream that is in transit.
+struct Segment {
+    /// Empty at the end of the stream.
+    bytes: Vec<u8>,
+    sent_at: Instant,
+    /// When the bytes arrive, unless the links are healed earlier.
+    due: Instant,
+}
 
 /// Accepts connections to a node until the links are dropped.
 pub(super) fn relay(shared: &Arc<Shared>, listener: &TcpListener, index: usize) {
@@ -44,7 +50,9 @@ fn forward(shared: &Arc<Shared>, stream: TcpStream, index: usize) -> Option<()> 
     let response_link = [index, client];
 
     // A TCP handshake needs packets in both directions.
-    wait_until(Instant::now() + shared.delay(request_link) + shared.delay(response_link));
+    let sent_at = Instant::now();
+    let due = sent_at + shared.delay(request_link) + shared.delay(response_link);
+    shared.wait_for_arrival(sent_at, due);
     if !shared.wait_until_open(&[request_link, response_link], Some(CONNECT_PATIENCE)) {
         return None;
     }
@@ -78,24 +86,27 @@ fn copy(shared: &Arc<Shared>, from: TcpStream, to: TcpStream, link: Link) -> std
 
 fn read(shared: &Shared, mut from: TcpStream, sender: &SyncSender<Segment>, link: Link) {
     let mut buffer = vec![0; SEGMENT_BYTES_MAX];
-    let mut due = Instant::now();
     loop {
         let length = from.read(&mut buffer).unwrap_or(0);
+        let sent_at = Instant::now();
         let passed = shared.lock().enqueue(link, length);
-        // A delayed segment also delays those after it.
-        due = due.max(passed + shared.delay(link));
-        if sender.send((due, buffer[..length].to_vec())).is_err() || length == 0 {
+        let segment = Segment {
+            bytes: buffer[..length].to_vec(),
+            sent_at,
+            due: passed + shared.delay(link),
+        };
+        if sender.send(segment).is_err() || length == 0 {
             break;
         }
     }
 }
 
-/// Delivers segments when they are due, and holds them back while the link is cut.
+/// Delivers segments in order when they are due, and holds them back while the link is cut.
 fn write(shared: &Shared, receiver: &Receiver<Segment>, mut to: &TcpStream, link: Link) {
-    for (due, segment) in receiver {
-        wait_until(due);
+    for segment in receiver {
+        shared.wait_for_arrival(segment.sent_at, segment.due);
         let open = shared.wait_until_open(&[link], None);
-        if !open || segment.is_empty() || to.write_all(&segment).is_err() {
+        if !open || segment.bytes.is_empty() || to.write_all(&segment.bytes).is_err() {
             break;
         }
     }
@@ -108,14 +119,13 @@ impl Shared {
         let quality = state.quality(Protocol::Tcp, link);
         quality.segment_delay(&mut state.rng)
     }
-}
 
-fn wait_until(due: Instant) {
-    loop {
+    /// Waits until `due`, or until the links are healed. A delay includes all retransmissions, so
+    /// otherwise a healed link would still lose packets.
+    fn wait_for_arrival(&self, sent_at: Instant, due: Instant) {
         let wait = due.saturating_duration_since(Instant::now());
-        if wait.is_zero() {
-            break;
-        }
-        thread::park_timeout(wait);
+        let state = self.lock();
+        let is_delayed = |state: &mut State| state.healed_at < sent_at;
+        drop(self.healed.wait_timeout_while(state, wait, is_delayed));
     }
 }

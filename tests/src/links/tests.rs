@@ -162,6 +162,22 @@ fn quality_is_set_for_each_link_until_it_is_restored() {
 }
 
 #[test]
+fn a_healed_link_delivers_the_data_that_it_has_delayed() {
+    let nodes = nodes();
+    let (client, server) = nodes.connect();
+    nodes.links.set_bandwidth(0, 1, 1);
+    let text = "x".repeat(1_000);
+    send(&client, &text);
+    until_true("the data is in transit", || {
+        let (_, empty_at) = nodes.links.shared.lock().queues[&[0, 1]];
+        empty_at > Instant::now() + PATIENCE
+    });
+
+    nodes.links.heal();
+    expect_text(&server, &text);
+}
+
+#[test]
 fn datagrams_can_overtake_delayed_ones() {
     let nodes = nodes();
     nodes.links.set_link_quality(
