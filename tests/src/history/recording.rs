@@ -139,11 +139,15 @@ impl Recording {
         self.log.done.load(Ordering::Relaxed)
     }
 
-    /// Waits until `more` more writes are acknowledged.
+    /// Waits until `more` more writes are acknowledged. On a long link, that can take over a
+    /// minute, so the timeout applies to each ten writes.
     pub fn wait_for_writes(&self, more: usize) {
         let acknowledged = || self.log.acknowledged.load(Ordering::Relaxed);
         let enough = acknowledged() + more;
-        until_true("writes are acknowledged", || acknowledged() >= enough);
+        while acknowledged() < enough {
+            let next = (acknowledged() + 10).min(enough);
+            until_true("writes are acknowledged", || acknowledged() >= next);
+        }
     }
 
     /// Waits until this many operations have ended since the recording began.
