@@ -325,7 +325,9 @@ impl ListBuilder<'_> {
     fn add_names(&mut self, list: List, whole_names: &[usize]) -> Result<(), Yielded> {
         for index in self.values.range(list).skip(self.values.resume_index) {
             self.texts.work.check()?;
-            let is_whole = whole_names.binary_search(&self.values.resume_index).is_ok();
+            // Only the names in a body can have indexes.
+            let is_whole = list != List::BodyArguments
+                || whole_names.binary_search(&self.values.resume_index).is_ok();
             self.values.resume_index += 1;
             let Some(Value { name, .. }) = self.values.get(index) else {
                 break;

@@ -67,15 +67,22 @@ fn take_turns(rules: &str, request: &Request, factor: usize) -> (Progress, usize
         Inspection::new(Arc::new(compile(rules).unwrap()), [].into(), 5).with_work_factor(factor);
     let mut scratch = Scratch::default();
     let mut longest = 0;
-    inspection.begin(Phase::Head);
-    loop {
-        let before = inspection.work();
-        let progress = inspection.advance(request, &mut scratch, 50_000);
-        longest = longest.max(inspection.work() - before);
-        if progress != Progress::More {
-            return (progress, inspection.findings().len(), longest);
+    let mut progress = Progress::Done;
+    for phase in [Phase::Head, Phase::Body] {
+        inspection.begin(phase);
+        loop {
+            let before = inspection.work();
+            progress = inspection.advance(request, &mut scratch, 50_000);
+            longest = longest.max(inspection.work() - before);
+            if progress != Progress::More {
+                break;
+            }
+        }
+        if progress != Progress::Done {
+            break;
         }
     }
+    (progress, inspection.findings().len(), longest)
 }
 
 /// Its automaton has a million states.
@@ -192,22 +199,22 @@ fn transformations_yield_in_a_long_value() {
 
 #[test]
 fn adding_counting_and_collecting_many_values_can_yield() {
-    let query = (0..5_000)
-        .map(|number| field(&format!("json.{number}.a{number}"), "b"))
-        .collect();
-    let request = Request {
-        query,
+    let elements = (0..5_000).map(|number| format!(r#"{{"a{number}": "b"}}"#));
+    let json = format!("[{}]", Vec::from_iter(elements).join(","));
+    let mut request = Request {
+        headers: vec![field("content-type", "application/json")],
         target: b"/'".repeat(5_000),
         ..Request::default()
     };
+    crate::yielding::run_to_end(request.read_body(json.into())).unwrap();
     for rules in [
-        r#"SecRule &ARGS:/a\d/|&REQUEST_BASENAME "@eq 5000" "id:1,phase:1""#,
-        r#"SecRule ARGS "@rx b" "id:1,phase:1,chain"
+        r#"SecRule &ARGS:/a\d/|&REQUEST_BASENAME "@eq 5000" "id:1,phase:2""#,
+        r#"SecRule ARGS "@rx b" "id:1,phase:2,chain"
             SecRule MATCHED_VARS_NAMES "@endsWith .a0"
-            SecRule ARGS_NAMES "@streq json.a4999" "id:2,phase:1""#,
-        r#"SecRule ARGS_NAMES "@rx ." "id:1,phase:1,nolog,setvar:tx.name_%{MATCHED_VAR}=1"
-            SecRule &TX:/^name_/ "@eq 5000" "id:2,phase:1"
-            SecRule TX:/a4999/ "@eq 1" "id:3,phase:1""#,
+            SecRule ARGS_NAMES "@streq json.a4999" "id:2,phase:2""#,
+        r#"SecRule ARGS_NAMES "@rx ." "id:1,phase:2,nolog,setvar:tx.name_%{MATCHED_VAR}=1"
+            SecRule &TX:/^name_/ "@eq 5000" "id:2,phase:2"
+            SecRule TX:/a4999/ "@eq 1" "id:3,phase:2""#,
     ] {
         let (progress, findings, longest) = take_turns(rules, &request, 10);
         assert_eq!((progress, findings), (Progress::Done, 2), "{rules}");

@@ -75,6 +75,16 @@ fn each_variable_has_its_values() {
 }
 
 #[test]
+fn a_name_in_the_query_keeps_its_numbers_even_if_it_looks_like_json() {
+    let request = Request {
+        query: vec![field("json.//10.0.0.1/", "1")],
+        ..Request::default()
+    };
+    let inspection = inspect(r#"SecRule ARGS_NAMES "@rx .+" "id:1,phase:2""#, &request);
+    assert_eq!(&*inspection.findings()[0].matched, b"json.//10.0.0.1/");
+}
+
+#[test]
 fn names_of_json_lose_their_indexes_but_not_their_own_numbers() {
     let json = r#"[{"a": 1, "1.5": 1}, {"a": 1, "//10.1/": 1, "//10.0.0.1/": [1]}]"#;
     let mut request = Request {
