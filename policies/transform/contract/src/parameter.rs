@@ -98,10 +98,12 @@ pub(crate) fn pairs(query: &str) -> Vec<(Cow<'_, str>, &str)> {
 }
 
 impl Parameter {
-    /// Adds the value of the parameter, if the request has it.
+    /// Adds the value of the parameter, if the request has it. If targets read the value in two
+    /// ways, the second one goes to `second_readings`.
     pub(crate) fn add_to<'v>(
         &'v self,
         values: &mut Values<'v>,
+        second_readings: &mut Values<'v>,
         head: &Head<'_>,
         meter: &Meter<'_>,
     ) -> Result<(), Violation> {
@@ -114,11 +116,43 @@ impl Parameter {
         }
 
         match self.value(head)? {
-            Some(value) => values.add(&self.schema, &self.label, &value),
+            Some(value) => {
+                values.add(&self.schema, &self.label, &value);
+                if let Some(list) = self.split_at_encoded_commas(&value) {
+                    second_readings.add(&self.schema, &self.label, &list);
+                }
+            }
             None if self.is_required => return Err(Violation::new(&self.label, "is required")),
             None => {}
         }
         Ok(())
+    }
+
+    /// Returns the second reading of a list such as `a%2Cb`, if it has one. For OpenAPI, that is one
+    /// element. Many targets decode before they split, and get two.
+    fn split_at_encoded_commas(&self, value: &Value) -> Option<Value> {
+        let is_joined_by_commas = match self.style {
+            Style::Separated(',') => {
+                !self.is_exploded || matches!(self.location, Location::Path(_))
+            }
+            Style::Label | Style::Matrix => !self.is_exploded,
+            _ => false,
+        };
+        if !is_joined_by_commas || !self.shape.has_free_text_elements() {
+            return None;
+        }
+
+        let elements = value.as_array()?;
+        let mut parts = Vec::new();
+        for element in elements {
+            match element.as_str() {
+                Some(text) => {
+                    parts.extend(text.split(',').map(|part| self.shape.element_value(part)))
+                }
+                None => parts.push(element.clone()),
+            }
+        }
+        (parts.len() > elements.len()).then_some(Value::Array(parts))
     }
 
     /// Returns the query names that carry this parameter's value.

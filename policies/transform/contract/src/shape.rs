@@ -23,6 +23,9 @@ pub(crate) struct Shape {
     /// True if an empty string may stand for null.
     has_null: bool,
     has_text: bool,
+    /// True if the schema has `enum`, `const`, `pattern` or `format`, which decide whether a string
+    /// may contain a comma.
+    has_text_rule: bool,
     /// The shape of the elements of a list.
     pub(crate) element: Option<Box<Shape>>,
     pub(crate) members: HashMap<String, Shape>,
@@ -59,6 +62,8 @@ impl SchemaReader<'_> {
             self.read(shape, target, nesting_left, recursion_left);
         }
         shape.add_types(schema);
+        let text_rules = ["enum", "const", "pattern", "format"];
+        shape.has_text_rule |= text_rules.iter().any(|rule| schema.get(rule).is_some());
 
         for keyword in ["allOf", "anyOf", "oneOf"] {
             for part in elements(schema, keyword) {
@@ -181,6 +186,12 @@ impl Shape {
         self.element
             .as_ref()
             .is_some_and(|element| element.allows_scalar() && !element.has_text)
+    }
+
+    /// True for a list whose schema does not say if its elements may contain a comma.
+    pub(crate) fn has_free_text_elements(&self) -> bool {
+        let element = self.element.as_ref();
+        element.is_none_or(|element| !element.has_text_rule)
     }
 
     /// Returns the shape of a member of an object.

@@ -106,6 +106,30 @@ fn no_value_hides_behind_another_one() {
 }
 
 #[test]
+fn a_list_with_an_encoded_comma_must_be_valid_in_both_readings() {
+    let operation = operation(
+        "parameters: [
+            {name: fields, in: query, explode: false, schema: {type: array, maxItems: 2,
+                items: {type: string, maxLength: 10, not: {enum: [secret]}}}},
+            {name: cities, in: query, explode: false, schema: {type: array,
+                items: {enum: ['Paris,TX', Rome]}}},
+            {name: tags, in: query, schema: {type: array, maxItems: 1, items: {type: string}}}]",
+        "",
+    );
+    for (query, refused_at) in [
+        ("fields=id%2Cname", ""),
+        ("fields=id%2Csecret", "query.fields[1]"),
+        ("fields=a%2cb%2cc", "query.fields"),
+        ("fields=surname%2Cname", "query.fields[0]"),
+        ("cities=Paris%2CTX,Rome", ""),
+        ("tags=a%2Cb", ""),
+    ] {
+        let violation = first(&operation.check_head(Some(query), &HeaderMap::new(), &Unlimited));
+        assert_eq!(violation.split(' ').next(), Some(refused_at), "{query}");
+    }
+}
+
+#[test]
 fn brackets_in_forms_make_objects_and_lists() {
     let schema = "{additionalProperties: false, properties: {
         'own[]': {type: integer},
