@@ -106,7 +106,7 @@ async fn a_target_that_confirms_another_version_is_asked_again() {
 async fn a_change_also_removes_the_pages_that_its_response_names() {
     let origin = Origin::with_response(|request| {
         let control = "Cache-Control: max-age=60\r\nContent-Length: 0\r\n";
-        let named = "Location: /orders/7?new\r\nContent-Location: http://a.example:8080/orders\r\n";
+        let named = "Location: /orders/é?new\r\nContent-Location: http://a.example:8080/orders\r\n";
         let other = "Location: http://b.example/orders/8\r\n";
         match request.head.split(' ').next().unwrap() {
             "GET" => format!("HTTP/1.1 200 OK\r\n{control}\r\n"),
@@ -117,7 +117,7 @@ async fn a_change_also_removes_the_pages_that_its_response_names() {
     .await;
     let gateway = cached(&origin, json!({}));
     let mut client = gateway.client().await;
-    let pages = ["/orders/7", "/orders", "/orders/8"];
+    let pages = ["/orders/%C3%A9", "/orders", "/orders/8"];
     for path in pages {
         get(&mut client, path, "").await;
     }
