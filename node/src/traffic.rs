@@ -25,6 +25,7 @@ use std::{
 
 use base::clock::Timestamp;
 use gateway_proxy::{Installed, Samples};
+use model::Config;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use prometheus::IntGauge;
 use tokio::sync::{Semaphore, watch};
@@ -161,11 +162,17 @@ impl Traffic {
     }
 
     /// Aggregates the workers' batches until all workers have exited.
-    fn collect(&self, from_workers: &Receiver<Batch>, mut installed: watch::Receiver<Installed>) {
+    fn collect(
+        &self,
+        from_workers: &Receiver<Batch>,
+        mut installed: watch::Receiver<Installed>,
+        served: &watch::Receiver<Arc<Config>>,
+    ) {
         // The first revision was installed before this start.
         let mut revision = installed.borrow().revision;
         let mut closed_hour = None;
         let mut load_read_s = 0;
+        let mut pruned_minute = 0;
         drop(panics::catch(|| self.restore_history()));
         loop {
             let received = from_workers.recv_timeout(TICK);
@@ -189,6 +196,12 @@ impl Traffic {
                 self.count(received.ok().as_ref(), first_new..=newest.0, has_ended)
             }));
 
+            if now.as_secs() / MINUTE_S != pruned_minute {
+                pruned_minute = now.as_secs() / MINUTE_S;
+                let config = served.borrow().clone();
+                self.forget_deleted_routes(now, &config);
+            }
+
             // All minutes before the current step are stored.
             let step_from_s = self.current.lock().from_s;
             let is_new_hour = closed_hour != Some(step_from_s / HOUR_S);
@@ -202,6 +215,13 @@ impl Traffic {
                 return;
             }
         }
+    }
+
+    fn forget_deleted_routes(&self, now: Timestamp, config: &Config) {
+        // The routes of a policy, such as the token endpoint, have the policy's name.
+        self.history().forget_deleted_routes(now, |name| {
+            config.routes.contains_key(name) || config.policies.contains_key(name)
+        });
     }
 
     /// Adds up the hours and days that have ended, and deletes old statistics. A wrong time would
@@ -373,9 +393,10 @@ pub(crate) fn start(
     traffic: Arc<Traffic>,
     from_workers: Receiver<Batch>,
     installed: watch::Receiver<Installed>,
+    served: watch::Receiver<Arc<Config>>,
 ) -> std::io::Result<std::thread::JoinHandle<()>> {
     let thread = std::thread::Builder::new().name("traffic".into());
-    thread.spawn(move || traffic.collect(&from_workers, installed))
+    thread.spawn(move || traffic.collect(&from_workers, installed, &served))
 }
 
 #[cfg(test)]

@@ -84,8 +84,13 @@ impl DataPlane {
             .context("serve clients")?;
         log_listeners(&gateway, storage);
 
-        let collector = traffic::start(traffic.clone(), from_workers, gateway.installed())
-            .context("start the thread that collects the traffic")?;
+        let collector = traffic::start(
+            traffic.clone(),
+            from_workers,
+            gateway.installed(),
+            rollouts.served(),
+        )
+        .context("start the thread that collects the traffic")?;
         Ok(Self {
             gateway,
             rollouts,

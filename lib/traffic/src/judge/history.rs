@@ -27,6 +27,9 @@ use crate::{
 const ROUTES_MAX: usize = 10_000;
 /// A route without requests is forgotten after this many seconds.
 const IDLE_MAX_S: u64 = 7 * 86_400;
+/// A deleted route is forgotten this many seconds after its last request. Until then, a revert gets
+/// its baseline back.
+const DELETED_IDLE_MAX_S: u64 = 900;
 /// The interval in seconds at which older responses lose half of their weight.
 const HALF_LIFE_S: u64 = 300;
 /// The number of addresses of each outcome that a slice keeps.
@@ -215,6 +218,16 @@ impl History {
         };
         self.routes
             .retain(|_, route| route.last_s + idle_max_s >= now_s);
+    }
+
+    /// Forgets the routes that no longer exist, and that have had no request for some time.
+    pub fn forget_deleted_routes(&mut self, now: Timestamp, exists: impl Fn(&str) -> bool) {
+        self.routes.retain(|name, route| {
+            // `last_s` does not include the open slice.
+            let is_recent =
+                !route.open.is_empty() || route.last_s + DELETED_IDLE_MAX_S >= now.as_secs();
+            is_recent || &**name == NONE || exists(name)
+        });
     }
 
     /// Appends the responses of the open slice to each route's series and measurements.

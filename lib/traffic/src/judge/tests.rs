@@ -165,6 +165,21 @@ impl Route {
 }
 
 #[test]
+fn only_a_deleted_route_is_forgotten_after_a_quarter_of_an_hour() {
+    for (idle_s, exists, is_kept) in [
+        (600, false, true),
+        (1_000, true, true),
+        (1_000, false, false),
+    ] {
+        let mut route = Route::new();
+        route.serve(60, GOOD).serve(idle_s, &[]);
+        let now = Timestamp::from_secs(route.now_s);
+        route.history.forget_deleted_routes(now, |_| exists);
+        assert_eq!(route.history.series(ROUTE).is_some(), is_kept, "{idle_s} s");
+    }
+}
+
+#[test]
 fn whatever_replaces_the_successes_is_found_within_18_seconds() {
     for (bad, symptom) in [
         (&[load(10, 502)][..], Symptom::Errors),
