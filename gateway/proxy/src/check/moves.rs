@@ -189,8 +189,12 @@ impl<'p> Moves<'p> {
             }
         }
 
+        let particular = HostMatchIndex::near(new, &changed, |route| {
+            let mut paths = route.matches.iter().map(|matcher| &matcher.path);
+            paths.any(tells_spellings_apart)
+        });
         for host_match in &changed {
-            self.try_other_spellings(host_match, &protected, &search, &mut nearby);
+            self.try_other_spellings(host_match, &protected, &particular, &search, &mut nearby);
         }
 
         nearby.retain(|[from, to], _| !pairs.contains(&[from, to]));
@@ -253,10 +257,12 @@ impl<'p> Moves<'p> {
 
     /// Tries the requests of a gone or added host match that a protected host match has in another
     /// spelling. The route that matches a path decides which other spellings count for it.
+    /// `particular` has the routes that tell spellings apart, and so may get just one of them.
     fn try_other_spellings(
         &self,
         host_match: &HostMatch<'p>,
         protected: &HostMatchIndex<'p>,
+        particular: &HostMatchIndex<'p>,
         search: &Search<'_>,
         nearby: &mut NearbyLosses,
     ) {
@@ -265,10 +271,18 @@ impl<'p> Moves<'p> {
             return;
         }
         for guard in guards {
-            let may_differ = [host_match, guard]
-                .iter()
-                .any(|one| one.path().has_capitals() || one.path().names_final_slash());
-            if !may_differ || guard.has_all_paths() || !guard.may_overlap(host_match) {
+            if guard.has_all_paths() || !guard.may_overlap(host_match) {
+                continue;
+            }
+            let has_third_route = || {
+                let routes = particular.overlapping(guard);
+                search.spend(host_match.route, routes.len())
+                    && routes.iter().any(|third| third.may_overlap(guard))
+            };
+            let may_differ = tells_spellings_apart(host_match.path())
+                || tells_spellings_apart(guard.path())
+                || has_third_route();
+            if !may_differ {
                 continue;
             }
             search.find::<()>(guard, Spelling::Any, host_match, |head| {
@@ -312,6 +326,11 @@ impl<'p> Moves<'p> {
             }
         }
     }
+}
+
+/// True if a pattern may match a path with capitals or a final slash, but not the path without them.
+fn tells_spellings_apart(pattern: &PathPattern) -> bool {
+    pattern.has_capitals() || pattern.names_final_slash() || pattern.ends_with_slash()
 }
 
 /// Returns the host prefixes that a team has in only one of two configs.

@@ -398,6 +398,24 @@ fn a_loss_is_found_among_the_paths_that_a_third_route_frees_from_a_dispute() {
 }
 
 #[test]
+fn a_new_refusal_can_leave_another_spelling_to_a_third_route() {
+    let mut before = with_keys(json!({
+        "styles": {
+            "match": [{"path": {"regex": "/a/.*[.]css"}}], "policies": ["keys"], "upstream": "app",
+        },
+        "folders": {"match": [{"path": {"template": "/a/{name}/"}}], "upstream": "app"},
+    }));
+    before["upstreams"] = json!({"app": {"targets": [{"address": "a:1"}]}});
+    let mut after = before.clone();
+    after["routes"]["closed"] =
+        json!({"match": [{"path": {"template": "/{rest...}"}}], "respond": {"status": 403}});
+    assert_eq!(
+        unprotected(&before, &after),
+        ["styles folders keys GET /a/a.css/"]
+    );
+}
+
+#[test]
 fn a_few_disputed_routes_stay_within_the_budget_of_the_search() {
     let document = |host_prefix: &str, except: &[&str], policy: &str| {
         json!({
