@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use gateway_core::message::matcher::Head;
+use gateway_core::message::{matcher::Head, path};
 use model::{
     Kind, Name, Owner,
     api::{LossCause, LossKind, Unprotected},
@@ -132,6 +132,19 @@ fn find_example<'p>(
         {
             respelled = describe(view, host_match, third, head);
         }
+        // A redirect takes only its own spelling of a page, and may leave the other to the competitor.
+        if let Attempt::TakenBy(third) = attempt
+            && !third.route.reaches_target()
+            && competitor.route.reaches_target()
+            && respelled.is_none()
+            && let Some(path) = &path::toggle_final_slash(head.path)
+            && let toggled = &(Head { path, ..*head })
+            && let Some(winner) = view.compiled.matched(toggled)
+            && competitor.is_winner(winner)
+            && !exceptions.iter().any(|exception| exception.fits(toggled))
+        {
+            respelled = describe(view, host_match, winner, toggled);
+        }
         attempt
     });
     found.or(respelled)
@@ -145,8 +158,8 @@ fn describe(
     head: &Head<'_>,
 ) -> Option<Unprotected> {
     let guarded = view.routed(head.host, host_match.matched().stated());
-    let loss = guarded.loss_with_example(view.routed(head.host, winner), head);
-    let loss = loss.filter(|_| host_match.fits(head))?;
+    let loss = guarded.loss_with_example(view.routed(head.host, winner), head)?;
+    let spelling = describe_spelling(host_match, head)?;
     let competitor =
         HostMatch::list(view.compiled, winner.route).find(|other| other.is_winner(winner))?;
 
@@ -163,15 +176,23 @@ fn describe(
              all routes, require a policy of type authorize",
         ),
     };
-    let spelling = if host_match.path().matches(head.path) {
-        ""
-    } else {
-        " if the target ignores case"
-    };
     let request = &loss.examples[0];
     let message =
         format!("{request} fits {host_match}{spelling}, but goes to {competitor}, which {lack}");
     Some(loss.explained(LossCause::Overlap, message, advice))
+}
+
+/// Returns the condition under which a request fits a host match, or `None` if it never does.
+fn describe_spelling(host_match: &HostMatch<'_>, head: &Head<'_>) -> Option<&'static str> {
+    if !host_match.fits(head) {
+        let path = &path::toggle_final_slash(head.path)?;
+        let fits_toggled = host_match.fits(&Head { path, ..*head });
+        return fits_toggled.then_some(" if the target ignores case and a final slash");
+    }
+    if host_match.path().matches(head.path) {
+        return Some("");
+    }
+    Some(" if the target ignores case")
 }
 
 #[cfg(test)]

@@ -15,6 +15,13 @@ fn route(words: &str) -> Value {
             ("status", status) => {
                 route["respond"]["status"] = json!(status.parse::<u16>().unwrap())
             }
+            (action @ ("upstream" | "redirect"), name) => {
+                route.as_object_mut().unwrap().remove("respond");
+                route[action] = match action {
+                    "upstream" => json!(name),
+                    _ => json!({"host": name}),
+                };
+            }
             ("method", methods) => route["match"][0]["methods"] = methods.split(',').collect(),
             ("header", name) => route["match"][0]["headers"] = json!({name: {"present": true}}),
             ("no-header", name) => route["match"][0]["headers"] = json!({name: {"present": false}}),
@@ -25,10 +32,11 @@ fn route(words: &str) -> Value {
     route
 }
 
-/// Returns the operations that create two policies and the routes.
+/// Returns the operations that create two policies, the upstream `app` and the routes.
 fn create(routes: &[&str]) -> Vec<Op> {
     let policies = json!({"keys": {"type": "api-key"}, "other": {"type": "api-key"}});
     let mut document = json!({"version": 1, "policies": policies});
+    document["upstreams"]["app"] = json!({"targets": [{"address": "a:1"}]});
     for (number, words) in routes.iter().enumerate() {
         document["routes"][format!("r{number}")] = route(words);
     }
@@ -145,6 +153,21 @@ fn a_route_that_takes_protected_requests_is_named_with_an_example() {
         let found = warnings(&["prefix=/internal status=403", open]);
         assert!(found.contains("does not refuse it"), "{open}: {found}");
     }
+}
+
+#[test]
+fn a_redirect_does_not_hide_the_same_page_with_a_final_slash() {
+    let text = warnings(&[
+        "exact=/Admin/users policy=keys upstream=app",
+        "host=a.example prefix=/admin upstream=app",
+        "host=a.example template=/admin/{page} redirect=b.example",
+    ]);
+    assert!(
+        text.contains("GET a.example/admin/users/ fits route r0 ")
+            && text
+                .contains(" if the target ignores case and a final slash, but goes to route r1 "),
+        "{text}"
+    );
 }
 
 #[test]
