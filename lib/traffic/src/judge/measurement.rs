@@ -153,9 +153,13 @@ impl View {
             // worse than slow responses.
             let Some(outage) = &outage else { continue };
             let worse = self.compare(&baseline_end, relation, after);
+            let has_eased = slices > SLICES_PER_BURST
+                && has_outage_eased(outage.symptom, [&baseline_start, &baseline_end, after]);
             for harm in &mut *harms {
                 let is_worse = if outage.symptom == Symptom::Slow {
                     harm.symptom != Symptom::Slow
+                } else if harm.symptom == Symptom::Slow && has_eased {
+                    false
                 } else {
                     is_lockout(harm) || confirms(&worse, harm.symptom)
                 };
@@ -165,6 +169,13 @@ impl View {
             }
         }
     }
+}
+
+/// True if a symptom has clearly risen before a change, and has at least halved since. On a quiet
+/// route, a window has too few requests to prove such a repair.
+fn has_outage_eased(symptom: Symptom, responses: [&Responses; 3]) -> bool {
+    let [usual, outage, after] = responses.map(|part| part.sum().proportion(symptom));
+    outage.has_risen(symptom, usual, Z_SCORE_MIN) && after.share() * 2.0 <= outage.share()
 }
 
 /// True if `harms` has a harm with this symptom and without a doubt.

@@ -328,26 +328,36 @@ fn outage(model: &mut Model) -> (Weather, u64) {
     (weather, CHANGE_S - lasted_s)
 }
 
+/// True if a guard reverts the repair of an outage. The repair may be slow or incomplete.
+fn is_repair_reverted(seed: u64) -> bool {
+    let mut model = Model::new(seed, 5.0);
+    let (outage, since_s) = outage(&mut model);
+    let [errors, refused] = [(); 2].map(|()| 0.08 * model.random.share());
+    let repaired = Weather {
+        errors,
+        refused,
+        slow: model.random.share(),
+        ..Weather::default()
+    };
+    model.is_reverted_in(GUARD_S, |at_s| match at_s {
+        CHANGE_S.. => repaired,
+        _ if at_s >= since_s => outage,
+        _ => Weather::default(),
+    })
+}
+
 #[test]
 #[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn the_repair_of_an_outage_is_not_reverted_even_if_it_is_slow_or_incomplete() {
-    let run = |seed| {
-        let mut model = Model::new(seed, 5.0);
-        let (outage, since_s) = outage(&mut model);
-        let [errors, refused] = [(); 2].map(|()| 0.08 * model.random.share());
-        let repaired = Weather {
-            errors,
-            refused,
-            slow: model.random.share(),
-            ..Weather::default()
-        };
-        model.is_reverted_in(GUARD_S, |at_s| match at_s {
-            CHANGE_S.. => repaired,
-            _ if at_s >= since_s => outage,
-            _ => Weather::default(),
-        })
-    };
-    assert!(percentage("repairs reverted", run) <= 0.1);
+    assert!(percentage("repairs reverted", is_repair_reverted) <= 0.1);
+}
+
+#[test]
+fn the_slow_repair_of_a_partial_outage_of_a_quiet_route_is_not_reverted() {
+    // 5 to 10 requests a second, of which about a third fail for 10 to 70 s.
+    for seed in [693, 913, 937] {
+        assert!(!is_repair_reverted(seed), "seed {seed}");
+    }
 }
 
 #[test]
