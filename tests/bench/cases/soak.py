@@ -68,7 +68,10 @@ POST_POLICIES = {name: POLICIES[name] for name in ("validate", "waf")} | {
     "crs": {"type": "waf", "rules": "crs", "shadow": False},
     "signature": {"type": "signature", "format": "github", "secrets": ["hook"]},
 }
-GET_ROUTES = [*GET_POLICIES, "compose", "changed", "harmed"]
+GET_ROUTES = [*GET_POLICIES, "compose", "changed", "harmed", "gone"]
+# The status of the route `gone`. A node keeps 16 MiB of failed requests, and this route fills them in the first
+# quarter. The harmful changes alone would need five hours, which looks like a leak.
+GONE_STATUS = 410
 # The harmful change lets the route `harmed` answer with this status. Nothing else causes it.
 HARM_STATUS = 555
 # The URL's scheme, and the version of HTTP as curl reports it.
@@ -127,6 +130,7 @@ def configure(node, origin, crs):
     policies = GET_POLICIES | POST_POLICIES
     routes = {name: route(f"/{name}", policies=[name], upstream="origin") for name in policies}
     routes |= {name: route(f"/{name}", upstream="origin") for name in ("changed", "harmed")}
+    routes["gone"] = route("/gone", respond={"status": GONE_STATUS})
     routes["compose"] = route("/compose", compose={"steps": {n: {"upstream": "origin", "path": "/"} for n in "ab"}})
     ports = {"origin": origin.port, "processor": Processor(lan.BRIDGE_IP).port}
     upstreams = {name: {"targets": [{"address": f"{lan.BRIDGE_IP}:{port}"}]} for name, port in ports.items()}
@@ -159,9 +163,10 @@ class Traffic:
     def _count(self, lines, is_excused=False):
         for line in lines:
             code, status, version, url = line.split()[:4]
+            usual_status = str(GONE_STATUS) if url.endswith("/gone") else "200"
             is_harmed = status == str(HARM_STATUS) and url.endswith("/harmed")
             self.counts["sent"] += 1
-            if (code, version) == ("0", self.version) and (status == "200" or is_harmed):
+            if (code, version) == ("0", self.version) and (status == usual_status or is_harmed):
                 continue
             self.counts["excused" if is_excused else "failed"] += 1
             if not is_excused and self.counts["failed"] <= FAILURES_SHOWN:
