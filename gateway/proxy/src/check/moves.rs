@@ -257,7 +257,7 @@ impl<'p> Moves<'p> {
 
     /// Tries the requests of a gone or added host match that a protected host match has in another
     /// spelling. The route that matches a path decides which other spellings count for it.
-    /// `particular` has the routes that tell spellings apart, and so may get just one of them.
+    /// `particular` has the routes that tell spellings apart, and so may get just one spelling.
     fn try_other_spellings(
         &self,
         host_match: &HostMatch<'p>,

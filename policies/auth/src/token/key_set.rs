@@ -230,7 +230,7 @@ impl KeySet {
             .any(|(algorithm, _)| is_symmetric(*algorithm))
     }
 
-    /// True if everybody can sign for one of the keys. The set accepts no token for that key.
+    /// True if the set has a key for which everybody can sign. That key verifies no token.
     pub(crate) fn has_forgeable_key(&self) -> bool {
         self.keys.iter().any(|key| key.verifiers.is_empty())
     }
