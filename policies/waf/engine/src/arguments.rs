@@ -69,6 +69,15 @@ impl Arguments {
         self.is_tolerant
     }
 
+    /// Adds a field of a form. Its name has no indexes, even if it looks like the name of a value
+    /// in JSON.
+    pub(crate) async fn add_field(&mut self, name: &[u8], value: &[u8]) -> Result<(), Unclear> {
+        if name.starts_with(b"json.") {
+            self.keep_next_name_whole();
+        }
+        self.add(name, value).await
+    }
+
     /// Adds an argument. Of a GraphQL query, only the values are added.
     pub(crate) async fn add(&mut self, name: &[u8], value: &[u8]) -> Result<(), Unclear> {
         let values = if graphql::is_query_name(name) {

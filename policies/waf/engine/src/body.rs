@@ -114,9 +114,7 @@ impl Request {
         if body.arguments.is_empty() {
             body.arguments = arguments.into_fields();
         } else {
-            for (name, value) in arguments.fields().iter() {
-                body.arguments.push(name, value);
-            }
+            body.arguments.append(arguments.fields());
         }
         self.store_body(Body { raw, ..body }, result)
     }

@@ -60,6 +60,16 @@ impl Fields {
         });
     }
 
+    /// Adds all fields of `other`.
+    pub(crate) fn append(&mut self, other: &Self) {
+        let start = self.len();
+        self.whole_names
+            .extend(other.whole_names.iter().map(|index| start + index));
+        for (name, value) in other.iter() {
+            self.push(name, value);
+        }
+    }
+
     /// Makes rules see the name of the next field in full, with the parts that look like indexes.
     pub(crate) fn keep_next_name_whole(&mut self) {
         self.whole_names.push(self.ends.len());

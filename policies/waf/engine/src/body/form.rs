@@ -93,7 +93,7 @@ async fn read_pair(pair: &[u8], arguments: &mut Arguments) -> Result<(), Unclear
     if let Some((name, value)) = split_once(pair, b'=') {
         let name = decode_form(name).await;
         let value = decode_form(value).await;
-        return arguments.add(&name, &value).await;
+        return arguments.add_field(&name, &value).await;
     }
 
     let text = decode_form(pair).await;
@@ -101,7 +101,7 @@ async fn read_pair(pair: &[u8], arguments: &mut Arguments) -> Result<(), Unclear
     if !text.iter().all(u8::is_ascii_alphanumeric) {
         arguments.add(b"", &text).await?;
     }
-    arguments.add(&text, b"").await
+    arguments.add_field(&text, b"").await
 }
 
 /// Fails if the `_charset_` field, in which browsers declare a form's charset, has a value that is

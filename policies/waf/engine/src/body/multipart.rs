@@ -131,7 +131,7 @@ impl Parts<'_> {
             let inspected = content.get(..bytes_left).unwrap_or(content);
             self.bytes_left -= inspected.len();
             is_within_limit = inspected.len() == content.len();
-            self.arguments.add(&name, inspected).await?;
+            self.arguments.add_field(&name, inspected).await?;
         }
         if is_file {
             // A file counts toward the limit of arguments.

@@ -85,6 +85,29 @@ fn a_name_in_the_query_keeps_its_numbers_even_if_it_looks_like_json() {
 }
 
 #[test]
+fn a_name_in_a_form_keeps_its_numbers_even_if_it_looks_like_json() {
+    let form = "application/x-www-form-urlencoded";
+    let multipart = "--b\r\nContent-Disposition: form-data; name=\"json.//10.0.0.1/\"\r\n\r\n\
+                     1\r\n--b--\r\n";
+    for (content_type, body) in [
+        (form, "json.//10.0.0.1/=1"),
+        (form, "a=1&json.//10.0.0.1/"),
+        // This body is read as JSON, and also as a form.
+        (form, r#"{"a": [{"b": "&json.//10.0.0.1/=1"}]}"#),
+        ("multipart/form-data; boundary=b", multipart),
+    ] {
+        let mut request = Request {
+            headers: vec![field("content-type", content_type)],
+            ..Request::default()
+        };
+        crate::yielding::run_to_end(request.read_body(body.into())).unwrap();
+
+        let rule = r#"SecRule ARGS_NAMES "@streq json.//10.0.0.1/" "id:1,phase:2""#;
+        assert_eq!(inspect(rule, &request).findings().len(), 1, "{body}");
+    }
+}
+
+#[test]
 fn names_of_json_lose_their_indexes_but_not_their_own_numbers() {
     let json = r#"[{"a": 1, "1.5": 1}, {"a": 1, "//10.1/": 1, "//10.0.0.1/": [1]}]"#;
     let mut request = Request {
