@@ -190,6 +190,11 @@ impl<'p> HostMatch<'p> {
             && (has_precedence() || takes_head() || self.path().is_respelling_of(other.path()))
     }
 
+    /// True if the host matches may have requests in common, and `other` gets none of these.
+    pub(super) fn outranks(&self, other: &HostMatch<'_>) -> bool {
+        self.may_take_from(other) && !other.may_take_from(self)
+    }
+
     /// Like [`Self::may_take_from`], but also for the other spellings that `other` serves.
     pub(super) fn may_take_spelling_from(&self, other: &HostMatch<'_>) -> bool {
         let may_name_spelling = self.path().prefix().is_none()

@@ -276,8 +276,11 @@ impl<'p> Moves<'p> {
             }
             let has_third_route = || {
                 let routes = particular.overlapping(guard);
-                search.spend(host_match.route, routes.len())
-                    && routes.iter().any(|third| third.may_overlap(guard))
+                let is_affected = |third: &&HostMatch<'_>| {
+                    third.may_overlap(guard)
+                        && !(guard.outranks(host_match) && third.outranks(host_match))
+                };
+                search.spend(host_match.route, routes.len()) && routes.iter().any(is_affected)
             };
             let may_differ = tells_spellings_apart(host_match.path())
                 || tells_spellings_apart(guard.path())
@@ -330,7 +333,9 @@ impl<'p> Moves<'p> {
 
 /// True if a pattern may match a path with capitals or a final slash, but not the path without them.
 fn tells_spellings_apart(pattern: &PathPattern) -> bool {
-    pattern.has_capitals() || pattern.names_final_slash() || pattern.ends_with_slash()
+    // The root has no other spelling, and it seems to overlap every pattern.
+    let has_final_slash = pattern.ends_with_slash() && pattern.text() != "/";
+    pattern.has_capitals() || pattern.names_final_slash() || has_final_slash
 }
 
 /// Returns the host prefixes that a team has in only one of two configs.

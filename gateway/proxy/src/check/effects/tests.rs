@@ -416,6 +416,22 @@ fn a_new_refusal_can_leave_another_spelling_to_a_third_route() {
 }
 
 #[test]
+fn a_home_page_does_not_use_up_the_budget_of_the_search() {
+    for path in [json!({"exact": "/"}), json!({"template": "/{language}/"})] {
+        let mut before = with_keys(json!({
+            "home": {"match": [{"path": path}], "respond": {"status": 200}},
+        }));
+        for number in 0..3_000 {
+            let name = format!("orders-{number}");
+            before["routes"][&name] = route(&format!("/services/{name}"), &["keys"]);
+        }
+        let mut after = before.clone();
+        after["routes"]["rest"] = route("/", &[]);
+        assert_eq!(effects(&before, &after, &[]).unprotected, [], "{path}");
+    }
+}
+
+#[test]
 fn a_few_disputed_routes_stay_within_the_budget_of_the_search() {
     let document = |host_prefix: &str, except: &[&str], policy: &str| {
         json!({
