@@ -171,11 +171,16 @@ impl View {
     }
 }
 
-/// True if a symptom has clearly risen before a change, and has at least halved since. On a quiet
-/// route, a window has too few requests to prove such a repair.
-fn has_outage_eased(symptom: Symptom, responses: [&Responses; 3]) -> bool {
-    let [usual, outage, after] = responses.map(|part| part.sum().proportion(symptom));
-    outage.has_risen(symptom, usual, Z_SCORE_MIN) && after.share() * 2.0 <= outage.share()
+/// True if a symptom has clearly risen, has lasted until a change, and has at least halved since.
+/// On a quiet route, a window has too few requests to prove such a repair.
+fn has_outage_eased(symptom: Symptom, [usual, outage, after]: [&Responses; 3]) -> bool {
+    let end = outage.last(SLICES_PER_BURST);
+    let [usual, outage, end, after] =
+        [usual, outage, &end, after].map(|part| part.sum().proportion(symptom));
+    let has_lasted = end.share() >= usual.share().midpoint(outage.share());
+    has_lasted
+        && outage.has_risen(symptom, usual, Z_SCORE_MIN)
+        && after.share() * 2.0 <= outage.share()
 }
 
 /// True if `harms` has a harm with this symptom and without a doubt.

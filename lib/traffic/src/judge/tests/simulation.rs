@@ -361,6 +361,26 @@ fn the_slow_repair_of_a_partial_outage_of_a_quiet_route_is_not_reverted() {
 }
 
 #[test]
+fn an_outage_that_has_ended_rarely_excuses_a_slow_change_of_a_quiet_route() {
+    let outage_s = CHANGE_S - 60..CHANGE_S - 24;
+    let weather = |at_s| Weather {
+        errors: if outage_s.contains(&at_s) { 0.2 } else { 0.0 },
+        slow: if at_s >= CHANGE_S { 1.0 } else { 0.0 },
+        ..Weather::default()
+    };
+    let is_kept = |seed: &u64| {
+        let mut model = Model {
+            requests_per_s: 5.0,
+            errors: 0.02,
+            ..Model::new(*seed, 5.0)
+        };
+        !model.is_reverted_in(GUARD_S, weather)
+    };
+    let kept = Vec::from_iter((0..30).filter(is_kept));
+    assert!(kept.len() <= 3, "seeds {kept:?}");
+}
+
+#[test]
 #[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn a_change_during_an_outage_that_began_earlier_is_not_reverted() {
     let run = |seed| {
