@@ -72,7 +72,9 @@ impl Arguments {
     /// Adds a field of a form. Its name has no indexes, even if it looks like the name of a value
     /// in JSON.
     pub(crate) async fn add_field(&mut self, name: &[u8], value: &[u8]) -> Result<(), Unclear> {
-        if name.starts_with(b"json.") {
+        if self.would_drop(name) {
+            self.add_text(b"", name).await?;
+        } else if name.starts_with(b"json.") {
             self.keep_next_name_whole();
         }
         self.add(name, value).await
@@ -123,9 +125,19 @@ impl Arguments {
         self.fields.keep_next_name_whole();
     }
 
+    /// True if a value with this name would be stored without it. The caller must then add the new
+    /// part of the name as a value, so that rules see it.
+    pub(crate) fn would_drop(&self, name: &[u8]) -> bool {
+        self.is_tolerant && !self.has_room_for(name)
+    }
+
+    fn has_room_for(&self, name: &[u8]) -> bool {
+        self.name_bytes + name.len() <= NAME_BYTES_MAX
+    }
+
     /// Counts a name against the size limit for names, and returns the name to store.
     pub(crate) fn count_name<'n>(&mut self, name: &'n [u8]) -> Result<&'n [u8], Unclear> {
-        if self.name_bytes + name.len() <= NAME_BYTES_MAX {
+        if self.has_room_for(name) {
             self.name_bytes += name.len();
             Ok(name)
         } else if self.is_tolerant {

@@ -11,7 +11,7 @@ use crate::{
     conversion::Conversion,
     escapes::{decode_again, decode_path},
     html::ScriptSearch,
-    request::{Field, Request},
+    request::{Field, File, Request},
     rules::{
         Exception, FINDINGS_MAX, Finding, List, format_target,
         signatures::{self, SignatureSearch},
@@ -316,7 +316,7 @@ impl Section {
                     bytes: value,
                 }
             }
-            // In the next three sections, each field has two indexes: see `Value::from_field`.
+            // In the next four sections, each field has two indexes: see `Value::from_field`.
             Self::Cookies => {
                 let cookie = request.cookies.get(index / 2)?.parts();
                 Value::from_field(cookie, index, List::CookieNames, List::Cookies)
@@ -330,12 +330,8 @@ impl Section {
                 Value::from_field(argument, index, List::BodyNames, List::BodyArguments)
             }
             Self::FileNames => {
-                let file = body.files.get(index)?;
-                Value {
-                    list: List::Files,
-                    name: &file.field,
-                    bytes: &file.name,
-                }
+                let File { field, name, .. } = body.files.get(index / 2)?;
+                Value::from_field((field, name), index, List::BodyNames, List::Files)
             }
             Self::XmlTexts => Value::unnamed(List::XmlTexts, body.xml_texts.get(index)?),
             Self::XmlAttributes => {
@@ -536,6 +532,38 @@ mod tests {
     }
 
     #[test]
+    fn names_beyond_the_limit_for_names_are_inspected_as_values() {
+        let long = "a".repeat(1 << 19);
+        let json = format!(r#"{{"{long}": ["", "", {{"<script>": {{"{long}": 1}}}}]}}"#);
+        let form = format!("{long}=1&{long}=1&<script>=1");
+        for (content_type, body) in [
+            ("application/json", json),
+            ("application/x-www-form-urlencoded", form),
+        ] {
+            let headers = [("content-type", content_type.as_bytes())];
+            let mut request = Request::from_head(Head::default(), headers.into_iter());
+            request.is_tolerant = true;
+            crate::run_to_end(request.read_body(body.into_bytes())).unwrap();
+            let findings = inspect_in_turns(&request, &[], usize::MAX);
+            assert_eq!(findings.len(), 1, "{content_type}");
+        }
+    }
+
+    #[test]
+    fn a_bulk_request_beyond_the_limit_for_names_adds_each_name_once() {
+        let records = [r#"{"first_name": "a", "tags": ["b"]}"#; 100].join(",");
+        let body = format!(r#"{{"{}": [{records}]}}"#, "a".repeat(1 << 19));
+        let headers = [("content-type", &b"application/json"[..])];
+        let mut request = Request::from_head(Head::default(), headers.into_iter());
+        request.is_tolerant = true;
+        crate::run_to_end(request.read_body(body.into_bytes())).unwrap();
+
+        let values = request.body.arguments.iter().map(|(_, value)| value);
+        let names: Vec<_> = values.filter(|value| value.starts_with(b".")).collect();
+        assert_eq!(names, [&b".tags.0"[..], b".first_name"]);
+    }
+
+    #[test]
     fn every_part_of_a_request_is_inspected() {
         let sql = "1'%20or%20'1'='1";
         let all = |path: &str, query: &str, headers: &[(&str, &str)], body: &str| {
@@ -588,6 +616,12 @@ mod tests {
             all("/", "", &multipart, file),
             ["941100 FILES:f"],
             "the content of files is not inspected"
+        );
+        let file = "--x\r\nContent-Disposition: form-data; name=\"<script>\"; filename=a\r\n\r\n\
+                    1\r\n--x--";
+        assert_eq!(
+            all("/", "", &multipart, file),
+            ["941100 ARGS_NAMES:<script>"]
         );
         // Some applications decode twice.
         assert_eq!(all("/", "q=%253Cscript%253E", &[], ""), ["941100 ARGS:q"]);

@@ -3,6 +3,8 @@
 //! The reader keeps its own stack instead of recursing. Its functions are `async` only so that a
 //! large body yields to other requests.
 
+use std::collections::BTreeSet;
+
 use super::{DEPTH_MAX, TOO_DEEP, guess::skip_padding};
 use crate::{
     arguments::Arguments,
@@ -57,7 +59,7 @@ pub(super) async fn read_tolerantly(text: &[u8], arguments: &mut Arguments) -> R
         match reader.read(arguments).await {
             // The text may end within a name.
             Err(INVALID) if reader.rest().is_empty() => {
-                return arguments.add(&reader.name, b"").await;
+                return reader.add_value(b"", arguments).await;
             }
             Err(error) if error == INVALID || (error == TOO_DEEP && arguments.is_tolerant()) => {
                 let rest = reader.text.get(reader.value_end..).unwrap_or_default();
@@ -220,6 +222,11 @@ struct Reader<'a> {
     value_end: usize,
     /// The name of the current value.
     name: Vec<u8>,
+    /// The length of the beginning of `name` that has nothing new for rules: an earlier value has
+    /// also had it, except for indexes.
+    known_name_len: usize,
+    /// The parts of dropped names that were added as values. Bulk requests repeat them.
+    added_name_parts: BTreeSet<Vec<u8>>,
     /// The open objects and arrays, outermost first.
     containers: Vec<Container>,
     /// True if the end of the text also ends a string.
@@ -235,6 +242,8 @@ impl<'a> Reader<'a> {
             yielding: YieldPoints::default(),
             value_end: 0,
             name: b"json".to_vec(),
+            known_name_len: 0,
+            added_name_parts: BTreeSet::new(),
             containers: Vec::new(),
             allows_unclosed_string: false,
         }
@@ -266,6 +275,7 @@ impl<'a> Reader<'a> {
                 break;
             };
             self.name.truncate(container.name_len);
+            self.known_name_len = self.known_name_len.min(container.name_len);
             self.position += 1;
 
             match (next, &mut container.index) {
@@ -294,7 +304,7 @@ impl<'a> Reader<'a> {
                 if self.skip_spaces_and_peek() == Some(closing) {
                     self.position += 1;
                     // The name itself may carry an attack.
-                    arguments.add(&self.name, b"").await?;
+                    self.add_value(b"", arguments).await?;
                     return Ok(false);
                 }
                 if self.containers.len() >= DEPTH_MAX {
@@ -314,7 +324,7 @@ impl<'a> Reader<'a> {
             }
             b'"' => {
                 let text = self.read_string().await?;
-                arguments.add(&self.name, &text).await?;
+                self.add_value(&text, arguments).await?;
             }
             _ => {
                 let text = match first {
@@ -322,13 +332,25 @@ impl<'a> Reader<'a> {
                     _ => self.read_literal()?,
                 };
                 if !self.is_later_element() {
-                    arguments.add(&self.name, text).await?;
+                    self.add_value(text, arguments).await?;
                 }
             }
         }
 
         self.value_end = self.position;
         Ok(false)
+    }
+
+    /// Adds a value under the current name.
+    async fn add_value(&mut self, value: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
+        if arguments.would_drop(&self.name) {
+            let new_part = self.name.get(self.known_name_len..).unwrap_or_default();
+            if self.added_name_parts.insert(new_part.to_vec()) {
+                arguments.add(b"", new_part).await?;
+            }
+        }
+        self.known_name_len = self.name.len();
+        arguments.add(&self.name, value).await
     }
 
     /// True for an array element after the first, also in nested arrays. Its name differs from the
@@ -344,6 +366,7 @@ impl<'a> Reader<'a> {
 
     /// Adds the index of an element to the name.
     fn push_index(&mut self, index: usize) {
+        let is_name_known = self.known_name_len == self.name.len();
         self.name.push(b'.');
 
         // A list can have 130,000 elements, for which `write!` would need milliseconds.
@@ -359,6 +382,9 @@ impl<'a> Reader<'a> {
         }
         // The digits were pushed from last to first.
         self.name.get_mut(start..).unwrap_or_default().reverse();
+        if is_name_known {
+            self.known_name_len = self.name.len();
+        }
     }
 
     /// Reads the name of a member, up to its value.
