@@ -282,7 +282,6 @@ pub(crate) fn to_boot(process: NodeProcess) -> NodeBoot {
 /// Adds the responders for the queries about counters.
 pub(crate) fn add_responders(responders: &mut Responders, view: &Arc<View>) {
     responders.add(view, snapshots::respond);
-    responders.add(view, snapshots::respond_to_old_version);
     responders.add(view, quotas::respond);
     responders.add(view, resets::respond);
 }

@@ -39,6 +39,7 @@ const REWRITTEN: [&str; 13] = [
     "recent-answers",
     "notifications",
     "counts",
+    // No node reads this file, but a data directory of 0.3.0 has it.
     "rate-limits",
     "log",
     "snapshots",

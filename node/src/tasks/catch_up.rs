@@ -16,13 +16,9 @@ use tokio::{sync::watch, time::sleep};
 
 use crate::cluster::{
     clocks::Clocks,
-    counters::{
-        PendingLag,
-        snapshots::{GetSnapshot, GetWindows},
-        to_boot,
-    },
+    counters::{PendingLag, snapshots::GetSnapshot, to_boot},
     handle::ClusterHandle,
-    queries::{self, BoxError},
+    queries::BoxError,
 };
 
 /// Time limit for a member to begin its answer.
@@ -79,8 +75,7 @@ pub(crate) async fn run(
 
 /// A snapshot that this node has merged.
 struct MergedSnapshot {
-    /// `None` for a node of version 0.3.0.
-    boot: Option<NodeBoot>,
+    boot: NodeBoot,
     /// See [`limits::Snapshot::pushes`].
     pushes: u64,
     /// See [`QUIET_FACTOR`].
@@ -90,7 +85,7 @@ struct MergedSnapshot {
 impl MergedSnapshot {
     /// True if the lag needs no further snapshot.
     fn covers(&self, lag: &PendingLag) -> bool {
-        self.boot.is_none_or(|boot| boot == lag.boot)
+        self.boot == lag.boot
             && lag.pushes <= self.pushes
             && lag.returned_at.is_none_or(|at| at < self.quiet_until)
     }
@@ -217,34 +212,26 @@ async fn fetch(
     let started_at = Instant::now();
     let mut query = GetSnapshot { skipped, cursor: 0 };
     let mut first_page = None;
-    loop {
-        let view = cluster.limits.clone();
-        let page = match cluster.ask_one(node, &query, TIMEOUT).await {
-            Err(error) if error.to_string().contains(queries::UNKNOWN) => {
-                let query = GetWindows(cluster.identity.node_id);
-                let parts = cluster.ask_one(node, &query, TIMEOUT).await?;
-                view.scan(move |view| view.merge_windows(parts)).await?;
-                break;
-            }
-            page => page?,
-        };
-
-        let (process, _) = *first_page.get_or_insert((page.process, page.pushes));
+    let (process, pushes) = loop {
+        let page = cluster.ask_one(node, &query, TIMEOUT).await?;
+        let (process, pushes) = *first_page.get_or_insert((page.process, page.pushes));
         if process != page.process {
             return Err("the node has restarted meanwhile".into());
         }
+
         let next = page.next;
+        let view = cluster.limits.clone();
         view.scan(move |view| view.merge(page)).await?;
         match next {
             Some(cursor) if cursor > query.cursor => query.cursor = cursor,
-            _ => break,
+            _ => break (process, pushes),
         }
-    }
+    };
 
     tracing::debug!(%node, took = ?started_at.elapsed(), "fetched the counts of a member");
     Ok(MergedSnapshot {
-        boot: first_page.map(|(process, _)| to_boot(process)),
-        pushes: first_page.map_or(0, |(_, pushes)| pushes),
+        boot: to_boot(process),
+        pushes,
         quiet_until: Instant::now() + started_at.elapsed() * QUIET_FACTOR,
     })
 }
@@ -263,7 +250,7 @@ mod tests {
         };
         let now = Instant::now();
         let fetched = MergedSnapshot {
-            boot: Some(boot(1)),
+            boot: boot(1),
             pushes: 100,
             quiet_until: now + TIMEOUT,
         };

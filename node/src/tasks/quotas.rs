@@ -27,7 +27,7 @@ use crate::cluster::{
     clocks::Clocks,
     counters::View,
     handle::{ClusterHandle, Membership},
-    queries::{self, BoxError, PeerQuery},
+    queries::{BoxError, PeerQuery},
 };
 
 /// The time between two reports. It leaves time to commit a count within 5 s.
@@ -122,10 +122,10 @@ pub(crate) async fn hand_over_before_removal(cluster: &ClusterHandle, node: Node
     if !cluster_state.nodes.contains_key(&node) || cluster_state.is_stopped(node) {
         return true;
     }
-    match cluster.ask_one(node, &HandOverCounts, LAST_TIMEOUT).await {
-        Ok(()) => true,
-        Err(error) => error.to_string().contains(queries::UNKNOWN),
-    }
+    cluster
+        .ask_one(node, &HandOverCounts, LAST_TIMEOUT)
+        .await
+        .is_ok()
 }
 
 /// Pushes the last counts to the peers, and stores the usage of quotas.

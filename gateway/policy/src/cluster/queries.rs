@@ -10,9 +10,6 @@ use model::NodeId;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
 
-/// Part of the error of a node that does not know a query, because its version is older.
-pub const UNKNOWN: &str = "unknown query";
-
 /// A query to a node.
 pub trait PeerQuery: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Identifies the type on the wire. Each type needs its own name.
@@ -103,7 +100,7 @@ impl Responders {
         let responder = self
             .0
             .get(name.as_str())
-            .ok_or_else(|| format!("{UNKNOWN} {name}"))?;
+            .ok_or_else(|| format!("unknown query {name}"))?;
         Ok(responder(query)?)
     }
 

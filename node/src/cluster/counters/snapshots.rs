@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use journal::DataDir;
-use limits::{Key, KeyDebt, KeyName, LimitName, NodeBoot, Reader, ShortNodeId, Timestamp};
+use limits::{Key, KeyDebt, KeyName, LimitName, Reader, ShortNodeId, Timestamp};
 use model::{NodeId, usage::NodeProcess};
 use serde::{Deserialize, Serialize};
 
@@ -14,12 +14,8 @@ use super::{View, to_boot};
 use crate::{cluster::queries::PeerQuery, os::stored_file::StoredFile};
 
 const FILE: StoredFile = StoredFile("counts");
-/// The file of version 0.3.0. It is one part, with the node's own counts of long windows.
-const OLD_FILE: StoredFile = StoredFile("rate-limits");
 /// The size of a page, before Base64. It takes a second at 10 Mbit/s.
 const PAGE_BYTES: usize = 1 << 20;
-/// Version 0.3.0 asks for only one page. In Base64, it takes 7.2 MB.
-const OLD_PAGE_BYTES: usize = 5_400_000;
 
 /// The parts of a snapshot by their processes, in Base64.
 type Parts = Vec<(NodeProcess, String)>;
@@ -57,29 +53,9 @@ impl PeerQuery for GetSnapshot {
     type Answer = Snapshot;
 }
 
-/// The query of version 0.3.0, with the asking node. That version reads only long windows.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct GetWindows(pub(crate) NodeId);
-
-impl PeerQuery for GetWindows {
-    const NAME: &'static str = "windows";
-    type Answer = Parts;
-}
-
 /// Answers [`GetSnapshot`].
 pub(super) async fn respond(view: Arc<View>, query: GetSnapshot) -> Result<Snapshot, String> {
     view.scan(move |view| view.page(&query.skipped, query.cursor, PAGE_BYTES))
-        .await
-}
-
-/// Answers [`GetWindows`].
-pub(super) async fn respond_to_old_version(
-    view: Arc<View>,
-    GetWindows(asking): GetWindows,
-) -> Result<Parts, String> {
-    let mut skipped = view.reachable();
-    skipped.retain(|node| *node != asking);
-    view.scan(move |view| view.page(&skipped, 0, OLD_PAGE_BYTES).parts)
         .await
 }
 
@@ -97,21 +73,14 @@ impl View {
     /// Saves all counts in the data directory `data`. Blocks on file I/O.
     pub(crate) fn save(&self, data: &DataDir) {
         let snapshot = self.snapshot(Reader::Successor, 0, usize::MAX);
-        if serde_json::to_vec(&snapshot).is_ok_and(|json| FILE.save(data, &json)) {
-            let _ = std::fs::remove_file(data.path().join(OLD_FILE.0));
+        if let Ok(json) = serde_json::to_vec(&snapshot) {
+            FILE.save(data, &json);
         }
     }
 
     /// Continues with the counts that a former process of this node has saved in the data directory
     /// `data`. Blocks on file I/O.
     pub(crate) fn load(&self, data: &DataDir) {
-        OLD_FILE.load(data, |part| {
-            let now = Timestamp::now();
-            Ok(self
-                .limiter
-                .restore(NodeBoot::LOCAL, NodeBoot::LOCAL, part, now)?)
-        });
-
         if let Some(snapshot) = FILE.load_json::<Option<Snapshot>>(data) {
             // This process may not know its id yet. It only has to differ from the former ones.
             let me = NodeProcess {
@@ -125,11 +94,6 @@ impl View {
     /// Merges a page from a peer.
     pub(crate) fn merge(&self, snapshot: Snapshot) {
         self.merge_as(self.process(), snapshot);
-    }
-
-    /// Merges the answer to [`GetWindows`].
-    pub(crate) fn merge_windows(&self, parts: Parts) {
-        self.merge_parts(self.process(), parts);
     }
 
     fn merge_as(&self, me: NodeProcess, snapshot: Snapshot) {
