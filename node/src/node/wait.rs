@@ -134,14 +134,8 @@ pub(crate) async fn for_members(
     limit: Duration,
 ) -> Vec<NodeId> {
     let wait = |id: NodeId| async move {
-        let mut goal = goal;
         // Another member that can't be reached may be restarting.
         while cluster.ask_one(id, &AwaitGoal(goal), limit).await.is_err() {
-            // A member of 0.3.0 does not know this goal.
-            if let Goal::Revoked(revision) = goal {
-                goal = Goal::Installed(revision);
-                continue;
-            }
             if id == cluster.identity.node_id {
                 return None;
             }
