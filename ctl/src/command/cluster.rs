@@ -86,7 +86,7 @@ Examples:
     Guard(ClusterGuard),
     /// Rotate the CA and the cluster's other secrets, for example after a disk was stolen. This
     /// invalidates login sessions and the access tokens of token issuers. Quotas and rate limits
-    /// keep their counts, unless a member is older than version 0.4.0.
+    /// keep their counts.
     RotateSecrets,
     /// Make another node the leader.
     Transfer {

@@ -236,17 +236,11 @@ pub struct RotateSecretsResult {
     pub waiting: Vec<NodeId>,
     /// The peer address of each member, including nodes that were removed during the rotation. All
     /// members get the new secrets, so check for nodes that an attacker has added.
-    #[serde(default)]
     pub members: BTreeMap<NodeId, String>,
     /// True if a node was removed during the rotation. It may know the new secrets.
-    #[serde(default)]
     pub was_node_removed: bool,
-    /// True if quotas and rate limits have kept their counts. Otherwise they start again at 0.
-    #[serde(default)]
+    /// True if quotas and rate limits have kept their counts. Only a node of 0.4.0 can say `false`.
     pub keeps_counts: bool,
-    /// Why the counts could not be kept. Names the members that were too old or unknown.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub counts_lost_reason: Option<String>,
     /// The secrets that an operator must replace.
     pub remaining: Vec<StoredSecrets>,
 }

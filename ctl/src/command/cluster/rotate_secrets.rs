@@ -58,7 +58,11 @@ fn format_result(rotated: &RotateSecretsResult, contexts: &[String], names: &Nod
                     revoked.\n\
                     API keys and admin tokens are still valid.\n"
         .to_owned();
-    text += &format_counts(rotated);
+    text += if rotated.keeps_counts {
+        "Quotas and rate limits keep their counts. Sticky sessions start again.\n"
+    } else {
+        "WARNING: Quotas, rate limits and sticky sessions start again.\n"
+    };
     for name in rotated.waiting.iter().map(|id| names.name(*id)) {
         let _ = writeln!(
             text,
@@ -93,26 +97,6 @@ fn format_result(rotated: &RotateSecretsResult, contexts: &[String], names: &Nod
         );
     }
     text + &format_remaining_tasks(rotated)
-}
-
-/// Says whether quotas and rate limits have kept their counts.
-fn format_counts(rotated: &RotateSecretsResult) -> String {
-    if rotated.keeps_counts {
-        return "Quotas and rate limits keep their counts. Sticky sessions start again.\n"
-            .to_owned();
-    }
-
-    // A node of version 0.3.0 gives no reason.
-    let reason = rotated
-        .counts_lost_reason
-        .as_deref()
-        .unwrap_or("keeping the counts needs version 0.4.0 on every node");
-    format!(
-        "\nWARNING: Quotas, rate limits and sticky sessions start again, because {}.\n\
-         `gwctl usage` keeps the earlier usage in a row of its own, so add both rows for a \
-         bill.\n\n",
-        sanitize(reason)
-    )
 }
 
 /// Lists the secrets that the user must rotate, and says how to distribute the new CA.
@@ -156,7 +140,7 @@ mod tests {
             "ca_certificate": "-----BEGIN CERTIFICATE-----\nAA\n-----END CERTIFICATE-----\n",
             "waiting": [7],
             "was_node_removed": true,
-            "counts_lost_reason": "node gw-3 is too old",
+            "keeps_counts": true,
             "members": {"7": "a:1"},
             "remaining": [{"kind": "private keys of certificates", "count": 1, "names": ["shop"]}],
         }))
@@ -168,7 +152,7 @@ mod tests {
         );
         for part in [
             "WARNING: A node was removed",
-            "start again, because node gw-3 is too old.",
+            "keep their counts",
             "Node gw-3 still",
             "node gw-3 (id 7) at a:1",
             "Context default",

@@ -15,7 +15,7 @@ use super::{
     write::{self, WriteOptions},
 };
 use crate::{
-    admin::server::{Answer, ApiError, Call, Context, reply},
+    admin::server::{Answer, ApiError, Call, reply},
     cluster::handle::ClusterHandle,
     identity,
     node::Node,
@@ -58,7 +58,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
     let old_ca = read_ca(cluster)?;
     let authority = identity::Authority::generate(&cluster.identity.cluster_id)?;
     let cluster_before = cluster.consensus.cluster().borrow().clone();
-    let counts_lost_reason = replace_secrets(cluster, &call, &authority).await?;
+    cluster::propose(cluster, &call, generate_secrets(&authority)).await?;
     wait_for_new_ca(cluster, &old_ca).await?;
 
     // Another request may replace the CA again.
@@ -108,8 +108,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
         waiting,
         members,
         was_node_removed,
-        keeps_counts: cluster_after.rate_pepper.is_some(),
-        counts_lost_reason,
+        keeps_counts: true,
         remaining,
     })
 }
@@ -138,40 +137,8 @@ fn list_remaining_secrets(
     remaining
 }
 
-/// Installs this CA and new random secrets. Returns the reason if the counts of limits are lost.
-///
-/// The leader decides whether all members can keep the counts. If not, the secrets are replaced
-/// anyway, because they may be stolen.
-async fn replace_secrets(
-    cluster: &ClusterHandle,
-    call: &Context,
-    authority: &identity::Authority,
-) -> Result<Option<String>, ApiError> {
-    let keeps_counts = true;
-    let change = generate_secrets(authority, keeps_counts);
-    let Err(error) = cluster::propose(cluster, call, change).await else {
-        return Ok(None);
-    };
-    let Some(reason) = error.feature_level_reason() else {
-        return Err(error);
-    };
-
-    let keeps_counts = false;
-    let change = generate_secrets(authority, keeps_counts);
-    cluster::propose(cluster, call, change).await?;
-    tracing::warn!(
-        reason,
-        "quotas and rate limits start again after the rotation of secrets"
-    );
-    Ok(Some(reason.replacen(
-        "this change",
-        "keeping the counts",
-        1,
-    )))
-}
-
 /// Returns the change that installs this CA, together with new random secrets.
-fn generate_secrets(authority: &identity::Authority, keeps_counts: bool) -> ClusterChange {
+fn generate_secrets(authority: &identity::Authority) -> ClusterChange {
     ClusterChange::ReplaceSecrets {
         ca_certificate: authority.certificate_pem.clone(),
         ca_key: authority.key(),
@@ -180,7 +147,7 @@ fn generate_secrets(authority: &identity::Authority, keeps_counts: bool) -> Clus
             gossip: tokens::secret(),
             tickets: tokens::secret(),
         },
-        keeps_counts,
+        keeps_counts: true,
     }
 }
 

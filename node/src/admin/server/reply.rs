@@ -44,13 +44,6 @@ impl ApiError {
         }
     }
 
-    /// Returns the reason if a change was refused because a member is not known to support its
-    /// feature level. The reason names these members.
-    pub(crate) fn feature_level_reason(&self) -> Option<&str> {
-        let is_for_level = self.detail.starts_with(model::feature::LEVEL_REFUSAL);
-        is_for_level.then_some(self.detail.as_str())
-    }
-
     /// Turns a `no_quorum` error into a `disk` error if `fault` reports that this node's disk has
     /// failed or stalled. Such a node can lose sight of the leader although the cluster has a
     /// quorum.
