@@ -54,7 +54,7 @@ use traffic::SLICE;
 
 pub(crate) use self::{
     cluster::report,
-    routes::{Accept, AcceptWithin, ROUTES_MAX, RecentTraffic},
+    routes::{AcceptWithin, ROUTES_MAX, RecentTraffic},
     sinks::FailingWebhooks,
 };
 use self::{
@@ -152,7 +152,7 @@ impl PeerQuery for Examine {
     type Answer = CheckReport;
 }
 
-/// Adds the responders for [`Examine`], [`Accept`], [`AcceptWithin`] and [`RecentTraffic`].
+/// Adds the responders for the queries of the doctor.
 pub(crate) fn add_responders(responders: &mut Responders, doctor: &Arc<Doctor>, node: &Arc<Node>) {
     responders.add(&(doctor.clone(), node.clone()), respond);
     responders.add(&node.traffic, routes::respond);

@@ -1,5 +1,7 @@
 //! `gwctl doctor`: checks the cluster for problems, and suggests fixes.
 
+use std::collections::BTreeSet;
+
 use base::clock::Timestamp;
 use clap::Args;
 use model::{
@@ -142,12 +144,8 @@ fn summary(report: &ProblemReport) -> String {
         .filter(|problem| is_open(problem))
         .map(|open| &open.problem)
         .collect();
-    // An older node may have fewer checks than gwctl knows.
-    let passed = ProblemKind::ALL
-        .iter()
-        .filter(|kind| !open.contains(kind))
-        .count()
-        .min(report.checks);
+    let failed: BTreeSet<&ProblemKind> = open.iter().copied().collect();
+    let passed = report.checks.saturating_sub(failed.len());
 
     let problems = match open.len() {
         0 if report.silent.is_empty() => "No problems".to_owned(),
@@ -189,7 +187,7 @@ TargetsOut: 1 of 3 targets of upstream orders is unavailable
   Found: 5m ago by all nodes (warning)
   Clients: not affected
   Next: gwctl targets --upstream orders
-1 problem, 13 checks passed on 2 of 2 nodes
+1 problem, 12 checks passed on 2 of 2 nodes
 ";
         assert_eq!(describe(&report, name, 300_000, 100), want);
 

@@ -10,7 +10,7 @@ use base::clock::Timestamp;
 use model::{
     Name, NodeId, Revision, Visibility,
     api::{FoundProblem, ProblemKind, ProblemReport},
-    feature::{PER_OWNER_LEVEL, supported_level},
+    feature::supported_level,
 };
 
 use super::{
@@ -88,12 +88,7 @@ fn restrict_to_team(
 ) {
     let past = cluster.consensus.past();
     let authorship = |revision: Revision| Authorship::find(&past, visibility, revision);
-    for (id, report) in answers {
-        if cluster.consensus.feature_level(*id) < Some(PER_OWNER_LEVEL) {
-            for problem in &mut report.problems {
-                teams::disown(problem);
-            }
-        }
+    for report in answers.values_mut() {
         report.problems = std::mem::take(&mut report.problems)
             .into_iter()
             .filter_map(|problem| teams::restrict(problem, visibility, &past.config, &authorship))

@@ -74,18 +74,17 @@ pub(super) async fn respond(
         .collect())
 }
 
-/// Tells a node that the present traffic of a route is as it should be. The answer says whether the
-/// node had an open incident.
+/// The query that nodes of 0.4.0 send in place of an [`AcceptWithin`] for all routes.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Accept(pub(crate) String);
+pub(super) struct Accept(String);
 
 impl PeerQuery for Accept {
     const NAME: &'static str = "accept_traffic";
     type Answer = bool;
 }
 
-/// Like [`Accept`], but only for incidents whose routes are all visible. This is a query of
-/// its own, because nodes of 0.3.0 would ignore a new field.
+/// Tells a node that the present traffic of a route is as it should be. This only closes incidents
+/// whose routes are all visible. The answer says whether the node had such an incident.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct AcceptWithin {
     pub(crate) route: String,

@@ -16,8 +16,6 @@ use crate::settings::Settings;
 
 /// The name under which the ports of all listeners are compared.
 const ALL_LISTENERS: &str = "proxy, proxy_tls or tcp";
-/// The name under which nodes of 0.3.0 report their listeners. It is not a setting.
-const OLD_LISTENERS: &str = "listeners";
 
 /// The settings that should be the same on all nodes, as text.
 pub(super) fn shared(settings: &Settings) -> BTreeMap<String, String> {
@@ -145,11 +143,6 @@ fn describe(
         sides.push(format!("node {}", nodes.join(", ")));
     }
 
-    let name = if name == OLD_LISTENERS {
-        ALL_LISTENERS
-    } else {
-        name
-    };
     let what = format!("the setting {name} differs between {}", sides.join(" and "));
     let clients = if name.starts_with("backup_") || name == "data_key_file" {
         "not affected"
@@ -246,13 +239,6 @@ mod tests {
             let nodes = [with(&[443, 8448], announcer), with(&ports, announcer)];
             assert_eq!(differences(nodes), expected, "{ports:?}");
         }
-    }
-
-    #[test]
-    fn the_listeners_of_older_nodes_get_the_names_of_settings() {
-        let nodes = ["proxy", "proxy, proxy_tls"]
-            .map(|value| BTreeMap::from([(OLD_LISTENERS.to_owned(), value.to_owned())]));
-        assert_eq!(differences(nodes), [ALL_LISTENERS]);
     }
 
     #[test]

@@ -90,14 +90,6 @@ pub(super) fn restrict(
     Some(summary)
 }
 
-/// Makes the problem of a consumer or a policy from a node of 0.3.0 belong to no team. Its text can
-/// name the servers of a policy of the platform.
-pub(super) fn disown(problem: &mut FoundProblem) {
-    if problem.subject.starts_with("consumer ") || problem.subject.starts_with("policy ") {
-        problem.subject.clear();
-    }
-}
-
 /// True if the subject is an object or a revision of the team. A new kind of problem has no such
 /// subject until it is listed here.
 fn has_own_subject(

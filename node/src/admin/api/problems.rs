@@ -26,20 +26,19 @@ async fn accept(node: Arc<Node>, call: Call<AcceptTraffic>) -> Answer<()> {
     let route = &call.parameters.route;
     let visibility = &call.caller.visibility;
     let cluster = &*node.cluster()?;
-    let (answers, condition) = if visibility.is_all() {
-        let query = doctor::Accept(route.to_string());
-        (cluster.ask(&query).await.answers, "")
+    let condition = if visibility.is_all() {
+        ""
     } else {
         let config = cluster.consensus.config().borrow().clone();
         ApiError::unless_visible(&config, visibility, Kind::Route, route)?;
-        let query = doctor::AcceptWithin {
-            route: route.to_string(),
-            visibility: visibility.clone(),
-        };
-        let answers = cluster.ask(&query).await.answers;
-        (answers, " that the team can accept without the platform")
+        " that the team can accept without the platform"
     };
 
+    let query = doctor::AcceptWithin {
+        route: route.to_string(),
+        visibility: visibility.clone(),
+    };
+    let answers = cluster.ask(&query).await.answers;
     if !answers.into_values().any(|had_problem| had_problem) {
         return Err(ApiError::not_found(format!(
             "the traffic of route {route} has no open problem{condition}: see `gwctl doctor`"

@@ -100,15 +100,6 @@ fn a_summary_says_which_requests_may_be_affected() {
 }
 
 #[test]
-fn the_problem_of_a_consumer_or_a_policy_from_an_old_node_is_summarized() {
-    for subject in ["consumer pay.acme", "policy pay.keys"] {
-        let mut old = problem(ProblemKind::ErrorsUp, subject, &["pay.a"]);
-        disown(&mut old);
-        assert!(!has_marker(&show(&old).unwrap()), "{subject}");
-    }
-}
-
-#[test]
 fn a_summary_keeps_a_revision_of_the_team() {
     let moved = FoundProblem {
         revision: Some(OWN_MOVE),
