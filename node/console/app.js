@@ -69,9 +69,8 @@ async function loadProblems() {
 }
 
 async function loadTeams() {
-  // During an upgrade, gwctl may reach a node that does not know teams.
-  const teams = await api.list("teams", { limit: 500 }).catch(() => undefined);
-  if (teams) known.teams = new Map(teams.items.map((team) => [team.name, team]));
+  const teams = await api.list("teams", { limit: 500 });
+  known.teams = new Map(teams.items.map((team) => [team.name, team]));
 }
 
 async function loadCluster() {

@@ -139,7 +139,6 @@ pub(crate) struct CheckReport {
     /// The settings that should be the same on all nodes, as text.
     pub(crate) settings: BTreeMap<String, String>,
     /// True if the check of the stored objects has not finished, so that problems may be missing.
-    #[serde(default)]
     pub(crate) is_incomplete: bool,
 }
 

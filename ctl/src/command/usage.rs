@@ -109,7 +109,7 @@ fn describe_gaps(gaps: &QuotaGaps, names: &NodeNames) -> Vec<String> {
     let mut sentences = Vec::new();
     for node in gaps.silent.iter().map(|id| names.name(*id)) {
         sentences.push(format!(
-            "node {node} did not respond or runs 0.3.0, so its newest requests may be missing"
+            "node {node} did not respond, so its newest requests may be missing"
         ));
     }
     for crash in &gaps.crashes {

@@ -236,6 +236,8 @@ mod tests {
                 {
                     "from": "pay",
                     "to": "cards",
+                    "kind": "policy",
+                    "cause": "change",
                     "policies": ["keys"],
                     "share": 0.021,
                     "examples": ["GET a/pay"],
@@ -267,7 +269,15 @@ Recent requests that would get another route:
             "changed": false,
             "counts": {"create": 1, "update": 0, "delete": 0},
             "unprotected": [
-                {"from": "pay", "to": "pay", "policies": ["keys"], "share": 0.5, "examples": []},
+                {
+                    "from": "pay",
+                    "to": "pay",
+                    "kind": "policy",
+                    "cause": "change",
+                    "policies": ["keys"],
+                    "share": 0.5,
+                    "examples": [],
+                },
             ],
             "reroutes": [
                 {"from": "legacy", "to": null, "samples": 2, "share": 0, "examples": ["GET a/v1"]},

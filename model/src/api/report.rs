@@ -139,13 +139,11 @@ pub struct QuotaReport {
     /// The keys that have used the largest part of their quota, in descending order.
     pub items: Vec<QuotaReportItem>,
     /// Why counts may be missing.
-    #[serde(default)]
     pub gaps: QuotaGaps,
 }
 
 /// The reasons why a report of quotas may lack counts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct QuotaGaps {
     /// The members that did not respond, so that their newest counts are unknown.
     pub silent: Vec<NodeId>,

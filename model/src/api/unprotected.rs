@@ -16,10 +16,8 @@ pub struct Unprotected {
     /// The route that serves the requests without it. It can equal `from`.
     pub to: Name,
     /// The kind of the protection.
-    #[serde(default)]
     pub kind: LossKind,
     /// How the requests get past it.
-    #[serde(default)]
     pub cause: LossCause,
     /// The policies that the requests lose.
     pub policies: Vec<Name>,
@@ -38,12 +36,11 @@ pub struct Unprotected {
 
 /// The kind of protection that requests lose.
 #[derive(
-    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(rename_all = "kebab-case")]
 pub enum LossKind {
     /// The policies in `policies`.
-    #[default]
     Policy,
     /// A fixed 4xx response.
     Refusal,
@@ -54,11 +51,10 @@ pub enum LossKind {
 }
 
 /// How requests get past a protection.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum LossCause {
     /// The same requests had the protection before the change.
-    #[default]
     Change,
     /// They fit the protected route, but the other route has priority.
     Overlap,

@@ -71,12 +71,8 @@ pub(crate) fn load(data: &DataDir) -> KnownCrashes {
     let mut crashes: KnownCrashes = FILE.load_json(data);
 
     // A clean shutdown removes the socket.
-    if let Ok(socket) = data.path().join(SOCKET_FILE).metadata() {
-        // Version 0.3.0 writes no file, so only the start of its process is known.
-        let age = FILE
-            .age(data)
-            .or_else(|| socket.modified().ok()?.elapsed().ok())
-            .unwrap_or_default();
+    if data.path().join(SOCKET_FILE).exists() {
+        let age = FILE.age(data).unwrap_or_default();
         let now_s = Timestamp::now().as_secs();
         add(
             &mut crashes.own,
@@ -174,7 +170,7 @@ pub(super) async fn respond(node: Arc<Node>, _: GetCrashes) -> Result<KnownCrash
 }
 
 /// Returns the crashes that may have lost counts of this range of Unix seconds, as far as the
-/// answering members know them. Nodes of version 0.3.0 record none.
+/// answering members know them.
 pub(crate) async fn find(cluster: &ClusterHandle, times_s: Range<u64>) -> Vec<Crash> {
     let mut known = KnownCrashes::default();
     for (id, crashes) in cluster.ask(&GetCrashes).await.answers {
@@ -216,9 +212,7 @@ mod tests {
         let length_s = |crash: &Range<u64>| crash.end - crash.start;
         assert!(load(&data).own.is_empty());
 
-        set_age(File::create(&socket).unwrap(), 9_000);
-        assert!(length_s(&load(&data).own[0]) >= 9_000);
-
+        File::create(&socket).unwrap();
         assert!(FILE.save(&data, br#"{"own":[],"others":{}}"#));
         set_age(File::open(dir.path().join(FILE.0)).unwrap(), 500);
         let crashes = load(&data);

@@ -27,7 +27,7 @@ pub(super) struct Notification {
     pub(super) key: String,
     pub(super) state: State,
     pub(super) problem: String,
-    /// Stored notifications of earlier builds lack it.
+    /// A stored notification may lack it.
     #[serde(default = "default_severity")]
     severity: Severity,
     pub(super) subject: String,

@@ -199,10 +199,8 @@ pub(super) struct NodeReport {
     /// Why the node has given up as the first node of a revision.
     pub(super) fault: Option<(Revision, String)>,
     /// True if requests of the guarded routes wait for a target that does not answer.
-    #[serde(default)]
     has_waiting_requests: bool,
     /// The number of requests that are open at the upstreams of the guarded routes.
-    #[serde(default)]
     open_requests: usize,
     guard: Option<(Phase, Rows)>,
     steps: BTreeMap<Name, (CanaryProgress, Measurement)>,

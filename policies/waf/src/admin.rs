@@ -27,7 +27,6 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
 struct GetAttacks {
     request_id: String,
     /// See [`first_revision`].
-    #[serde(default)]
     since: Revision,
 }
 
@@ -40,11 +39,9 @@ impl PeerQuery for GetAttacks {
 #[derive(Serialize, Deserialize)]
 struct SuggestExceptions {
     policy: Option<Name>,
-    /// Nodes of 0.3.0 ignore the visibility, so the sender must also apply it.
     #[serde(rename = "scope", default, skip_serializing_if = "Visibility::is_all")]
     visibility: Visibility,
     /// See [`first_revision`].
-    #[serde(default)]
     since: Revision,
 }
 
@@ -125,9 +122,6 @@ async fn exceptions(call: Call<ListWafExceptions>) -> Result<SuggestedExceptions
         silent,
     } = call.cluster.ask_all(&query).await;
 
-    for suggestions in answers.values_mut() {
-        suggestions.retain(|suggestion| visibility.includes(suggestion.policy.as_str()));
-    }
     if !call.caller.role().may_see_values() {
         for suggestion in answers.values_mut().flatten() {
             hide_in_target(&mut suggestion.target);

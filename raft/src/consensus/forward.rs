@@ -51,8 +51,7 @@ pub(crate) enum ForwardError {
 
 /// The failure code of a node that is not the leader, or can't commit yet.
 const NOT_READY: &str = "not_ready";
-/// The reason with which [`NOT_READY`] means [`ForwardError::Busy`]. A node of 0.3.0 ignores it,
-/// and retries.
+/// The reason with which [`NOT_READY`] means [`ForwardError::Busy`].
 const BUSY: &str = "busy";
 /// The failure code for an outcome that the leader does not know.
 const LOST: &str = "lost";
@@ -448,7 +447,6 @@ mod tests {
             ForwardError::NotReady
         ));
         let busy = encode_failure(&ForwardError::Busy);
-        assert_eq!(busy.code, NOT_READY, "0.3.0 knows this code");
         assert!(matches!(read_failure(busy), ForwardError::Busy));
         assert!(matches!(
             read_failure(encode_failure(&ForwardError::Lost)),

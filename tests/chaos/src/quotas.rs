@@ -268,7 +268,7 @@ pub fn read_usage(members: &[Member]) -> Vec<UsageReport> {
     let mut reports = Vec::new();
     for member in members {
         for policy in [CONSUMER_QUOTA, TENANT_QUOTA] {
-            let target = format!("/v1/usage?policy={policy}&limit=1000");
+            let target = format!("/v1/usage?policy={policy}&limit=100000");
             let body = match member.admin.ask("GET", &target, &Value::Null) {
                 Ok(answer) => answer.json(),
                 Err(error) => Value::String(error.to_string()),

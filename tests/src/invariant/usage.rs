@@ -73,7 +73,7 @@ pub struct UsageReport {
     pub policy: &'static str,
     /// The number of keys, or the reason why the node did not report.
     pub keys: Result<usize, String>,
-    /// The most used keys. Version 0.3.0 returns at most 1,000.
+    /// The most used keys.
     pub rows: Vec<UsageRow>,
 }
 

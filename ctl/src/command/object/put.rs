@@ -433,7 +433,6 @@ impl<S: Spec> Writer<'_, S> {
             return None;
         }
         let prefix = team_prefix(self.name)?;
-        // This also fails if the node is too old to know teams.
         let team = Box::pin(fetch_existing(self.client, Kind::Team, prefix))
             .await
             .ok()?;

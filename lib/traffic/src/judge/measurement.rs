@@ -67,7 +67,6 @@ pub struct Measurement {
     /// The start of the first whole slice, in seconds since the Unix epoch.
     pub from_s: u64,
     /// The clients since the start. Only a guard has them.
-    #[serde(default)]
     pub(super) visits: Visits,
 }
 

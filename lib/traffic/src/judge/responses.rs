@@ -91,7 +91,6 @@ pub struct Failure {
     /// True if a server could not be reached. No client can cause that.
     pub is_unreachable: bool,
     /// True for a response that was slow while the node's machine was busy.
-    #[serde(default)]
     pub is_machine_busy: bool,
 }
 

@@ -20,7 +20,6 @@ const COUNTED_S_MAX: u64 = 2 * Rule::WINDOW_MAX.as_secs();
 #[derive(Serialize, Deserialize)]
 pub(crate) struct FindKeys {
     pub(crate) selection: KeySelection,
-    /// Nodes of 0.3.0 ignore the visibility, so the sender must also apply it.
     #[serde(rename = "scope", default, skip_serializing_if = "Visibility::is_all")]
     pub(crate) visibility: Visibility,
     /// True selects quotas, and false selects rate limits with long windows or debts.

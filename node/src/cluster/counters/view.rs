@@ -183,9 +183,8 @@ impl View {
         };
         let mut selected = Vec::new();
         self.limiter.for_each_key(Timestamp::now(), |usage, name| {
-            let is_selected = selects_all
-                || name.is_some_and(matches)
-                || remote_names.get(&usage.key).is_some_and(matches);
+            let is_selected =
+                selects_all || name.is_some_and(matches) || remote_names.contains_key(&usage.key);
             if is_selected && is_wanted(usage.rule) {
                 selected.push(usage);
             }

@@ -324,7 +324,7 @@ impl Key {
             }
         }
 
-        // This is no error, because 0.3.0 has stored configs with such keys.
+        // This is no error, because stored configs can have such keys.
         if jwk.has_small_order() {
             verifiers.clear();
         }
