@@ -9,10 +9,6 @@ use toml::Value;
 
 use super::Settings;
 
-/// A setting that no longer exists. It is refused, because a node that ignored it could not renew
-/// its certificates.
-const ACME_PROXY: &str = "acme_proxy";
-const ACME_PROXY_ERROR: &str = "was replaced: write http_proxy instead";
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// A setting with its names on the command line and in the environment.
@@ -148,10 +144,6 @@ fn read_file(path: &Path) -> anyhow::Result<toml::Table> {
 
 /// Returns the name and the raw values of a setting in the file.
 fn read_entry(key: &str, value: Value) -> Result<(&'static str, Vec<String>), String> {
-    if key == ACME_PROXY {
-        return Err(ACME_PROXY_ERROR.to_owned());
-    }
-
     let settings = || DECLARED.iter().map(|declared| &declared.setting);
     let Some(setting) = settings().find(|setting| setting.name == key) else {
         let names: Vec<_> = settings().map(|setting| setting.name).collect();
@@ -177,13 +169,7 @@ fn read_entry(key: &str, value: Value) -> Result<(&'static str, Vec<String>), St
 
 impl clap::Args for RawSettings {
     fn augment_args(command: Command) -> Command {
-        let replaced = Arg::new(ACME_PROXY)
-            .long("acme-proxy")
-            .env("PHALANX_ACME_PROXY")
-            .hide(true);
-        command
-            .arg(replaced)
-            .args(DECLARED.iter().map(DeclaredSetting::to_arg))
+        command.args(DECLARED.iter().map(DeclaredSetting::to_arg))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -198,9 +184,6 @@ impl clap::FromArgMatches for RawSettings {
             if let Some(values) = matches.get_many::<String>(setting.name) {
                 raw.input.insert(setting.name, values.cloned().collect());
             }
-        }
-        if matches.contains_id(ACME_PROXY) {
-            raw.errors.push(format!("{ACME_PROXY}: {ACME_PROXY_ERROR}"));
         }
         Ok(raw)
     }

@@ -340,7 +340,7 @@ fn http2_limits_are_checked() {
 }
 
 #[test]
-fn errors_of_proxy_settings_have_no_password_and_name_the_new_setting() {
+fn errors_of_proxy_settings_have_no_password() {
     let given = flags("--http-proxy socks5://ann:hush@proxy.example --no-proxy a.example,a:1");
     let error = given.check().unwrap_err().to_string();
     assert!(
@@ -350,13 +350,6 @@ fn errors_of_proxy_settings_have_no_password_and_name_the_new_setting() {
     assert!(
         error.contains("no_proxy: \"a:1\" is not a domain"),
         "{error}"
-    );
-
-    let expected = ["acme_proxy: was replaced: write http_proxy instead"];
-    assert_errors(flags("--acme-proxy http://proxy.example"), &expected);
-    assert_errors(
-        over_file(flags(""), "acme_proxy = 'http://proxy.example'"),
-        &expected,
     );
 }
 
