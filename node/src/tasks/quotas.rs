@@ -13,7 +13,7 @@ use base::clock::Timestamp;
 use model::{
     Config, NodeId, Usage,
     cluster::ClusterChange,
-    usage::{self, QuotaUsage},
+    usage::{KEYS_MAX, QuotaUsage},
 };
 use raft::Consensus;
 use serde::{Deserialize, Serialize};
@@ -157,11 +157,10 @@ async fn report(
     // In this order, so that the config has the policies of all keys, unless they were deleted.
     let committed = consensus.usage().borrow().clone();
     let config = consensus.config().borrow().clone();
-    let capacity = usage::capacity(consensus.cluster().borrow().feature_level.level);
     let now = clocks.is_reliable().then(Timestamp::now);
 
     let view = cluster.limits.clone();
-    let preparing = view.scan(move |view| prepare(view, &committed, &config, capacity, now));
+    let preparing = view.scan(move |view| prepare(view, &committed, &config, KEYS_MAX, now));
     let (deletions, reports) = preparing.await?;
 
     delete(consensus, &deletions, timeout).await?;
@@ -267,7 +266,7 @@ mod tests {
             view.limiter.confirm(hold(&view, key, policy));
         }
         hold(&view, 5, Some("paid"));
-        let (deletions, reports) = prepare(&view, &committed, &config(), usage::KEYS_MAX, None);
+        let (deletions, reports) = prepare(&view, &committed, &config(), KEYS_MAX, None);
         assert!(deletions.is_empty());
         assert_eq!(sorted_keys(&reports), [1, 2]);
     }
