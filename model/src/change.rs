@@ -182,15 +182,11 @@ impl Config {
     /// Returns true if the document is new or has changed.
     fn put(&mut self, kind: Kind, name: &Name, doc: &Arc<[u8]>, revision: Revision) -> bool {
         let created = match self.get(kind, name) {
-            Some(old) if old.doc == *doc => return false,
+            Some(old) if old.original() == doc => return false,
             Some(old) => old.created,
             None => revision,
         };
-        let object = StoredObject {
-            created,
-            changed: revision,
-            doc: doc.clone(),
-        };
+        let object = StoredObject::new(kind, created, revision, doc.clone());
         self.insert(kind, name.clone(), object);
         true
     }

@@ -37,7 +37,6 @@ mod variables;
 use std::fmt;
 
 pub use self::boundaries::boundaries;
-pub use self::counts::exceeds_shared_counts;
 pub use self::floating_ip::{AdvertisedFloatingIp, floating_ips_of_members, member_addresses};
 pub use self::overlap::DUPLICATE_MATCH;
 pub use self::ownership::{foreign_objects, ownership};
@@ -142,6 +141,14 @@ pub fn check_applied(
         violations.set_object(*kind, name);
         if let Some(unreadable) = after.unreadable.get(&(*kind, name.clone())) {
             violations.add("", unreadable.error.clone());
+            continue;
+        }
+
+        let outdated = crate::upgrade::outdated_fields(*kind, doc);
+        if !outdated.is_empty() {
+            for (field, message) in outdated {
+                violations.add(field, message);
+            }
             continue;
         }
 

@@ -6,6 +6,7 @@ mod owners;
 use std::{fmt, ops::Bound, sync::Arc};
 
 use imbl::OrdMap;
+use itertools::Itertools;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -18,7 +19,6 @@ use crate::{
     host_matches::{self, HostMatchIndex},
     key::{Keys, StoredKey},
     objects::Diff,
-    removed,
     requirement::{HostPrefix, RoutePolicies},
     rollout::Canaries,
     team::LazyHostPrefixes,
@@ -115,9 +115,11 @@ pub struct Config {
     pub registries: Objects<Registry>,
     /// The teams that own some of the other objects.
     pub teams: Objects<Team>,
-    /// Objects from a newer version that this version cannot parse. A node that has any continues
-    /// to serve the last config that it could compile.
+    /// The objects that this version cannot parse. The maps above lack them.
     pub unreadable: OrdMap<(Kind, Name), UnreadableObject>,
+    /// The [original](StoredObject::original) documents of upgraded objects. They are rare, so an
+    /// entry has no room for one.
+    pub(crate) outdated: OrdMap<(Kind, Name), Arc<[u8]>>,
     /// The cluster's secrets that the data plane uses; `None` before the cluster is formed.
     pub cluster_secrets: Option<Arc<Secrets>>,
     /// The drains of the cluster. Like its secrets, they change without a new revision.
@@ -175,14 +177,25 @@ impl Config {
     pub fn get(&self, kind: Kind, name: &Name) -> Option<StoredObject> {
         let readable = with_objects!([&self], kind, map => map.get(name).map(Entry::object),
             keys => self.keys.get(name.as_str()).map(StoredKey::object));
-        readable.or_else(|| Some(self.unreadable.get(&(kind, name.clone()))?.stored.clone()))
+        let key = (kind, name.clone());
+        match readable {
+            Some(stored) => Some(StoredObject {
+                outdated: self.outdated.get(&key).cloned(),
+                ..stored
+            }),
+            None => Some(self.unreadable.get(&key)?.stored.clone()),
+        }
     }
 
     /// Inserts an object in its stored form. Used by [`Config::apply`], and to load the
     /// configuration from disk or a snapshot.
     pub fn insert(&mut self, kind: Kind, name: Name, stored: StoredObject) {
         self.remove(kind, &name);
-        let inserted = with_objects!([&mut self], kind, map => insert(map, kind, &name, &stored),
+        if let Some(original) = &stored.outdated {
+            self.outdated.insert((kind, name.clone()), original.clone());
+        }
+
+        let inserted = with_objects!([&mut self], kind, map => insert(map, &name, &stored),
             keys => self.insert_key(&name, &stored));
         match inserted {
             Ok(()) => self.change_indexes(kind, &name, HostMatchIndex::insert, Aliases::insert),
@@ -198,7 +211,9 @@ impl Config {
         self.change_indexes(kind, name, HostMatchIndex::remove, Aliases::remove);
         let is_removed = with_objects!([&mut self], kind, map => map.remove(name).is_some(),
             keys => self.keys.remove(name.as_str()));
-        is_removed || self.unreadable.remove(&(kind, name.clone())).is_some()
+        let key = (kind, name.clone());
+        self.outdated.remove(&key);
+        self.unreadable.remove(&key).is_some() || is_removed
     }
 
     fn insert_key(&mut self, name: &Name, stored: &StoredObject) -> Result<(), String> {
@@ -333,41 +348,51 @@ impl Config {
             .chain(steps.flat_map(|step| &step.policies))
     }
 
-    /// Returns the number of objects of this kind, without unreadable ones.
+    /// Returns the number of objects of this kind, including unreadable ones.
     pub fn count(&self, kind: Kind) -> usize {
-        with_objects!([&self], kind, map => map.len(), keys => self.keys.count())
+        let readable = with_objects!([&self], kind, map => map.len(), keys => self.keys.count());
+        readable + self.unreadable_names(kind).count()
     }
 
-    /// Returns the sorted names of all objects of this kind, without unreadable ones.
+    /// Returns the sorted names of all objects of this kind, including unreadable ones.
     pub fn names(&self, kind: Kind) -> Vec<Name> {
         self.names_after(kind, "").collect()
     }
 
-    /// Returns the names that sort after `after`, in order, skipping unreadable objects.
+    /// Like [`Self::names`], for the names that sort after `after`.
     pub fn names_after<'c>(
         &'c self,
         kind: Kind,
         after: &str,
     ) -> Box<dyn Iterator<Item = Name> + 'c> {
         let bounds = (Bound::Excluded(after), Bound::Unbounded);
-        with_objects!([&self], kind, map => map.names_after(after),
-            keys => Box::new(self.keys.range(bounds).map(StoredKey::name)))
+        let readable = with_objects!([&self], kind, map => map.names_after(after),
+            keys => Box::new(self.keys.range(bounds).map(StoredKey::name)));
+
+        let unreadable: Vec<Name> = self
+            .unreadable_names(kind)
+            .filter(|name| name.as_str() > after)
+            .cloned()
+            .collect();
+        // The data plane's config has a stand-in beside each unreadable route.
+        Box::new(readable.merge(unreadable).dedup())
+    }
+
+    fn unreadable_names(&self, kind: Kind) -> impl Iterator<Item = &Name> {
+        let keys = self.unreadable.keys();
+        keys.filter(move |key| key.0 == kind).map(|key| &key.1)
     }
 }
 
 /// Parses a stored object, and adds it to the map. Fails with the parser's message.
 fn insert<T: DeserializeOwned + Send + Sync + 'static>(
     map: &mut Objects<T>,
-    kind: Kind,
     name: &Name,
     stored: &StoredObject,
 ) -> Result<(), String> {
     // Unknown fields are ignored here: they come from a newer version. Documents that people write
     // are parsed strictly (see `document`).
-    let spec: T = serde_json::from_slice(&stored.doc).or_else(|error| {
-        // The object may use a feature that this version has removed.
-        removed::parse_without(kind, &stored.doc).ok_or_else(|| error.to_string())
-    })?;
+    let spec: T = serde_json::from_slice(&stored.doc).map_err(|error| error.to_string())?;
 
     let entry = Entry {
         created: stored.created,

@@ -22,7 +22,6 @@ pub use crate::kind::OBJECT_BYTES_MAX;
 use crate::{
     Change, Config, Kind, Name, Op, Owner, Violation, credential,
     kind::{DOCUMENT_KINDS, DOCUMENT_VERSION, with_type},
-    removed,
     violation::VIOLATIONS_MAX,
 };
 
@@ -98,25 +97,10 @@ pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, I
         };
     }
 
-    let parsed = with_type!(kind, read);
-    let mut violations: Vec<_> = removed::find(kind, value)
-        .map(|feature| feature.violation(path))
-        .collect();
-    if let Err(invalid) = parsed {
-        let mut errors = invalid.violations;
-        // The message about a removed feature is more helpful than the parser's message.
-        errors.retain(|error| violations.iter().all(|removed| removed.path != error.path));
-        violations.append(&mut errors);
+    if let Err(invalid) = with_type!(kind, read) {
         return Err(InvalidObject {
-            violations,
+            violations: invalid.violations,
             rest: canonical(&invalid.valid_parts),
-        });
-    }
-
-    if !violations.is_empty() {
-        return Err(InvalidObject {
-            violations,
-            rest: doc,
         });
     }
 
@@ -271,16 +255,15 @@ impl Document {
         }
     }
 
-    /// Exports the objects of one owner as a document that [`Document::read`] accepts. Only the
-    /// kinds of objects that people write in documents are included.
+    /// Exports the objects of one owner as a document, also those that this version can't parse.
+    /// Only the kinds of objects that people write in documents are included.
     pub fn export(config: &Config, owner: Owner<'_>) -> Value {
         let mut fields = Map::from_iter([("version".to_owned(), Value::from(DOCUMENT_VERSION))]);
         for kind in DOCUMENT_KINDS {
             let mut objects = Map::new();
             for name in owned_names(config, kind, owner) {
-                if let Some(stored) = config.get(kind, &name)
-                    && let Ok(object) = serde_json::from_slice(&stored.doc)
-                {
+                if let Some(stored) = config.get(kind, &name) {
+                    let object = serde_json::from_slice(&stored.doc).unwrap_or_default();
                     objects.insert(name.to_string(), object);
                 }
             }
@@ -296,7 +279,7 @@ impl Document {
         let mut ops = Vec::new();
         for ((kind, name), doc) in &self.objects {
             let stored = config.get(*kind, name);
-            if stored.is_none_or(|stored| stored.doc != *doc) {
+            if stored.is_none_or(|stored| stored.doc != *doc && stored.original() != doc) {
                 ops.push(Op::Put {
                     kind: *kind,
                     name: name.clone(),
@@ -374,6 +357,42 @@ routes:
         let smaller = Document::read("{\"version\": 1}").unwrap();
         assert_eq!(smaller.change(&config).ops.len(), 0);
         assert_eq!(smaller.prune(&config, Owner::Platform, &[]).len(), 4);
+    }
+
+    #[test]
+    fn an_unreadable_object_is_listed_counted_exported_and_pruned() {
+        let name = |text: &str| Name::new(text).unwrap();
+        let put = |object: &str, targets: Value| Op::Put {
+            kind: Kind::Upstream,
+            name: name(object),
+            doc: canonical(&serde_json::json!({"targets": targets})),
+        };
+        let readable = || Value::Array(Vec::new());
+        let ops = [
+            put("a", readable()),
+            put("b", 7.into()),
+            put("c", readable()),
+        ];
+        let config = Config::default().with_ops(&ops);
+        assert_eq!(config.unreadable.len(), 1);
+
+        assert_eq!(config.names(Kind::Upstream), ["a", "b", "c"].map(name));
+        assert!(config.names_after(Kind::Upstream, "b").eq([name("c")]));
+        assert_eq!(
+            Kind::ALL
+                .map(|kind| config.count(kind))
+                .iter()
+                .sum::<usize>(),
+            3
+        );
+        let exported = Document::export(&config, Owner::Platform);
+        assert_eq!(exported["upstreams"]["b"]["targets"], 7);
+        assert_eq!(
+            Document::default()
+                .prune(&config, Owner::Platform, &[])
+                .len(),
+            3
+        );
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use crate::{Kind, Name, Revision};
+use crate::{Kind, Name, Revision, upgrade::upgrade};
 
 /// An object of a [`Config`](crate::Config). Cheap to clone.
 pub struct Entry<T> {
@@ -11,20 +11,21 @@ pub struct Entry<T> {
     pub created: Revision,
     /// The revision that last changed the object.
     pub changed: Revision,
-    /// The JSON document of the object, unchanged since it was proposed. It is stored and compared
-    /// as bytes, so it keeps fields that this version does not know.
+    /// The JSON document of the object as it was proposed, or its upgraded form if an earlier
+    /// version has stored it. It keeps fields that this version does not know.
     pub doc: Arc<[u8]>,
     /// The parsed document.
     pub spec: Arc<T>,
 }
 
 impl<T> Entry<T> {
-    /// Returns the stored form of the object.
+    /// Returns the stored form of the object, without its original document.
     pub(crate) fn object(&self) -> StoredObject {
         StoredObject {
             created: self.created,
             changed: self.changed,
             doc: self.doc.clone(),
+            outdated: None,
         }
     }
 }
@@ -66,6 +67,32 @@ pub struct StoredObject {
     pub changed: Revision,
     /// See [`Entry::doc`].
     pub doc: Arc<[u8]>,
+    /// The document in the replicated state, if `doc` is its upgraded form. Other crates can't set
+    /// this field, so they can't create an object that is not upgraded.
+    pub(crate) outdated: Option<Arc<[u8]>>,
+}
+
+impl StoredObject {
+    /// Creates an object from its document in the replicated state. A document of an earlier
+    /// version is upgraded.
+    pub fn new(kind: Kind, created: Revision, changed: Revision, original: Arc<[u8]>) -> Self {
+        let (doc, outdated) = match upgrade(kind, &original) {
+            Some(upgraded) => (upgraded, Some(original)),
+            None => (original, None),
+        };
+        Self {
+            created,
+            changed,
+            doc,
+            outdated,
+        }
+    }
+
+    /// Returns the document as it was proposed. Only the replicated state uses it, because nodes of
+    /// all versions must store and compare the same bytes.
+    pub fn original(&self) -> &Arc<[u8]> {
+        self.outdated.as_ref().unwrap_or(&self.doc)
+    }
 }
 
 /// An object that differs between two revisions.

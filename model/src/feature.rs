@@ -2,7 +2,7 @@
 //! 0033](../../docs/adr/0033-new-records-wait-for-every-member.md)).
 //!
 //! A member that cannot read a log entry cannot apply any further entries. So the leader refuses to
-//! use a level until all members support it. Everything in version 0.3.0 has [`BASE_LEVEL`].
+//! use a level until all members support it.
 
 use std::sync::LazyLock;
 
@@ -11,27 +11,12 @@ use serde::{Deserialize, Serialize};
 /// The highest feature level of this build.
 pub const FEATURE_LEVEL: u32 = 3;
 
-/// The level from which the counts of limits survive a rotation of the cluster's secrets.
-pub const KEPT_COUNTS_LEVEL: u32 = 3;
-/// The level from which the cluster stores [`KEYS_MAX`](crate::usage::KEYS_MAX) keys of quotas.
-pub const LARGE_USAGE_LEVEL: u32 = 3;
-/// The level from which an event names the consumer of each API key.
-pub const KEY_CONSUMER_LEVEL: u32 = 3;
-/// The level from which no owner can use up the history, or the allowed number of objects.
-pub const PER_OWNER_LEVEL: u32 = 3;
-
-/// The beginning of the reason with which a change is refused because a member is not known to
-/// support its level. Nodes recognize the refusal by this text, so it must not change.
-pub const LEVEL_REFUSAL: &str = "this change needs version";
-
-/// The level that every supported version has, and the lowest level of new log entries.
-///
-/// A cluster that version 0.3.0 has formed can still have level 1. It gets this level with the
-/// first entry that this build proposes, and 0.3.0 can still read its data.
-pub const BASE_LEVEL: u32 = 2;
+/// The level that the previous release supports, and the lowest level of new log entries. A node
+/// that finds its cluster at a lower level has it raised.
+pub const BASE_LEVEL: u32 = 3;
 
 /// The first version of each level, beginning with [`BASE_LEVEL`].
-const FIRST_VERSIONS: [&str; (FEATURE_LEVEL + 1 - BASE_LEVEL) as usize] = ["0.3.0", "0.4.0"];
+const FIRST_VERSIONS: [&str; (FEATURE_LEVEL + 1 - BASE_LEVEL) as usize] = ["0.4.0"];
 /// The version of the later levels that tests simulate.
 const SIMULATED_VERSION: &str = "99.0.0";
 
@@ -68,8 +53,8 @@ pub struct FeatureLevel {
 pub struct TooOld(FeatureLevel);
 
 impl FeatureLevel {
-    /// Returns the level of everything in the first release.
-    pub fn first_release() -> Self {
+    /// Returns [`BASE_LEVEL`] with its version.
+    pub fn base() -> Self {
         Self::from_number(BASE_LEVEL.into())
     }
 
@@ -117,12 +102,12 @@ mod tests {
                 .to_string()
                 .ends_with("install version 7.2.0 or newer")
         );
-        assert_eq!(FeatureLevel::first_release().check(), Ok(()));
+        assert_eq!(FeatureLevel::base().check(), Ok(()));
     }
 
     #[test]
     fn each_mark_has_its_level() {
-        for (mark, level) in [(0, 2), (1, 2), (2, 2), (3, 3)] {
+        for (mark, level) in [(0, 3), (2, 3), (3, 3), (4, 4)] {
             assert_eq!(FeatureLevel::from_number(mark).level, level);
         }
     }

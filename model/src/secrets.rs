@@ -140,16 +140,16 @@ impl Inventory {
         let mut with_credentials = Vec::new();
         for kind in Kind::ALL {
             match kind {
-                Kind::Key => self.add("API keys, as digests", all_names(config, kind)),
+                Kind::Key => self.add("API keys, as digests", config.names_after(kind, "")),
                 Kind::Certificate => {
-                    self.add(CERTIFICATES, all_names(config, kind));
+                    self.add(CERTIFICATES, config.names_after(kind, ""));
                     let with_account = config
                         .certificates
                         .iter()
                         .filter(|(_, entry)| entry.spec.acme_account.is_some());
                     self.add(ACME_ACCOUNTS, with_account.map(|(name, _)| name));
                 }
-                Kind::Secret => self.add(SECRETS, all_names(config, kind)),
+                Kind::Secret => self.add(SECRETS, config.names_after(kind, "")),
                 Kind::RotatingKey => {
                     let policies = config.rotating_keys.values().map(|key| &key.spec.policy);
                     self.add("keys of token issuers and logins", policies);
@@ -180,16 +180,6 @@ impl Inventory {
 
         self.add(CREDENTIALS, with_credentials.iter());
     }
-}
-
-/// Returns the names of all objects of a kind, including unreadable objects.
-fn all_names(config: &Config, kind: Kind) -> impl Iterator<Item = Name> {
-    let unreadable = config
-        .unreadable
-        .keys()
-        .filter(move |(object_kind, _)| *object_kind == kind)
-        .map(|(_, name)| name.clone());
-    config.names_after(kind, "").chain(unreadable)
 }
 
 /// True if this object has a value whose name or format indicates a credential.
@@ -238,11 +228,7 @@ mod tests {
         let mut config = Config::default();
         let mut put = |kind, name: &str, doc: serde_json::Value| {
             let doc = doc.to_string().into_bytes().into();
-            let stored = StoredObject {
-                created: Revision(1),
-                changed: Revision(1),
-                doc,
-            };
+            let stored = StoredObject::new(kind, Revision(1), Revision(1), doc);
             config.insert(kind, Name::new(name).unwrap(), stored);
         };
         let headers =
@@ -311,7 +297,7 @@ mod tests {
                 "pepper of API keys: 1",
                 "pepper of limits: 1",
                 "gossip keys: 1",
-                "private keys of certificates: 2 (shop, newer)",
+                "private keys of certificates: 2 (newer, shop)",
                 "keys of ACME accounts: 1 (shop)",
                 "keys of token issuers and logins: 1 (tokens)",
                 "credentials in the config: 2 (route inbound, route orders)",

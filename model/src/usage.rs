@@ -13,12 +13,10 @@ use base::clock::Timestamp;
 use imbl::{OrdMap, ordmap::DiffItem};
 use serde::{Deserialize, Serialize};
 
-use crate::{NodeId, feature::LARGE_USAGE_LEVEL};
+use crate::NodeId;
 
 /// The maximum number of keys. Only the nodes' tables have the usage of further keys.
 pub const KEYS_MAX: usize = 300_000;
-/// The maximum number of keys in version 0.3.0.
-const BASE_KEYS_MAX: usize = 100_000;
 /// The number of keys that resets may add to a full store.
 const RESET_KEYS_MAX: usize = 100_000;
 /// The minimum time for which the usage of a completed period is kept, in seconds.
@@ -53,15 +51,6 @@ pub struct Count {
     pub refunds: u32,
     /// The sum of the costs, minus the refunds.
     pub used: u64,
-}
-
-/// Returns the maximum number of keys in a cluster with this feature level.
-pub fn capacity(level: u32) -> usize {
-    if level >= LARGE_USAGE_LEVEL {
-        KEYS_MAX
-    } else {
-        BASE_KEYS_MAX
-    }
 }
 
 /// Returns the key under which `counter` is counted in one period. Applied to that key, it returns

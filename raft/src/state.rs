@@ -35,7 +35,7 @@ use serde::{Serialize, de::DeserializeOwned};
 pub(crate) use self::encoding::{object_record, stored_object};
 use self::{
     cluster::{cluster_parts, has_overlong_id, lease_part, login_part, secrets},
-    history::{Applied, History, HistoryKey, Past},
+    history::{Applied, History, HistoryKey, Past, early_entries},
     outcomes::{Outcomes, StoredOutcome},
     record::{OutcomeRecord, Step},
     types::{Command, Entry, LogId, Request, Response, StoredMembership},
@@ -360,7 +360,7 @@ impl State {
     }
 
     fn apply_usage(&mut self, report: &[QuotaUsage], steps: &mut Vec<Step>) {
-        let capacity = model::usage::capacity(self.cluster.feature_level.level);
+        let capacity = early_entries::usage_capacity(self.cluster.feature_level.level);
         for key in self.usage.apply(report, capacity) {
             steps.push(self.usage_step(key));
         }
@@ -540,6 +540,56 @@ mod tests {
             state.apply_request(&request, index, &mut Vec::new());
             assert_eq!(state.cluster.feature_level.level, expected);
         }
+    }
+
+    #[test]
+    fn a_snapshot_keeps_the_bytes_of_an_old_object_and_a_revert_restores_its_upgraded_form() {
+        let limit = |on_partition: &str| {
+            let policy = serde_json::json!({"type": "rate-limit", "on_partition": on_partition});
+            Op::Put {
+                kind: Kind::Policy,
+                name: Name::new("limit").unwrap(),
+                doc: model::document::canonical(&policy),
+            }
+        };
+        let records = |state: &State| {
+            let mut records = Vec::new();
+            let emitted = state.records(|space, key, payload| {
+                records.push((space, key.to_vec(), payload.to_vec()));
+                Ok::<(), ()>(())
+            });
+            emitted.unwrap();
+            records
+        };
+        let apply = |state: &mut State, index: u64, op: Op| {
+            let change = Change {
+                base: state.config.revision,
+                ops: vec![op],
+            };
+            let request = Request::new("test", Command::Change(change));
+            state.apply_request(&request, index, &mut Vec::new());
+
+            let snapshot = records(state);
+            let mut loaded = State::default();
+            for (space, key, payload) in &snapshot {
+                loaded.load(*space, key, payload).unwrap();
+            }
+            let has_old_bytes = |payload: &[u8]| payload.windows(5).any(|text| text == b"share");
+            assert!(snapshot.iter().any(|record| has_old_bytes(&record.2)));
+            assert_eq!(records(&loaded), snapshot);
+            loaded.config.revision = state.config.revision;
+            loaded
+        };
+
+        let mut state = State::default();
+        let loaded = apply(&mut state, 1, limit("share"));
+        assert_eq!(
+            loaded.config.policies.get("limit").unwrap().spec.body["on_partition"],
+            "local"
+        );
+        let loaded = apply(&mut state, 2, limit("deny"));
+        let revert = loaded.past().revert(state.config.revision).unwrap();
+        assert_eq!(revert, [limit("local")]);
     }
 
     #[test]

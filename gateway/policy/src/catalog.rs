@@ -1,11 +1,11 @@
 //! The list of the policy types that a data plane knows.
 
 pub(crate) mod build_context;
+mod closed;
 pub(crate) mod compiled;
 pub(crate) mod compiler;
 pub(crate) mod grouped;
 pub(crate) mod policy_type;
-mod removed;
 pub(crate) mod review;
 pub(crate) mod route;
 pub(crate) mod spec;

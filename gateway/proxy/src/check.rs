@@ -160,7 +160,9 @@ fn find_violations(
     violations.extend(review_policies(catalog, config, after, &change.ops));
     if must_check_sinks {
         // The sinks are compiled only for their errors, and then dropped.
-        Sinks::default().install(after, catalog.log_fields(), &mut violations);
+        Sinks::default().install(after, catalog.log_fields(), &mut |_, errors| {
+            violations.extend(errors)
+        });
     }
     check_users_of_secrets(catalog, after, change, &mut violations);
     check_routes_of_policies(catalog, config, after, change, &mut violations);

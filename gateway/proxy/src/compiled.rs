@@ -41,7 +41,7 @@ use gateway_core::{
 };
 use http::{HeaderMap, HeaderName};
 use imbl::{OrdMap, OrdSet};
-use model::{Config, Consumer, Name, Owner, Revision, key::StoredKey};
+use model::{Config, Consumer, Kind, Name, Owner, Revision, Violation, key::StoredKey};
 use policy::{
     Catalog, Declaration, Purpose, StateMap,
     caller::AccessToken,
@@ -124,6 +124,8 @@ pub struct CompiledConfig {
     pub(crate) route_counts: Arc<RouteCounts>,
     /// True if the compiled config only serves a single trial request from gwctl.
     pub(crate) is_trial: bool,
+    /// The readable objects that can't be compiled, with their errors.
+    closed: OrdMap<(Kind, Name), Vec<Violation>>,
 }
 
 /// The result of routing a request.
@@ -194,6 +196,7 @@ impl CompiledConfig {
             router: Router::new(hasher.clone()),
             revision_at: Timestamp::EPOCH,
             routes_version: 0,
+            closed: OrdMap::new(),
             raw_routes: 0,
             own_routes: OwnRoutes::new(hasher.clone()),
             private_cookies: Vec::new(),

@@ -29,7 +29,7 @@ use gateway_core::{
 };
 use journal::DataDir;
 use model::{
-    Config, Name, Revision, Visibility,
+    Config, Name, Revision, Violation, Visibility,
     api::{
         ExplainRequest, Explanation, PolicyCounts, TargetHealthReport, TcpExplainRequest,
         TcpExplanation,
@@ -73,6 +73,8 @@ pub struct Installed {
     /// Why a newer config could not be installed. The revision above stays in use until another
     /// config can be installed.
     pub error: Option<String>,
+    /// The violations that have caused that error.
+    pub violations: Vec<Violation>,
     /// If that error is a panic: its `file:line:column`.
     pub panic_location: Option<String>,
 }
@@ -82,6 +84,7 @@ impl Installed {
         Self {
             revision,
             error: None,
+            violations: Vec::new(),
             panic_location: None,
         }
     }
@@ -572,7 +575,7 @@ impl Installer {
                     // If the config channel is closed, the last config stays in use.
                     Ok(()) = config.changed() => {
                         let newest = config.borrow_and_update().clone();
-                        self.install_while_revoking(newest, &config, CompiledConfig::install).await;
+                        self.install_while_revoking(newest, &config, CompiledConfig::install_closing).await;
                     }
                     Ok(()) = changes.changed() => self.refresh(),
                     () = tokio::time::sleep(delay.unwrap_or_default()), if delay.is_some() => {
@@ -651,7 +654,7 @@ impl Installer {
     /// Installs a config. If that fails or panics, the previous compiled config stays in use.
     fn install(&self, config: &Config) {
         let old = self.compiled.load_full();
-        self.finish_install(config, panics::catch(|| old.install(config)), None);
+        self.finish_install(config, panics::catch(|| old.install_closing(config)), None);
     }
 
     /// Activates the result of compiling `config`, or reports its error. `overtaking` is a config
@@ -663,15 +666,18 @@ impl Installer {
         overtaking: Option<&Config>,
     ) {
         let old = self.compiled.load_full();
-        let (error, panic_location) = match result {
+        let (error, violations, panic_location) = match result {
             Ok(Ok(new)) => {
                 let revision = new.revision();
+                for violation in new.violations_since(&old) {
+                    tracing::error!(%violation, "an object can't be served; its routes answer 503");
+                }
                 self.activate(&old, revocations::carry_over(&old, new, overtaking));
                 self.failed_revision.set(0);
                 self.publish.send_replace(Installed::new(revision));
                 return;
             }
-            Ok(Err(error)) => (error.to_string(), None),
+            Ok(Err(error)) => (error.to_string(), error.violations, None),
             Err(panic) => {
                 let revision = config.revision.to_string();
                 let location = panic.location().to_owned();
@@ -679,7 +685,7 @@ impl Installer {
                     .label("revision", &revision)
                     .report(Operation::Install);
                 let error = format!("compiling revision {revision} has panicked at {location}");
-                (error, Some(location))
+                (error, Vec::new(), Some(location))
             }
         };
 
@@ -693,6 +699,7 @@ impl Installer {
         self.publish.send_replace(Installed {
             revision: old.revision(),
             error: Some(error),
+            violations,
             panic_location,
         });
 

@@ -138,11 +138,12 @@ pub fn config(objects: &[(Kind, &str, &str)]) -> Config {
     let mut config = Config::default();
     let route = (Kind::Route, "all", r#"{"respond":{"status":200}}"#);
     for (kind, name, doc) in objects.iter().chain([&route]) {
-        let stored = model::config::StoredObject {
-            created: model::Revision(1),
-            changed: model::Revision(1),
-            doc: doc.as_bytes().into(),
-        };
+        let stored = model::config::StoredObject::new(
+            *kind,
+            model::Revision(1),
+            model::Revision(1),
+            doc.as_bytes().into(),
+        );
         config.insert(*kind, Name::new(name).unwrap(), stored);
     }
     config

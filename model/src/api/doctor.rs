@@ -62,7 +62,8 @@ problems! {
     NodeDown "A member has not been heard for 10 seconds.";
     NodeCrashed "A node has started after a crash, a kill or a power failure.";
     DiskFault "The disk of a member hangs, fails, or was rolled back.";
-    ConfigStuck "A node does not use the newest config, or a stored object would now be refused.";
+    ConfigStuck "A node does not use the newest config, or a stored object can't be served or \
+                 would now be refused.";
     FileBroken "The last save of the files of `gwnode serve` has errors.";
     FloatingIpDown "No node can hold a floating IP, or another machine answers for it.";
     FloatingIpAtRisk "Only one node can hold a floating IP, or a node can't because it misses \

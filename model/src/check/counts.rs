@@ -28,15 +28,6 @@ fn count_max(kind: Kind) -> usize {
     }
 }
 
-/// True if all owners together have more objects of a kind than one may have. That needs
-/// [`PER_OWNER_LEVEL`](crate::feature::PER_OWNER_LEVEL), because a leader of version 0.3.0 would
-/// refuse every further change.
-pub fn exceeds_shared_counts(config: &Config) -> bool {
-    Kind::ALL
-        .into_iter()
-        .any(|kind| config.count(kind) > count_max(kind))
-}
-
 /// Checks the number of objects for each kind and owner that a change writes.
 pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations) {
     let mut checked = BTreeSet::new();

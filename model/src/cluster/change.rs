@@ -85,9 +85,8 @@ pub enum ClusterChange {
         pepper: Secret<String>,
         /// The new secrets of members.
         secrets: MemberSecrets,
-        /// True if quotas and rate limits keep their counts, which needs
-        /// [`KEPT_COUNTS_LEVEL`](crate::feature::KEPT_COUNTS_LEVEL). `false` is not written, so
-        /// that the entry and its fingerprint are the same as in version 0.3.0.
+        /// True if quotas and rate limits keep their counts. Only stored entries lack this. `false`
+        /// is not written, so that their fingerprints stay the same.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         keeps_counts: bool,
     },

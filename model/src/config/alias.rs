@@ -89,11 +89,7 @@ mod tests {
     use crate::{Kind, Revision, config::StoredObject};
 
     fn put(config: &mut Config, kind: Kind, name: &str, doc: &str) {
-        let stored = StoredObject {
-            created: Revision(1),
-            changed: Revision(1),
-            doc: doc.as_bytes().into(),
-        };
+        let stored = StoredObject::new(kind, Revision(1), Revision(1), doc.as_bytes().into());
         config.insert(kind, Name::new(name).unwrap(), stored);
     }
 

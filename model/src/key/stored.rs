@@ -124,12 +124,13 @@ impl StoredKey {
             .is_some_and(|expires_at| expires_at <= now)
     }
 
-    /// Returns the object, with exactly the document that was stored.
+    /// Returns the object, with exactly the document that it was created from.
     pub(crate) fn object(&self) -> StoredObject {
         StoredObject {
             created: self.created,
             changed: self.changed,
             doc: self.document(),
+            outdated: None,
         }
     }
 
@@ -299,11 +300,7 @@ mod tests {
     use crate::{Config, Kind, document};
 
     fn put(config: &mut Config, id: &str, doc: Arc<[u8]>) -> StoredObject {
-        let stored = StoredObject {
-            created: Revision(3),
-            changed: Revision(4),
-            doc,
-        };
+        let stored = StoredObject::new(Kind::Key, Revision(3), Revision(4), doc);
         config.insert(Kind::Key, Name::new(id).unwrap(), stored.clone());
         stored
     }

@@ -112,8 +112,8 @@ mod tests {
     /// Returns the marks of a later release with a new field of routes, and a new kind.
     fn later_marks() -> Marks {
         let mut schemas = components(&[]);
-        schemas[component(Kind::Route)]["properties"]["canary"][MARK] = 3.into();
-        schemas[component(Kind::FloatingIp)][MARK] = 3.into();
+        schemas[component(Kind::Route)]["properties"]["canary"][MARK] = 4.into();
+        schemas[component(Kind::FloatingIp)][MARK] = 4.into();
         Marks::from_schemas(schemas)
     }
 
@@ -126,19 +126,16 @@ mod tests {
                 Kind::Route,
                 &json!({"upstream": "a", "canary": {"upstream": "b"}})
             ),
-            3
+            4
         );
 
         let named_canary = json!({"upstream": "canary", "respond": {"headers": {"canary": "1"}}});
-        assert_eq!(level(&marks, Kind::Route, &named_canary), 2);
+        assert_eq!(level(&marks, Kind::Route, &named_canary), 3);
         let delete = Op::Delete {
             kind: Kind::Route,
             name: Name::new("a").unwrap(),
         };
-        assert_eq!(
-            marks.feature_level(&[delete]),
-            FeatureLevel::first_release()
-        );
+        assert_eq!(marks.feature_level(&[delete]), FeatureLevel::base());
         assert!(
             !marks.marked.contains_key(component(Kind::Key)),
             "keys are not parsed"
@@ -150,22 +147,22 @@ mod tests {
         let marks = later_marks();
         assert_eq!(
             level(&marks, Kind::FloatingIp, &json!({"ip": "192.0.2.100"})),
-            3
+            4
         );
         let delete = Op::Delete {
             kind: Kind::FloatingIp,
             name: Name::new("a").unwrap(),
         };
-        assert_eq!(marks.feature_level(&[delete]).level, 3);
+        assert_eq!(marks.feature_level(&[delete]).level, 4);
     }
 
     #[test]
     fn a_mark_counts_only_for_its_type_of_policy() {
         fn old(_: &mut SchemaGenerator) -> Schema {
-            json_schema!({"properties": {"field": {"x-level": 3}}})
+            json_schema!({"properties": {"field": {"x-level": 4}}})
         }
         fn new(_: &mut SchemaGenerator) -> Schema {
-            json_schema!({"x-level": 3})
+            json_schema!({"x-level": 4})
         }
 
         let marks = Marks::new(&[
@@ -181,10 +178,10 @@ mod tests {
             },
         ]);
         for (policy, expected) in [
-            (json!({"type": "old"}), 2),
-            (json!({"type": "old", "field": 1}), 3),
-            (json!({"type": "other", "field": 1}), 2),
-            (json!({"type": "new"}), 3),
+            (json!({"type": "old"}), 3),
+            (json!({"type": "old", "field": 1}), 4),
+            (json!({"type": "other", "field": 1}), 3),
+            (json!({"type": "new"}), 4),
         ] {
             assert_eq!(level(&marks, Kind::Policy, &policy), expected, "{policy}");
         }
@@ -194,9 +191,9 @@ mod tests {
     fn marked_variants_are_found_in_lists_maps_and_recursive_types() {
         let mut mode = json_schema!({"oneOf": [
             {"const": "old"},
-            {"const": "new", "x-level": 3},
+            {"const": "new", "x-level": 4},
             {"properties": {"old": {}}, "required": ["old"]},
-            {"properties": {"new": {}}, "required": ["new"], "x-level": 3},
+            {"properties": {"new": {}}, "required": ["new"], "x-level": 4},
         ]});
         crate::schema::tidy::tidy(&mut mode);
 
@@ -210,9 +207,9 @@ mod tests {
         ];
         let marks = Marks::from_schemas(Map::from_iter(schemas));
         for (route, expected) in [
-            (json!({"list": ["old", {"old": 1}], "map": {"new": {}}}), 2),
-            (json!({"list": ["old", "new"]}), 3),
-            (json!({"map": {"a": {"list": [{"new": 1}]}}}), 3),
+            (json!({"list": ["old", {"old": 1}], "map": {"new": {}}}), 3),
+            (json!({"list": ["old", "new"]}), 4),
+            (json!({"map": {"a": {"list": [{"new": 1}]}}}), 4),
         ] {
             assert_eq!(level(&marks, Kind::Route, &route), expected, "{route}");
         }

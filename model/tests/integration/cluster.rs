@@ -157,14 +157,14 @@ fn a_node_that_is_too_old_for_a_used_feature_can_t_join() {
         ClusterOutcome::Admitted(NodeId(11))
     );
 
-    cluster.feature_level = model::feature::FeatureLevel::first_release();
-    let refused = join(&mut cluster, 2, 0);
+    cluster.feature_level = model::feature::FeatureLevel::base();
+    let refused = join(&mut cluster, 2, 2);
     assert!(
         matches!(&refused, ClusterOutcome::Refused { reason, .. } if reason.contains("install")),
         "{refused:?}"
     );
     assert_eq!(
-        join(&mut cluster, 2, 2),
+        join(&mut cluster, 2, 3),
         ClusterOutcome::Admitted(NodeId(12))
     );
 }
@@ -495,7 +495,7 @@ fn the_first_rotation_that_keeps_counts_pins_the_pepper_before_it() {
 }
 
 #[test]
-fn a_rotation_without_kept_counts_is_written_as_in_the_first_release() {
+fn a_stored_rotation_without_kept_counts_keeps_its_bytes() {
     let written = concat!(
         r#"{"replace_secrets":{"ca_certificate":"a","ca_key":"a","pepper":"a","#,
         r#""secrets":{"gossip":"a","tickets":"a"}}}"#

@@ -7,7 +7,7 @@ use model::{
     Change, Config, Name, Op, PolicyCatalog, Violation,
     check::{NeedsAdmin, VIOLATIONS_MAX},
     cluster::ClusterChange,
-    feature::{FEATURE_LEVEL, FeatureLevel, KEPT_COUNTS_LEVEL, supported_level},
+    feature::{FEATURE_LEVEL, FeatureLevel, supported_level},
     schema::Marks,
 };
 use raft::{Admission, Command};
@@ -115,7 +115,7 @@ impl Admission for Checks {
                 marks.feature_level(&change.ops)
             }
             Command::Cluster(change) => cluster_change_level(change),
-            Command::Usage(_) => FeatureLevel::first_release(),
+            Command::Usage(_) => FeatureLevel::base(),
         }
     }
 }
@@ -129,19 +129,13 @@ fn cluster_change_level(change: &ClusterChange) -> FeatureLevel {
         }
         // A new cluster has no older members, and so never waits for a member that is off.
         ClusterChange::Form { .. } => FeatureLevel::from_number(supported_level().into()),
-        ClusterChange::ReplaceSecrets {
-            keeps_counts: true, ..
-        } => FeatureLevel::from_number(KEPT_COUNTS_LEVEL.into()),
         ClusterChange::RaiseFeatureLevel { level } => FeatureLevel::from_number((*level).into()),
         ClusterChange::Admit { .. }
         | ClusterChange::Update { .. }
         | ClusterChange::Remove { .. }
         | ClusterChange::Evict { .. }
         | ClusterChange::Release { .. }
-        | ClusterChange::ReplaceSecrets {
-            keeps_counts: false,
-            ..
-        }
+        | ClusterChange::ReplaceSecrets { .. }
         | ClusterChange::PutJoinToken { .. }
         | ClusterChange::DeleteJoinToken { .. }
         | ClusterChange::PutAdminToken { .. }
@@ -163,7 +157,7 @@ fn cluster_change_level(change: &ClusterChange) -> FeatureLevel {
         | ClusterChange::DeleteUsage { .. }
         | ClusterChange::ServeOnAllNodes { .. }
         | ClusterChange::SetDefaultGuard { .. }
-        | ClusterChange::SetCanary { .. } => FeatureLevel::first_release(),
+        | ClusterChange::SetCanary { .. } => FeatureLevel::base(),
     }
 }
 
@@ -329,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreadable_stored_object_is_named_kept_and_never_served_until_its_repair() {
+    fn a_stored_object_that_cannot_be_served_is_named_and_kept_until_its_repair() {
         let catalog = policies_standard::standard();
         let compiled = CompiledConfig::new(catalog.clone());
         let name = Name::new("old").unwrap();

@@ -1,13 +1,18 @@
-//! Checks whether the data plane uses the newest config.
+//! Checks whether the data plane serves all of the newest config.
 
-use std::time::{Duration, Instant};
-
-use model::{
-    Revision,
-    api::{FoundProblem, ProblemKind},
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
 };
 
-use super::{CheckContext, Doctor};
+use gateway_proxy::{Catalog, CompiledConfig, Gateway};
+use model::{
+    Dependencies, Kind, Name, Revision, Violation,
+    api::{FoundProblem, ProblemKind},
+    credential,
+};
+
+use super::{CheckContext, Doctor, ROUTES_MAX, stored::PROBLEMS_MAX};
 use crate::{
     cluster::handle::ClusterHandle,
     node::{Node, served::Served},
@@ -57,10 +62,85 @@ pub(super) fn track_lag(doctor: &Doctor, node: &Node, cluster: &ClusterHandle) -
 }
 
 pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let overdue_revision = track_lag(context.doctor, context.node, context.cluster);
-    let installed = *context.node.installed.borrow();
+    let node = context.node;
+    let overdue_revision = track_lag(context.doctor, node, context.cluster);
+    let installed = node.with_gateway(Gateway::installed).ok();
+    let (violations, panic_location) = installed
+        .map(|installed| installed.borrow().clone())
+        .map(|installed| (installed.violations, installed.panic_location))
+        .unwrap_or_default();
+    let revision = *node.installed.borrow();
 
-    let (what, next) = match (panic_location(context.node), overdue_revision) {
+    let mut problems = Vec::new();
+    if violations.is_empty() {
+        problems.extend(describe_lag(revision, overdue_revision, panic_location));
+    }
+    for violation in violations.iter().take(PROBLEMS_MAX) {
+        let fault = "keeps this node from installing the config";
+        problems.push(describe_object(violation, fault, effect_of_lag(revision)));
+    }
+    if let Ok(compiled) = node.with_gateway(Gateway::compiled_config) {
+        problems.extend(describe_closed(&compiled, &node.catalog));
+    }
+    problems
+}
+
+/// Returns a problem for each object that the installed config leaves out.
+fn describe_closed(compiled: &CompiledConfig, catalog: &Catalog) -> Vec<FoundProblem> {
+    let config = compiled.config();
+    let mut problems = Vec::new();
+    for (object, violations) in compiled.closed_objects().into_iter().take(PROBLEMS_MAX) {
+        let Some(violation) = violations.first() else {
+            continue;
+        };
+        let kind = object.0;
+        let changed = BTreeSet::from([object]);
+        let routes = Dependencies::affected(Kind::Route, changed, [config; 2], catalog);
+        let clients = match kind {
+            Kind::TcpRoute => "lose their connections on this route",
+            _ if routes.is_empty() => "are served without it",
+            _ => "get 503 on the routes that use it",
+        };
+        let routes: Vec<Name> = routes.into_iter().take(ROUTES_MAX).collect();
+        problems.push(FoundProblem {
+            routes,
+            ..describe_object(violation, "can't be served", clients)
+        });
+    }
+    problems
+}
+
+fn describe_object(violation: &Violation, fault: &str, clients: &str) -> FoundProblem {
+    // Hide credentials, because read-only users and webhooks also see the problems.
+    let message = credential::hide_in_urls(&violation.message);
+    let what = format!("{} {fault}: {message}", violation.path);
+    let next = "correct or delete the object, or install a version that can read it";
+    FoundProblem::new(
+        ProblemKind::ConfigStuck,
+        &violation.path,
+        what,
+        clients,
+        next,
+    )
+    .critical()
+}
+
+/// Describes what clients get from a node that stays at this revision.
+fn effect_of_lag(installed: Revision) -> &'static str {
+    if installed == Revision::default() {
+        "get 503 on all routes of this node"
+    } else {
+        "are served with an outdated config by this node"
+    }
+}
+
+/// Returns a problem if installing a config has panicked, or if a revision is overdue.
+fn describe_lag(
+    installed: Revision,
+    overdue_revision: Option<Revision>,
+    panic_location: Option<String>,
+) -> Option<FoundProblem> {
+    let (what, next) = match (panic_location, overdue_revision) {
         (Some(location), _) => (
             format!(
                 "the node serves clients with revision {installed}, because installing a newer \
@@ -80,16 +160,14 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
                  shows the changes after {installed}"
             ),
         ),
-        (None, None) => return Vec::new(),
+        (None, None) => return None,
     };
-    let clients = "are served with an outdated config by this node";
-    vec![FoundProblem::new(
-        ProblemKind::ConfigStuck,
-        "",
-        what,
-        clients,
-        next,
-    )]
+    let clients = effect_of_lag(installed);
+    let problem = FoundProblem::new(ProblemKind::ConfigStuck, "", what, clients, next);
+    if installed == Revision::default() {
+        return Some(problem.critical());
+    }
+    Some(problem)
 }
 
 /// Reports the errors of the files that `gwnode serve` follows.
@@ -108,12 +186,6 @@ pub(super) fn check_served_files(context: &CheckContext<'_>) -> Vec<FoundProblem
         "are served with the last good config",
         next,
     )]
-}
-
-/// Returns where the installation of the newest config has panicked, if it has.
-fn panic_location(node: &Node) -> Option<String> {
-    let installed = node.with_gateway(gateway_proxy::Gateway::installed).ok()?;
-    installed.borrow().panic_location.clone()
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use limits::{Evictions, PolicyId, Timestamp};
 use model::{
     Config, Usage,
     api::{FoundProblem, ProblemKind},
-    usage::{KEYS_MAX, capacity},
+    usage::KEYS_MAX,
 };
 
 use super::CheckContext;
@@ -23,34 +23,23 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
     let mut problems = Vec::from_iter(evicting);
 
     let usage = context.cluster.consensus.usage().borrow().clone();
-    let level = context
-        .cluster
-        .consensus
-        .cluster()
-        .borrow()
-        .feature_level
-        .level;
-    problems.extend(describe_full_quotas(&usage, &config, capacity(level)));
+    problems.extend(describe_full_quotas(&usage, &config));
     problems
 }
 
 /// Returns a problem if the store has no room for further keys of a quota.
-fn describe_full_quotas(usage: &Usage, config: &Config, capacity: usize) -> Option<FoundProblem> {
+fn describe_full_quotas(usage: &Usage, config: &Config) -> Option<FoundProblem> {
     if usage.key_count() < INVENTED_KEYS_MAX {
         return None;
     }
-    let room = Room::new(usage, config, capacity, None);
+    let room = Room::new(usage, config, KEYS_MAX, None);
     let policies = Vec::from_iter(BTreeSet::from_iter(room.full_policies()));
     if policies.is_empty() {
         return None;
     }
 
-    let mut next_step = "gwctl usage. Count quotas by something that clients can't invent, such \
-                         as the consumer"
-        .to_owned();
-    if capacity < KEYS_MAX {
-        next_step.push_str(". For a larger store: gwctl cluster raise-level");
-    }
+    let next_step = "gwctl usage. Count quotas by something that clients can't invent, such as the \
+                     consumer";
     Some(FoundProblem::new(
         ProblemKind::LimitKeysFull,
         "quotas",

@@ -1,14 +1,14 @@
-//! Finds stored objects that this release would refuse: they use a removed feature, or fail a check
-//! that an older release did not have (docs/adr/0124).
+//! Finds stored objects that are served, but fail a check that an older release did not have
+//! (docs/adr/0124).
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use gateway_proxy::{Catalog, Gateway};
+use gateway_proxy::{Catalog, CompiledConfig, Gateway};
 use model::{
-    Change, Config, Kind, Name, Op, Revision, Violation,
+    Change, Kind, Name, Op, Revision, Violation,
     api::{FoundProblem, ProblemKind},
     check::{VIOLATIONS_MAX, exceeds_regex_budget},
-    credential, removed,
+    credential,
 };
 use parking_lot::Mutex;
 
@@ -31,7 +31,7 @@ const KINDS: [Kind; 12] = [
     Kind::Team,
 ];
 /// The maximum number of problems. Further ones appear when these are solved.
-const PROBLEMS_MAX: usize = 20;
+pub(super) const PROBLEMS_MAX: usize = 20;
 /// How long a report waits for the check. A slower check continues, for a later report.
 const WAIT_MAX: Duration = Duration::from_millis(500);
 
@@ -78,7 +78,7 @@ impl StoredObjects {
         let catalog = node.catalog.clone();
         let problems = self.problems.clone();
         let checking = panics::spawn_blocking(move || {
-            match panics::catch(|| progress.advance(&catalog, compiled.config())) {
+            match panics::catch(|| progress.advance(&catalog, &compiled)) {
                 Ok(current) => *problems.lock() = current,
                 Err(panic) => panic.report(panics::Operation::Check),
             }
@@ -93,8 +93,10 @@ impl Progress {
         changed > self.revision || self.refused.contains(&(kind, name.clone()))
     }
 
-    /// Checks the objects that have changed or were refused. Returns all problems of `config`.
-    fn advance(&mut self, catalog: &Catalog, config: &Config) -> Vec<FoundProblem> {
+    /// Checks the objects that have changed or were refused. Returns all problems of the config.
+    fn advance(&mut self, catalog: &Catalog, compiled: &CompiledConfig) -> Vec<FoundProblem> {
+        let config = compiled.config();
+        let closed = compiled.closed_objects();
         let last = std::mem::take(self);
         self.revision = config.revision;
 
@@ -104,7 +106,6 @@ impl Progress {
             .iter()
             .any(|(name, entry)| last.is_due(Kind::Certificate, name, entry.changed));
 
-        let mut problems = Vec::new();
         // The objects are validated as one change that puts them again. It is never applied.
         let mut change = Change::default();
         for kind in KINDS {
@@ -124,12 +125,8 @@ impl Progress {
                     continue;
                 }
 
-                if let Some(usage) = removed::find_stored(kind, &name, &stored.doc) {
-                    problems.push(describe_violation(
-                        &usage.violation,
-                        "uses a feature that was removed",
-                        usage.effect,
-                    ));
+                // An object that can't be served is a problem of its own.
+                if closed.contains_key(&(kind, name.clone())) {
                     self.refused.insert((kind, name));
                 } else {
                     change.ops.push(Op::Put {
@@ -143,15 +140,7 @@ impl Progress {
 
         let violations = admission::stored_violations(catalog, config, &change);
         self.remember_refused(&change, &violations);
-        for violation in &violations {
-            let clients =
-                "are served as before, which may differ from what the config seems to say";
-            problems.push(describe_violation(
-                violation,
-                "is stored, but would now be refused",
-                clients,
-            ));
-        }
+        let problems: Vec<FoundProblem> = violations.iter().map(describe_violation).collect();
         // The subject is a path, in which the name follows the kind.
         take_in_turns(problems, PROBLEMS_MAX, config, |problem| {
             problem.subject.split_once('.').unwrap_or_default().1
@@ -174,8 +163,9 @@ impl Progress {
     }
 }
 
-fn describe_violation(violation: &Violation, fault: &str, clients: &str) -> FoundProblem {
-    let what = format!("{} {fault}", violation.path);
+fn describe_violation(violation: &Violation) -> FoundProblem {
+    let what = format!("{} is stored, but would now be refused", violation.path);
+    let clients = "are served as before, which may differ from what the config seems to say";
     // Hide credentials, because read-only users and webhooks also see the problems.
     let next = credential::hide_in_urls(&violation.message);
     FoundProblem::new(
@@ -189,10 +179,16 @@ fn describe_violation(violation: &Violation, fault: &str, clients: &str) -> Foun
 
 #[cfg(test)]
 mod tests {
-    use gateway_proxy::CompiledConfig;
-    use model::document::Document;
+    use model::{Config, document::Document};
 
     use super::*;
+
+    /// Installs the config, and returns its problems.
+    fn advance(progress: &mut Progress, config: &Config) -> Vec<FoundProblem> {
+        let catalog = policies_standard::standard();
+        let compiled = CompiledConfig::new(catalog.clone()).install(config);
+        progress.advance(&catalog, &compiled.unwrap())
+    }
 
     /// Returns the change that applies a document with two routes, which have these prefixes.
     fn change(config: &Config, admin: &str, shop: &str) -> Change {
@@ -218,7 +214,7 @@ routes:
         let mut config = Config::default();
         config.apply(&Document::read(&text).unwrap().change(&config));
 
-        let problems = Progress::default().advance(&policies_standard::standard(), &config);
+        let problems = advance(&mut Progress::default(), &config);
         for object in ["policies.p.", "routes.r."] {
             assert!(problems.iter().any(|one| one.subject.starts_with(object)));
         }
@@ -229,8 +225,7 @@ routes:
         let catalog = policies_standard::standard();
         let mut progress = Progress::default();
         let mut subjects = |config: &Config| -> Vec<String> {
-            progress
-                .advance(&catalog, config)
+            advance(&mut progress, config)
                 .into_iter()
                 .map(|problem| problem.subject)
                 .collect()
@@ -238,11 +233,6 @@ routes:
 
         let mut config = Config::default();
         config.apply(&change(&config, "/admin/*", "/shop"));
-        assert!(
-            CompiledConfig::new(catalog.clone())
-                .install(&config)
-                .is_ok()
-        );
         assert_eq!(subjects(&config), ["routes.admin.match[0].path.prefix"]);
 
         let other = change(&config, "/admin/*", "/store");

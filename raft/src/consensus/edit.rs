@@ -57,7 +57,7 @@ pub trait Admission: Send + Sync + 'static {
     /// Returns the feature level needed to read `command`. The leader writes it into the log entry,
     /// so followers don't have to compute it.
     fn feature_level(&self, _command: &Command) -> FeatureLevel {
-        FeatureLevel::first_release()
+        FeatureLevel::base()
     }
 }
 

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use model::{
     Code, NodeId,
     cluster::Cluster,
-    feature::{BASE_LEVEL, FeatureLevel, LEVEL_REFUSAL},
+    feature::{BASE_LEVEL, FeatureLevel},
 };
 use parking_lot::Mutex;
 
@@ -54,7 +54,7 @@ impl Levels {
             .retain(|node, _| *node == self.me || is_member(*node));
     }
 
-    /// True if a node is known to support the level. Every supported version has [`BASE_LEVEL`].
+    /// True if a node is known to support the level. The previous release has [`BASE_LEVEL`].
     fn supports(&self, node: NodeId, needed: &FeatureLevel) -> bool {
         self.get(node).unwrap_or(BASE_LEVEL) >= needed.level
     }
@@ -111,7 +111,7 @@ impl Levels {
         }
 
         let reason = format!(
-            "{LEVEL_REFUSAL} {} on every node: {}",
+            "this change needs version {} on every node: {}",
             needed.version,
             remedies.join("; ")
         );
@@ -140,14 +140,14 @@ mod tests {
         let nodes = nodes.iter().map(|id| (NodeId(*id), node(id))).collect();
         Cluster {
             nodes,
-            feature_level: FeatureLevel::first_release(),
+            feature_level: FeatureLevel::base(),
             ..Cluster::default()
         }
     }
 
     fn later_release() -> FeatureLevel {
         FeatureLevel {
-            level: 3,
+            level: 4,
             version: "7.2.0".into(),
         }
     }
@@ -163,16 +163,16 @@ mod tests {
     #[test]
     fn a_feature_waits_until_every_member_supports_it() {
         let mut cluster = cluster(&[1, 2, 3]);
-        let levels = Levels::new(NodeId(1), 3);
-        levels.set(NodeId(2), 2);
+        let levels = Levels::new(NodeId(1), 4);
+        levels.set(NodeId(2), 3);
         assert_eq!(
             refusal(&levels, &cluster),
             "this change needs version 7.2.0 on every node: upgrade node n2; start or remove node \
              n3, whose version is not known"
         );
 
-        levels.set(NodeId(2), 3);
-        levels.set(NodeId(3), 3);
+        levels.set(NodeId(2), 4);
+        levels.set(NodeId(3), 4);
         assert_eq!(refusal(&levels, &cluster), "");
         // A removed node may still be needed to commit entries.
         cluster.leaving.insert(NodeId(4), String::new());
@@ -186,31 +186,31 @@ mod tests {
     #[test]
     fn a_feature_that_was_used_never_waits_again() {
         let mut cluster = cluster(&[1, 2]);
-        let levels = Levels::new(NodeId(1), 3);
+        let levels = Levels::new(NodeId(1), 4);
         assert!(refusal(&levels, &cluster).contains("node n2"));
         cluster.feature_level = later_release();
         assert_eq!(refusal(&levels, &cluster), "");
     }
 
     #[test]
-    fn a_cluster_at_level_1_takes_changes_while_members_are_down() {
+    fn the_base_level_waits_for_no_member_that_is_down() {
         let mut cluster = cluster(&[1, 2, 3]);
-        cluster.feature_level.level = 1;
+        cluster.feature_level.level = BASE_LEVEL - 1;
         cluster.leaving.insert(NodeId(4), String::new());
 
         let levels = Levels::new(NodeId(1), BASE_LEVEL);
-        let needed = FeatureLevel::first_release();
+        let needed = FeatureLevel::base();
         assert!(levels.check(&needed, &cluster).is_ok());
     }
 
     #[test]
     fn a_downgrade_counts_and_only_other_nodes_are_forgotten() {
-        let levels = Levels::new(NodeId(1), 3);
+        let levels = Levels::new(NodeId(1), 4);
         for (node, level) in [(2, 3), (2, 2), (3, 3)] {
             levels.set(NodeId(node), level);
         }
         levels.retain(|node| node == NodeId(2));
         let known = [1, 2, 3].map(|node| levels.get(NodeId(node)));
-        assert_eq!(known, [Some(3), Some(2), None]);
+        assert_eq!(known, [Some(4), Some(2), None]);
     }
 }

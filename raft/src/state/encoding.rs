@@ -31,7 +31,7 @@ fn further_parts(kind: Kind, doc: &[u8]) -> impl Iterator<Item = (usize, &[u8])>
 
 /// The size of an object's name and document, or 0 if the object does not exist.
 fn object_bytes(name: &Name, stored: Option<&StoredObject>) -> u64 {
-    stored.map_or(0, |stored| name.as_str().len() + stored.doc.len()) as u64
+    stored.map_or(0, |stored| name.as_str().len() + stored.original().len()) as u64
 }
 
 impl State {
@@ -55,12 +55,12 @@ impl State {
             let key_of_part = |number| key(PART, &part_key(&object, number));
             // Delete all old parts first, because the new document may have fewer.
             if let Some(old) = &old {
-                for (number, _) in further_parts(kind, &old.doc) {
+                for (number, _) in further_parts(kind, old.original()) {
                     steps.push(Step::Delete(key_of_part(number)));
                 }
             }
             if let Some(stored) = &stored {
-                for (number, part) in further_parts(kind, &stored.doc) {
+                for (number, part) in further_parts(kind, stored.original()) {
                     steps.push(Step::set(key_of_part(number), Some(part)));
                 }
             }
@@ -171,7 +171,7 @@ impl State {
 
         let object = record::decode(payload)?;
         let doc = self.take_document(key, &object)?;
-        let stored = stored_object(ObjectRecord { doc, ..object });
+        let stored = stored_object(kind, ObjectRecord { doc, ..object });
         self.object_bytes += object_bytes(&name, Some(&stored));
         self.config.insert(kind, name, stored);
         Ok(())
@@ -195,21 +195,14 @@ impl State {
         }
 
         for kind in Kind::ALL {
-            // Objects that this build can't parse belong to the state too.
-            let unreadable = self
-                .config
-                .unreadable
-                .keys()
-                .filter(|(object_kind, _)| *object_kind == kind)
-                .map(|(_, name)| name.clone());
             // Every name sorts after the empty string.
-            for name in self.config.names_after(kind, "").chain(unreadable) {
+            for name in self.config.names_after(kind, "") {
                 let Some(stored) = self.config.get(kind, &name) else {
                     continue;
                 };
                 let object = object_key(kind, &name);
                 // The parts come first, because loading the object consumes them.
-                for (number, part) in further_parts(kind, &stored.doc) {
+                for (number, part) in further_parts(kind, stored.original()) {
                     emit(PART, &part_key(&object, number), part)?;
                 }
                 let payload = object_record(kind, &stored).encode_to_vec();
@@ -243,31 +236,23 @@ pub(super) fn read_name(bytes: &[u8]) -> Result<Name, BadRecord> {
 }
 
 /// Returns the object in a record that has its whole document.
-pub(crate) fn stored_object(record: ObjectRecord) -> StoredObject {
+pub(crate) fn stored_object(kind: Kind, record: ObjectRecord) -> StoredObject {
     let created = Revision(record.created);
     let changed = Revision(record.changed);
-    StoredObject {
-        created,
-        changed,
-        doc: record.doc.into(),
-    }
+    StoredObject::new(kind, created, changed, record.doc.into())
 }
 
-/// Returns the record of an object, with the first part of its document.
+/// Returns the record of an object, with the first part of its original document.
 pub(crate) fn object_record(kind: Kind, stored: &StoredObject) -> ObjectRecord {
-    let StoredObject {
-        created,
-        changed,
-        doc,
-    } = stored;
+    let doc = stored.original();
     // `bytes` is the size of the complete document, or 0 if the document is not split.
     let (doc, bytes) = match doc.get(..PART_BYTES) {
         Some(first) if kind.is_stored_in_parts() => (first, doc.len() as u64),
         _ => (&**doc, 0),
     };
     ObjectRecord {
-        created: created.0,
-        changed: changed.0,
+        created: stored.created.0,
+        changed: stored.changed.0,
         doc: doc.to_vec(),
         bytes,
     }

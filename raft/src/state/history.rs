@@ -14,10 +14,10 @@
 
 mod budgets;
 mod controllers;
+pub(super) mod early_entries;
 mod owners;
 mod past;
 mod records;
-mod retention;
 mod sinks;
 mod unconfirmed;
 
@@ -29,16 +29,14 @@ use model::{
     api::Verb,
     config::StoredObject,
     event::{Action, Event, OBJECTS_MAX, Subject},
-    feature::{KEY_CONSUMER_LEVEL, PER_OWNER_LEVEL},
 };
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::records::HistoryKey;
-use self::retention::{PER_ROLE_LEVEL, Pool, Pools};
 pub use self::{owners::BaseCondition, past::Past, unconfirmed::Unconfirmed};
 
 /// How many changes of the config can be undone. As many revisions by controllers are kept in
-/// addition, and from [`PER_OWNER_LEVEL`] on as many changes of only consumers.
+/// addition, and as many changes of only consumers.
 pub const CHANGES_MAX: usize = 1_000;
 /// Maximum total size of old versions, in bytes. The newest change can always be undone.
 const OLD_BYTES_MAX: u64 = 64 << 20;
@@ -65,9 +63,9 @@ pub struct History {
     changes: OrdMap<Revision, u64>,
     /// The size of the old versions of `changes`.
     bytes: u64,
-    /// The events by role, for the limits below [`PER_OWNER_LEVEL`].
-    pools: Pools,
-    /// The events by owner, for the limits from that level on.
+    /// The size of the events, except those of revisions by controllers.
+    event_bytes: u64,
+    /// The events by owner, for their limits.
     budgets: budgets::Budgets,
     /// The newest dropped change of only consumers, by team. The platform has the empty name. This
     /// is a record of its own, because the head has no room for a second list of all teams.
@@ -101,7 +99,7 @@ fn first_key(revision: Revision) -> (Revision, Kind, Name) {
 
 /// Returns the size that an old version counts towards the limit.
 fn old_version_size(name: &Name, stored: Option<&StoredObject>) -> u64 {
-    let doc_len = stored.map_or(0, |stored| stored.doc.len());
+    let doc_len = stored.map_or(0, |stored| stored.original().len());
     OVERHEAD_BYTES + (name.as_str().len() + doc_len) as u64
 }
 
@@ -122,6 +120,11 @@ fn event_size(event: &Event) -> u64 {
         .map(|route| OVERHEAD_BYTES + route.len() as u64)
         .sum();
     EVENT_OVERHEAD_BYTES + text_bytes as u64 + object_bytes + guarded_route_bytes
+}
+
+/// True if the event belongs to the revision of a controller, which has limits of its own.
+fn is_controller_revision(event: &Event) -> bool {
+    event.revision.is_some() && event.is_by_controller()
 }
 
 /// Returns the old version of each object that the operations have really changed.
@@ -173,7 +176,7 @@ impl History {
 
     /// The approximate size of the history.
     pub(crate) fn bytes(&self) -> u64 {
-        self.bytes + self.pools.bytes() + self.by_controllers.bytes()
+        self.bytes + self.event_bytes + self.by_controllers.bytes()
     }
 
     /// All events, the newest first.
@@ -226,7 +229,7 @@ impl History {
                 (_, None) => Verb::Delete,
                 _ => Verb::Update,
             };
-            let consumer = if *kind == Kind::Key && applied.level >= KEY_CONSUMER_LEVEL {
+            let consumer = if *kind == Kind::Key {
                 consumer_of_key(name, before, after)
             } else {
                 None
@@ -270,7 +273,7 @@ impl History {
             after,
             touched,
         );
-        self.forget_deleted_teams(after, applied.level, touched);
+        self.forget_deleted_teams(after, touched);
         self.follow_sinks(after, touched);
     }
 
@@ -296,25 +299,14 @@ impl History {
         };
         touched.push(HistoryKey::Event(number));
 
-        if applied.level >= PER_OWNER_LEVEL {
-            if let Some(budget) = self.budget_of(&event) {
-                self.make_room(budget, config, touched);
-            }
-            self.insert_event(event);
-            self.drop_controller_revisions(touched);
-            return;
+        if applied.level <= early_entries::LEVEL_MAX {
+            return self.add_early_event(event, applied.level, config, touched);
         }
-
-        // Nodes of version 0.3.0 apply the same log, and must drop the same records.
-        let pool = if applied.level >= PER_ROLE_LEVEL {
-            Pool::Role(event.action.role)
-        } else {
-            Pool::All
-        };
+        if let Some(budget) = self.budget_of(&event) {
+            self.make_room(budget, config, touched);
+        }
         self.insert_event(event);
-        self.drop_changes(touched);
         self.drop_controller_revisions(touched);
-        self.drop_excess_events(pool, touched);
     }
 
     fn insert_event(&mut self, event: Event) {
@@ -325,10 +317,17 @@ impl History {
             Some(revision) if event.is_by_controller() => {
                 self.by_controllers.add(revision, event_size(&event))
             }
-            _ => self.pools.insert(&event),
+            _ => self.event_bytes += event_size(&event),
         }
         self.assign_budget(&event);
         self.events.insert(event.number, Arc::new(event));
+    }
+
+    /// Takes an event out of `event_bytes`.
+    fn subtract_size(&mut self, event: &Event) {
+        if !is_controller_revision(event) {
+            self.event_bytes -= event_size(event);
+        }
     }
 
     fn insert_old(
@@ -350,31 +349,6 @@ impl History {
         self.old.insert((revision, kind, name), old);
         if let Some(event) = self.event_of(revision).cloned() {
             self.assign_budget(&event);
-        }
-    }
-
-    /// True if there are too many changes, or they are too large. A single change may have any
-    /// size.
-    fn exceeds_change_limits(&self) -> bool {
-        let count = self.changes.len();
-        count > CHANGES_MAX || (self.bytes > OLD_BYTES_MAX && count > 1)
-    }
-
-    /// Drops the oldest changes until the others are within the limits.
-    fn drop_changes(&mut self, touched: &mut Vec<HistoryKey>) {
-        while self.exceeds_change_limits() {
-            let Some((revision, _)) = self.changes.get_min().copied() else {
-                return;
-            };
-            // The open change must stay revertible.
-            if let Some(open) = self.unconfirmed()
-                && open.revision == revision
-            {
-                return;
-            }
-
-            self.advance_since(revision, touched);
-            self.drop_change(revision, touched);
         }
     }
 
@@ -410,7 +384,7 @@ impl History {
             self.event_of.remove(&revision);
         }
         if let Some(event) = self.events.remove(&number) {
-            self.pools.remove(&event);
+            self.subtract_size(&event);
             self.budgets.remove(&event);
             touched.push(HistoryKey::Event(number));
         }

@@ -191,7 +191,7 @@ mod tests {
                         moves: Vec::new(),
                     }),
                     reverts_unconfirmed: Some(Revision(id)).filter(|at| at.0 > 0),
-                    feature_level: model::feature::FeatureLevel::first_release(),
+                    feature_level: model::feature::FeatureLevel::base(),
                     ..Request::new(
                         &author,
                         Command::Change(Change {

@@ -181,7 +181,7 @@ fn a_restart_neither_loses_nor_brings_back_a_part_of_the_cluster() {
 
     let mut machine = with_sso();
     machine.apply(Request {
-        feature_level: FeatureLevel::first_release(),
+        feature_level: FeatureLevel::base(),
         ..Request::new("test", Command::Usage(Vec::new()))
     });
     for change in [

@@ -430,7 +430,7 @@ async fn a_feature_is_used_once_every_member_supports_it() {
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     assert_eq!(
         first.consensus.cluster().borrow().feature_level,
-        FeatureLevel::first_release()
+        FeatureLevel::base()
     );
     first.stop().await;
 }

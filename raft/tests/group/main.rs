@@ -146,7 +146,7 @@ impl Admission for NoBadNames {
             command => matches!(command, Command::Cluster(ClusterChange::Freeze { .. })),
         };
         if is_new {
-            FeatureLevel::first_release()
+            FeatureLevel::base()
         } else {
             FeatureLevel::default()
         }

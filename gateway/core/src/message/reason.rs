@@ -260,9 +260,10 @@ reasons! {
     /// Next: `/readyz` of the node says why. Let the load balancer check it.
     /// Teams: Ask the platform.
     NoConfig "no_config" "unavailable" Server,
-    /// The route has a policy of a type that was removed.
-    /// Next: Remove the policy from the route. `gwctl doctor` names it. See
-    /// docs/reference/compatibility.md#removed-features.
+    /// The route has a stored policy that this node can't compile, as after the removal of its
+    /// type.
+    /// Next: Correct the policy, or remove it from the route. `gwctl doctor` names it. See
+    /// docs/reference/compatibility.md#objects-that-cant-be-served.
     PolicyRemoved "policy_removed" "unavailable" Server,
     /// A part of the gateway that the request needs is missing. This should not happen.
     /// Next: Please report it.

@@ -6,8 +6,8 @@ use gateway_core::support::{Map, violations::expression_warnings};
 use model::{Config, Name, Violation, document};
 
 use crate::{
-    BuildContext, Catalog, CompiledPolicy, Policy, Purpose, StateMap,
-    catalog::{grouped::GroupedPolicy, removed::RemovedPolicy},
+    BuildContext, Catalog, CompiledPolicy, Purpose, StateMap,
+    catalog::{closed::ClosedPolicy, grouped::GroupedPolicy},
     stats::PolicyStats,
 };
 
@@ -70,8 +70,7 @@ impl<'a> Compiler<'a> {
     /// # Errors
     /// The type is unknown, or the policy's config has errors.
     pub fn build(self, name: &Name, policy: &model::Policy) -> CompileResult {
-        let policy_type = self.catalog.get(&policy.kind);
-        if policy_type.is_none() && !model::removed::is_policy_type(&policy.kind) {
+        let Some(policy_type) = self.catalog.get(&policy.kind) else {
             let type_names: Vec<&str> = self
                 .catalog
                 .iter()
@@ -82,26 +81,41 @@ impl<'a> Compiler<'a> {
                 path: format!("policies.{name}.type"),
                 message,
             }]);
-        }
+        };
 
         let stats = self.previous_stats.cloned().unwrap_or_default();
-        let context = BuildContext {
+        let context = self.context(name, policy, &stats);
+        let build = || (policy_type.build)(policy, policy_type.object_schema(), context);
+        let inner = panics::with_label("policy", || name.as_str(), build)?;
+        Ok(Arc::new(CompiledPolicy::new(
+            inner,
+            Some(policy_type),
+            context,
+        )))
+    }
+
+    /// Returns a stand-in for the policy, which refuses all requests.
+    pub(super) fn build_closed(self, name: &Name, policy: &model::Policy) -> Arc<CompiledPolicy> {
+        let stats = Arc::default();
+        let context = self.context(name, policy, &stats);
+        Arc::new(CompiledPolicy::new(Arc::new(ClosedPolicy), None, context))
+    }
+
+    fn context<'c>(
+        &'c self,
+        name: &'c Name,
+        policy: &'c model::Policy,
+        stats: &'c Arc<PolicyStats>,
+    ) -> BuildContext<'c> {
+        BuildContext {
             name,
             config: self.config,
             group: self.group,
             purpose: self.purpose,
             is_shadow: policy.is_shadow(),
-            stats: &stats,
+            stats,
             fields: &policy.body,
-            compiler: &self,
-        };
-        let inner: Arc<dyn Policy> = match policy_type {
-            Some(policy_type) => {
-                let build = || (policy_type.build)(policy, policy_type.object_schema(), context);
-                panics::with_label("policy", || name.as_str(), build)?
-            }
-            None => Arc::new(RemovedPolicy),
-        };
-        Ok(Arc::new(CompiledPolicy::new(inner, policy_type, context)))
+            compiler: self,
+        }
     }
 }

@@ -91,10 +91,8 @@ impl GroupedPolicy {
         // authentication.
         let runs_early = base.declaration().is_early_limit && by_group.is_empty();
         let stage = match compiler.catalog.get(&policy.kind) {
-            Some(_) if runs_early => Stage::EarlyLimit,
-            Some(policy_type) => policy_type.stage,
-            // A policy of a removed type refuses all requests, and needs no caller for that.
-            None => Stage::EarlyLimit,
+            Some(policy_type) if !runs_early => policy_type.stage,
+            _ => Stage::EarlyLimit,
         };
         Ok(Self {
             version: compute_version(None),
@@ -102,6 +100,17 @@ impl GroupedPolicy {
             by_group,
             stage,
         })
+    }
+
+    /// Returns the stand-in for a stored policy that can't be compiled. It refuses all requests,
+    /// and needs no caller for that.
+    pub fn closed(name: &Name, policy: &model::Policy, compiler: Compiler<'_>) -> Self {
+        Self {
+            base: compiler.build_closed(name, policy),
+            by_group: BTreeMap::new(),
+            version: 0,
+            stage: Stage::EarlyLimit,
+        }
     }
 
     /// Returns the variant for the first of these groups that has one, or else the base policy.

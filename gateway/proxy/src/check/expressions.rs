@@ -51,7 +51,7 @@ fn compile(catalog: &Catalog, config: &Config, kind: Kind, name: &Name) {
             }
         }
         Kind::Sink => {
-            Sinks::default().install(config, catalog.log_fields(), &mut errors);
+            Sinks::default().install(config, catalog.log_fields(), &mut |_, _| {});
         }
         Kind::Sso => {
             for policy_type in catalog.iter() {

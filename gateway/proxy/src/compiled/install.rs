@@ -1,5 +1,6 @@
 //! Creates the next compiled config from the current one. Only their differences are compiled.
 
+mod closed;
 mod proxied;
 mod routes;
 mod stale;
@@ -50,15 +51,32 @@ impl CompiledConfig {
     ///   routes, policies and sinks.
     ///
     /// # Errors
-    /// Returns all violations if any object can't be compiled, or was written by another version.
+    /// Returns the violations of all objects that can't be served, unless `self` has closed them
+    /// already.
     pub fn install(&self, config: &Config) -> Result<CompiledConfig, CompileError> {
+        let next = self.install_closing(config)?;
+        let violations = next.violations_since(self);
+        if !violations.is_empty() {
+            return Err(CompileError {
+                revision: config.revision,
+                violations,
+            });
+        }
+        Ok(next)
+    }
+
+    /// Like [`Self::install`], but an object that can't be served only [closes](closed) its routes.
+    ///
+    /// # Errors
+    /// Returns the violations of the objects without which no request can be served safely.
+    pub(crate) fn install_closing(&self, config: &Config) -> Result<CompiledConfig, CompileError> {
         let mut next = self.clone();
         if config.revision != self.config.revision {
             next.revision_at = Timestamp::now().truncate_to_millis();
         }
 
         let mut violations = Violations::default();
-        report_unreadable(config, &mut violations);
+        let config = &closed::with_stand_ins(config, &mut violations);
 
         let has_new_cluster_secrets = self.config.cluster_secrets != config.cluster_secrets;
         if has_new_cluster_secrets {
@@ -73,7 +91,7 @@ impl CompiledConfig {
         // Each step comes before the objects that refer to its results: certificates, upstreams,
         // sinks, policies, and then routes.
         let renewed_certificates = next.install_certificates(config, &mut violations);
-        let has_removed_upstream = next.install_upstreams(config, &mut violations);
+        let has_removed_upstream = next.install_upstreams(config);
         let outdated_upstreams = upstreams_with_changed_drains_or_leases(&self.config, config);
         next.recompile_named(&outdated_upstreams);
         if !renewed_certificates.is_empty() {
@@ -97,12 +115,13 @@ impl CompiledConfig {
         // Configs share their unchanged maps, so equal pointers prove that nothing has changed.
         let has_changed_sinks = !self.config.sinks.ptr_eq(&config.sinks);
         if has_changed_sinks || !changed_secrets.is_empty() {
-            next.sinks = self
-                .sinks
-                .install(config, self.catalog.log_fields(), &mut violations);
+            let log_fields = self.catalog.log_fields();
+            next.sinks = self.sinks.install(config, log_fields, &mut |name, errors| {
+                next.record_errors(Kind::Sink, name, errors);
+            });
         }
 
-        let has_reordered_policies = next.install_policies(config, &mut violations);
+        let has_reordered_policies = next.install_policies(config);
         if !next.sinks.headers.is_empty() {
             let credential_headers = next.credential_headers();
             next.sinks.hide_credentials(&credential_headers);
@@ -110,10 +129,11 @@ impl CompiledConfig {
 
         next.install_routes(config, &mut violations);
         for (name, entry) in routes_with_secrets(config, &changed_secrets) {
-            next.put_route(name, entry, config, &mut violations);
+            next.put_route(name, entry, config);
         }
 
-        let has_changed_policies = !self.config.policies.ptr_eq(&config.policies);
+        let has_changed_policies =
+            !self.config.policies.ptr_eq(&config.policies) || !self.closed.is_empty();
         let has_changed_rotating_keys = !self.config.rotating_keys.ptr_eq(&config.rotating_keys);
         if has_changed_policies || has_changed_rotating_keys {
             next.install_own_routes(config, &mut violations);
@@ -135,7 +155,8 @@ impl CompiledConfig {
         if has_removed_upstream || has_reordered_policies {
             next.install_dependents(config, &mut violations);
         }
-        next.install_tcp_routes(config, has_removed_upstream, &mut violations);
+        next.install_tcp_routes(config, has_removed_upstream);
+        next.install_closed(config, &mut violations);
         next.keys.update(&self.config.keys, &config.keys);
 
         if !violations.is_empty() {
@@ -243,7 +264,7 @@ impl CompiledConfig {
 
     /// Compiles new and changed upstreams, and removes deleted ones. Returns `true` if an upstream
     /// was deleted.
-    fn install_upstreams(&mut self, config: &Config, violations: &mut Violations) -> bool {
+    fn install_upstreams(&mut self, config: &Config) -> bool {
         let rerouted = self.select_proxied_upstreams(config);
         let mut has_removed_upstream = false;
         let old_specs = self.config.upstreams.clone();
@@ -253,14 +274,7 @@ impl CompiledConfig {
                     has_removed_upstream = true;
                     self.put_upstream(name, None);
                 }
-                Diff::Put(name, _, entry) => {
-                    warn_of_removed_feature(Kind::Upstream, name, &entry.doc);
-                    let old = self.upstreams.get(name).map(|old| &**old);
-                    match self.compile_upstream(name, &entry.spec, old) {
-                        Ok(upstream) => self.put_upstream(name, Some(Arc::new(upstream))),
-                        Err(errors) => violations.extend(errors),
-                    }
-                }
+                Diff::Put(name, _, entry) => self.install_upstream(name, &entry.spec),
             }
         }
 
@@ -268,6 +282,14 @@ impl CompiledConfig {
             self.recompile(|upstream| rerouted.contains(&upstream.name));
         }
         has_removed_upstream
+    }
+
+    /// Compiles and inserts an upstream, or closes it.
+    fn install_upstream(&mut self, name: &Name, spec: &Arc<model::Upstream>) {
+        let old = self.upstreams.get(name).map(|old| &**old);
+        let compiled = self.compile_upstream(name, spec, old);
+        let upstream = self.unless_closed(Kind::Upstream, name, compiled);
+        self.put_upstream(name, upstream.map(Arc::new));
     }
 
     pub(crate) fn compile_upstream(
@@ -310,7 +332,7 @@ impl CompiledConfig {
     ///
     /// Returns `true` if a policy was deleted, or has a new type or stage. This changes the order
     /// of policies in routes.
-    fn install_policies(&mut self, config: &Config, violations: &mut Violations) -> bool {
+    fn install_policies(&mut self, config: &Config) -> bool {
         let mut is_reordered = false;
         let mut stale = policies_with_changed_overrides(&self.config, config);
         let old_specs = self.config.policies.clone();
@@ -321,7 +343,6 @@ impl CompiledConfig {
                     self.policies.remove(name);
                 }
                 Diff::Put(name, old, entry) => {
-                    warn_of_removed_feature(Kind::Policy, name, &entry.doc);
                     let is_retyped = old.is_some_and(|old| old.spec.kind != entry.spec.kind);
                     if is_retyped {
                         // The counters of the earlier type must not be reused.
@@ -334,6 +355,12 @@ impl CompiledConfig {
         }
 
         stale.extend(dependent_policies(&self.catalog, &self.config, config));
+        // The repair of another object may open a closed policy.
+        let closed = self.closed.clone();
+        let closed_policies = closed.keys().filter(|(kind, _)| *kind == Kind::Policy);
+        stale.extend(closed_policies.map(|(_, name)| name));
+
+        let mut results = Vec::new();
         for name in in_build_order(&self.catalog, config, stale) {
             let Some(entry) = config.policies.get(name) else {
                 continue;
@@ -343,13 +370,16 @@ impl CompiledConfig {
                 compiled: Some(&self.policies),
                 ..self.compiler(config)
             };
-            match GroupedPolicy::build(name, &entry.spec, before, compiler) {
-                Ok(policy) => {
-                    is_reordered |= before.is_some_and(|before| before.stage != policy.stage);
-                    self.policies.insert(name.clone(), Arc::new(policy));
-                }
-                Err(errors) => violations.extend(errors),
-            }
+            let (policy, errors) = match GroupedPolicy::build(name, &entry.spec, before, compiler) {
+                Ok(policy) => (policy, Vec::new()),
+                Err(errors) => (GroupedPolicy::closed(name, &entry.spec, compiler), errors),
+            };
+            is_reordered |= before.is_some_and(|before| before.stage != policy.stage);
+            self.policies.insert(name.clone(), Arc::new(policy));
+            results.push((name.clone(), errors));
+        }
+        for (name, errors) in results {
+            self.record_errors(Kind::Policy, &name, errors);
         }
         is_reordered
     }
@@ -415,17 +445,6 @@ impl CompiledConfig {
     }
 }
 
-fn report_unreadable(config: &Config, violations: &mut Violations) {
-    for ((kind, name), unreadable) in &config.unreadable {
-        let message = format!(
-            "was written by another version of the gateway: {}. Replace the object, or install \
-             that version",
-            unreadable.error
-        );
-        violations.add(format!("{}.{name}", kind.plural()), message);
-    }
-}
-
 /// True if both configs share all objects by which callers are identified or revoked.
 fn has_same_callers(old: &Config, new: &Config) -> bool {
     old.keys.ptr_eq(&new.keys)
@@ -443,17 +462,6 @@ fn upstreams_with_changed_drains_or_leases(old: &Config, new: &Config) -> BTreeS
         old.drains.get(name) != new.drains.get(name) || old.leases.get(name) != new.leases.get(name)
     };
     names.filter(differs).cloned().collect()
-}
-
-/// Logs what to change if a stored object uses a feature that a release has removed.
-fn warn_of_removed_feature(kind: Kind, name: &Name, doc: &[u8]) {
-    if let Some(removed) = model::removed::find_stored(kind, name, doc) {
-        tracing::warn!(
-            violation = %removed.violation,
-            clients = removed.effect,
-            "the config uses a removed feature"
-        );
-    }
 }
 
 /// Derives a secret for one purpose. It is the same on all nodes of a cluster.

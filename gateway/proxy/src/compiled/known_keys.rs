@@ -154,11 +154,7 @@ mod tests {
         let doc = format!(
             r#"{{"consumer":"c","digest":"{digest}","hint":"","issued_at_s":{issued_at_s}}}"#
         );
-        let stored = StoredObject {
-            created: Revision(1),
-            changed: Revision(1),
-            doc: doc.as_bytes().into(),
-        };
+        let stored = StoredObject::new(Kind::Key, Revision(1), Revision(1), doc.as_bytes().into());
         config.insert(Kind::Key, Name::new(&format!("k{number}")).unwrap(), stored);
     }
 

@@ -604,11 +604,7 @@ mod tests {
             config.insert(
                 kind,
                 Name::new(name).unwrap(),
-                StoredObject {
-                    created,
-                    changed,
-                    doc: doc.as_bytes().into(),
-                },
+                StoredObject::new(Kind::Route, created, changed, doc.as_bytes().into()),
             );
         }
         CompiledConfig::empty().install(&config).unwrap()

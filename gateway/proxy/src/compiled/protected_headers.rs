@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use gateway_core::message::headers::{self, HopInfo, Trust};
 use http::{HeaderMap, HeaderName};
 use imbl::OrdMap;
-use model::{Config, Name, Owner, Visibility};
+use model::{Config, Kind, Name, Owner, Visibility};
 use policy::Declaration;
 
 use crate::compiled::{Action, CompiledConfig, CompiledRoute, Matched};
@@ -26,6 +26,8 @@ pub(crate) struct ProtectedHeaders {
     /// The kinds of headers for which this node trusts any proxy.
     pub(crate) proxies: Trust,
     set_by_policies: Arc<BTreeSet<SetHeader>>,
+    /// The headers that closed objects may set.
+    set_by_closed: Arc<BTreeSet<SetHeader>>,
     /// The number of routes that set each header.
     set_by_routes: OrdMap<SetHeader, usize>,
 }
@@ -155,6 +157,26 @@ impl ProtectedHeaders {
         self.set_by_policies = Arc::new(set);
     }
 
+    /// Records the headers that these closed objects may set. Their documents can't be understood,
+    /// so each of their texts counts as the name of a header.
+    pub(super) fn set_closed<'o>(
+        &mut self,
+        config: &Config,
+        objects: impl Iterator<Item = &'o (Kind, Name)>,
+    ) {
+        let mut set = BTreeSet::new();
+        for (kind, name) in objects {
+            let Some(stored) = config.get(*kind, name) else {
+                continue;
+            };
+            let owner = config.owner(name.as_str());
+            for text in String::from_utf8_lossy(&stored.doc).split('"') {
+                set.extend(SetHeader::new(owner, text));
+            }
+        }
+        self.set_by_closed = Arc::new(set);
+    }
+
     pub(super) fn add_route(&mut self, route: &CompiledRoute) {
         for header in set_by_route(route) {
             *self.set_by_routes.entry(header).or_insert(0) += 1;
@@ -178,7 +200,10 @@ impl ProtectedHeaders {
         route: &CompiledRoute,
         policies: impl Iterator<Item = &'p Declaration>,
     ) -> bool {
-        if self.set_by_policies.is_empty() && self.set_by_routes.is_empty() {
+        if self.set_by_policies.is_empty()
+            && self.set_by_closed.is_empty()
+            && self.set_by_routes.is_empty()
+        {
             return false;
         }
         // Credentials pass anyway, so listing one can only mean that it must always pass.
@@ -189,7 +214,9 @@ impl ProtectedHeaders {
 
         let is_set_by = |owner: Owner<'_>| {
             let is_named = SetHeader::new(owner, name.as_str()).is_some_and(|header| {
-                self.set_by_policies.contains(&header) || self.set_by_routes.contains_key(&header)
+                self.set_by_policies.contains(&header)
+                    || self.set_by_closed.contains(&header)
+                    || self.set_by_routes.contains_key(&header)
             });
             is_named || (is_credential && self.set_by_policies.contains(&SetHeader::any(owner)))
         };

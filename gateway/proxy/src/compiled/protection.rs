@@ -32,13 +32,16 @@ impl CompiledConfig {
         });
         let policies = matched.policies().filter_map(move |name| {
             let spec = &self.config.policies.get(name)?.spec;
-            let kind = self.catalog.get(&spec.kind)?;
+            // A policy of an unknown type closes its routes.
+            let kind = self.catalog.get(&spec.kind);
+            let protects = kind.is_some_and(|kind| kind.protects);
             // A client gains nothing if it avoids a cache or compression.
-            let is_service = !kind.protects && matches!(kind.stage, Stage::Edge | Stage::Cache);
+            let is_service = !protects
+                && kind.is_some_and(|kind| matches!(kind.stage, Stage::Edge | Stage::Cache));
             let is_required = !matched.route.spec().policies.contains(name);
             (!is_service && !spec.is_shadow()).then_some(Protection {
                 policy: Some(name),
-                is_certain: kind.protects || is_required,
+                is_certain: protects || is_required,
             })
         });
         error.into_iter().chain(policies)

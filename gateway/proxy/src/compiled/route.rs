@@ -3,7 +3,7 @@
 
 mod canary;
 mod conditions;
-pub(crate) mod generated;
+mod generated;
 mod kinds;
 mod rare;
 mod team;

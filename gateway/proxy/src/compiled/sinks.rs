@@ -17,7 +17,7 @@ use gateway_core::{
 };
 use http::{HeaderMap, HeaderName, Uri, header, uri::PathAndQuery};
 use model::{
-    Config, Name, Revision, TextOrSecret,
+    Config, Name, Revision, TextOrSecret, Violation,
     api::ProblemKind,
     sink::{self, Sink, SinkLogs, SinkType},
 };
@@ -103,28 +103,34 @@ impl fmt::Debug for Webhook {
 }
 
 impl Sinks {
-    /// Compiles the sinks of a config. They inherit the queues of the sinks in `self`.
+    /// Compiles the sinks of a config. They inherit the queues of the sinks in `self`. `report` gets
+    /// the errors of each sink, and a sink with any is left out.
     pub(crate) fn install(
         &self,
         config: &Config,
         policy_fields: &[LogField],
-        violations: &mut Violations,
+        report: &mut dyn FnMut(&Name, Vec<Violation>),
     ) -> Self {
         let mut webhooks = Vec::new();
-        for (name, entry) in &config.sinks {
-            if entry.spec.kind == SinkType::Webhook {
-                let webhook = compile_webhook(name, entry.created, &entry.spec, config, violations);
-                webhooks.extend(webhook);
-            }
-        }
-
         let mut queued: Vec<Arc<CompiledSink>> = Vec::new();
         for (name, entry) in &config.sinks {
-            if entry.spec.kind != SinkType::Webhook {
-                let old = self.get(name);
-                let sink = compile(name, &entry.spec, config, policy_fields, old, violations);
-                queued.extend(sink.map(Arc::new));
+            let spec = &entry.spec;
+            let mut errors = Violations::default();
+            if spec.kind == SinkType::Webhook {
+                let webhook = compile_webhook(name, entry.created, spec, config, &mut errors);
+                webhooks.extend(webhook.filter(|_| errors.is_empty()));
+            } else {
+                let sink = compile(
+                    name,
+                    spec,
+                    config,
+                    policy_fields,
+                    self.get(name),
+                    &mut errors,
+                );
+                queued.extend(sink.filter(|_| errors.is_empty()).map(Arc::new));
             }
+            report(name, errors.into_vec());
         }
 
         let trace_percent = queued

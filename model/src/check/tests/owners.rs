@@ -475,13 +475,11 @@ fn each_owner_may_have_the_maximum_number_of_objects() {
             .map(|number| put(kind, &format!("web.s{number}"), &spec))
             .collect();
         let full = with_owners().with_ops(&ops);
-        assert!(!exceeds_shared_counts(&full));
 
         for (name, is_refused) in [("s", false), ("pay.s", false), ("web.s", true)] {
             let one_more = change(&full, vec![put(kind, name, &spec)]);
             let violations = check(&full, &one_more);
             assert_eq!(violations.len(), usize::from(is_refused), "{violations:?}");
-            assert!(exceeds_shared_counts(&full.with_ops(&one_more.ops)));
         }
     }
 }

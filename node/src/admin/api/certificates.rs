@@ -201,11 +201,7 @@ mod tests {
 
         keep_key(
             &mut spec,
-            &StoredObject {
-                created,
-                changed,
-                doc: doc.as_bytes().into(),
-            },
+            &StoredObject::new(Kind::Certificate, created, changed, doc.as_bytes().into()),
         );
         assert_eq!(
             spec,

@@ -400,11 +400,12 @@ mod tests {
     }
 
     fn insert_key(config: &mut Config, id: &str, key: &model::Key) {
-        let stored = model::config::StoredObject {
-            created: model::Revision(1),
-            changed: model::Revision(1),
-            doc: document::canonical(&serde_json::json!(key)),
-        };
+        let stored = model::config::StoredObject::new(
+            Kind::Key,
+            model::Revision(1),
+            model::Revision(1),
+            document::canonical(&serde_json::json!(key)),
+        );
         config.insert(Kind::Key, name(id), stored);
     }
 

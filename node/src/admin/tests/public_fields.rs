@@ -120,11 +120,7 @@ fn each_text_is_known_to_be_public_or_to_be_a_credential() {
 fn policies_and_their_overrides_keep_their_structure() {
     let mut config = Config::default();
     let doc = document::canonical(&json!({"type": "quota"}));
-    let stored = StoredObject {
-        created: Revision(1),
-        changed: Revision(1),
-        doc,
-    };
+    let stored = StoredObject::new(Kind::Policy, Revision(1), Revision(1), doc);
     config.insert(Kind::Policy, Name::new("q").unwrap(), stored);
 
     let edit = json!({"set": {"path": "'%'"}, "rename": {"body": "a"}});

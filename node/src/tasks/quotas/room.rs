@@ -20,7 +20,7 @@ const RESERVED_KEYS: usize = KEYS_MAX / 10;
 /// Decides which new keys enter the store, and which stored keys leave it for them.
 pub(crate) struct Room<'u> {
     config: &'u Config,
-    /// The maximum number of keys at the cluster's feature level.
+    /// The maximum number of keys.
     capacity: usize,
     /// The number of stored keys. Resets can raise it above `capacity`.
     keys: usize,

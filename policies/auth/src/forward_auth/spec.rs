@@ -35,7 +35,7 @@ pub(crate) struct Spec {
     /// Headers to set in the request to the service, also `Host`. The values may have expressions
     /// about `request` in braces. An empty value removes the header.
     #[serde(default)]
-    #[schemars(extend("maxProperties" = 64, "x-text" = "template", "x-level" = 3))]
+    #[schemars(extend("maxProperties" = 64, "x-text" = "template"))]
     service_headers: BTreeMap<String, String>,
     /// Headers to copy from the service's response to the forwarded request. Expressions see them
     /// as `claims`, such as `claims['x-auth-request-user']`. The same headers of the client are

@@ -7,7 +7,7 @@ mod edit;
 use model::{
     Code, Config, Kind, Name, NodeId, Revision, Visibility,
     cluster::{Cluster, ClusterChange, Role},
-    feature::{FeatureLevel, PER_OWNER_LEVEL},
+    feature::FeatureLevel,
 };
 
 use super::{Job, Proposal};
@@ -397,7 +397,7 @@ impl ProjectedState<'_> {
         proposal: &Proposal,
         levels: &Levels,
     ) -> Result<(FeatureLevel, Config), Error> {
-        let mut level = match proposal {
+        let level = match proposal {
             Proposal::Request(request) => self.admission.feature_level(&request.command),
             Proposal::Edit(edit) => edit.feature_level(self.admission),
         };
@@ -407,10 +407,6 @@ impl ProjectedState<'_> {
             Proposal::Request(_) => self.config.clone(),
             Proposal::Edit(edit) => self.check_edit(edit)?,
         };
-        if level.level < PER_OWNER_LEVEL && model::check::exceeds_shared_counts(&config_after) {
-            level = FeatureLevel::from_number(PER_OWNER_LEVEL.into());
-            levels.check(&level, self.cluster)?;
-        }
         Ok((level, config_after))
     }
 }

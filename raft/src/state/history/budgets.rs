@@ -1,5 +1,5 @@
-//! The limits of the history from [`PER_OWNER_LEVEL`](model::feature::PER_OWNER_LEVEL) on. A full
-//! budget drops the oldest record of the owner that has the most in it.
+//! The limits of the history. A full budget drops the oldest record of the owner that has the most
+//! in it.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use model::{Config, Kind, Name, cluster::Role, event::Event};
 
 use super::{
     CHANGES_MAX, EVENT_BYTES_MAX, EVENTS_MAX, History, HistoryKey, OLD_BYTES_MAX, event_size,
-    first_key,
+    first_key, is_controller_revision,
 };
 
 /// Records with common limits. Each event is in one budget, unless it is a controller's revision.
@@ -109,7 +109,7 @@ impl Budgets {
 impl History {
     /// Returns the budget of an event, or `None` for the revision of a controller.
     pub(super) fn budget_of(&self, event: &Event) -> Option<Budget> {
-        if event.revision.is_some() && event.is_by_controller() {
+        if is_controller_revision(event) {
             return None;
         }
         let Some(revision) = event.revision.filter(|revision| self.can_undo(*revision)) else {

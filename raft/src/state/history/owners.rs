@@ -1,7 +1,7 @@
 //! The history as one owner sees it. The changes of other owners neither conflict with its base
 //! revision, nor make that revision too old.
 
-use model::{Config, Kind, Name, Op, Owner, Revision, feature::PER_OWNER_LEVEL, team::TEAMS_MAX};
+use model::{Config, Kind, Name, Op, Owner, Revision, team::TEAMS_MAX};
 
 use super::{History, HistoryKey, Past, first_key};
 use crate::state::EPOCH_STRIDE;
@@ -128,21 +128,11 @@ impl History {
         touched.push(HistoryKey::ConsumersSince);
     }
 
-    /// Keeps the lists of teams small enough for their records. From [`PER_OWNER_LEVEL`] on, a
-    /// deleted team stays while there is room, because a revert may bring it back.
-    pub(super) fn forget_deleted_teams(
-        &mut self,
-        config: &Config,
-        level: u32,
-        touched: &mut Vec<HistoryKey>,
-    ) {
-        let teams = &mut self.head.teams_since;
-        let count = teams.len();
-        if level < PER_OWNER_LEVEL || count > TEAMS_MAX {
-            teams.retain(|team, _| config.teams.contains_key(team));
-        }
-        if teams.len() != count {
-            touched.push(HistoryKey::Head);
+    /// Keeps the lists of teams small enough for their records. A deleted team stays while there is
+    /// room, because a revert may bring it back.
+    pub(super) fn forget_deleted_teams(&mut self, config: &Config, touched: &mut Vec<HistoryKey>) {
+        if self.head.teams_since.len() > TEAMS_MAX {
+            self.forget_changes_of_deleted_teams(config, touched);
         }
 
         // The platform has an entry too.
@@ -150,6 +140,20 @@ impl History {
             self.consumers_since
                 .retain(|team, _| team.is_empty() || config.teams.contains_key(team.as_str()));
             touched.push(HistoryKey::ConsumersSince);
+        }
+    }
+
+    /// Forgets which changes of deleted teams were dropped.
+    pub(super) fn forget_changes_of_deleted_teams(
+        &mut self,
+        config: &Config,
+        touched: &mut Vec<HistoryKey>,
+    ) {
+        let teams = &mut self.head.teams_since;
+        let count = teams.len();
+        teams.retain(|team, _| config.teams.contains_key(team));
+        if teams.len() != count {
+            touched.push(HistoryKey::Head);
         }
     }
 }

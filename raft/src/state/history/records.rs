@@ -120,7 +120,7 @@ impl History {
                 let old = if payload.is_empty() {
                     None
                 } else {
-                    Some(stored_object(record::decode(payload)?))
+                    Some(stored_object(kind, record::decode(payload)?))
                 };
                 self.insert_old(revision, kind, name, old);
             }

@@ -5,20 +5,30 @@ mod undo;
 
 use std::collections::BTreeMap;
 
-use model::{Change, Outcome, Owner, cluster::Role, document, event::Tool};
+use model::{Change, Outcome, Owner, cluster::Role, document, event::Tool, feature::BASE_LEVEL};
 use serde_json::json;
 
 use super::*;
 use crate::Error;
 
 /// A config with its history, to which changes are made directly.
-#[derive(Default)]
 struct Log {
     config: Config,
     history: History,
     touched: Vec<HistoryKey>,
     /// The feature level of the cluster.
     level: u32,
+}
+
+impl Default for Log {
+    fn default() -> Self {
+        Self {
+            config: Config::default(),
+            history: History::default(),
+            touched: Vec::new(),
+            level: BASE_LEVEL,
+        }
+    }
 }
 
 fn name(text: &str) -> Name {
@@ -277,6 +287,7 @@ fn only_objects_in_documents_have_old_versions() {
     let issued = log.change(vec![put(Kind::Key, "k1", 1)]);
     let key = Subject {
         verb: Some(Verb::Create),
+        consumer: Some(name("acme")),
         ..Subject::object(Kind::Key, &name("k1"))
     };
     assert_eq!(log.history.event_of(issued).unwrap().objects, [key]);
@@ -291,8 +302,8 @@ fn only_objects_in_documents_have_old_versions() {
 }
 
 #[test]
-fn from_its_feature_level_on_an_event_names_the_consumer_of_a_key() {
-    for level in [KEY_CONSUMER_LEVEL - 1, KEY_CONSUMER_LEVEL] {
+fn an_event_names_the_consumer_of_a_key_except_in_early_entries() {
+    for level in [early_entries::LEVEL_MAX, BASE_LEVEL] {
         let mut log = Log {
             level,
             ..Log::default()
@@ -305,7 +316,7 @@ fn from_its_feature_level_on_an_event_names_the_consumer_of_a_key() {
             let revision = log.change(vec![op]);
             assert_eq!(
                 log.history.has_changed_key_of(revision, &name("acme")),
-                level == KEY_CONSUMER_LEVEL
+                level == BASE_LEVEL
             );
             assert!(!log.history.has_changed_key_of(revision, &name("other")));
         }
@@ -407,14 +418,14 @@ fn large_events_are_dropped_early_unless_their_change_can_be_undone() {
             &mut log.touched,
         );
     }
-    assert!((EVENT_BYTES_MAX / 2..=EVENT_BYTES_MAX).contains(&log.history.pools.bytes()));
+    assert!((EVENT_BYTES_MAX / 2..=EVENT_BYTES_MAX).contains(&log.history.event_bytes));
     assert!(log.history.event_of(undoable).is_some() && !log.history.events.contains_key(&2));
     assert_eq!(
         log.history
             .events()
             .map(|event| event_size(event))
             .sum::<u64>(),
-        log.history.pools.bytes()
+        log.history.event_bytes
     );
 }
 
@@ -431,11 +442,12 @@ fn large_old_versions_are_dropped_early_but_never_the_newest() {
     };
     log.change(vec![large(1)]);
     log.change(vec![large(2)]);
+    log.change(vec![large(3)]);
     assert_eq!(log.history.since(), Revision(0));
 
-    log.change(vec![large(3)]);
+    log.change(vec![put(Kind::Upstream, "large", 1)]);
     assert_eq!(log.history.since(), Revision(2));
-    assert!(log.past().revert(Revision(3)).is_ok());
+    assert!(log.past().revert(Revision(4)).is_ok());
     assert!(
         log.history.event_of(Revision(1)).is_some(),
         "the event stays"
@@ -578,7 +590,7 @@ fn from_its_feature_level_on_a_role_displaces_only_its_own_events() {
         history.add_event(&applied, (Vec::new(), 0), None, &config, &mut Vec::new());
     };
 
-    for level in [1, PER_ROLE_LEVEL] {
+    for level in [1, 2] {
         // The events of the operator exceed the limit in bytes.
         for (role, message_bytes) in [
             (None, 0),
@@ -593,11 +605,7 @@ fn from_its_feature_level_on_a_role_displaces_only_its_own_events() {
             }
             add(&mut history, Some(Role::Admin), level, 0);
 
-            assert_eq!(
-                history.events.contains_key(&1),
-                level == PER_ROLE_LEVEL,
-                "{role:?}"
-            );
+            assert_eq!(history.events.contains_key(&1), level == 2, "{role:?}");
             assert!(!history.events.contains_key(&2), "{role:?}");
         }
     }

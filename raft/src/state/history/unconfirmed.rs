@@ -139,10 +139,9 @@ impl History {
                 Some(report) => report.clone(),
                 None => by_person(&request.author, open.revision),
             };
-            // Attach the report to the event of the change. That changes the event's size in its
-            // pools.
+            // Attach the report to the event of the change. That changes the event's size.
             let mut event = Event::clone(event);
-            self.pools.remove(&event);
+            self.subtract_size(&event);
             event.action.guard = Some(Box::new(report));
             touched.push(HistoryKey::Event(event.number));
             self.insert_event(event);

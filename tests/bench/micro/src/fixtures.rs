@@ -49,11 +49,7 @@ pub(crate) fn header_map(lines: &[(&'static str, &'static str)]) -> HeaderMap {
 pub(crate) fn put(config: &mut Config, kind: Kind, name: &str, spec: &Value) {
     config.revision = config.revision.next();
     let doc = model::document::canonical(spec);
-    let stored = StoredObject {
-        created: config.revision,
-        changed: config.revision,
-        doc,
-    };
+    let stored = StoredObject::new(kind, config.revision, config.revision, doc);
     config.insert(kind, name.parse::<Name>().expect("a name"), stored);
 }
 

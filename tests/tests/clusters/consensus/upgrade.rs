@@ -140,75 +140,25 @@ fn a_new_feature_waits_for_the_last_node_and_until_then_all_can_go_back() {
 }
 
 #[test]
-fn counts_are_kept_from_level_3_on_which_the_upgrade_alone_does_not_raise() {
-    let name = "PHALANX_FEATURE_LEVEL";
-    let environment = BTreeMap::from([(name.to_owned(), "2".to_owned())]);
-    let mut cluster = Cluster::form_of(gwnode(), environment, 3);
-    let upgrade = |cluster: &mut Cluster, index: usize| {
-        let node = &mut cluster.nodes[index];
-        assert!(node.stop().success(), "the node shuts down gracefully");
-        node.environment.remove(name);
-        node.start();
-        until_true("the node is ready", || cluster.admin(index).is_ready());
-    };
-    let rotate = |cluster: &Cluster| {
-        cluster
-            .admin(0)
-            .must("POST", "/v1/cluster/rotate-secrets", &Value::Null)
-    };
+fn the_upgrade_alone_raises_no_level_and_the_doctor_says_how_to_raise_it() {
+    let mut cluster = Cluster::form_of(gwnode(), BTreeMap::new(), 1);
     let has_note = |cluster: &Cluster| {
         let report = cluster.admin(0).must("GET", "/v1/problems", &Value::Null);
         report["notes"]
             .to_string()
             .contains("gwctl cluster raise-level")
     };
-
-    upgrade(&mut cluster, 0);
-    upgrade(&mut cluster, 1);
-    let rotated = rotate(&cluster);
-    assert_eq!(rotated["keeps_counts"], false);
-    let reason = rotated["counts_lost_reason"].as_str().unwrap();
-    assert!(names_node(reason, cluster.admin(2).id()), "{reason}");
     assert!(!has_note(&cluster));
 
-    upgrade(&mut cluster, 2);
+    replace(&mut cluster, 0, Build::Newer);
     until_true("the doctor says how to raise the level", || {
         has_note(&cluster)
     });
-    assert_eq!(cluster.admin(0).status()["feature_level"], 2);
-    until_true("the leader knows that all nodes are upgraded", || {
-        let answer = cluster
-            .admin(0)
-            .ask("POST", "/v1/cluster/raise-level", &Value::Null);
-        answer.is_ok_and(|answer| answer.status == 204)
-    });
-    assert_eq!(cluster.admin(0).status()["feature_level"], 3);
+    let admin = cluster.admin(0);
+    assert_eq!(admin.status()["feature_level"], FEATURE_LEVEL);
+    admin.must("POST", "/v1/cluster/raise-level", &Value::Null);
+    assert_eq!(admin.status()["feature_level"], FEATURE_LEVEL + 1);
     assert!(!has_note(&cluster));
-    assert_eq!(rotate(&cluster)["keeps_counts"], true);
-}
-
-#[test]
-fn more_schemas_than_one_owner_may_have_need_level_3() {
-    let name = "PHALANX_FEATURE_LEVEL";
-    let environment = BTreeMap::from([(name.to_owned(), "2".to_owned())]);
-    let mut cluster = Cluster::form_of(gwnode(), environment, 1);
-    let schema = json!({"files": {"s.json": r#"{"type": "object"}"#}});
-    cluster.admin(0).must("PUT", "/v1/teams/web", &json!({}));
-    for number in 0..64 {
-        let target = format!("/v1/schemas/web.s{number}");
-        cluster.admin(0).must("PUT", &target, &schema);
-    }
-    let answer = cluster.admin(0).ask("PUT", "/v1/schemas/s", &schema);
-    let refusal = answer.expect("the node responds").json().to_string();
-    assert!(refusal.contains("needs version 0.4.0"), "{refusal}");
-
-    let node = &mut cluster.nodes[0];
-    assert!(node.stop().success(), "the node shuts down gracefully");
-    node.environment.remove(name);
-    node.start();
-    until_true("the node is ready", || cluster.admin(0).is_ready());
-    cluster.admin(0).must("PUT", "/v1/schemas/s", &schema);
-    assert_eq!(cluster.admin(0).status()["feature_level"], 3);
 }
 
 fn an_older_node_can_t_join(cluster: &mut Cluster) {

@@ -9,20 +9,13 @@ use crate::compiled::testing::put;
 fn compiled_config(routes: &[(&str, &str)]) -> CompiledConfig {
     let mut config = Config::default();
     for (name, doc) in routes {
-        let stored = StoredObject {
-            created: Revision(1),
-            changed: Revision(1),
-            doc: doc.as_bytes().into(),
-        };
+        let stored =
+            StoredObject::new(Kind::Route, Revision(1), Revision(1), doc.as_bytes().into());
         config.insert(Kind::Route, Name::new(name).unwrap(), stored);
     }
 
     let doc = r#"{"targets":[{"address":"127.0.0.1:1"}]}"#.as_bytes().into();
-    let upstream = StoredObject {
-        created: Revision(1),
-        changed: Revision(1),
-        doc,
-    };
+    let upstream = StoredObject::new(Kind::Upstream, Revision(1), Revision(1), doc);
     config.insert(Kind::Upstream, Name::new("u").unwrap(), upstream);
     config.revision = Revision(9);
     CompiledConfig::empty().install(&config).unwrap()

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use gateway_core::support::violations::Violations;
-use model::{Config, Entry, Name, Violation, objects::Diff};
+use http::StatusCode;
+use model::{Config, Entry, Kind, Name, Violation, objects::Diff};
 use policy::Catalog;
 
+use super::closed;
 use crate::compiled::{
-    Action, CompiledConfig, CompiledRoute, required,
-    route::{PolicyKinds, generated},
-    tcp::CompiledTcpRoute,
+    Action, CompiledConfig, CompiledRoute, required, route::PolicyKinds, tcp::CompiledTcpRoute,
 };
 
 impl CompiledConfig {
@@ -19,12 +19,12 @@ impl CompiledConfig {
         for item in old.diff(&config.routes) {
             match item {
                 Diff::Removed(name, _) => self.remove_route(name),
-                Diff::Put(name, _, entry) => self.put_route(name, entry, config, violations),
+                Diff::Put(name, _, entry) => self.put_route(name, entry, config),
             }
         }
 
         if self.config.teams.diff(&config.teams).next().is_some() {
-            self.install_teams(config, violations);
+            self.install_teams(config);
         }
 
         let changed_requirements = required::changed(&self.config, config);
@@ -39,22 +39,22 @@ impl CompiledConfig {
                     .iter()
                     .any(|spec| spec.concerns(&entry.spec))
             {
-                self.put_route(name, entry, config, violations);
+                self.put_route(name, entry, config);
             }
         }
     }
 
     /// Installs the host prefixes, and compiles the routes and TCP routes whose namespace has
     /// another team, and the routes that gain or lose a requirement.
-    fn install_teams(&mut self, config: &Config, violations: &mut Violations) {
+    fn install_teams(&mut self, config: &Config) {
         self.router.set_teams(&config.teams);
         for (name, entry) in required::routes_moved_by_teams(&self.config, config) {
-            self.put_route(name, entry, config, violations);
+            self.put_route(name, entry, config);
         }
         for (name, entry) in &config.routes {
             let team = config.team_of_route(name, entry.spec.kubernetes.as_deref());
             if self.routes.get(name).is_some_and(|old| old.team() != team) {
-                self.put_route(name, entry, config, violations);
+                self.put_route(name, entry, config);
             }
         }
         for (name, entry) in &config.tcp_routes {
@@ -85,30 +85,26 @@ impl CompiledConfig {
             let may_be_closed =
                 route.kubernetes().is_some() && matches!(route.action, Action::Respond(_));
             if lacks_upstream || route.has_policies() || may_be_closed {
-                self.put_route(name, entry, config, violations);
+                self.put_route(name, entry, config);
             }
         }
     }
 
-    /// Compiles and inserts a route. An invalid route from Kubernetes does not fail the config. It
-    /// is closed instead, which means that it answers 500.
-    pub(super) fn put_route(
-        &mut self,
-        name: &Name,
-        entry: &Entry<model::Route>,
-        config: &Config,
-        violations: &mut Violations,
-    ) {
+    /// Compiles and inserts a route, or records its errors. An invalid route from Kubernetes has
+    /// none. It answers 500 instead, so that an object in Kubernetes can neither block nor avoid a
+    /// requirement.
+    pub(super) fn put_route(&mut self, name: &Name, entry: &Entry<model::Route>, config: &Config) {
         let mut compiled = compile_route(&self.catalog, name, entry, config);
         if compiled.is_err() && entry.spec.kubernetes.is_some() {
-            let kinds = PolicyKinds::new(&self.catalog, config);
-            compiled = generated::compile_closed(name, entry, &kinds);
+            let status = StatusCode::INTERNAL_SERVER_ERROR;
+            compiled = closed::compile_route(&self.catalog, name, entry, config, status);
         }
+        if let Some(route) = self.unless_closed(Kind::Route, name, compiled) {
+            self.insert_route(name, route);
+        }
+    }
 
-        let mut route = match compiled {
-            Ok(route) => route,
-            Err(more) => return violations.extend(more),
-        };
+    pub(super) fn insert_route(&mut self, name: &Name, mut route: CompiledRoute) {
         // A compiled policy may have another stage than its type. The sort is stable, so the order
         // within a stage stays.
         route
@@ -143,19 +139,15 @@ impl CompiledConfig {
         }
     }
 
-    /// Updates changed TCP routes. If an upstream was deleted, also checks the unchanged routes.
-    pub(super) fn install_tcp_routes(
-        &mut self,
-        config: &Config,
-        has_removed_upstream: bool,
-        violations: &mut Violations,
-    ) {
+    /// Updates changed TCP routes. If an upstream was deleted, also checks the unchanged routes. A
+    /// route without its upstream closes the connections.
+    pub(super) fn install_tcp_routes(&mut self, config: &Config, has_removed_upstream: bool) {
         let old = self.config.tcp_routes.clone();
         for item in old.diff(&config.tcp_routes) {
             match item {
                 Diff::Removed(name, _) => self.tcp.remove(name),
                 Diff::Put(name, _, entry) => {
-                    violations.extend(missing_upstreams(name, &entry.spec, config));
+                    self.check_tcp_route(name, &entry.spec, config);
                     self.warn_of_missing_listeners(name, &entry.spec);
                     self.put_tcp_route(name, entry, config);
                 }
@@ -164,9 +156,13 @@ impl CompiledConfig {
 
         if has_removed_upstream {
             for (name, entry) in &config.tcp_routes {
-                violations.extend(missing_upstreams(name, &entry.spec, config));
+                self.check_tcp_route(name, &entry.spec, config);
             }
         }
+    }
+
+    pub(super) fn check_tcp_route(&mut self, name: &Name, spec: &model::TcpRoute, config: &Config) {
+        self.record_errors(Kind::TcpRoute, name, missing_upstreams(name, spec, config));
     }
 
     fn put_tcp_route(&mut self, name: &Name, entry: &Entry<model::TcpRoute>, config: &Config) {

@@ -9,11 +9,7 @@ use super::*;
 
 fn put(config: &mut Config, kind: Kind, name: &str, doc: &str) {
     config.revision = config.revision.next();
-    let stored = StoredObject {
-        created: Revision(1),
-        changed: config.revision,
-        doc: doc.as_bytes().into(),
-    };
+    let stored = StoredObject::new(kind, Revision(1), config.revision, doc.as_bytes().into());
     config.insert(kind, Name::new(name).unwrap(), stored);
 }
 

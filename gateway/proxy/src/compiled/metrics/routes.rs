@@ -198,11 +198,8 @@ mod tests {
         let doc = format!(
             r#"{{"match":[{{"path":{{"exact":"/{number}"}}}}],"respond":{{"status":200}}}}"#
         );
-        let stored = StoredObject {
-            created: Revision(1),
-            changed: Revision(1),
-            doc: doc.as_bytes().into(),
-        };
+        let stored =
+            StoredObject::new(Kind::Route, Revision(1), Revision(1), doc.as_bytes().into());
         config.insert(Kind::Route, name(number), stored);
     }
 

@@ -1,11 +1,9 @@
 //! The routes that a controller has generated from the Kubernetes Gateway API.
 
-use std::sync::Arc;
-
 use gateway_core::message::matcher::Head;
-use model::{Entry, Name, Objects, Route, Violation, controller::KubernetesOrigin, route::Respond};
+use model::controller::KubernetesOrigin;
 
-use super::{CompiledRoute, PolicyKinds};
+use super::CompiledRoute;
 
 impl CompiledRoute {
     /// Returns the rule in Kubernetes from which the route was generated.
@@ -25,34 +23,6 @@ impl CompiledRoute {
         self.kubernetes()
             .is_none_or(|origin| origin.is_attached(head.arrival.listener, head.host))
     }
-}
-
-/// Compiles a route that answers the requests of a generated route with 500. It replaces a route
-/// that does not fit a requirement, so that an object in Kubernetes can neither block nor avoid
-/// one.
-pub(in crate::compiled) fn compile_closed(
-    name: &Name,
-    entry: &Entry<Route>,
-    kinds: &PolicyKinds<'_>,
-) -> Result<CompiledRoute, Vec<Violation>> {
-    let spec = Arc::new(Route {
-        hosts: entry.spec.hosts.clone(),
-        matches: entry.spec.matches.clone(),
-        raw_path: entry.spec.raw_path,
-        kubernetes: entry.spec.kubernetes.clone(),
-        respond: Some(Box::new(Respond {
-            status: 500,
-            ..Respond::default()
-        })),
-        ..Route::default()
-    });
-    let closed = Entry {
-        created: entry.created,
-        changed: entry.changed,
-        doc: entry.doc.clone(),
-        spec,
-    };
-    CompiledRoute::compile(name, &closed, &Objects::default(), kinds)
 }
 
 #[cfg(test)]

@@ -14,11 +14,12 @@ use super::*;
 use crate::compiled::CompiledConfig;
 
 fn put(config: &mut Config, name: &str, created: u64, doc: &str) {
-    let stored = StoredObject {
-        created: Revision(created),
-        changed: Revision(created),
-        doc: doc.as_bytes().into(),
-    };
+    let stored = StoredObject::new(
+        Kind::Route,
+        Revision(created),
+        Revision(created),
+        doc.as_bytes().into(),
+    );
     config.insert(Kind::Route, Name::new(name).unwrap(), stored);
 }
 

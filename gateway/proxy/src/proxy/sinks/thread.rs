@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, io, rc::Rc, sync::Arc, time::Duration};
 
 use gateway_core::support::timer;
 use journal::DataDir;
-use model::{Name, Revision};
+use model::{Kind, Name, Revision};
 use tokio::{runtime::LocalOptions, sync::mpsc, task::JoinHandle, time::Instant};
 use tokio_util::sync::CancellationToken;
 
@@ -173,7 +173,11 @@ impl Senders {
         if compiled.revision() > Revision::default()
             && let Some(spools) = self.spools.clone()
         {
-            let sinks: Vec<Name> = self.by_sink.keys().cloned().collect();
+            // A closed sink keeps its records until it is corrected.
+            let closed = compiled.closed_objects().into_keys();
+            let closed_sinks =
+                closed.filter_map(|(kind, name)| (kind == Kind::Sink).then_some(name));
+            let sinks: Vec<Name> = self.by_sink.keys().cloned().chain(closed_sinks).collect();
             tokio::task::spawn_blocking(move || disk::remove_orphaned_spools(&spools, &sinks));
         }
     }

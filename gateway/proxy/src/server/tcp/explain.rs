@@ -124,11 +124,7 @@ mod tests {
     fn compiled_config() -> CompiledConfig {
         let mut config = Config::default();
         let mut put = |kind, name: &str, doc: &str| {
-            let stored = StoredObject {
-                created: Revision(1),
-                changed: Revision(1),
-                doc: doc.as_bytes().into(),
-            };
+            let stored = StoredObject::new(kind, Revision(1), Revision(1), doc.as_bytes().into());
             config.insert(kind, Name::new(name).unwrap(), stored);
         };
         put(

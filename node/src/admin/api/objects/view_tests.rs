@@ -11,11 +11,7 @@ fn shows_marker(role: Role, kind: Kind, spec: &Value) -> bool {
         caller: &Caller::new("test", role),
         config: &Config::default(),
     };
-    let stored = StoredObject {
-        doc: document::canonical(spec),
-        created: Revision(1),
-        changed: Revision(1),
-    };
+    let stored = StoredObject::new(kind, Revision(1), Revision(1), document::canonical(spec));
     let object = view.show(kind, &Name::min(), &stored);
     object.spec.to_string().contains("hush")
 }

@@ -12,7 +12,6 @@ use model::{
     event::Action,
     policy::NoPolicyTypes,
     rollout::Canaries,
-    sink::SINKS_MAX,
 };
 use openraft::EntryPayload;
 use tokio::{sync::oneshot, time::Instant};
@@ -30,7 +29,7 @@ const RECORDED: &str = "<recorded>";
 const RETRY: &str = "<retry>";
 const UNCHECKED: &str = "<unchecked>";
 
-/// Refuses the object `invalid`, and panics for `bug`. The object `new` needs level 3.
+/// Refuses the object `invalid`, and panics for `bug`. The object `new` needs level 4.
 struct ByName;
 
 fn has_object(change: &Change, object: &str) -> bool {
@@ -61,14 +60,14 @@ impl Admission for ByName {
     fn feature_level(&self, command: &Command) -> FeatureLevel {
         let level = match command {
             Command::Cluster(ClusterChange::RaiseFeatureLevel { level }) => *level,
-            Command::Change(change) if has_object(change, "new") => 3,
-            _ => 2,
+            Command::Change(change) if has_object(change, "new") => 4,
+            _ => 3,
         };
         FeatureLevel::from_number(level.into())
     }
 }
 
-/// Node 1 of the members 1 to 3, in a cluster at level 2.
+/// Node 1 of the members 1 to 3, in a cluster at level 3.
 struct Leader {
     state: State,
     levels: Levels,
@@ -82,7 +81,7 @@ impl Leader {
     fn new(ops: &[Op]) -> Self {
         let cluster = Cluster {
             nodes: (1..=3).map(|id| (NodeId(id), member(id))).collect(),
-            feature_level: FeatureLevel::first_release(),
+            feature_level: FeatureLevel::base(),
             ..Cluster::default()
         };
         let mut state = State::default();
@@ -92,7 +91,7 @@ impl Leader {
         let dir = tempfile::tempdir().unwrap();
         Self {
             state,
-            levels: Levels::new(NodeId(1), 3),
+            levels: Levels::new(NodeId(1), 4),
             is_overtaken: false,
             storage: Storage::open(&DataDir::plain(dir.path())).unwrap(),
             _dir: dir,
@@ -105,7 +104,7 @@ impl Leader {
 
     fn upgrade_all_members(&self) {
         for id in self.state.cluster.nodes.keys() {
-            self.levels.set(*id, 3);
+            self.levels.set(*id, 4);
         }
     }
 
@@ -301,7 +300,7 @@ fn admit(node: ClusterMember) -> ClusterChange {
         token_id: String::new(),
         token_digest: String::new(),
         node,
-        feature_level: 2,
+        feature_level: 3,
     }
 }
 
@@ -566,8 +565,8 @@ async fn no_address_belongs_to_both_a_member_and_a_floating_ip() {
 
 #[tokio::test]
 async fn a_new_feature_level_waits_for_all_members_and_for_a_node_that_joins() {
-    const TOO_OLD: &str = "Unavailable: this change needs version 0.4.0";
-    let raise = || ClusterChange::RaiseFeatureLevel { level: 3 };
+    const TOO_OLD: &str = "Unavailable: this change needs version 99.0.0";
+    let raise = || ClusterChange::RaiseFeatureLevel { level: 4 };
     let mut leader = Leader::new(&[]);
     leader.assert_alone(raise(), TOO_OLD);
     leader.assert_alone(upstream("new"), TOO_OLD);
@@ -585,23 +584,7 @@ async fn a_new_feature_level_waits_for_all_members_and_for_a_node_that_joins() {
     let jobs = vec![upstream("a").into(), upstream("new").into(), raise().into()];
     let requests = leader.commit(jobs);
     let levels = requests.iter().map(|request| request.feature_level.level);
-    assert_eq!(levels.collect::<Vec<_>>(), [2, 3, 3]);
-}
-
-#[tokio::test]
-async fn more_objects_than_one_owner_may_have_need_the_level_for_owners() {
-    let numbered = |number: usize| sink(&format!("s{number}"), "a", false);
-    let sinks: Vec<Op> = (1..SINKS_MAX).map(numbered).collect();
-    let mut leader = Leader::new(&sinks);
-    leader.assert_batch([
-        (numbered(0).into(), ADMITTED),
-        (numbered(SINKS_MAX).into(), "needs version 0.4.0"),
-    ]);
-
-    leader.upgrade_all_members();
-    let requests = leader.commit(vec![numbered(0).into(), numbered(SINKS_MAX).into()]);
-    let levels = requests.iter().map(|request| request.feature_level.level);
-    assert_eq!(levels.collect::<Vec<_>>(), [2, PER_OWNER_LEVEL]);
+    assert_eq!(levels.collect::<Vec<_>>(), [3, 4, 4]);
 }
 
 #[tokio::test]

@@ -6,13 +6,6 @@ use super::{
 /// More changes than a budget holds.
 const FLOOD: u64 = CHANGES_MAX as u64 + 10;
 
-fn per_owner() -> Log {
-    Log {
-        level: PER_OWNER_LEVEL,
-        ..with_teams()
-    }
-}
-
 fn consumer(object: &str, value: u64) -> Op {
     Op::Put {
         kind: Kind::Consumer,
@@ -45,7 +38,7 @@ fn act(history: &mut History, config: &Config, team: &str) {
     };
     let applied = Applied {
         at_ms: 1,
-        level: PER_OWNER_LEVEL,
+        level: BASE_LEVEL,
         author: "ana",
         action: Some(&action),
     };
@@ -53,8 +46,8 @@ fn act(history: &mut History, config: &Config, team: &str) {
 }
 
 #[test]
-fn from_its_feature_level_on_a_full_history_drops_from_the_owner_that_has_the_most() {
-    for level in [PER_OWNER_LEVEL - 1, PER_OWNER_LEVEL] {
+fn a_full_history_drops_from_the_owner_that_has_the_most_except_for_early_entries() {
+    for level in [early_entries::LEVEL_MAX, BASE_LEVEL] {
         let mut log = Log {
             level,
             ..with_teams()
@@ -65,7 +58,7 @@ fn from_its_feature_level_on_a_full_history_drops_from_the_owner_that_has_the_mo
         }
 
         let past = log.past();
-        let restored = (level == PER_OWNER_LEVEL).then(|| vec![put(Kind::Upstream, "pay.a", 1)]);
+        let restored = (level == BASE_LEVEL).then(|| vec![put(Kind::Upstream, "pay.a", 1)]);
         assert_eq!(past.revert(changed).ok(), restored);
         assert_eq!(past.history.changes.len(), CHANGES_MAX);
         assert!(reason(past.rollback(WEB, changed, &[])).contains("is not known any more"));
@@ -74,7 +67,7 @@ fn from_its_feature_level_on_a_full_history_drops_from_the_owner_that_has_the_mo
 
 #[test]
 fn deleted_teams_do_not_fill_the_history_for_good() {
-    let mut log = per_owner();
+    let mut log = with_teams();
     let changed = log.change(vec![put(Kind::Upstream, "pay.a", 2)]);
     log.change(vec![put(Kind::Upstream, "pay.b", 1)]);
     log.change(vec![put(Kind::Upstream, "pay.c", 1)]);
@@ -94,7 +87,7 @@ fn deleted_teams_do_not_fill_the_history_for_good() {
 
 #[test]
 fn large_changes_displace_only_their_owners_changes() {
-    let mut log = per_owner();
+    let mut log = with_teams();
     let changed = log.change(vec![put(Kind::Upstream, "pay.a", 2)]);
     let padding = "x".repeat(33 << 20);
     let revisions = [1, 2, 3, 4].map(|value| {
@@ -113,7 +106,7 @@ fn large_changes_displace_only_their_owners_changes() {
 #[test]
 fn sign_ups_displace_no_other_change_and_readers_report_the_gap() {
     for (owner, prefix) in [(Owner::Platform, ""), (WEB, "web.")] {
-        let mut log = per_owner();
+        let mut log = with_teams();
         let upstream = format!("{prefix}a");
         let base = log.config.revision;
         let changed = log.change(vec![put(Kind::Upstream, &upstream, 2)]);
@@ -152,7 +145,7 @@ fn sign_ups_displace_no_other_change_and_readers_report_the_gap() {
 
 #[test]
 fn a_revert_never_undoes_a_dropped_change() {
-    let mut log = per_owner();
+    let mut log = with_teams();
     let [untouched, updated, deleted] = ["x", "y", "z"]
         .map(|object| log.change(vec![put(Kind::Upstream, object, 1), consumer(object, 1)]));
     let deletion = Op::Delete {
@@ -172,7 +165,7 @@ fn a_revert_never_undoes_a_dropped_change() {
 
 #[test]
 fn the_objects_of_a_later_team_never_pass_for_the_platforms() {
-    let mut log = per_owner();
+    let mut log = with_teams();
     for value in 2..FLOOD {
         log.change(vec![put(Kind::Upstream, "pay.b", value)]);
     }
@@ -182,7 +175,7 @@ fn the_objects_of_a_later_team_never_pass_for_the_platforms() {
 
 #[test]
 fn the_config_before_the_open_change_stays_known() {
-    let mut log = per_owner();
+    let mut log = with_teams();
     let of_pay = log.change(vec![consumer("pay.c", 1)]);
     let open = Unconfirmed {
         revision: log.change(vec![put(Kind::Upstream, "a", 2)]),
@@ -250,8 +243,8 @@ fn with_gaps_each_answer_is_right_or_an_error_and_a_restart_changes_nothing() {
             .wrapping_add(1_442_695_040_888_963_407);
         (random >> 33) % end
     };
-    let mut log = per_owner();
-    let mut restarting = per_owner();
+    let mut log = with_teams();
+    let mut restarting = with_teams();
     let mut configs = BTreeMap::from([(log.config.revision, log.config.clone())]);
     for value in 2..3_000_u64 {
         let prefix = match below(10) {

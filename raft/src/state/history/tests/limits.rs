@@ -31,32 +31,35 @@ fn add_large_event(history: &mut History, level: u32) -> usize {
 fn large_events_exceed_their_limit_only_while_they_are_recent_and_a_sink_lacks_them() {
     let mut history = History::default();
     for count in 1..=40 {
-        assert_eq!(
-            add_large_event(&mut history, PER_OWNER_LEVEL),
-            count.min(32)
-        );
+        assert_eq!(add_large_event(&mut history, BASE_LEVEL), count.min(32));
     }
     history.head.delivered.insert(name("siem"), 9);
-    assert_eq!(add_large_event(&mut history, PER_OWNER_LEVEL), 32);
-    assert_eq!(add_large_event(&mut history, PER_OWNER_LEVEL), 33);
+    assert_eq!(add_large_event(&mut history, BASE_LEVEL), 32);
+    assert_eq!(add_large_event(&mut history, BASE_LEVEL), 33);
 
     for _ in 0..CHANGES_MAX {
-        add_event(&mut history, PER_OWNER_LEVEL, Role::Viewer, 0);
+        add_event(&mut history, BASE_LEVEL, Role::Viewer, 0);
     }
-    assert_eq!(add_large_event(&mut history, PER_OWNER_LEVEL), 32);
+    assert_eq!(add_large_event(&mut history, BASE_LEVEL), 32);
 }
 
 #[test]
-fn below_the_level_for_owners_the_latest_events_stay_at_any_size() {
+fn for_early_entries_the_latest_events_stay_at_any_size() {
     let mut history = History::default();
     for count in 1..=34 {
-        assert_eq!(add_large_event(&mut history, PER_ROLE_LEVEL), count);
+        assert_eq!(
+            add_large_event(&mut history, early_entries::LEVEL_MAX),
+            count
+        );
     }
 }
 
 #[test]
-fn too_many_bytes_drop_all_changes_but_the_newest() {
-    let mut log = Log::default();
+fn for_early_entries_too_many_bytes_drop_all_changes_but_the_newest() {
+    let mut log = Log {
+        level: early_entries::LEVEL_MAX,
+        ..Log::default()
+    };
     let first = log.change(vec![put(Kind::Upstream, "a", 1)]);
     // This is cheaper than large objects.
     log.history.bytes += 2 * OLD_BYTES_MAX;
@@ -67,7 +70,7 @@ fn too_many_bytes_drop_all_changes_but_the_newest() {
 
 #[test]
 fn too_many_bytes_drop_all_revisions_of_controllers_but_the_newest() {
-    for level in [PER_ROLE_LEVEL, PER_OWNER_LEVEL] {
+    for level in [early_entries::LEVEL_MAX, BASE_LEVEL] {
         let mut log = Log {
             level,
             ..Log::default()
@@ -94,9 +97,9 @@ fn too_many_bytes_drop_all_revisions_of_controllers_but_the_newest() {
 #[test]
 fn deleted_teams_are_forgotten_before_their_lists_outgrow_a_record() {
     for (level, deleted, expected) in [
-        (PER_ROLE_LEVEL, 1, [1, 3]),
-        (PER_OWNER_LEVEL, TEAMS_MAX - 1, [TEAMS_MAX, TEAMS_MAX + 1]),
-        (PER_OWNER_LEVEL, TEAMS_MAX, [1, 2]),
+        (early_entries::LEVEL_MAX, 1, [1, 3]),
+        (BASE_LEVEL, TEAMS_MAX - 1, [TEAMS_MAX, TEAMS_MAX + 1]),
+        (BASE_LEVEL, TEAMS_MAX, [1, 2]),
     ] {
         let mut log = Log {
             level,

@@ -1,4 +1,4 @@
-//! The stand-in for a stored policy whose type a release has removed (ADR 0124).
+//! The stand-in for a stored policy that this build can't compile.
 
 use model::Code;
 
@@ -6,9 +6,9 @@ use crate::{Exchange, Policy, Reason, Refusal, Verdict};
 
 /// Refuses all requests, because a route is never served without a policy that it names.
 #[derive(Debug)]
-pub(super) struct RemovedPolicy;
+pub(super) struct ClosedPolicy;
 
-impl Policy for RemovedPolicy {
+impl Policy for ClosedPolicy {
     fn request(&self, _: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         Err(Refusal::new(
             Code::Unavailable,

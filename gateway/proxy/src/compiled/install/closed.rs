@@ -1,0 +1,201 @@
+//! Confines the harm of a stored object that this build can't parse or compile.
+//!
+//! Such an object is *closed*: the routes that use it answer 503, and all other routes work. A
+//! policy gets a stand-in that refuses all requests. A route gets a stand-in with the same matches,
+//! so that its requests reach no other route. Other objects are left out.
+//!
+//! Why not keep the previous config: a node that starts has none. And a node that stays behind
+//! would lack the protections that later changes add.
+//!
+//! Some objects protect requests that can't be named without reading the object, such as a
+//! requirement or a revocation. A config in which one of them is unreadable is not installed.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use gateway_core::support::violations::Violations;
+use http::StatusCode;
+use model::{
+    Config, Entry, Kind, Name, Objects, Route, Violation, config::UnreadableObject, route::Respond,
+};
+use policy::Catalog;
+use serde_json::{Map, Value};
+
+use crate::compiled::{CompiledConfig, CompiledRoute, route::PolicyKinds};
+
+/// The fields of a route that decide which requests it gets.
+const MATCH_FIELDS: [&str; 4] = ["hosts", "match", "raw_path", "kubernetes"];
+
+impl CompiledConfig {
+    /// Returns the stored objects that can't be served, each with its errors.
+    pub fn closed_objects(&self) -> BTreeMap<(Kind, Name), Vec<Violation>> {
+        let unreadable = self.config.unreadable.iter().map(|(key, object)| {
+            let (kind, name) = key;
+            (key.clone(), vec![describe_unreadable(*kind, name, object)])
+        });
+        self.closed.clone().into_iter().chain(unreadable).collect()
+    }
+
+    /// Returns the errors of the closed objects, except those that `old` has too.
+    pub(crate) fn violations_since(&self, old: &Self) -> Vec<Violation> {
+        let known = old.closed_objects();
+        self.closed_objects()
+            .into_iter()
+            .filter(|(key, errors)| known.get(key) != Some(errors))
+            .flat_map(|(_, errors)| errors)
+            .collect()
+    }
+
+    /// Closes an object that has errors, and opens one that has none.
+    pub(super) fn record_errors(&mut self, kind: Kind, name: &Name, errors: Vec<Violation>) {
+        let key = (kind, name.clone());
+        if errors.is_empty() {
+            self.closed.remove(&key);
+        } else {
+            self.closed.insert(key, errors);
+        }
+    }
+
+    /// Records the result of compiling an object. Returns `None` if the object is closed.
+    pub(super) fn unless_closed<T>(
+        &mut self,
+        kind: Kind,
+        name: &Name,
+        compiled: Result<T, Vec<Violation>>,
+    ) -> Option<T> {
+        let errors = compiled.as_ref().err().cloned().unwrap_or_default();
+        self.record_errors(kind, name, errors);
+        compiled.ok()
+    }
+
+    /// Tries the closed objects again, because the repair of another object may open them. Installs
+    /// the stand-ins for the routes that stay closed, and forgets the deleted objects.
+    pub(super) fn install_closed(&mut self, config: &Config, violations: &mut Violations) {
+        for ((kind, name), _) in &self.closed.clone() {
+            match kind {
+                Kind::Upstream if let Some(entry) = config.upstreams.get(name) => {
+                    self.install_upstream(name, &entry.spec);
+                }
+                Kind::TcpRoute if let Some(entry) = config.tcp_routes.get(name) => {
+                    self.check_tcp_route(name, &entry.spec, config);
+                }
+                Kind::Route if let Some(entry) = config.routes.get(name) => {
+                    self.put_route(name, entry, config);
+                    if self.closed.contains_key(&(*kind, name.clone())) {
+                        let status = StatusCode::SERVICE_UNAVAILABLE;
+                        match compile_route(&self.catalog, name, entry, config, status) {
+                            Ok(route) => self.insert_route(name, route),
+                            Err(errors) => violations.extend(errors),
+                        }
+                    }
+                }
+                // These were tried before the objects that depend on them.
+                Kind::Policy if config.policies.contains_key(name) => {}
+                Kind::Sink if config.sinks.contains_key(name) => {}
+                _ => self.record_errors(*kind, name, Vec::new()),
+            }
+        }
+
+        let objects = self.closed.keys().chain(config.unreadable.keys());
+        let with_headers = objects.filter(|(kind, _)| matches!(kind, Kind::Policy | Kind::Route));
+        self.protected_headers.set_closed(config, with_headers);
+    }
+}
+
+/// Returns the config with a stand-in for each unreadable route. Adds a violation for each
+/// unreadable object that can't be closed.
+pub(super) fn with_stand_ins(config: &Config, violations: &mut Violations) -> Config {
+    let mut served = config.clone();
+    for ((kind, name), object) in &config.unreadable {
+        if *kind == Kind::Route
+            && let Some(entry) = read_stand_in(object)
+        {
+            served.routes.insert(name.clone(), entry);
+        } else if !can_be_left_out(*kind) {
+            violations.extend(vec![describe_unreadable(*kind, name, object)]);
+        }
+    }
+    served
+}
+
+/// True if no request gains access while an object of this kind is missing.
+fn can_be_left_out(kind: Kind) -> bool {
+    match kind {
+        Kind::Upstream
+        | Kind::Policy
+        | Kind::Key
+        | Kind::Secret
+        | Kind::Schema
+        | Kind::RuleSet
+        | Kind::Sink
+        | Kind::FloatingIp
+        | Kind::Sso
+        | Kind::Registry => true,
+        Kind::Route
+        | Kind::TcpRoute
+        | Kind::Group
+        | Kind::Consumer
+        | Kind::Certificate
+        | Kind::Revocation
+        | Kind::RotatingKey
+        | Kind::Requirement
+        | Kind::Team => false,
+    }
+}
+
+fn describe_unreadable(kind: Kind, name: &Name, object: &UnreadableObject) -> Violation {
+    let mut message = "was written by another version of the gateway".to_owned();
+    // The parser quotes values, and those of the other kinds are secret.
+    if kind.is_in_documents() {
+        message = format!("{message}: {}", object.error);
+    }
+    Violation {
+        path: format!("{}.{name}", kind.plural()),
+        message,
+    }
+}
+
+/// Returns the stand-in for an unreadable route, or `None` if its matches are unreadable too.
+fn read_stand_in(object: &UnreadableObject) -> Option<Entry<Route>> {
+    let stored = &object.stored;
+    let mut fields: Map<String, Value> = serde_json::from_slice(&stored.doc).ok()?;
+    fields.retain(|field, _| MATCH_FIELDS.contains(&field.as_str()));
+    // `from_value` would compile a further parser for routes (ADR 0076).
+    let route = serde_json::from_slice(&serde_json::to_vec(&fields).ok()?).ok()?;
+    Some(Entry {
+        created: stored.created,
+        changed: stored.changed,
+        doc: stored.doc.clone(),
+        spec: stand_in(&route, StatusCode::SERVICE_UNAVAILABLE),
+    })
+}
+
+/// Returns a route that answers the requests of `route` with this status.
+fn stand_in(route: &Route, status: StatusCode) -> Arc<Route> {
+    Arc::new(Route {
+        hosts: route.hosts.clone(),
+        matches: route.matches.clone(),
+        raw_path: route.raw_path,
+        kubernetes: route.kubernetes.clone(),
+        respond: Some(Box::new(Respond {
+            status: status.as_u16(),
+            ..Respond::default()
+        })),
+        ..Route::default()
+    })
+}
+
+/// Compiles the stand-in for a route. No requirement applies to it.
+pub(super) fn compile_route(
+    catalog: &Catalog,
+    name: &Name,
+    entry: &Entry<Route>,
+    config: &Config,
+    status: StatusCode,
+) -> Result<CompiledRoute, Vec<Violation>> {
+    let closed = Entry {
+        spec: stand_in(&entry.spec, status),
+        ..entry.clone()
+    };
+    let kinds = PolicyKinds::new(catalog, config);
+    CompiledRoute::compile(name, &closed, &Objects::default(), &kinds)
+}
