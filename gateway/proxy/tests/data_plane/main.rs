@@ -18,6 +18,7 @@ mod canary;
 mod cancelled;
 mod client_certificates;
 mod client_limits;
+mod closed_objects;
 mod compose;
 mod compress;
 mod connection_limit;

@@ -20,7 +20,8 @@ use tokio::{
 };
 
 use crate::support::{
-    Origin, TestGateway, header, ok, settings, start, unused_address, wait_until, with_timeout,
+    Origin, TestGateway, header, ok, settings, start, unused_address, wait_until, with_any,
+    with_timeout,
 };
 
 /// A receiver of syslog.
@@ -402,6 +403,31 @@ async fn a_spool_keeps_data_until_a_repaired_sink_has_it_and_is_deleted_with_the
     ));
     gateway.config.send_replace(Arc::new(config));
     wait_until(|| !spool.exists()).await;
+}
+
+#[tokio::test]
+async fn a_sink_that_can_t_be_served_keeps_its_spool() {
+    let dir = tempfile::tempdir().unwrap();
+    let spool = |sink: &str| dir.path().join("spools").join(sink);
+    let mut settings = settings();
+    settings.data = Some(DataDir::plain(dir.path()));
+    let sink = json!({"type": "syslog", "upstream": "dead", "logs": {}, "spool": "1MiB"});
+    let objects = [
+        (Kind::Upstream, "dead", target(unused_address())),
+        (Kind::Sink, "closed", sink.clone()),
+        (Kind::Sink, "deleted", sink),
+    ];
+    let gateway = start(settings, &objects);
+    get(&gateway, "/").await;
+    wait_until(|| spool("closed").exists() && spool("deleted").exists()).await;
+
+    let unreadable = [(Kind::Sink, "closed", json!({"type": 7}))];
+    let mut config = with_any(&gateway.config.borrow(), &unreadable);
+    config.remove(Kind::Sink, &"deleted".parse().unwrap());
+    gateway.install(config).await;
+    wait_until(|| !spool("deleted").exists()).await;
+    with_timeout(gateway.inner.drain(Duration::from_secs(60))).await;
+    assert!(spool("closed").exists());
 }
 
 /// Returns an audit log with these records, of which the sink `s` has got `delivered`.

@@ -42,6 +42,13 @@ pub struct TestGateway {
 
 /// Adds these objects to a config, as `[(Kind::Upstream, "a", {..}), ..]`.
 pub fn with(config: &Config, objects: &[(Kind, &str, Value)]) -> Config {
+    let config = with_any(config, objects);
+    assert!(config.unreadable.is_empty(), "{:?}", config.unreadable);
+    config
+}
+
+/// Like [`with`], but the objects may be unreadable.
+pub fn with_any(config: &Config, objects: &[(Kind, &str, Value)]) -> Config {
     let mut config = config.clone();
     let ops = objects.iter().map(|(kind, name, spec)| Op::Put {
         kind: *kind,
@@ -56,7 +63,6 @@ pub fn with(config: &Config, objects: &[(Kind, &str, Value)]) -> Config {
         config.apply(&change),
         Outcome::Applied(_) | Outcome::Unchanged(_)
     ));
-    assert!(config.unreadable.is_empty(), "{:?}", config.unreadable);
     config
 }
 
@@ -134,6 +140,11 @@ impl TestGateway {
     /// Changes these objects, and waits until the gateway uses them.
     pub async fn put(&self, objects: &[(Kind, &str, Value)]) {
         let config = with(&self.config.borrow().clone(), objects);
+        self.install(config).await;
+    }
+
+    /// Replaces the config, and waits until the gateway uses it.
+    pub async fn install(&self, config: Config) {
         let revision = config.revision;
         self.config.send_replace(Arc::new(config));
         let installed = self.inner.installed();
