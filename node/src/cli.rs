@@ -155,7 +155,8 @@ const OPTION_SYNONYMS: [(&str, &str); 3] = [
     ("--config -c", "--file"),
 ];
 /// The exit code if the data is damaged, belongs to something else, needs another data key, or was
-/// written by a newer version (EX_CONFIG of sysexits.h). A restart does not help.
+/// written by a newer version, and if other members are too old (EX_CONFIG of sysexits.h). A restart
+/// does not help.
 const EXIT_STORAGE: u8 = 78;
 /// The exit code for invalid settings.
 const EXIT_USAGE: u8 = 2;
@@ -340,7 +341,7 @@ fn report_failure(error: &anyhow::Error) -> ExitCode {
     let is_damaged = matches!(error.downcast_ref(), Some(raft::Error::Storage { .. }))
         || matches!(error.downcast_ref(), Some(identity::Error::Corrupt { .. }));
     let is_binary_too_old = matches!(error.downcast_ref(), Some(raft::Error::TooOld(_)));
-    if is_binary_too_old || error.is::<data_key::Locked>() {
+    if is_binary_too_old || error.is::<raft::MembersTooOld>() || error.is::<data_key::Locked>() {
         return ExitCode::from(EXIT_STORAGE);
     }
     if !is_damaged {

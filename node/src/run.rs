@@ -20,7 +20,7 @@ use model::{NodeId, api::NewCluster};
 use prometheus::GaugeVec;
 use tokio::{
     signal::unix::{SignalKind, signal},
-    sync::watch,
+    sync::{SetOnce, watch},
     time::{Instant, timeout},
 };
 
@@ -67,6 +67,8 @@ struct Runner {
     formed: tokio::sync::Mutex<Option<NewCluster>>,
     /// The reason, once a part has failed permanently.
     failed: watch::Sender<Option<String>>,
+    /// Set if this node must stop because of the versions of other members.
+    members_too_old: Arc<SetOnce<raft::MembersTooOld>>,
     /// How far the data plane has sent the audit log.
     audit_delivered: watch::Sender<AuditPositions>,
     /// The records that the data plane must send.
@@ -206,6 +208,7 @@ impl Runner {
         let mut failed = self.failed.subscribe();
         let why = tokio::select! {
             () = shutdown => return Ok(()),
+            error = self.members_too_old.wait() => return Err(error.clone().into()),
             why = first_reason(&mut failed) => why,
         };
         tracing::error!(why, "this node takes no part in the cluster any more");

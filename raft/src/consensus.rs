@@ -4,6 +4,7 @@
 //! other methods are in the child modules: `call` for changes and reads, `status` for the leader
 //! and the voters, `health` for disk faults, and `removal` for removing a member.
 
+mod base_level;
 mod call;
 mod compaction;
 mod distance;
@@ -56,6 +57,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::call::{USAGE_ITEMS_MAX, random, usage_request};
 pub use self::{
+    base_level::MembersTooOld,
     compaction::DiskUsage,
     distance::Ping,
     edit::{Admission, Edit, Expect},

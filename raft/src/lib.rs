@@ -26,8 +26,8 @@ mod storage;
 mod tests;
 
 pub use consensus::{
-    Admission, Consensus, DiskUsage, Edit, Expect, Fault, Followers, Outdated, PendingChange, Ping,
-    Role, Settings, Status,
+    Admission, Consensus, DiskUsage, Edit, Expect, Fault, Followers, MembersTooOld, Outdated,
+    PendingChange, Ping, Role, Settings, Status,
 };
 pub use error::Error;
 pub use peer::{

@@ -11,7 +11,10 @@ use model::{
     cluster::{Cluster, ClusterChange},
 };
 use raft::{Consensus, OnRefusal, Storage};
-use tokio::{net::TcpListener, sync::watch};
+use tokio::{
+    net::TcpListener,
+    sync::{SetOnce, watch},
+};
 use tokio_util::sync::CancellationToken;
 
 use super::Runner;
@@ -127,6 +130,10 @@ impl Runner {
             node.clone(),
             cluster.clone(),
             self.failed.clone(),
+        ));
+        tasks.spawn(raise_to_base_level(
+            consensus.clone(),
+            self.members_too_old.clone(),
         ));
         tasks.spawn(announce(node.clone(), cluster.clone()));
         tasks.spawn(renew::keep_renewed(
@@ -405,6 +412,13 @@ async fn keep_listed(
         Some(duplicate) = cluster.draining.run_until_cancelled(updating) => duplicate.to_string(),
     };
     failed.send_replace(Some(reason));
+}
+
+/// Has the cluster raised to the lowest feature level of this version, or sets `too_old`.
+async fn raise_to_base_level(consensus: Consensus, too_old: Arc<SetOnce<raft::MembersTooOld>>) {
+    if let Err(error) = consensus.raise_to_base_level().await {
+        let _ = too_old.set(error);
+    }
 }
 
 /// Ends the leases that were not renewed, while this node is the leader.

@@ -208,6 +208,7 @@ async fn assemble(
         cluster_parts: tokio::sync::Mutex::default(),
         formed: tokio::sync::Mutex::default(),
         failed: watch::Sender::new(None),
+        members_too_old: Arc::default(),
         audit_delivered: data_plane.audit_delivered,
         audit_log: data_plane.audit_log,
         floating: data_plane.floating,

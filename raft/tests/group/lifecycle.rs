@@ -458,3 +458,43 @@ async fn a_change_without_an_effect_does_not_wait_for_a_confirmation() {
     applied(node.consensus.change(edit("after"), LONG).await);
     node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_is_raised_to_the_base_level_unless_a_member_lacks_it() {
+    let ca = Ca::new();
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
+    form(&first).await;
+    let second = join(&ca, &first, dirs[1].path()).await;
+    let id = second.id;
+    let address = Some(second.address);
+    second.stop().await;
+
+    let older = Settings {
+        feature_level: BASE_LEVEL - 1,
+        ..settings()
+    };
+    let second = Running::start(&ca, id, dirs[1].path(), address, older).await;
+    let is_known =
+        |_: &raft::Status| first.consensus.feature_level(NodeId(id)) == Some(BASE_LEVEL - 1);
+    first.until("the older node reports", is_known).await;
+
+    let error = first.consensus.raise_to_base_level().await.unwrap_err();
+    let message = error.to_string();
+    let names_member = message.contains(&format!("with node {}", second.address));
+    assert!(
+        names_member && message.contains("version 0.4.0"),
+        "{message}"
+    );
+    assert_eq!(first.consensus.cluster().borrow().feature_level.level, 0);
+    second.stop().await;
+
+    let second = Running::start(&ca, id, dirs[1].path(), address, settings()).await;
+    second.consensus.raise_to_base_level().await.unwrap();
+    assert_eq!(
+        first.consensus.cluster().borrow().feature_level,
+        FeatureLevel::base()
+    );
+    second.stop().await;
+    first.stop().await;
+}

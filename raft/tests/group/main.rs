@@ -26,7 +26,7 @@ use model::{
         AdminToken, ClusterChange, ClusterMember, ClusterOutcome, Founding, GossipKey, JoinToken,
         Role, Secret,
     },
-    feature::{FEATURE_LEVEL, FeatureLevel},
+    feature::{BASE_LEVEL, FEATURE_LEVEL, FeatureLevel},
 };
 use raft::{
     Admission, Command, Consensus, Edit, Error, Expect, Identity, OnRefusal, PeerTls, PublicKeys,
@@ -143,7 +143,12 @@ impl Admission for NoBadNames {
                 .ops
                 .iter()
                 .any(|op| op.name().as_str() == "new-field"),
-            command => matches!(command, Command::Cluster(ClusterChange::Freeze { .. })),
+            command => matches!(
+                command,
+                Command::Cluster(
+                    ClusterChange::Freeze { .. } | ClusterChange::RaiseFeatureLevel { .. }
+                )
+            ),
         };
         if is_new {
             FeatureLevel::base()
