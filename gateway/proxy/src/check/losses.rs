@@ -236,6 +236,17 @@ pub(super) fn unfinished(route: &Name) -> Unprotected {
     )
 }
 
+/// Returns `route NAME` for a message, or only the owner of a route that is hidden.
+pub(super) fn describe_route(name: &Name, visibility: &Visibility) -> String {
+    if visibility.includes(name.as_str()) {
+        format!("route {name}")
+    } else if name.belongs_to_controller() {
+        "a route from Kubernetes".to_owned()
+    } else {
+        "a route of the platform".to_owned()
+    }
+}
+
 /// Returns a loss as a caller with this visibility may see it, or `None` if it concerns only
 /// others.
 pub(super) fn visible(mut loss: Unprotected, visibility: &Visibility) -> Option<Unprotected> {
@@ -266,8 +277,14 @@ pub(super) fn visible(mut loss: Unprotected, visibility: &Visibility) -> Option<
     }
     if loss.cause != LossCause::Change {
         let request = loss.examples.first().map_or("a request", String::as_str);
+        let winner = describe_route(&loss.to, visibility);
+        let protector = if has_from || loss.from.belongs_to_controller() {
+            describe_route(&loss.from, visibility)
+        } else {
+            "the platform".to_owned()
+        };
         loss.message =
-            format!("{request} goes to route {to} and avoids a protection that route {from} has");
+            format!("{request} goes to {winner} and avoids a protection that {protector} has");
         let advice = if has_to {
             "narrow your route, or ask the platform"
         } else {

@@ -8,12 +8,12 @@ use model::{Kind, Name, Visibility};
 use super::{
     host_match::HostMatch,
     invented,
-    losses::{Selection, View},
+    losses::{Selection, View, describe_route},
     overlaps::HostMatchIndex,
     path_search::Spelling,
     search::{Attempt, Search},
 };
-use crate::compiled::{CompiledConfig, teams::visible_name};
+use crate::compiled::CompiledConfig;
 
 /// At most this many unchanged routes are tested for whether they still get any request.
 const UNCHANGED_ROUTES_MAX: usize = 100;
@@ -90,7 +90,7 @@ pub(super) fn find(
                             && (is_selected(name) || is_selected(other))
                         {
                             example =
-                                Some((invented::describe(head), visible_name(other, visibility)));
+                                Some((invented::describe(head), describe_route(other, visibility)));
                         }
                         Attempt::TakenBy(winner)
                     }
@@ -101,7 +101,7 @@ pub(super) fn find(
         });
         if !is_reached && let Some((request, winner)) = example {
             let warning = format!(
-                "route {name} gets no requests. For example, {request} goes to route {winner}: \
+                "route {name} gets no requests. For example, {request} goes to {winner}: \
                  narrow that route, or delete one of the two"
             );
             warnings.push((name.clone(), warning));
@@ -136,9 +136,9 @@ fn find_open_subpath(
         let guarded = view.routed(head.host, host_match.matched().stated());
         let loss = guarded.loss(view.routed(head.host, winner))?;
         let policy = loss.policies.first()?;
-        let name = visible_name(&loss.to, visibility);
+        let route = describe_route(&loss.to, visibility);
         Some(format!(
-            "{host_match} does not get {path}, and route {name} lacks policy {policy}"
+            "{host_match} does not get {path}, and {route} lacks policy {policy}"
         ))
     };
     search.find(host_match, Spelling::Exact, host_match, |head| {

@@ -195,13 +195,35 @@ fn equal_routes_of_other_teams_cause_no_warning() {
         panic!("{effects:?}");
     };
     assert!(
-        warning.starts_with("GET api.example/pay/cards goes to route platform "),
+        warning.starts_with("GET api.example/pay/cards goes to a route of the platform "),
         "{warning}"
     );
     let losses = after.lost_requests(after.routes.keys());
     assert!(
         losses.keys().map(Name::as_str).eq(["old", "pay.cards"]),
         "{losses:?}"
+    );
+}
+
+#[test]
+fn a_warning_names_the_platform_instead_of_its_route() {
+    let orders = json!({
+        "match": [{"path": {"prefix": "/pay/orders"}}],
+        "policies": ["keys"],
+        "respond": {"status": 200},
+    });
+    let compiled = compile_with(&[
+        put(Kind::Policy, "keys", &json!({"type": "api-key"})),
+        put(Kind::Route, "orders", &orders),
+    ]);
+    let ops = [route("pay.all", "/", &[])];
+    let after = compiled.config.with_ops(&ops);
+
+    let effects = compiled.effects(&pay(), &compiled.config, &after, &ops, &[]);
+    let text = format!("{effects:?}");
+    assert!(
+        text.contains("goes to route pay.all and avoids a protection that the platform has"),
+        "{text}"
     );
 }
 
