@@ -30,7 +30,7 @@ mod restarted_quotas;
 mod search;
 mod shared_keys;
 mod shared_limits;
-mod takeovers;
+pub(crate) mod takeovers;
 mod target_hosts;
 mod undone_policies;
 mod unreachable;

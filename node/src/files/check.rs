@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use gateway_proxy::{Catalog, CompiledConfig};
+use gateway_proxy::{Catalog, CompiledConfig, is_takeover};
 use model::{
     Config, Kind, Name, Op, Owner, Violation,
     check::{VIOLATIONS_MAX, outside_references},
@@ -88,12 +88,20 @@ impl Files {
             Owner::Platform,
         ));
 
+        let mut warnings = find_warnings(catalog, &after, &ops, &parse_errors);
+        // Files don't show whether the team or the platform had these requests first.
+        for takeover in violations.extract_if(.., |violation| is_takeover(violation)) {
+            warnings.push(format!(
+                "{takeover}. A cluster refuses this route, unless the team has these requests \
+                 already"
+            ));
+        }
+
         let errors: Vec<String> = violations
             .into_iter()
             .filter(is_error)
             .map(|violation| origins.locate_error(&violation.to_string()))
             .collect();
-        let warnings = find_warnings(catalog, &after, &ops, &parse_errors);
         Report {
             errors,
             warnings,
@@ -235,6 +243,28 @@ routes:
         };
         assert_eq!(errors("staff"), "");
         assert!(errors("").contains("not in its `uses.policies`"));
+    }
+
+    #[test]
+    fn a_route_of_a_team_that_may_be_older_than_the_platforms_is_no_error() {
+        let report = check(
+            "version: 1
+teams:
+  pay: {owns: [pay.example], targets: [10.2.0.0/16]}
+upstreams:
+  pay.app: {targets: [{address: '10.2.0.1:80'}]}
+policies:
+  keys: {type: api-key}
+routes:
+  pay.all: {hosts: [pay.example], upstream: pay.app}
+  orders: {match: [{path: {prefix: /orders}}], policies: [keys], respond: {status: 200}}",
+        );
+        assert_eq!(report.errors, [""; 0]);
+        let warnings = report.warnings.concat();
+        assert!(
+            warnings.contains("routes.pay.all: would take"),
+            "{warnings}"
+        );
     }
 
     #[test]

@@ -7,7 +7,7 @@ use gateway_core::{
     message::{matcher::Head, pattern::PathPattern, reading::Reading},
     support::violations::Violations,
 };
-use model::{Config, Kind, Name, Op, Owner};
+use model::{Config, Kind, Name, Op, Owner, Violation};
 use policy::Catalog;
 
 use super::{
@@ -22,6 +22,12 @@ use crate::compiled::{CompiledConfig, CompiledRoute};
 const ADVICE: &str = "Narrow `match`: a prefix leaves longer paths on the same hosts to the \
     platform. Or ask the platform to narrow its route, or to use a requirement instead. A \
     requirement with an `authorize` policy can also close paths";
+
+/// True if a violation is a takeover. It depends on the order of changes: a team keeps the
+/// requests that it had before the platform added its route. So it is no error of a stored route.
+pub fn is_takeover(violation: &Violation) -> bool {
+    violation.message.contains(ADVICE)
+}
 
 /// Checks the routes of teams and of their namespaces that `ops` change. `after` is `before` with `ops` applied.
 pub(super) fn check(
