@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use gateway_proxy::{Catalog, CompiledConfig, Gateway};
+use gateway_proxy::{Catalog, CompiledConfig, Gateway, is_takeover};
 use model::{
     Change, Kind, Name, Op, Revision, Violation,
     api::{FoundProblem, ProblemKind},
@@ -138,7 +138,8 @@ impl Progress {
             }
         }
 
-        let violations = admission::stored_violations(catalog, config, &change);
+        let mut violations = admission::stored_violations(catalog, config, &change);
+        violations.retain(|violation| !is_takeover(violation));
         self.remember_refused(&change, &violations);
         let problems: Vec<FoundProblem> = violations.iter().map(describe_violation).collect();
         // The subject is a path, in which the name follows the kind.
@@ -218,6 +219,25 @@ routes:
         for object in ["policies.p.", "routes.r."] {
             assert!(problems.iter().any(|one| one.subject.starts_with(object)));
         }
+    }
+
+    #[test]
+    fn a_team_that_had_requests_before_the_platform_protected_them_is_not_refused() {
+        let text = "version: 1
+teams:
+  pay: {owns: [pay.example], targets: [10.2.0.0/16]}
+upstreams:
+  pay.app: {targets: [{address: '10.2.0.1:80'}]}
+policies:
+  keys: {type: api-key}
+routes:
+  pay.all: {hosts: [pay.example], upstream: pay.app}
+  orders: {match: [{path: {prefix: /orders}}], policies: [keys], respond: {status: 200}}";
+        let mut config = Config::default();
+        config.apply(&Document::read(text).unwrap().change(&config));
+
+        let problems = advance(&mut Progress::default(), &config);
+        assert!(problems.is_empty(), "{problems:?}");
     }
 
     #[test]
