@@ -15,7 +15,7 @@ use super::Files;
 use crate::admin;
 
 /// Stands in for each secret, so that the objects that use it are compiled. It is valid as a key,
-/// a header value and an htpasswd file.
+/// a header value and an htpasswd file. Violations that it causes elsewhere are ignored.
 const STAND_IN: &str = "user:$2y$05$.....................................................";
 
 /// The result of a check.
@@ -80,6 +80,17 @@ impl Files {
             !ignored_fields.contains(violation.path.as_str()) || parse_errors.contains(violation)
         };
         let mut violations = all_violations(catalog, &before, &document, &ops, &parse_errors);
+
+        // A field such as `path: {secret: NAME}` can have errors of its own, or refuse only the
+        // stand-in. Its own errors remain if the secret is missing.
+        let is_at_secret =
+            |violation: &Violation| ignored_fields.contains(&*format!("{}.secret", violation.path));
+        if violations.iter().any(is_at_secret) {
+            let empty = Config::default();
+            let own = all_violations(catalog, &empty, &document, &ops, &parse_errors);
+            violations.retain(|violation| !is_at_secret(violation) || own.contains(violation));
+        }
+
         // `before` has no teams. So the files of the platform and of teams can be checked together,
         // and only the names of controllers are refused.
         violations.extend(model::check::foreign_objects(
@@ -320,6 +331,25 @@ routes:
             .map(|object| object.name.as_str())
             .collect();
         assert_eq!(names, ["client", "hook", "htpasswd", "shop", "crs"]);
+    }
+
+    #[test]
+    fn a_field_with_a_secret_has_only_the_errors_that_every_value_has() {
+        let report = check(
+            "version: 1
+upstreams:
+  slack: {targets: [{address: 'a.example:80'}]}
+sinks:
+  chat: {type: webhook, upstream: slack, format: slack, path: {secret: path}}
+  text: {type: webhook, upstream: slack, path: alerts}
+routes:
+  r: {upstream: slack, response: {headers: {set: {key: {secret: key}}}}}",
+        );
+        let [route, sink] = &report.errors[..] else {
+            panic!("{report:?}");
+        };
+        assert!(route.contains("clients would get it"), "{route}");
+        assert!(sink.contains("sinks.text.path"), "{sink}");
     }
 
     #[test]
