@@ -91,13 +91,7 @@ impl Files {
             violations.retain(|violation| !is_at_secret(violation) || own.contains(violation));
         }
 
-        // `before` has no teams. So the files of the platform and of teams can be checked together,
-        // and only the names of controllers are refused.
-        violations.extend(model::check::foreign_objects(
-            &before,
-            &document,
-            Owner::Platform,
-        ));
+        violations.extend(reserved_names(&document, &after));
 
         let mut warnings = find_warnings(catalog, &after, &ops, &parse_errors);
         // Files don't show whether the team or the platform had these requests first.
@@ -120,6 +114,20 @@ impl Files {
             objects: document.objects.len(),
         }
     }
+}
+
+/// Returns a violation for each object that has the name of a controller which `config` lacks. The
+/// objects of all other owners can be checked together, as `gwctl export --all-owners` prints them.
+fn reserved_names(document: &Document, config: &Config) -> Vec<Violation> {
+    let mut unowned = Document::default();
+    for ((kind, name), doc) in &document.objects {
+        if let Some(registry) = name.controller()
+            && !config.registries.contains_key(registry)
+        {
+            unowned.objects.insert((*kind, name.clone()), doc.clone());
+        }
+    }
+    model::check::foreign_objects(config, &unowned, Owner::Platform)
 }
 
 /// Returns the warnings about `ops`, which put the objects of `config`.
@@ -276,6 +284,26 @@ routes:
             warnings.contains("routes.pay.all: would take"),
             "{warnings}"
         );
+    }
+
+    #[test]
+    fn the_objects_of_a_controller_are_checked_if_its_registry_exists() {
+        let errors = |registry: &str, upstream: &str| {
+            let origin = json!({
+                "kind": "HTTPRoute", "name": "shop/a", "created_s": 1, "rule": 0,
+                "listeners": [{"listener": "proxy", "attached": true}],
+            });
+            let export = json!({
+                "version": 1,
+                "registries": {registry: {"type": "kubernetes", "gateway_api": {}}},
+                "upstreams": {"k8s.prod.shop.a": {"targets": [{"address": "10.0.0.1:80"}]}},
+                "routes": {"k8s.prod.shop.a": {"upstream": upstream, "kubernetes": origin}},
+            });
+            check(&format!("{export:#}")).errors.concat()
+        };
+        assert_eq!(errors("prod", "k8s.prod.shop.a"), "");
+        assert!(errors("prod", "k8s.prod.shop.b").contains("there is no upstream"));
+        assert!(errors("test", "k8s.prod.shop.a").contains("belong to controllers"));
     }
 
     #[test]

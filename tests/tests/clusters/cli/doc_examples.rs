@@ -65,18 +65,31 @@ fn plan(gwctl: &Gwctl, document: &str, may_lack: &[&str]) -> Result<(), String> 
     }
 }
 
-/// Plans a whole document, and fails if `gwnode check` comes to another result.
-fn plan_and_check(gwctl: &Gwctl, document: &str, may_lack: &[&str]) -> Result<(), String> {
-    let file = gwctl.contexts.with_file_name("example.yaml");
+/// Returns the output of `gwnode check` for a document, as an error if the check fails.
+pub(crate) fn gwnode_check(document: &str) -> Result<String, String> {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("example.yaml");
     fs::write(&file, document).unwrap();
     let checked = Command::new(gwnode())
         .args(["check", "-f"])
         .arg(&file)
         .output()
         .unwrap();
+
+    let printed = String::from_utf8_lossy(&[checked.stdout, checked.stderr].concat()).into_owned();
+    if checked.status.success() {
+        Ok(printed)
+    } else {
+        Err(printed)
+    }
+}
+
+/// Plans a whole document, and fails if `gwnode check` comes to another result.
+fn plan_and_check(gwctl: &Gwctl, document: &str, may_lack: &[&str]) -> Result<(), String> {
+    let checked = gwnode_check(document);
     let planned = plan(gwctl, document, may_lack);
     assert_eq!(
-        checked.status.success(),
+        checked.is_ok(),
         planned.is_ok(),
         "{document}\n{checked:?}\n{planned:?}"
     );

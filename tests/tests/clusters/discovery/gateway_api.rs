@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use self::world::{CONTROLLER, World};
 use super::registries::{relay::Mode, site::wait_for};
+use crate::cli::doc_examples::gwnode_check;
 
 const REGISTRY: &str = "registries:
   prod:
@@ -32,6 +33,10 @@ fn check_generated_objects_belong_to_the_controller(world: &World) {
     assert!(!exported.contains("k8s."), "{exported}");
     site.feed("apply -f - --prune --wait all", &exported);
     site.assert_status("orders.example/api", 200);
+
+    let whole = site.must("export --all-owners");
+    assert!(whole.contains(name), "{whole}");
+    gwnode_check(&whole).unwrap();
 
     // A route moves to Kubernetes without a gap.
     let before = site.revision();

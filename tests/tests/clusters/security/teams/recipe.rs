@@ -10,7 +10,7 @@ use phalanx_tests::{
 use serde_json::json;
 
 use super::{HOST, apply, document, fixed_route, get, log_in, route, wait_for_status};
-use crate::cli::doc_examples::blocks;
+use crate::cli::doc_examples::{blocks, gwnode_check};
 
 const TEAMS: &str = include_str!("../../../../../docs/recipes/teams.md");
 const GITOPS: &str = include_str!("../../../../../docs/recipes/gitops.md");
@@ -169,6 +169,35 @@ fn a_route_is_handed_over_and_the_platform_does_not_prune_it() {
         let as_team = platform.run(&format!("{command} --team pay"));
         assert!(!as_team.err.contains(note), "{as_team:?}");
     }
+}
+
+#[test]
+fn one_export_lets_gwnode_check_the_objects_of_all_owners() {
+    let folder = tempfile::tempdir().unwrap();
+    let dir = folder.path();
+    let (cluster, platform) = formed(dir);
+    write_documents(dir, &Origin::start());
+    platform.must(&format!("apply -f {}/platform.yaml", dir.display()));
+    let pay = log_in(&cluster, &platform, "pay");
+    pay.must(&format!("apply -f {}/pay.yaml", dir.display()));
+    let rule = json!({"when": r"request.query.user.matches(r'^\s*root\s*$')"});
+    apply(
+        &pay,
+        json!({"policies": {"pay.may": {"type": "authorize", "deny": [rule]}}}),
+    );
+
+    let whole = platform.must("export --all-owners");
+    assert!(whole.contains("pay.cards"), "{whole}");
+    let report = gwnode_check(&whole).unwrap();
+    assert!(report.contains("warning: policies.pay.may"), "{report}");
+
+    let applied = platform.feed("apply -f -", &whole);
+    assert!(
+        applied.err.contains("a change has one owner"),
+        "{applied:?}"
+    );
+    assert!(platform.run("export").err.contains("`--all-owners`"));
+    pay.fails("export --all-owners", 2, "token of the platform");
 }
 
 #[test]
