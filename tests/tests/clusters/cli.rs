@@ -4,6 +4,7 @@ mod contexts;
 mod demo;
 mod doc_commands;
 pub(crate) mod doc_examples;
+mod doc_exports;
 mod gwctl;
 mod input_and_errors;
 mod objects;
