@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::{
     client::Client,
-    command::{object::list_with, team::note_omitted_teams},
+    command::object::list_with,
     error::CommandError,
     global::Global,
     output::{self, Format},
@@ -52,9 +52,23 @@ impl Export {
         };
         let document = client.call(&export).await?;
         output::print(format, &document, ToString::to_string)?;
-        note_omitted_teams(&client, "export").await;
+        if has_other_owners(&document) {
+            output::note(
+                "This export leaves out the objects of teams and from Kubernetes. To include \
+                 them, add `--all-owners`. For one team's objects, add `--team NAME`.",
+            );
+        }
         Ok(())
     }
+}
+
+/// True if an exported document defines a team or a controller.
+fn has_other_owners(document: &Value) -> bool {
+    let has_controller = document["registries"].as_object().is_some_and(|all| {
+        all.values()
+            .any(|registry| registry["gateway_api"].is_object())
+    });
+    has_controller || document["teams"].is_object()
 }
 
 /// Returns a document with the objects of all owners, as they were at one moment.
@@ -92,4 +106,16 @@ async fn export_all_owners(client: &Client) -> Result<Value, CommandError> {
         CommandError::conflict("the config keeps changing during the export")
             .hint("try again, or first stop the changes: gwctl cluster freeze upgrade"),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_registry_with_a_controller_is_another_owner() {
+        let document = |registry: Value| json!({"registries": {"prod": registry}});
+        assert!(has_other_owners(&document(json!({"gateway_api": {}}))));
+        assert!(!has_other_owners(&document(json!({"type": "consul"}))));
+    }
 }

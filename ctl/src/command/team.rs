@@ -26,14 +26,8 @@ pub(crate) async fn note_omitted_teams(client: &Client, command: &str) {
         return;
     }
 
-    let for_all = if command == "export" {
-        " For all objects, add `--all-owners`."
-    } else {
-        ""
-    };
     output::note(&format!(
-        "This {command} leaves out the objects of teams. For a team's objects, add `--team NAME`.\
-         {for_all}"
+        "This {command} leaves out the objects of teams. For a team's objects, add `--team NAME`."
     ));
 }
 
