@@ -5,7 +5,7 @@ mod timers;
 
 use std::{net::SocketAddr, time::Duration};
 
-use model::{Name, cluster::ClusterChange, event::Action, lease::Lease};
+use model::{Kind, Name, cluster::ClusterChange, event::Action, lease::Lease};
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::Mutex,
@@ -92,20 +92,21 @@ impl Renewals {
 /// Commits the expiry of the leases that are due. Does nothing unless this node is the leader.
 async fn expire_due(cluster: &ClusterHandle, timers: &mut Timers) -> Result<(), raft::Error> {
     let config = cluster.consensus.config().borrow().clone();
-    // An upstream that this version can't read would look as if it was deleted.
-    let term = if config.unreadable.is_empty() {
-        cluster.leading_term()
-    } else {
-        None
-    };
     let hold = |upstream: &Name, address: SocketAddr| {
         let upstream = config.upstreams.get(upstream)?;
         let target = upstream.spec.admitting_target(address)?;
         Some(target.hold_or_default())
     };
-    let due = timers.find_due(term, &config.leases, hold, Instant::now());
+    let due = timers.find_due(cluster.leading_term(), &config.leases, hold, Instant::now());
 
     for ((upstream, expiry), addresses) in due {
+        // An upstream that this version can't read looks as if it was deleted.
+        if config
+            .unreadable
+            .contains_key(&(Kind::Upstream, upstream.clone()))
+        {
+            continue;
+        }
         // An entry that is appended without a quorum could be committed when the hosts are back.
         cluster.consensus.read_barrier(QUORUM_TIMEOUT).await?;
 

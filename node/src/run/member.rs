@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::Context;
 use model::{
-    Visibility,
+    Kind, Visibility,
     cluster::{Cluster, ClusterChange},
 };
 use raft::{Consensus, OnRefusal, Storage};
@@ -429,12 +429,13 @@ async fn expire_leases(node: Arc<Node>, cluster: Arc<ClusterHandle>) {
 /// Ends the drains of addresses that have left their upstream.
 async fn expire_drains(node: Arc<Node>, cluster: Arc<ClusterHandle>) {
     let is_missing = |upstream: &model::Name, address: &str| {
-        let count = node.with_gateway(|gateway| {
-            gateway
-                .find_targets(&Visibility::ALL, Some(upstream), Some(address))
-                .targets
+        let is_missing = node.with_gateway(|gateway| {
+            // A closed upstream has no targets until it is corrected.
+            let closed = gateway.compiled_config().closed_objects();
+            let found = gateway.find_targets(&Visibility::ALL, Some(upstream), Some(address));
+            found.targets == 0 && !closed.contains_key(&(Kind::Upstream, upstream.clone()))
         });
-        count == Ok(0)
+        is_missing == Ok(true)
     };
     drains::expire(&cluster, is_missing).await;
 }
