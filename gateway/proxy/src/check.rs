@@ -366,8 +366,12 @@ fn check_routes_of_policies(
     }
 
     required::check(&PolicyKinds::new(catalog, after), violations);
-    if let Err(errors) = OwnRoutes::compile(catalog, after) {
-        violations.extend(errors);
+    for name in &changed_policies {
+        if let Some(policy) = after.policies.get(*name)
+            && let Err(errors) = OwnRoutes::check(catalog, after, name, policy)
+        {
+            violations.extend(errors);
+        }
     }
 
     let policy_type =

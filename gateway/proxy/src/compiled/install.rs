@@ -136,7 +136,7 @@ impl CompiledConfig {
             !self.config.policies.ptr_eq(&config.policies) || !self.closed.is_empty();
         let has_changed_rotating_keys = !self.config.rotating_keys.ptr_eq(&config.rotating_keys);
         if has_changed_policies || has_changed_rotating_keys {
-            next.install_own_routes(config, &mut violations);
+            next.own_routes = OwnRoutes::compile(&self.catalog, config);
             next.install_private_cookies(config);
         }
         if has_changed_policies || !self.config.teams.ptr_eq(&config.teams) {
@@ -167,14 +167,6 @@ impl CompiledConfig {
         }
         next.config = config.clone();
         Ok(next)
-    }
-
-    /// Installs the routes that policies add.
-    fn install_own_routes(&mut self, config: &Config, violations: &mut Violations) {
-        match OwnRoutes::compile(&self.catalog, config) {
-            Ok(routes) => self.own_routes = routes,
-            Err(errors) => violations.extend(errors),
-        }
     }
 
     /// Collects the prefixes of the cookies that only the gateway may see.
@@ -370,7 +362,11 @@ impl CompiledConfig {
                 compiled: Some(&self.policies),
                 ..self.compiler(config)
             };
-            let (policy, errors) = match GroupedPolicy::build(name, &entry.spec, before, compiler) {
+            let built =
+                GroupedPolicy::build(name, &entry.spec, before, compiler).and_then(|policy| {
+                    OwnRoutes::check(&self.catalog, config, name, entry).map(|()| policy)
+                });
+            let (policy, errors) = match built {
                 Ok(policy) => (policy, Vec::new()),
                 Err(errors) => (GroupedPolicy::closed(name, &entry.spec, compiler), errors),
             };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ahash::RandomState;
 use gateway_core::message::{matcher::Head, reading::Reading};
-use model::{Config, Entry, Name, Objects, Violation};
+use model::{Config, Entry, Name, Objects, Policy, Violation};
 use policy::{Catalog, PolicyRoute};
 
 use crate::compiled::{CompiledConfig, CompiledRoute, Matched, route::PolicyKinds, router::Router};
@@ -25,38 +25,59 @@ impl OwnRoutes {
         }
     }
 
-    /// Compiles the routes of all policies of a config.
-    pub(crate) fn compile(catalog: &Catalog, config: &Config) -> Result<Self, Vec<Violation>> {
+    /// Compiles the routes of all policies of a config, except those that [`Self::check`] refuses.
+    pub(crate) fn compile(catalog: &Catalog, config: &Config) -> Self {
         let mut routes = Self::new(RandomState::new());
         for (name, policy) in &config.policies {
-            let Some(kind) = catalog.get(&policy.spec.kind) else {
-                continue;
-            };
-            if kind.paths.is_empty() {
-                continue;
-            }
-
-            for PolicyRoute { route, is_limited } in (kind.routes)(name, &policy.spec, config) {
-                let entry = Entry {
-                    created: policy.created,
-                    changed: policy.changed,
-                    doc: Arc::from([]),
-                    spec: Arc::new(route),
-                };
-
-                // These routes are exempt from requirements. Otherwise nobody could log in.
-                let kinds = PolicyKinds::new(catalog, config);
-                let route = CompiledRoute::compile(name, &entry, &Objects::default(), &kinds)
-                    .map(Arc::new)
-                    .map_err(|violations| attribute_to_policy(violations, name))?;
+            let own = compile_for(catalog, config, name, policy).unwrap_or_default();
+            for (route, is_limited) in own {
                 routes.all.insert(&route);
                 if is_limited {
                     routes.limited.insert(&route);
                 }
             }
         }
-        Ok(routes)
+        routes
     }
+
+    /// Checks that the routes of a policy can be compiled.
+    pub(crate) fn check(
+        catalog: &Catalog,
+        config: &Config,
+        name: &Name,
+        policy: &Entry<Policy>,
+    ) -> Result<(), Vec<Violation>> {
+        compile_for(catalog, config, name, policy).map(drop)
+    }
+}
+
+/// Compiles the routes of one policy. Each comes with its [`PolicyRoute::is_limited`].
+fn compile_for(
+    catalog: &Catalog,
+    config: &Config,
+    name: &Name,
+    policy: &Entry<Policy>,
+) -> Result<Vec<(Arc<CompiledRoute>, bool)>, Vec<Violation>> {
+    let kind = catalog.get(&policy.spec.kind);
+    let Some(kind) = kind.filter(|kind| !kind.paths.is_empty()) else {
+        return Ok(Vec::new());
+    };
+
+    let kinds = PolicyKinds::new(catalog, config);
+    let mut routes = Vec::new();
+    for PolicyRoute { route, is_limited } in (kind.routes)(name, &policy.spec, config) {
+        let entry = Entry {
+            created: policy.created,
+            changed: policy.changed,
+            doc: Arc::from([]),
+            spec: Arc::new(route),
+        };
+        // These routes are exempt from requirements. Otherwise nobody could log in.
+        let route = CompiledRoute::compile(name, &entry, &Objects::default(), &kinds)
+            .map_err(|violations| attribute_to_policy(violations, name))?;
+        routes.push((Arc::new(route), is_limited));
+    }
+    Ok(routes)
 }
 
 /// Reports violations at a policy, because the user never sees the policy's generated route.

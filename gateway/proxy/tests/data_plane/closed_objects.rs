@@ -117,6 +117,11 @@ async fn an_object_that_no_route_uses_closes_nothing_and_later_changes_are_insta
     let unused = [
         (Kind::Upstream, "unused", json!({"targets": 7})),
         (Kind::Policy, "unused", json!({"type": "ip", "allow": 7})),
+        (
+            Kind::Policy,
+            "issuer",
+            json!({"type": "token-issuer", "host": "a b", "audience": ["a"]}),
+        ),
         (Kind::Sink, "unused", json!({"type": 7})),
     ];
     let config = with_any(&with(&Config::default(), &working(&origin)), &unused);
