@@ -1,5 +1,5 @@
-//! The config, the admin API, the settings and the metrics keep all that a release had, except for
-//! the intended removals. New parts of the config have a feature level (ADR 0033).
+//! The config, the admin API, the settings and the metrics keep all that the last release had,
+//! except for the intended removals. New parts of the config have a feature level (ADR 0033).
 
 use std::process::Command;
 
@@ -10,10 +10,10 @@ use super::{interface::Interface, read_json, unpack_all};
 
 /// The intended removals, each as a part of the text of its violations. The changelog must say what
 /// users have to do.
-const REMOVED: &[&str] = &[];
+const REMOVED: &[&str] = &["counts_lost_reason"];
 
 #[test]
-fn the_schemas_are_compatible_with_each_release() {
+fn the_schemas_are_compatible_with_the_last_release() {
     let dir = tempfile::tempdir().unwrap();
     let described = Command::new(gwnode())
         .arg("describe")
