@@ -1,22 +1,20 @@
 #!/usr/bin/env python3
-"""Records the test data of a release: record.py FOLDER_WITH_GWNODE_AND_GWCTL
+"""Records the test data of a release in tests/releases/VERSION.
 
-Runs a node with a rich config and some traffic, and writes tests/releases/VERSION. README.md
-describes the files. Needs PyYAML and openssl.
+README.md describes the archives. Needs PyYAML, openssl and a C compiler.
 """
 
-import base64
+import argparse
 import http.client
 import json
 import os
-import socket
-import subprocess
-import sys
 import tempfile
 import time
 from pathlib import Path
 
+import stored_files
 import yaml
+from nodes import Node, gwctl, gwctl_json, pack, run, wait_until
 
 HERE = Path(__file__).resolve().parent
 EXAMPLES = HERE / "../../gateway/proxy/tests/extremes/examples.yaml"
@@ -58,34 +56,6 @@ database = index.txt
 default_md = sha256
 default_crl_days = 36500
 """
-
-
-def run(*words, text=""):
-    done = subprocess.run(words, input=text, capture_output=True, text=True)
-    if done.returncode:
-        sys.exit(f"{' '.join(words)} failed:\n{done.stdout}{done.stderr}")
-    return done.stdout
-
-
-def gwctl(line, text=""):
-    return run("gwctl", "--socket", "data/admin.sock", *line.split(), text=text)
-
-
-def gwctl_json(line):
-    return json.loads(gwctl(f"-o json {line}"))
-
-
-def wait_until(what, condition):
-    deadline = time.monotonic() + 90
-    while not condition():
-        if time.monotonic() > deadline:
-            sys.exit(f"timed out while waiting until {what}:\n{Path('log').read_text()}")
-        time.sleep(0.1)
-
-
-def free_address():
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return f"127.0.0.1:{listener.getsockname()[1]}"
 
 
 def add_certificate():
@@ -160,21 +130,13 @@ def back_up(_proxy):
 
 def with_node(action, data="data", *options):
     """Runs a node while `action` runs. The graceful shutdown stores the statistics."""
-    proxy = free_address()
-    words = f"gwnode run --data {data} --name recorded --workers 1 --proxy {proxy}".split()
-    words += ["--peer", free_address(), "--admin", free_address(), *options]
     is_new = not Path(data).exists()
-    node = subprocess.Popen(words, stderr=open("log", "a"))
-    try:
+    with Node(data).start(" ".join(["run", *options])) as node:
         if is_new:
             wait_until("the node listens", Path(data, "admin.sock").exists)
             run("gwctl", "cluster", "init", "--data", data)
-        health = ["gwnode", "health", "--data", data]
-        wait_until("the node is ready", lambda: subprocess.run(health, capture_output=True).returncode == 0)
-        return action(proxy)
-    finally:
-        node.terminate()
-        node.wait()
+        node.wait_until_ready()
+        return action(node.proxy)
 
 
 def copy_encrypted():
@@ -194,29 +156,32 @@ def without_prose(value):
     return {name: without_prose(item) for name, item in value.items() if name not in prose or isinstance(item, dict)}
 
 
-def pack(target, *files):
-    run("tar", "--sparse", "--owner=0", "--group=0", "--exclude=*.sock", "-czf", "packed", *files)
-    target.write_bytes(base64.encodebytes(Path("packed").read_bytes()))
-    print(f"{target}: {target.stat().st_size} bytes")
+def record_cluster(target: Path) -> None:
+    """Records a cluster with a rich config, and the schemas."""
+    Path("expected.json").write_text(json.dumps(with_node(fill)))
+    described = without_prose(json.loads(run("gwnode", "describe", "described")))
+    described["feature_level"] = with_node(back_up)
+    Path("described.json").write_text(json.dumps(described))
+    copy_encrypted()
+    pack(target / "cluster.tar.gz.base64", "data", "encrypted", "data-key", "backup", "expected.json")
+    pack(target / "schemas.tar.gz.base64", "described.json")
 
 
 def main():
-    if len(sys.argv) != 2:
-        sys.exit(__doc__)
-    path = f"{Path(sys.argv[1]).resolve()}:{os.environ['PATH']}"
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("programs", type=Path, help="the folder with gwnode and gwctl")
+    parser.add_argument("--files-into", metavar="FOLDER", help="record only the archive `files`, in this folder")
+    arguments = parser.parse_args()
+
+    path = f"{arguments.programs.resolve()}:{os.environ['PATH']}"
     os.environ.clear()
     os.environ.update(PATH=path, PHALANX_CONTEXT="contexts.toml")
-    target = HERE / run("gwnode", "--version").split()[1]
+    target = HERE / (arguments.files_into or run("gwnode", "--version").split()[1])
     target.mkdir(exist_ok=True)
-    with tempfile.TemporaryDirectory() as folder:
-        os.chdir(folder)
-        Path("expected.json").write_text(json.dumps(with_node(fill)))
-        described = without_prose(json.loads(run("gwnode", "describe", "described")))
-        described["feature_level"] = with_node(back_up)
-        Path("described.json").write_text(json.dumps(described))
-        copy_encrypted()
-        pack(target / "cluster.tar.gz.base64", "data", "encrypted", "data-key", "backup", "expected.json")
-        pack(target / "schemas.tar.gz.base64", "described.json")
+    for record in [stored_files.record] if arguments.files_into else [stored_files.record, record_cluster]:
+        with tempfile.TemporaryDirectory() as folder:
+            os.chdir(folder)
+            record(target)
 
 
 if __name__ == "__main__":
