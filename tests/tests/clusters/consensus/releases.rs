@@ -1,6 +1,9 @@
 //! This build works with the data that each release in `tests/releases` wrote.
 
+mod files;
 mod interface;
+mod kinds;
+mod removed;
 mod schemas;
 
 use std::{
@@ -16,11 +19,17 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 const RELEASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/releases");
+/// The lowest feature level of a running cluster. A node raises older data to it.
+const BASE_LEVEL: u64 = 3;
+
+fn archive_path(folder: &Path, name: &str) -> PathBuf {
+    folder.join(format!("{name}.tar.gz.base64"))
+}
 
 /// Unpacks an archive into a temporary directory, whose name begins with the name of `folder`.
 fn unpack(folder: &Path, name: &str) -> TempDir {
     let dir = TempDir::with_prefix(folder.file_name().unwrap()).unwrap();
-    let text = fs::read_to_string(folder.join(format!("{name}.tar.gz.base64"))).unwrap();
+    let text = fs::read_to_string(archive_path(folder, name)).unwrap();
     let archive = STANDARD.decode(text.lines().collect::<String>()).unwrap();
     fs::write(dir.path().join("archive"), archive).unwrap();
     let tar = Command::new("tar")
@@ -35,14 +44,14 @@ fn unpack(folder: &Path, name: &str) -> TempDir {
     dir
 }
 
-/// Unpacks the archive with this name of each release into a temporary directory.
+/// Unpacks the archive with this name of each release that has one, each into a temporary directory.
 fn unpack_all(name: &str) -> Vec<TempDir> {
     let entries = fs::read_dir(RELEASES).unwrap();
     let releases: Vec<PathBuf> = entries
         .map(|entry| entry.unwrap().path())
-        .filter(|path| path.is_dir())
+        .filter(|release| archive_path(release, name).exists())
         .collect();
-    assert!(!releases.is_empty(), "tests/releases contains no release");
+    assert!(!releases.is_empty(), "no release has the archive {name}");
     releases
         .iter()
         .map(|release| unpack(release, name))
@@ -105,6 +114,9 @@ impl Recorded {
     fn start(&mut self) {
         self.node.start();
         until_true("the node is ready", || self.node.admin.is_ready());
+        until_true("the cluster has the base level", || {
+            self.node.admin.status()["feature_level"].as_u64() >= Some(BASE_LEVEL)
+        });
     }
 
     /// Prepends the node's socket to the arguments of `gwctl`.
@@ -122,6 +134,10 @@ impl Recorded {
         self.check_config();
         self.check_credentials();
         assert_eq!(self.node.admin.put_route("new", "30s").status, 200);
+        assert_eq!(self.closed_objects(), Vec::<String>::new());
+
+        self.node.stop();
+        kinds::check_recorded(&self.node.data);
     }
 
     /// Checks the quota usage, the traffic statistics and the history of the config.
@@ -150,11 +166,26 @@ impl Recorded {
         for (kind, objects) in recorded.as_object().unwrap() {
             assert_eq!(exported[kind], *objects, "{kind}");
         }
-        let plan = self.gwctl.feed(
-            &self.on_socket("plan --exit-code -f -"),
-            &recorded.to_string(),
-        );
+        self.check_plan_is_empty(recorded);
+    }
+
+    fn check_plan_is_empty(&self, document: &Value) {
+        let line = self.on_socket("plan --exit-code -f -");
+        let plan = self.gwctl.feed(&line, &document.to_string());
         assert_eq!(plan.code, 0, "{plan:?}");
+    }
+
+    /// Returns the sorted paths of the objects that the doctor reports as not served.
+    fn closed_objects(&self) -> Vec<String> {
+        let report = self.node.admin.must("GET", "/v1/problems", &Value::Null);
+        let problems = report["problems"].as_array().unwrap();
+        let mut subjects: Vec<String> = problems
+            .iter()
+            .filter(|found| found["problem"] == "ConfigStuck" && found["severity"] == "critical")
+            .map(|found| found["subject"].as_str().unwrap_or_default().to_owned())
+            .collect();
+        subjects.sort();
+        subjects
     }
 
     /// Checks the API key, a password that is in a secret, the admin token and the cluster's CA.
@@ -200,7 +231,12 @@ fn a_node_starts_from_the_data_directory_of_each_release() {
 
 #[test]
 fn a_node_starts_from_the_encrypted_data_directory_of_each_release() {
-    for dir in unpack_all("cluster") {
+    let mut releases = unpack_all("cluster");
+    // Version 0.1.0 had no encryption.
+    releases.retain(|dir| dir.path().join("data-key").exists());
+    assert!(!releases.is_empty(), "no release has a data key");
+
+    for dir in releases {
         let key = dir.path().join("data-key").display().to_string();
         let mut recorded = Recorded::new(dir, "encrypted");
         recorded

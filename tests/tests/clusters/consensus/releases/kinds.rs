@@ -1,0 +1,109 @@
+//! The recorded data has every kind of file that a node writes. Otherwise no test would notice that
+//! a later build can't read it.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+};
+
+use super::unpack_all;
+
+const ADVICE: &str = "record them as tests/releases/README.md describes";
+
+/// The folders with the code that names the entries of a data directory.
+const SOURCES: [&str; 3] = ["node/src", "raft/src", "lib/journal/src"];
+
+/// The names in these sources that belong to no stored file.
+const NOT_STORED: [&str; 3] = ["admin.sock", "greeter.proto", "simulated/log"];
+
+/// Returns the regular files in a folder and its subfolders.
+fn list_files(folder: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(folder).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            files.extend(list_files(&path));
+        } else if path.is_file() {
+            files.push(path);
+        }
+    }
+    files
+}
+
+/// Returns the kinds of the files in a data directory. A kind is a path with `*` for a number or a
+/// digest, such as `log/*.log`.
+fn list_kinds(data: &Path) -> BTreeSet<PathBuf> {
+    let mut kinds = BTreeSet::new();
+    for file in list_files(data) {
+        let mut kind = file.strip_prefix(data).unwrap().to_owned();
+        let stem = file.file_stem().unwrap().to_str().unwrap();
+        if kind.starts_with("store") {
+            // sled chooses the names of these files.
+            kind = PathBuf::from("store");
+        } else if stem.chars().all(|c| c.is_ascii_hexdigit() || c == '-') {
+            kind.set_file_name("*");
+            kind.set_extension(file.extension().unwrap_or_default());
+        }
+        kinds.insert(kind);
+    }
+    kinds
+}
+
+fn list_recorded_kinds() -> BTreeSet<PathBuf> {
+    let mut kinds = BTreeSet::new();
+    for archive in ["cluster", "files"].into_iter().flat_map(unpack_all) {
+        for entry in fs::read_dir(archive.path()).unwrap() {
+            let path = entry.unwrap().path();
+            if path.is_dir() {
+                kinds.extend(list_kinds(&path));
+            }
+        }
+    }
+    kinds
+}
+
+/// Checks that the recorded data has each kind of file in this data directory. This also fails for
+/// a file that the node has renamed to `NAME.unreadable`.
+pub(super) fn check_recorded(data: &Path) {
+    let missing = &list_kinds(data) - &list_recorded_kinds();
+    assert!(
+        missing.is_empty(),
+        "no release has the files {missing:?} of {}: {ADVICE}",
+        data.display()
+    );
+}
+
+/// Returns the name if the line declares a constant for a file or a folder.
+fn declared_name(line: &str) -> Option<&str> {
+    let (_, declaration) = line.split_once("const ")?;
+    let (constant, definition) = declaration.split_once(':')?;
+    let words = ["FILE", "DIR", "FOLDER"];
+    if !words.iter().any(|word| constant.ends_with(word)) {
+        return None;
+    }
+    definition.split('"').nth(1)
+}
+
+/// This also finds a file that a node only writes for a feature that no recorded config uses.
+#[test]
+fn each_file_that_the_code_declares_is_recorded() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let mut names = BTreeSet::new();
+    for folder in SOURCES {
+        for file in list_files(&root.join(folder)) {
+            let code = fs::read_to_string(file).unwrap_or_default();
+            names.extend(code.lines().filter_map(declared_name).map(str::to_owned));
+        }
+    }
+    assert!(names.contains("identity.json"), "{names:?}");
+
+    let recorded = list_recorded_kinds();
+    let parts: Vec<_> = recorded.iter().flat_map(|kind| kind.iter()).collect();
+    names.retain(|name| !NOT_STORED.contains(&name.as_str()));
+    names.retain(|name| !parts.iter().any(|part| *part == name.as_str()));
+    assert!(
+        names.is_empty(),
+        "no release has the files {names:?}: {ADVICE}"
+    );
+}
