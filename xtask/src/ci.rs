@@ -24,6 +24,8 @@ pub(crate) struct Args {
 enum Check {
     /// rustfmt
     Format,
+    /// Ruff, for the Python files that .config/ruff.toml does not exclude
+    Python,
     /// Licenses, bans and sources with cargo-deny, and unused dependencies with cargo-machete
     Dependencies,
     /// The Helm chart; needs helm or micromamba
@@ -89,6 +91,7 @@ fn default_checks(sh: &Shell) -> Vec<Check> {
 fn run_check(sh: &Shell, check: Check) -> Result<()> {
     match check {
         Check::Format => cmd!(sh, "cargo fmt --all --check").run()?,
+        Check::Python => check_python(sh)?,
         Check::Dependencies => {
             tools::install(sh, &[Tool::Deny, Tool::Machete])?;
             cmd!(sh, "cargo deny --locked check licenses bans sources").run()?;
@@ -110,6 +113,21 @@ fn run_check(sh: &Shell, check: Check) -> Result<()> {
             cmd!(sh, "cargo deny --locked check advisories").run()?;
         }
     }
+    Ok(())
+}
+
+/// Lints the Python files, also those that are not committed yet.
+fn check_python(sh: &Shell) -> Result<()> {
+    tools::install(sh, &[Tool::Ruff])?;
+
+    // Ruff itself finds only the files whose names end with `.py`.
+    let found = cmd!(sh, "git grep --untracked -l ^#!/.*python -- :!*.md :!*.py").read()?;
+    let scripts: Vec<&str> = found.lines().collect();
+    cmd!(
+        sh,
+        "ruff check --config .config/ruff.toml --no-cache --force-exclude . {scripts...}"
+    )
+    .run()?;
     Ok(())
 }
 

@@ -91,6 +91,7 @@ pub(crate) enum Tool {
     Redis,
     /// With the module for TLS.
     Rsyslog,
+    Ruff,
     SeaweedFs,
     Strace,
     /// With Apache and its modules, in `$PHALANX_TOOLS/debian`.
@@ -230,6 +231,7 @@ impl Tool {
             Self::Rclone => conda("rclone", "1.73", &["rclone"]),
             Self::Redis => debian(&["redis-server"], &["usr/bin/redis-server"]),
             Self::Rsyslog => debian_only(&["rsyslog", "rsyslog-gnutls"], &["usr/sbin/rsyslogd"]),
+            Self::Ruff => pip("tests/requirements-ruff.txt", "ruff", &["bin/ruff"]),
             Self::SeaweedFs => conda("seaweedfs", "4.18", &["weed"]),
             Self::Strace => debian(&["strace"], &["usr/bin/strace"]),
             Self::Subversion => debian_only(
