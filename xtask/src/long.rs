@@ -26,7 +26,7 @@ const ORACLE_TESTS: &str = "test(check::oracle::) | binary_id(verdict::oracle) \
     | (package(floating) | package(traffic)) & test(/(^|::)(simulation|situations)::/)";
 /// Prints the folder with the binaries of the previous release, after building them if needed.
 const BUILD_PREVIOUS_RELEASE: &str = "\
-from cases.upgrade import build_old_release
+from harness.releases import build_old_release
 from harness.processes import scope
 with scope(): print(build_old_release())";
 /// The number of lines that are printed from the log of a failed check.

@@ -3,7 +3,7 @@
 The commands come from docs/recipes/upgrade.md. Only the package manager is replaced: by a restart
 of the node and its announcer with the other binaries. In each mixed state, the trial lifts the
 freeze, makes changes under an old and a new leader, and checks that the nodes share their limits.
-At the end, it asks `gwctl doctor`, and uses a new feature, if any.
+At the end, it asks `gwctl doctor`, and raises the feature level if this build has a new one.
 
 Clients use new connections, keep-alive, TLS and HTTP/2. None of them repeats a request.
 
@@ -23,30 +23,21 @@ import os
 import re
 import shlex
 import signal
-import subprocess
 import time
-from pathlib import Path
 
 from harness import ROOT
 from harness.backends import Backend
-from harness.lan import BRIDGE_IP, FLOATING_IP, PORT, enter_namespace, network
+from harness.lan import BRIDGE_IP, FLOATING_IP, PORT, network
 from harness.lasting import Http1Client, Http2Client
-from harness.nodes import GWNODE, ONE_WORKER, WAIT, Node, find_leader, form_cluster, route
+from harness.nodes import ONE_WORKER, WAIT, Node, find_leader, form_cluster, route
 from harness.processes import Process, check, enter, repeating, run, temporary_file, temporary_path, until
+from harness.releases import NEW, add_old_option, prepare_old_release
 from harness.report import show
 from harness.sizes import add_size, size
 
-# The previous release (0.3.0).
-OLD_COMMIT = "ac54af62d0430b8a61556c7d73b4fdfaac608aab"
-# Routes that only the previous release accepts, by name.
-REFUSED_ROUTES = {
-    "slow-regex": {"match": [{"path": {"exact": "/slow"}}, {"path": {"regex": "/slow/.*a.{400}c"}}],
-                   "respond": {"status": 200}},
-}
-# The arguments of a gwctl command that raises the feature level, if this build has a new level.
-NEW_FEATURE = ("cluster", "raise-level")
+# Routes that only the previous release accepts, by name. The first match of each is an exact path.
+REFUSED_ROUTES = {}
 
-NEW = GWNODE.parent
 RECIPE = ROOT / "docs/recipes/upgrade.md"
 TLS_PORT = 8443
 # The clients with lasting connections, by their protocols. Each takes the address of a server.
@@ -72,30 +63,14 @@ FAULTS = FAILED, FALSE_429, LOST_CHANGES, LOST_KEYS, WRONG_USAGE, LOST_CANARY, N
 
 
 def add_options(parser):
-    parser.add_argument("--old", type=Path, default=size(None, NEW), metavar="FOLDER",
-                        help="gwnode and gwctl of the previous release (default: build them)")
+    add_old_option(parser)
     add_size(parser, "--seconds", 12, 0, "how long the traffic continues after each restart")
     parser.add_argument("--plant-faults", action="store_true", default=size(False, True),
                         help="after the upgrade, cause a fault for each counter, and fail unless all counters fire")
 
 
 def prepare(options):
-    # The build comes first, because the namespace has no access to the Internet.
-    old = (options.old or build_old_release()).absolute()
-    enter_namespace(options)
-    return (old,)
-
-
-def build_old_release():
-    """Returns the folder with a debug build of the previous release."""
-    target = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / f"release-{OLD_COMMIT[:8]}"
-    if not all((target / "debug" / name).exists() for name in ("gwnode", "gwctl")):
-        source = temporary_path("source")
-        run("git", "clone", "--shared", "--no-checkout", ROOT, source)
-        run("git", "checkout", OLD_COMMIT, cwd=source)
-        subprocess.run(["cargo", "build", "--locked", "--bin", "gwnode", "--bin", "gwctl", "--target-dir", target],
-                       cwd=source, check=True)
-    return target / "debug"
+    return (prepare_old_release(options),)
 
 
 def get(address, path, key=""):
@@ -196,6 +171,7 @@ class Trial:
 
     def __init__(self, old):
         self.old = old
+        self.refused = REFUSED_ROUTES if old != NEW else {}
         self.nodes = [Server(machine, old) for machine in enter(network())]
         self.first = self.nodes[0]
         form_cluster(self.nodes)
@@ -239,10 +215,9 @@ class Trial:
                 "quota": route("/quota", policies=["keys", "small-quota"]),
                 "rate": route("/rate", policies=["keys", "small-rate"]),
             })
-        if self.old != NEW and REFUSED_ROUTES:
-            self.first.apply(routes=REFUSED_ROUTES)
-            for spec in REFUSED_ROUTES.values():
-                self.expected.append((LOST_CHANGES, spec["match"][0]["path"]["exact"], "", 200))
+        for name, spec in self.refused.items():
+            self.first.apply(routes={name: spec})
+            self.expected.append((LOST_CHANGES, spec["match"][0]["path"]["exact"], "", 200))
         self.first.gwctl("rollout", "promote", "api")
         self.keys = {name: self.first.issue_key(name)["key"] for name in consumers}
 
@@ -304,9 +279,8 @@ class Trial:
                  client.describe())
 
     def check_export(self):
-        refused = REFUSED_ROUTES if self.old != NEW else {}
-        output = self.first.follow("Check your config", self.old, statuses=(0, 1) if refused else (0,))
-        for name in refused:
+        output = self.first.follow("Check your config", self.old, statuses=(0, 1) if self.refused else (0,))
+        for name in self.refused:
             check(re.search(rf"routes\W{name}", output), f"`gwnode check` misses `{name}`:\n{output}")
 
     def roll(self, heading, seconds):
@@ -334,15 +308,20 @@ class Trial:
                 until(lambda: find_leader(self.nodes) is leader)
             for build in {self.old, NEW}:
                 self.change(follower, build)
-            if self.old != NEW and NEW_FEATURE:
-                for node in pair:
-                    refusal = run(NEW / "gwctl", "--socket", node.socket, *NEW_FEATURE, statuses=range(1, 10))
-                    check(node.build != NEW or "upgrade node" in refusal.stderr, f"unclear: {refusal.stderr}")
+            if self.has_new_level():
+                upgraded = next(node for node in pair if node.build == NEW)
+                refusal = upgraded.gwctl("cluster", "raise-level", statuses=range(1, 10))
+                check("upgrade node" in refusal.stderr, f"unclear: {refusal.stderr}")
         key = self.add_consumer()
         self.first.gwctl("cluster", "freeze", "upgrade")
         self.check_limit("/quota", key)
         self.check_limit("/rate", key)
         self.check_state()
+
+    def has_new_level(self):
+        """True if a member supports a higher feature level than the cluster has."""
+        cluster = self.first.call("GET", "/v1/cluster")
+        return any((member["feature_level"] or 0) > cluster["feature_level"] for member in cluster["members"])
 
     def change(self, node, build):
         """Adds a route, and a consumer with a valid and a revoked key, by the gwctl of `build`. Returns their name."""
@@ -368,24 +347,26 @@ class Trial:
 
     def check_doctor(self):
         """Checks that the doctor names the refused routes, and the command that raises the feature level."""
+        texts = [*self.refused, *["cluster raise-level"] * self.has_new_level()]
+
         def names_all():
             report = self.first.gwctl("doctor", "-o", "json", statuses=range(10)).stdout
-            for text in *REFUSED_ROUTES, " ".join(NEW_FEATURE):
+            for text in texts:
                 check(text in report, f"`gwctl doctor` misses `{text}`:\n{report}")
             return True
 
         # A node checks its stored config in the background.
         until(names_all)
 
-    def use_new_feature(self):
+    def raise_level(self):
         """Raises the feature level. Then the old build must refuse to start, and must not damage the data."""
-        self.first.gwctl(*NEW_FEATURE)
+        self.first.gwctl("cluster", "raise-level")
         self.first.gwctl("cluster", "wait")
         node = self.nodes[-1]
         node.replace(self.old)
         # systemd does not restart a node after these exit codes.
         message = run(*node.command, statuses=(2, 78), timeout=60).stderr.splitlines()[-1]
-        show("the old build, after the use of a new feature", message)
+        show("the old build, at the new feature level", message)
         check("install version" in message, "the old build does not say which version to install")
         node.follow("Upgrade node by node", self.old)
         self.check_state()
@@ -484,8 +465,8 @@ def upgrade(options, old):
         trial.first.follow("When all nodes are upgraded", old)
         if old != NEW:
             trial.check_doctor()
-            if NEW_FEATURE:
-                trial.use_new_feature()
+        if trial.has_new_level():
+            trial.raise_level()
     trial.check_usage()
     trial.check_limit("/quota", trial.keys["half-spent"], SMALL_LIMIT // 2)
     trial.check_limit("/rate", trial.add_consumer())
