@@ -199,7 +199,7 @@ impl From<FeatureLevel> for command::FeatureLevel {
 /// Says which version to install if this build does not support the level.
 pub fn read_feature_level(needed: Option<command::FeatureLevel>) -> Result<FeatureLevel, Error> {
     let command::FeatureLevel { level, version } = needed.unwrap_or_default();
-    let needed = FeatureLevel { level, version };
+    let needed = FeatureLevel { level, version }.upgrade();
     needed.check()?;
     Ok(needed)
 }

@@ -72,6 +72,16 @@ impl FeatureLevel {
         }
     }
 
+    /// Returns a stored level in the present numbering. Builds before 0.1.0 counted up to 17 levels
+    /// for that version, and all of them are now level 1.
+    #[must_use]
+    pub fn upgrade(mut self) -> Self {
+        if self.version == "0.1.0" {
+            self.level = self.level.min(1);
+        }
+        self
+    }
+
     /// Checks that this process supports the level.
     ///
     /// # Errors
@@ -103,6 +113,14 @@ mod tests {
                 .ends_with("install version 7.2.0 or newer")
         );
         assert_eq!(FeatureLevel::base().check(), Ok(()));
+    }
+
+    #[test]
+    fn only_the_levels_from_before_the_first_release_are_renumbered() {
+        for (level, version, expected) in [(17, "0.1.0", 1), (2, "0.2.0", 2), (17, "7.2.0", 17)] {
+            let version = version.to_owned();
+            assert_eq!(FeatureLevel { level, version }.upgrade().level, expected);
+        }
     }
 
     #[test]

@@ -148,7 +148,7 @@ pub(super) fn insert_cluster_part(
 
     match part.split_first() {
         _ if part == FEATURE_LEVEL => {
-            let needed: FeatureLevel = read_json(value)?;
+            let needed = read_json::<FeatureLevel>(value)?.upgrade();
             needed.check()?;
             cluster.feature_level = needed;
         }
