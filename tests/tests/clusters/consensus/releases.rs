@@ -1,5 +1,6 @@
 //! This build works with the data that each release in `tests/releases` wrote.
 
+mod commits;
 mod files;
 mod interface;
 mod kinds;
@@ -44,7 +45,7 @@ fn unpack(folder: &Path, name: &str) -> TempDir {
     dir
 }
 
-/// Unpacks the archive with this name of each release that has one, each into a temporary directory.
+/// Unpacks the archive with this name of each release that has one.
 fn unpack_all(name: &str) -> Vec<TempDir> {
     let entries = fs::read_dir(RELEASES).unwrap();
     let releases: Vec<PathBuf> = entries
@@ -132,7 +133,9 @@ impl Recorded {
         self.node.environment.clear();
         self.start();
         self.check_config();
-        self.check_credentials();
+        self.check_api_key();
+        self.check_password();
+        self.check_admin_token();
         assert_eq!(self.node.admin.put_route("new", "30s").status, 200);
         assert_eq!(self.closed_objects(), Vec::<String>::new());
 
@@ -140,13 +143,19 @@ impl Recorded {
         kinds::check_recorded(&self.node.data);
     }
 
+    fn check_usage(&self) {
+        let line = self.on_socket("usage --consumer acme");
+        until_true("the quota has the recorded usage", || {
+            self.gwctl.json(&line)["items"][0]["used"] == self.expected["requests"]
+        });
+    }
+
     /// Checks the quota usage, the traffic statistics and the history of the config.
     fn check_records(&self) {
+        self.check_usage();
+
         let read = |line: &str| self.gwctl.json(&self.on_socket(line));
         let requests = &self.expected["requests"];
-        until_true("the quota has the recorded usage", || {
-            read("usage --consumer acme")["items"][0]["used"] == *requests
-        });
         until_true("the statistics have the recorded requests", || {
             read("traffic --route orders --since 1d")["total"]["requests"] == *requests
         });
@@ -188,26 +197,27 @@ impl Recorded {
         subjects
     }
 
-    /// Checks the API key, a password that is in a secret, the admin token and the cluster's CA.
-    fn check_credentials(&self) {
-        let text = |name: &str| self.expected[name].as_str().unwrap();
-        let basic = format!("Basic {}", STANDARD.encode("ana:open-sesame"));
-        for (path, header) in [
-            ("/orders", ("x-api-key", text("key"))),
-            ("/staff", ("authorization", basic.as_str())),
-        ] {
-            assert_eq!(
-                http::get(self.node.proxy, path, &[header]).unwrap().status,
-                200,
-                "{path}"
-            );
-            assert_eq!(
-                http::get(self.node.proxy, path, &[]).unwrap().status,
-                401,
-                "{path}"
-            );
-        }
+    /// Checks that the route with this path admits only requests with this header.
+    fn check_credential(&self, path: &str, header: (&str, &str)) {
+        let proxy = self.node.proxy;
+        assert_eq!(http::get(proxy, path, &[header]).unwrap().status, 200);
+        assert_eq!(http::get(proxy, path, &[]).unwrap().status, 401);
+    }
 
+    fn check_api_key(&self) {
+        let key = self.expected["key"].as_str().unwrap();
+        self.check_credential("/orders", ("x-api-key", key));
+    }
+
+    /// Checks a password that is in a secret.
+    fn check_password(&self) {
+        let basic = format!("Basic {}", STANDARD.encode("ana:open-sesame"));
+        self.check_credential("/staff", ("authorization", basic.as_str()));
+    }
+
+    /// Checks the admin token, the cluster's CA and a stored certificate.
+    fn check_admin_token(&self) {
+        let text = |name: &str| self.expected[name].as_str().unwrap();
         let ca = self.dir.path().join("ca.pem");
         fs::write(&ca, text("ca")).unwrap();
         let address = self.node.admin_tls;
