@@ -73,7 +73,7 @@ pub struct UsageReport {
     pub policy: &'static str,
     /// The number of keys, or the reason why the node did not report.
     pub keys: Result<usize, String>,
-    /// The most used keys.
+    /// A row for each key.
     pub rows: Vec<UsageRow>,
 }
 
@@ -210,9 +210,8 @@ fn compare(report: &UsageReport, expected: &BoundsByKey<'_>) -> Vec<String> {
         }
     }
 
-    let is_complete = report.rows.len() >= keys;
     for (by, bounds) in expected {
-        if is_complete && bounds.min > 0 && !listed.contains(by) {
+        if bounds.min > 0 && !listed.contains(by) {
             problems.push(format!("`{by}` has no row, expected {}", bounds.min));
         }
     }
@@ -280,6 +279,10 @@ mod tests {
         assert!(!holds(&with_rows(&[4])));
         assert!(!holds(&with_rows(&[])));
         assert!(!holds(&with_rows(&[3, 3])));
+
+        let mut truncated = with_rows(&[]);
+        truncated.usage.reports[0].keys = Ok(1);
+        assert!(!holds(&truncated));
 
         let mut unsaved = with_rows(&[3]);
         unsaved.usage.reports[0].rows[0].replicated = 2;
