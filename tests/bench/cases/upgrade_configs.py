@@ -40,6 +40,8 @@ PLANTED = Document("the planted document", encode({
 OPENAPI = {"openapi": "3.1.0", "info": {"title": "a", "version": "1"}, "paths": {"/a": {"get": {}}}}
 PROTO = """syntax = "proto3"; import "google/api/annotations.proto"; message M {}
 service S { rpc Get(M) returns (M) { option (google.api.http) = {get: "/a"}; } }"""
+KUBECONFIG = {"current-context": "a", "contexts": [{"name": "a", "context": {"cluster": "a"}}],
+              "clusters": [{"name": "a", "cluster": {"server": "https://127.0.0.1:1"}}]}
 MISSING = re.compile(r"there is no (secret|schema|rule set|certificate|upstream|policy|group|consumer) \W?([\w.-]*\w)")
 
 
@@ -56,23 +58,27 @@ class MixedCluster:
         self.leader.take_lead([self.leader, self.follower])
 
         chain, key = create_certificate()
-        # Stand-ins for the objects that a document names, but does not contain.
+        # The resource, and one or two stand-ins, for the objects that a document names but does not contain.
         self.stand_ins = {
-            "secret": ("secrets", {"value": "user:0123456789abcdef0123456789abcdef"}),
-            "schema": ("schemas", {"files": {"api.json": json.dumps(OPENAPI)}}),
-            "rule set": ("rule_sets", {"files": {"a.conf": 'SecRule ARGS "@contains a" "id:1,phase:2,deny"'}}),
-            "certificate": ("certificates", {"chain": chain.read_text(), "key": key.read_text()}),
-            "upstream": ("upstreams", UPSTREAM),
-            "policy": ("policies", {"type": "api-key"}),
-            "group": ("groups", {}),
-            "consumer": ("consumers", {}),
+            "secret": ("secrets", [{"value": f"user:{'0123456789' * 4}"}, {"value": json.dumps(KUBECONFIG)}]),
+            "schema": ("schemas", [{"files": {"a.json": json.dumps(OPENAPI)}}, {"files": {"a.proto": PROTO}}]),
+            "rule set": ("rule_sets", [{"files": {"a.conf": 'SecRule ARGS "@contains a" "id:1,phase:2,deny"'}}]),
+            "certificate": ("certificates", [{"chain": chain.read_text(), "key": key.read_text()}]),
+            "upstream": ("upstreams", [UPSTREAM]),
+            "policy": ("policies", [{"type": "api-key"}, {"type": "cache"}]),
+            "group": ("groups", [{}]),
+            "consumer": ("consumers", [{}]),
         }
+        # The paths of the stand-ins that the cluster has now.
+        self.added = set()
 
     def clear(self) -> None:
         """Deletes all objects of documents, so that the next document can't depend on an earlier one."""
         teams = self.leader.call("GET", "/v1/config").get("teams", {})
         for query in *(f"team={team}" for team in teams), "":
             self.leader.call("POST", f"/v1/apply?{query}", {"document": encode({}), "prune": True})
+        while self.added:
+            send(self.leader, "DELETE", self.added.pop())
 
     def apply(self, document: Document) -> list[str]:
         """Applies a document, with the objects that it needs. Returns the errors with which the leader refuses it."""
@@ -85,12 +91,15 @@ class MixedCluster:
         path = f"apply?team={document.team}" if document.team else "apply"
         errors = send(self.leader, "POST", path, {"document": document.text})
         missing = set(MISSING.findall("\n".join(errors)))
-        for kind, name in missing:
-            resource, spec = self.stand_ins[kind]
-            if kind == "schema" and "transcode" in document.text:
-                spec = {"files": {"a.proto": PROTO}}
-            send(self.leader, "PUT", f"{resource}/{name}", spec)
-        return send(self.leader, "POST", path, {"document": document.text}) if missing else errors
+        for choice in 0, -1:
+            if not missing or not errors:
+                break
+            for kind, name in missing:
+                resource, specs = self.stand_ins[kind]
+                self.added.add(f"{resource}/{name}")
+                send(self.leader, "PUT", f"{resource}/{name}", specs[choice])
+            errors = send(self.leader, "POST", path, {"document": document.text})
+        return errors
 
     def find_install_error(self) -> str | None:
         """Waits until the follower has installed the leader's revision, or has failed to. Returns the reason then."""

@@ -26,9 +26,9 @@ def encode(sections: dict) -> str:
     return json.dumps({"version": 1, **sections})
 
 
-def send(node: Node, method: str, path: str, body: dict) -> list[str]:
+def send(node: Node, method: str, path: str, body: dict | None = None) -> list[str]:
     """Sends a change. Returns the messages with which the node refuses it."""
-    response = node.admin().send_request(f"/v1/{path}", AS_JSON, json.dumps(body), method)
+    response = node.admin().send_request(f"/v1/{path}", AS_JSON, None if body is None else json.dumps(body), method)
     check(response.status < 500, f"{path}: {response.status} {response.body[:500]}")
     if response.status < 300:
         return []

@@ -68,6 +68,8 @@ EXPRESSIONS: dict[str, Field] = {
 
 # Each function returns the sections of a config, for a size.
 GROWING: dict[str, Callable[[int], dict]] = {
+    "nested lists in an expression": lambda n: in_transform(f"{'[' * n}1{']' * n}"),
+    "nested loops in an expression": lambda n: in_transform(f"{'body.map(i, ' * n}1{')' * n}"),
     "word characters in a path": lambda n: in_path(rf"/o/[\w-]{{{n}}}"),
     "Unicode letters in a path": lambda n: in_path(rf"/o/\p{{L}}{{{n}}}"),
     "characters that can begin anywhere in a path": lambda n: in_path(f"/.*=.{{{n}}}"),
@@ -75,8 +77,6 @@ GROWING: dict[str, Callable[[int], dict]] = {
     "word characters in an origin": lambda n: in_policy("cors", origins=[{"regex": rf"https://\w{{{n}}}\.example"}]),
     "word characters in `matches`": lambda n: in_transform(rf"request.path.matches('^/\\w{{{n}}}$')"),
     "pairs of characters in an expression": lambda n: in_transform(f"'{'ab' * n}'"),
-    "nested lists in an expression": lambda n: in_transform(f"{'[' * n}1{']' * n}"),
-    "nested loops in an expression": lambda n: in_transform(f"{'body.map(i, ' * n}1{')' * n}"),
 }
 
 
