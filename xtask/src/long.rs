@@ -62,7 +62,8 @@ enum Part {
     Linearizability,
     /// Two hours of traffic, changes and faults; needs user namespaces
     Soak,
-    /// An upgrade from the previous release, and back; needs user namespaces
+    /// Upgrades from the previous release, and the configs that it must install; needs user
+    /// namespaces
     Upgrade,
 }
 
@@ -233,12 +234,26 @@ fn prepare<'a>(sh: &'a Shell, part: Part, seed: &str, folder: &Path) -> Result<V
         }],
         Part::Upgrade => {
             let previous = find_or_build_previous_release(sh)?;
-            vec![Check {
-                name: "upgrade",
-                size: "from the previous release, back, and again",
-                command: cmd!(sh, "{xtask} bench upgrade --old {previous} --plant-faults"),
-                summary_marker: Some("on lasting connections):"),
-            }]
+            vec![
+                Check {
+                    name: "upgrade",
+                    size: "from the previous release, back, and again",
+                    command: cmd!(sh, "{xtask} bench upgrade --old {previous} --plant-faults"),
+                    summary_marker: Some("on lasting connections):"),
+                },
+                Check {
+                    name: "upgrade_replicas",
+                    size: "with a full history, from each feature level",
+                    command: cmd!(sh, "{xtask} bench upgrade_replicas --old {previous}"),
+                    summary_marker: Some("identical replicas at all"),
+                },
+                Check {
+                    name: "upgrade_configs",
+                    size: "the docs, the scenarios, names in texts, and limits",
+                    command: cmd!(sh, "{xtask} bench upgrade_configs --old {previous}"),
+                    summary_marker: Some("the previous release installs"),
+                },
+            ]
         }
     };
     Ok(checks)
