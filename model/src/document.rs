@@ -10,7 +10,6 @@ mod text;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use serde::{Serialize, Serializer};
 use serde_json::{Map, Value};
 
 pub use self::{
@@ -18,12 +17,12 @@ pub use self::{
     reader::{read_as, unknown_field, unknown_word},
     text::parse,
 };
-pub use crate::kind::OBJECT_BYTES_MAX;
 use crate::{
     Change, Config, Kind, Name, Op, Owner, Violation, credential,
     kind::{DOCUMENT_KINDS, DOCUMENT_VERSION, with_type},
     violation::VIOLATIONS_MAX,
 };
+pub use crate::{canonical::canonical, kind::OBJECT_BYTES_MAX};
 
 /// The maximum size of a document in bytes. It is enough for about 200,000 routes.
 pub const DOCUMENT_BYTES_MAX: usize = 64 << 20;
@@ -113,30 +112,6 @@ pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, I
         });
     }
     Ok(doc)
-}
-
-/// Serializes a JSON value in the only canonical form: with sorted keys and without white space.
-pub fn canonical(value: &Value) -> Arc<[u8]> {
-    serde_json::to_vec(&SortedKeys(value))
-        .expect("a value is plain JSON")
-        .into()
-}
-
-/// Serializes a value with sorted keys. The order in a `Map` depends on features of `serde_json`
-/// that any crate can turn on.
-struct SortedKeys<'v>(&'v Value);
-
-impl Serialize for SortedKeys<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self.0 {
-            Value::Object(fields) => {
-                let fields = fields.iter().map(|(name, value)| (name, SortedKeys(value)));
-                fields.collect::<BTreeMap<_, _>>().serialize(serializer)
-            }
-            Value::Array(items) => serializer.collect_seq(items.iter().map(SortedKeys)),
-            scalar => scalar.serialize(serializer),
-        }
-    }
 }
 
 /// Returns the names of the objects of this kind and owner.

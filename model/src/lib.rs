@@ -6,6 +6,7 @@
 
 mod access;
 pub mod api;
+mod canonical;
 pub mod certificate;
 pub mod change;
 pub mod check;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-use crate::{Kind, document};
+use crate::{Kind, canonical::canonical};
 
 /// What changes in one field of older objects.
 struct Step {
@@ -102,7 +102,7 @@ pub(crate) fn upgrade(kind: Kind, doc: &[u8]) -> Option<Arc<[u8]>> {
             step.apply(&mut object);
         }
     }
-    (object != original).then(|| document::canonical(&object))
+    (object != original).then(|| canonical(&object))
 }
 
 /// Returns the top-level fields that [`upgrade`] changes in a new object, each with what to write

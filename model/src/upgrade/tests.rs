@@ -7,7 +7,7 @@ use crate::{
 };
 
 fn upgraded(kind: Kind, object: &Value) -> Option<Value> {
-    let doc = upgrade(kind, &document::canonical(object))?;
+    let doc = upgrade(kind, &canonical(object))?;
     Some(serde_json::from_slice(&doc).unwrap())
 }
 
@@ -15,7 +15,7 @@ fn put(kind: Kind, object: &Value) -> Op {
     Op::Put {
         kind,
         name: Name::new("a").unwrap(),
-        doc: document::canonical(object),
+        doc: canonical(object),
     }
 }
 
@@ -120,8 +120,8 @@ fn readers_get_the_upgraded_object_and_the_state_keeps_its_bytes() {
     let spec = &config.policies.get(&name).unwrap().spec;
     assert_eq!(spec.body["on_partition"], "local");
     let stored = config.get(Kind::Policy, &name).unwrap();
-    assert_eq!(stored.doc, document::canonical(&limit("local")));
-    assert_eq!(stored.original(), &document::canonical(&limit("share")));
+    assert_eq!(stored.doc, canonical(&limit("local")));
+    assert_eq!(stored.original(), &canonical(&limit("share")));
 
     let exported = Document::export(&config, Owner::Platform);
     assert_eq!(exported["policies"]["a"], limit("local"));
@@ -159,7 +159,7 @@ fn a_log_entry_has_the_outcome_that_it_has_on_a_node_without_the_step() {
         };
         assert_eq!(config.apply(&change), outcome);
         let stored = config.get(Kind::Policy, &name).unwrap();
-        assert_eq!(stored.original(), &document::canonical(&limit(original)));
+        assert_eq!(stored.original(), &canonical(&limit(original)));
     }
 }
 
