@@ -29,7 +29,7 @@ use std::{
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use gateway_core::outside::Connector;
-use model::{Config, Name, Registry};
+use model::{Config, Kind, Name, Registry};
 use tokio::{sync::watch, time::sleep};
 
 pub use self::cluster::{Cluster, Rejection};
@@ -121,6 +121,11 @@ impl Controllers {
                     }
                     Err(reason) => reporter.fail(reason),
                 }
+            } else if config
+                .unreadable
+                .contains_key(&(Kind::Registry, name.clone()))
+            {
+                reporter.fail("this version can't read the registry, so its objects stay".into());
             } else {
                 // Proposing an empty set deletes all objects of the registry.
                 let no_objects = BTreeMap::new();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use futures::{FutureExt, future::BoxFuture};
 use kubernetes::{Generated, ObjectKey, ResourceKind, Translator};
-use model::{Kind, Op, Revision, Violation, document::canonical};
+use model::{Op, Revision, Violation, document::canonical};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -283,6 +283,23 @@ async fn objects_are_deleted_only_with_complete_lists_and_a_class() {
         let reconciler = Reconciler::new(&cluster, &prod, &registry, cluster.current(), reporter);
         settle(reconciler.run(store.subscribe(), watch::Sender::new(Statuses::default()))).await;
         assert_eq!(cluster.routes().is_empty(), is_settled && has_class);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn objects_are_deleted_with_their_registry_but_not_if_it_is_unreadable() {
+    let unreadable = put(Kind::Registry, "prod", &json!({"gateway_api": 7}));
+    for (registry, routes_left) in [(None, 0), (Some(unreadable), 1)] {
+        let mut ops = vec![put(Kind::Route, "k8s.prod.old", &route("old"))];
+        ops.extend(registry);
+        let cluster = Arc::new(FakeCluster::new(&ops));
+        let controllers = Controllers {
+            cluster: cluster.clone(),
+            connector: Connector::default(),
+            failures: Failures::default(),
+        };
+        let _ = timeout(10 * RETRY_BACKOFF, controllers.control(name("prod"))).await;
+        assert_eq!(cluster.routes().len(), routes_left);
     }
 }
 
