@@ -38,7 +38,7 @@ mod upstream_mapping;
 mod warnings;
 mod wider_routes;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::clock::Timestamp;
 use gateway_core::{
@@ -159,10 +159,7 @@ fn find_violations(
     }
     violations.extend(review_policies(catalog, config, after, &change.ops));
     if must_check_sinks {
-        // The sinks are compiled only for their errors, and then dropped.
-        Sinks::default().install(after, catalog.log_fields(), &mut |_, errors| {
-            violations.extend(errors)
-        });
+        check_sinks(catalog, config, after, change, &mut violations);
     }
     check_users_of_secrets(catalog, after, change, &mut violations);
     check_routes_of_policies(catalog, config, after, change, &mut violations);
@@ -235,6 +232,31 @@ fn check_group<'c>(after: &'c Config, name: &Name, violations: &mut Violations) 
         }
     }
     overridden
+}
+
+/// Checks the sinks that a change puts, and those to which it gives new errors.
+fn check_sinks(
+    catalog: &Catalog,
+    before: &Config,
+    after: &Config,
+    change: &Change,
+    violations: &mut Violations,
+) {
+    // The sinks are compiled only for their errors, and then dropped.
+    let find_errors = |config: &Config| {
+        let mut by_sink = BTreeMap::new();
+        Sinks::default().install(config, catalog.log_fields(), &mut |name, errors| {
+            by_sink.insert(name.clone(), errors);
+        });
+        by_sink
+    };
+    let old_errors = find_errors(before);
+    for (name, errors) in find_errors(after) {
+        let is_put = change.put_names(Kind::Sink).any(|put| *put == name);
+        if is_put || old_errors.get(&name) != Some(&errors) {
+            violations.extend(errors);
+        }
+    }
 }
 
 fn check_schema(after: &Config, name: &Name, violations: &mut Violations) {

@@ -344,6 +344,7 @@ impl CompiledConfig {
         self.policies
             .values()
             .flat_map(|policy| policy.declaration().credential_headers())
+            .chain(self.headers_of_closed_policies())
             .collect()
     }
 

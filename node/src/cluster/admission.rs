@@ -1,10 +1,13 @@
 //! The checks that a change must pass before the leader proposes it.
 
-use std::{collections::BTreeSet, sync::OnceLock};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::OnceLock,
+};
 
 use gateway_proxy::Catalog;
 use model::{
-    Change, Config, Name, Op, PolicyCatalog, Violation,
+    Change, Config, Kind, Name, Op, PolicyCatalog, Violation,
     check::{NeedsAdmin, VIOLATIONS_MAX},
     cluster::ClusterChange,
     feature::{FEATURE_LEVEL, FeatureLevel, supported_level},
@@ -237,7 +240,59 @@ fn find_violations(
         return violations;
     }
 
+    violations.extend(find_new_uses_of_closed_policies(
+        catalog, config, after, change,
+    ));
     with_data_plane_violations(catalog, config, after, change, violations)
+}
+
+/// Refuses routes and requirements that begin to use a stored policy which this version can't
+/// parse. Their requests would get 503.
+fn find_new_uses_of_closed_policies(
+    catalog: &Catalog,
+    before: &Config,
+    after: &Config,
+    change: &Change,
+) -> Vec<Violation> {
+    let policies_of = |config: &Config, kind: Kind, name: &Name| -> Option<Vec<Name>> {
+        match kind {
+            Kind::Route => {
+                let route = &config.routes.get(name)?.spec;
+                let steps = route.compose.iter().flat_map(|all| all.steps.values());
+                let of_steps = steps.flat_map(|step| &step.policies);
+                Some(route.policies.iter().chain(of_steps).cloned().collect())
+            }
+            Kind::Requirement => Some(config.requirements.get(name)?.spec.policies.clone()),
+            _ => None,
+        }
+    };
+    // A policy that the change puts gets its own errors.
+    let put: BTreeSet<&Name> = change.put_names(Kind::Policy).collect();
+    let is_closed = |name: &Name| {
+        let stored = after.policies.get(name).filter(|_| !put.contains(name));
+        stored.is_some_and(|policy| catalog.references(&policy.spec).is_none())
+    };
+
+    let mut is_closed_by_name = BTreeMap::new();
+    let mut violations = Vec::new();
+    for (kind, name) in change.ops.iter().map(Op::target) {
+        let old = policies_of(before, kind, name).unwrap_or_default();
+        for policy in policies_of(after, kind, name).unwrap_or_default() {
+            if !old.contains(&policy)
+                && *is_closed_by_name
+                    .entry(policy.clone())
+                    .or_insert_with(|| is_closed(&policy))
+            {
+                violations.push(Violation {
+                    path: format!("{}.{name}", kind.plural()),
+                    message: format!(
+                        "would use the policy {policy}, which can't be served: correct it first"
+                    ),
+                });
+            }
+        }
+    }
+    violations
 }
 
 /// Compiles a change, and adds the violations that the model's `violations` lack.
@@ -320,6 +375,50 @@ mod tests {
             messages,
             ["there is no upstream order: did you mean orders?"]
         );
+    }
+
+    #[test]
+    fn closed_objects_block_no_other_change_and_get_no_new_users() {
+        let catalog = policies_standard::standard();
+        let put = |kind: Kind, name: &str, spec: serde_json::Value| Op::Put {
+            kind,
+            name: Name::new(name).unwrap(),
+            doc: document::canonical(&spec),
+        };
+        let route = |path: &str, policy: &str| json!({"match": [{"path": {"exact": path}}], "policies": [policy], "upstream": "u"});
+        let sink = |when: &str| json!({"type": "syslog", "upstream": "u", "logs": {"when": when}});
+        let config = Config::default().with_ops(&[
+            put(
+                Kind::Upstream,
+                "u",
+                json!({"targets": [{"address": "a:1"}]}),
+            ),
+            put(Kind::Policy, "gone", json!({"type": "gone"})),
+            put(Kind::Policy, "old", json!({"type": "ip", "allow": 7})),
+            put(Kind::Policy, "ids", json!({"type": "request-id"})),
+            put(Kind::Route, "closed", route("/a", "gone")),
+            put(Kind::Sink, "closed", sink("gone()")),
+        ]);
+
+        for (op, is_accepted) in [
+            (put(Kind::Route, "closed", route("/b", "gone")), true),
+            (put(Kind::Route, "new", route("/c", "ids")), true),
+            (put(Kind::Route, "new", route("/c", "gone")), false),
+            (put(Kind::Route, "closed", route("/a", "old")), false),
+            (
+                put(Kind::Requirement, "all", json!({"policies": ["old"]})),
+                false,
+            ),
+            (put(Kind::Sink, "new", sink("true")), true),
+            (put(Kind::Sink, "closed", sink("true && gone()")), false),
+        ] {
+            let change = Change {
+                base: config.revision,
+                ops: vec![op],
+            };
+            let found = violations(&catalog, &config, &change);
+            assert_eq!(found.is_empty(), is_accepted, "{change:?}: {found:?}");
+        }
     }
 
     #[test]

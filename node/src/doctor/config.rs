@@ -12,7 +12,7 @@ use model::{
     credential,
 };
 
-use super::{CheckContext, Doctor, ROUTES_MAX, stored::PROBLEMS_MAX};
+use super::{CheckContext, Doctor, ROUTES_MAX, list_names, stored::PROBLEMS_MAX};
 use crate::{
     cluster::handle::ClusterHandle,
     node::{Node, served::Served},
@@ -96,15 +96,16 @@ fn describe_closed(compiled: &CompiledConfig, catalog: &Catalog) -> Vec<FoundPro
         let kind = object.0;
         let changed = BTreeSet::from([object]);
         let routes = Dependencies::affected(Kind::Route, changed, [config; 2], catalog);
+        let names: Vec<String> = routes.iter().map(ToString::to_string).collect();
         let clients = match kind {
-            Kind::TcpRoute => "lose their connections on this route",
-            _ if routes.is_empty() => "are served without it",
-            _ => "get 503 on the routes that use it",
+            Kind::TcpRoute => "lose their connections on this route".to_owned(),
+            _ if routes.is_empty() => "are served without it".to_owned(),
+            _ => format!("get 503 on {}", list_names(&names)),
         };
         let routes: Vec<Name> = routes.into_iter().take(ROUTES_MAX).collect();
         problems.push(FoundProblem {
             routes,
-            ..describe_object(violation, "can't be served", clients)
+            ..describe_object(violation, "can't be served", &clients)
         });
     }
     problems

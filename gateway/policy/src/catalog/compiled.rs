@@ -42,7 +42,7 @@ pub struct CompiledPolicy {
 }
 
 impl CompiledPolicy {
-    /// `policy_type` is `None` for a type that a release has removed.
+    /// `policy_type` is `None` for the stand-in of a closed policy.
     pub(super) fn new(
         inner: Arc<dyn Policy>,
         policy_type: Option<&Registration>,

@@ -17,7 +17,7 @@ use super::{
     path_search::Spelling,
     search::{Attempt, Search},
 };
-use crate::compiled::{CompiledConfig, CompiledRoute};
+use crate::compiled::{CompiledConfig, CompiledRoute, install::closed};
 
 const ADVICE: &str = "Narrow `match`: a prefix leaves longer paths on the same hosts to the \
     platform. Or ask the platform to narrow its route, or to use a requirement instead. A \
@@ -139,8 +139,8 @@ fn relevant_part(config: &Config, teams: &BTreeSet<&Name>) -> Option<Config> {
     };
 
     let mut has_protected_route = false;
-    let mut part = config.clone();
-    part.routes = config.routes.filtered(|name, route| {
+    let mut part = closed::with_stand_ins(config, &mut Violations::default());
+    part.routes = part.routes.filtered(|name, route| {
         if let Some(team) = config.team_of_route(name, route.kubernetes.as_deref()) {
             return teams.contains(team);
         }

@@ -1,6 +1,6 @@
 //! Creates the next compiled config from the current one. Only their differences are compiled.
 
-mod closed;
+pub(crate) mod closed;
 mod proxied;
 mod routes;
 mod stale;
@@ -122,10 +122,6 @@ impl CompiledConfig {
         }
 
         let has_reordered_policies = next.install_policies(config);
-        if !next.sinks.headers.is_empty() {
-            let credential_headers = next.credential_headers();
-            next.sinks.hide_credentials(&credential_headers);
-        }
 
         next.install_routes(config, &mut violations);
         for (name, entry) in routes_with_secrets(config, &changed_secrets) {
@@ -166,6 +162,10 @@ impl CompiledConfig {
             });
         }
         next.config = config.clone();
+        if !next.sinks.headers.is_empty() {
+            let credential_headers = next.credential_headers();
+            next.sinks.hide_credentials(&credential_headers);
+        }
         Ok(next)
     }
 
@@ -211,11 +211,13 @@ impl CompiledConfig {
     }
 
     /// Returns a compiled config that finds the routes of `config`, but can't serve requests.
-    /// Routes that can't be compiled stay unchanged.
     pub(crate) fn with_routes_of(&self, config: &Config) -> CompiledConfig {
         let mut next = self.clone();
-        next.install_routes(config, &mut Violations::default());
-        next.config = config.clone();
+        let ignored = &mut Violations::default();
+        let config = closed::with_stand_ins(config, ignored);
+        next.install_routes(&config, ignored);
+        next.install_closed_routes(&config, ignored);
+        next.config = config;
         next
     }
 

@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use gateway_core::message::headers::{self, HopInfo, Trust};
 use http::{HeaderMap, HeaderName};
 use imbl::OrdMap;
-use model::{Config, Kind, Name, Owner, Visibility};
+use model::{Config, Name, Owner, Visibility};
 use policy::Declaration;
 
 use crate::compiled::{Action, CompiledConfig, CompiledRoute, Matched};
@@ -157,24 +157,13 @@ impl ProtectedHeaders {
         self.set_by_policies = Arc::new(set);
     }
 
-    /// Records the headers that these closed objects may set. Their documents can't be understood,
-    /// so each of their texts counts as the name of a header.
+    /// Records the headers that closed objects may set, each with the owner of its object.
     pub(super) fn set_closed<'o>(
         &mut self,
-        config: &Config,
-        objects: impl Iterator<Item = &'o (Kind, Name)>,
+        headers: impl Iterator<Item = (Owner<'o>, HeaderName)>,
     ) {
-        let mut set = BTreeSet::new();
-        for (kind, name) in objects {
-            let Some(stored) = config.get(*kind, name) else {
-                continue;
-            };
-            let owner = config.owner(name.as_str());
-            for text in String::from_utf8_lossy(&stored.doc).split('"') {
-                set.extend(SetHeader::new(owner, text));
-            }
-        }
-        self.set_by_closed = Arc::new(set);
+        let set = headers.filter_map(|(owner, name)| SetHeader::new(owner, name.as_str()));
+        self.set_by_closed = Arc::new(set.collect());
     }
 
     pub(super) fn add_route(&mut self, route: &CompiledRoute) {

@@ -1,7 +1,7 @@
 //! Says what protects a routed request. The data plane and all checks use this definition.
 
 use http::StatusCode;
-use model::Name;
+use model::{Kind, Name};
 use policy::Stage;
 
 use crate::compiled::{Action, CompiledConfig, CompiledRoute, Matched, required::RequirementSet};
@@ -66,8 +66,22 @@ impl CompiledConfig {
         let mut protections = self.protections(matched);
         matched.route.belongs_to_platform()
             && !matched.has_all_paths()
-            && protections
-                .any(|own| own.is_certain && own.policy.is_none_or(|name| listed.contains(name)))
+            && (self.has_unknown_protection(matched.route)
+                || protections.any(|own| {
+                    own.is_certain && own.policy.is_none_or(|name| listed.contains(name))
+                }))
+    }
+
+    /// True if the route is closed in a way that hides whether it states a protection.
+    fn has_unknown_protection(&self, route: &CompiledRoute) -> bool {
+        let has_unknown_type = |name: &Name| {
+            let policy = self.config.policies.get(name);
+            policy.is_some_and(|policy| self.catalog.get(&policy.spec.kind).is_none())
+        };
+        let key = (Kind::Route, route.name.clone());
+        self.closed.contains_key(&key)
+            || self.config.unreadable.contains_key(&key)
+            || route.spec().policies.iter().any(has_unknown_type)
     }
 }
 

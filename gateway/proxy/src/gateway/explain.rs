@@ -15,7 +15,7 @@ use gateway_core::{
 };
 use http::{HeaderMap, HeaderValue, Request};
 use model::{
-    Name, Visibility,
+    Kind, Name, Visibility,
     api::{ExplainRequest, ExplainedCaller, ExplainedPolicy, Explanation, PolicyResult},
     cluster::Role,
     credential,
@@ -271,12 +271,15 @@ impl PolicyDryRun<'_> {
                 policy.result = PolicyResult::NotReached;
                 continue;
             }
-            match self
-                .compiled
-                .catalog
-                .get(&policy.kind)
-                .map(|kind| kind.explain)
-            {
+            let explain = if self.compiled.is_closed(Kind::Policy, &policy.name) {
+                Some(Explain::Run)
+            } else {
+                self.compiled
+                    .catalog
+                    .get(&policy.kind)
+                    .map(|kind| kind.explain)
+            };
+            match explain {
                 Some(Explain::Run) => self.check(policy, exchange).await,
                 Some(Explain::Unable(why)) => policy.why = Some(why.to_owned()),
                 Some(Explain::Skip) | None => continue,
@@ -365,7 +368,11 @@ impl PolicyDryRun<'_> {
             purpose: Purpose::Explain,
             ..self.compiled.compiler(config)
         };
-        GroupedPolicy::build(name, &config.policies.get(name)?.spec, None, compiler).ok()
+        let spec = &config.policies.get(name)?.spec;
+        if self.compiled.is_closed(Kind::Policy, name) {
+            return Some(GroupedPolicy::closed(name, spec, compiler));
+        }
+        GroupedPolicy::build(name, spec, None, compiler).ok()
     }
 }
 

@@ -196,7 +196,7 @@ async fn find_route(
     empty.protected_headers.listed = settings.options.pass_headers.as_slice().into();
     let compiling = panics::spawn_blocking(move || {
         let mut compiled = empty
-            .install(&config)
+            .install_closing(&config)
             .map_err(|error| TrialError::Config(error.to_string()))?;
         compiled.limits = limits;
         let route = compiled.explain(&request).route;

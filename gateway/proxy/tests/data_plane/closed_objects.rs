@@ -1,10 +1,16 @@
 //! A stored object that can't be parsed or compiled closes only the routes that use it.
 
-use model::{Config, Kind, Name};
+use gateway_proxy::trial;
+use model::{Config, Kind, Name, api::TrialRequest};
 use serde_json::{Value, json};
 
-use crate::support::{
-    Origin, TestGateway, header, settings, start_config, status, wait_until, with, with_any,
+use crate::{
+    explain::explain,
+    sinks::Syslog,
+    support::{
+        Origin, TestGateway, header, settings, start, start_config, status, wait_until, with,
+        with_any,
+    },
 };
 
 /// Returns the route `orders`, which uses a policy and an upstream, and a route for all other
@@ -146,6 +152,51 @@ async fn a_client_can_t_send_a_header_that_a_closed_policy_would_set() {
     assert!(is_forwarded().await);
     gateway.put(&[(Kind::Policy, "staff", setter)]).await;
     assert!(!is_forwarded().await);
+}
+
+#[tokio::test]
+async fn a_sink_does_not_get_the_credential_of_a_closed_policy() {
+    let server = Syslog::start().await;
+    let target = json!({"targets": [{"address": server.address.to_string()}]});
+    let sink =
+        json!({"type": "syslog", "upstream": "u", "logs": {"headers": ["x-partner", "x-b"]}});
+    let keys = json!({"type": "api-key", "in": {"header": "X-Partner"}, "gone": 7});
+    let route = json!({"policies": ["keys"], "respond": {"status": 200}});
+    let objects = [
+        (Kind::Upstream, "u", target),
+        (Kind::Sink, "s", sink),
+        (Kind::Policy, "keys", keys),
+        (Kind::Route, "r", route),
+    ];
+    let gateway = start(settings(), &objects);
+
+    let headers = "x-partner: SECRET\r\nx-b: PLAIN\r\n";
+    assert_eq!(get(&gateway, "/", headers).await, "503");
+    wait_until(|| !server.messages().is_empty()).await;
+    let line = server.messages()[0].to_string();
+    assert!(line.contains("PLAIN") && !line.contains("SECRET"), "{line}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_explanation_and_a_trial_show_what_clients_get() {
+    let policy = (Kind::Policy, "gone", json!({"type": "gone"}));
+    for (policies, status) in [(json!([]), 200), (json!(["gone"]), 503)] {
+        let route = json!({"policies": policies, "respond": {"status": 200}});
+        let gateway = start(settings(), &[policy.clone(), (Kind::Route, "r", route)]);
+
+        let explanation = explain(&gateway, &[]).await;
+        let refusal = explanation.policies.first().and_then(|own| own.status);
+        assert_eq!(refusal.unwrap_or(200), status);
+
+        let request = TrialRequest {
+            method: "GET".to_owned(),
+            url: "http://a/".to_owned(),
+            ..TrialRequest::default()
+        };
+        let config = Config::clone(&gateway.config.borrow());
+        let trial = trial::run(settings(), policies_standard::standard(), config, &request).await;
+        assert_eq!(trial.unwrap().response.status, Some(status));
+    }
 }
 
 #[tokio::test]

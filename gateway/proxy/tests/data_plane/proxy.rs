@@ -9,7 +9,7 @@ use std::{
 };
 
 use crate::support::{
-    Origin, header, ok, settings, start, start_with_target, status, wait_until, with,
+    Origin, header, ok, settings, start, start_with_target, status, wait_until, with, with_any,
 };
 use model::{Config, Kind, Name, Revision};
 use serde_json::json;
@@ -251,12 +251,8 @@ async fn an_invalid_config_is_reported_and_the_previous_one_stays() {
 
     let mut installed = gateway.inner.installed();
     let good = gateway.config.borrow().clone();
-    let bad = with(
-        &good,
-        &[(Kind::Policy, "p", json!({"type": "of a newer version"}))],
-    );
-    let route = json!({"policies": ["p"], "respond": {"status": 200, "body": "two"}});
-    let bad = with(&bad, &[(Kind::Route, "r", route)]);
+    let route = json!({"match": 7, "respond": {"status": 200, "body": "two"}});
+    let bad = with_any(&good, &[(Kind::Route, "r", route)]);
     gateway.config.send_replace(bad.clone().into());
     installed
         .wait_for(|installed| installed.error.is_some())
@@ -277,14 +273,6 @@ async fn an_invalid_config_is_reported_and_the_previous_one_stays() {
             Kind::Route,
             "r",
             json!({"respond": {"status": 200, "body": "three"}}),
-        )],
-    );
-    let better = with(
-        &better,
-        &[(
-            Kind::Policy,
-            "p",
-            json!({"type": "ip", "deny": ["192.0.2.0/24"]}),
         )],
     );
     gateway.config.send_replace(better.clone().into());

@@ -17,7 +17,7 @@ use tokio::{
 use crate::support::{
     Origin, TestGateway, header, settings, start,
     tcp::{install, put},
-    with,
+    with, with_any,
 };
 
 const PEPPER: [u8; 32] = [7; 32];
@@ -443,9 +443,9 @@ async fn revoked_keys_are_refused_although_the_rest_of_the_config_can_not_be_ins
     let target = Origin::with_body("hello").await;
     let gateway = gateway(&target).await;
     let (_, acme) = ask(&gateway, Some(("acme", &credential(1))), GRANT).await;
-    let mut config = with(
+    let mut config = with_any(
         &gateway.config.borrow().clone(),
-        &[(Kind::Policy, "new", json!({"type": "unknown"}))],
+        &[(Kind::Route, "new", json!({"match": 7}))],
     );
     config.remove(Kind::Key, &Name::new("k1").unwrap());
     gateway.config.send_replace(Arc::new(config));

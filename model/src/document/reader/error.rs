@@ -70,6 +70,11 @@ const GUESSED_FIELDS: &[Guess] = &[
 
 const GUESSED_VALUES: &[Guess] = &[
     Guess {
+        words: "body-digest",
+        beside: "body-limit",
+        advice: "this type was removed, and no other one checks the digest of a body",
+    },
+    Guess {
         words: "https",
         beside: "http1",
         advice: "for HTTPS, give the upstream tls: {}",

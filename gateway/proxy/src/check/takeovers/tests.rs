@@ -242,3 +242,23 @@ fn only_its_own_literal_route_lets_a_team_keep_another_spelling() {
         assert_eq!(found.contains("would take"), is_refused, "{old}: {found}");
     }
 }
+
+#[test]
+fn a_closed_route_of_the_platform_keeps_its_requests() {
+    let billing = json!([{"path": {"prefix": "/billing"}}]);
+    let with = |field: &str, value: Value| {
+        let mut spec = json!({"match": billing, "policies": ["keys"], "upstream": "u"});
+        spec[field] = value;
+        put(Kind::Route, "secret", &spec)
+    };
+    let unreadable_upstream = put(Kind::Upstream, "old", &json!({"targets": 7}));
+    for stored in [
+        vec![with("timeout", json!([7]))],
+        vec![with("request", json!({"headers": {"set": {"a b": "1"}}}))],
+        vec![with("upstream", json!("old")), unreadable_upstream],
+        vec![put(Kind::Policy, "keys", &json!({"type": "gone"}))],
+    ] {
+        let errors = errors(&stored, &json!({"path": {"prefix": "/billing/a"}}));
+        assert!(errors.contains("would take"), "{stored:?}: {errors}");
+    }
+}

@@ -13,7 +13,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use gateway_core::support::violations::Violations;
-use http::StatusCode;
+use http::{HeaderName, StatusCode};
 use model::{
     Config, Entry, Kind, Name, Objects, Route, Violation, config::UnreadableObject, route::Respond,
 };
@@ -67,8 +67,8 @@ impl CompiledConfig {
         compiled.ok()
     }
 
-    /// Tries the closed objects again, because the repair of another object may open them. Installs
-    /// the stand-ins for the routes that stay closed, and forgets the deleted objects.
+    /// Tries the closed objects again, because the repair of another object may open them. Forgets
+    /// the deleted ones.
     pub(super) fn install_closed(&mut self, config: &Config, violations: &mut Violations) {
         for ((kind, name), _) in &self.closed.clone() {
             match kind {
@@ -78,32 +78,67 @@ impl CompiledConfig {
                 Kind::TcpRoute if let Some(entry) = config.tcp_routes.get(name) => {
                     self.check_tcp_route(name, &entry.spec, config);
                 }
-                Kind::Route if let Some(entry) = config.routes.get(name) => {
-                    self.put_route(name, entry, config);
-                    if self.closed.contains_key(&(*kind, name.clone())) {
-                        let status = StatusCode::SERVICE_UNAVAILABLE;
-                        match compile_route(&self.catalog, name, entry, config, status) {
-                            Ok(route) => self.insert_route(name, route),
-                            Err(errors) => violations.extend(errors),
-                        }
-                    }
+                _ if config.get(*kind, name).is_none() => {
+                    self.record_errors(*kind, name, Vec::new())
                 }
-                // These were tried before the objects that depend on them.
-                Kind::Policy if config.policies.contains_key(name) => {}
-                Kind::Sink if config.sinks.contains_key(name) => {}
-                _ => self.record_errors(*kind, name, Vec::new()),
+                // Policies and sinks were tried before the objects that depend on them.
+                _ => {}
             }
         }
+        self.install_closed_routes(config, violations);
 
         let objects = self.closed.keys().chain(config.unreadable.keys());
         let with_headers = objects.filter(|(kind, _)| matches!(kind, Kind::Policy | Kind::Route));
-        self.protected_headers.set_closed(config, with_headers);
+        let headers = with_headers.flat_map(|(kind, name)| {
+            let headers = possible_headers(config, *kind, name).into_iter();
+            headers.map(|header| (config.owner(name.as_str()), header))
+        });
+        self.protected_headers.set_closed(headers);
     }
+
+    /// Tries the closed routes again, and installs the stand-ins for those that stay closed.
+    pub(super) fn install_closed_routes(&mut self, config: &Config, violations: &mut Violations) {
+        let closed = self.closed.clone();
+        for (_, name) in closed.keys().filter(|(kind, _)| *kind == Kind::Route) {
+            let Some(entry) = config.routes.get(name) else {
+                continue;
+            };
+            self.put_route(name, entry, config);
+            if self.is_closed(Kind::Route, name) {
+                let status = StatusCode::SERVICE_UNAVAILABLE;
+                match compile_route(&self.catalog, name, entry, config, status) {
+                    Ok(route) => self.insert_route(name, route),
+                    Err(errors) => violations.extend(errors),
+                }
+            }
+        }
+    }
+
+    /// True if the object is readable, but can't be compiled.
+    pub(crate) fn is_closed(&self, kind: Kind, name: &Name) -> bool {
+        self.closed.contains_key(&(kind, name.clone()))
+    }
+
+    /// Returns the headers from which the closed policies may read credentials.
+    pub(crate) fn headers_of_closed_policies(&self) -> impl Iterator<Item = HeaderName> {
+        let policies = self.closed.keys().filter(|(kind, _)| *kind == Kind::Policy);
+        policies.flat_map(|(kind, name)| possible_headers(&self.config, *kind, name))
+    }
+}
+
+/// Returns the headers that a closed object may name. Its document can't be understood, so each of
+/// its texts counts.
+fn possible_headers(config: &Config, kind: Kind, name: &Name) -> Vec<HeaderName> {
+    let Some(stored) = config.get(kind, name) else {
+        return Vec::new();
+    };
+    let texts = stored.doc.split(|byte| *byte == b'"');
+    texts.filter_map(|text| text.try_into().ok()).collect()
 }
 
 /// Returns the config with a stand-in for each unreadable route. Adds a violation for each
 /// unreadable object that can't be closed.
-pub(super) fn with_stand_ins(config: &Config, violations: &mut Violations) -> Config {
+pub(crate) fn with_stand_ins(config: &Config, violations: &mut Violations) -> Config {
     let mut served = config.clone();
     for ((kind, name), object) in &config.unreadable {
         if *kind == Kind::Route
