@@ -74,6 +74,8 @@ fn a_stolen_node_cannot_change_the_context_of_another_cluster() {
     answer["ca_certificate"] = json!(start_liar(&Value::Null).1);
     answer["waiting"] = json!([]);
     answer["remaining"] = json!([]);
+    answer["was_node_removed"] = json!(false);
+    answer["keeps_counts"] = json!(true);
     for (name, command, members) in [
         ("one", "status", answer["members"].clone()),
         ("two", "rotate-secrets", json!({})),
