@@ -831,7 +831,6 @@ export type RolloutStatus = {
 
 export type RotateSecretsResult = {
   ca_certificate: string;
-  counts_lost_reason?: string;
   keeps_counts: boolean;
   members: Record<string, string>;
   remaining: Array<StoredSecrets>;
