@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use serde_json::{Map, Value};
+
 use super::Violations;
 use crate::{
     Certificate, Change, Config, Consumer, Group, Kind, Name, Objects, Op, Policy, PolicyCatalog,
@@ -161,6 +163,26 @@ fn policy_references(
     for (kind, name) in candidates {
         if let Some(field) = policy.field_with(name.as_str()) {
             references.push(Reference::new(field, *kind, name));
+        }
+    }
+    references
+}
+
+/// Returns the references that an unreadable object may have: each of its texts counts as the name
+/// of an object. A readable object has none here.
+pub(super) fn guess(config: &Config, kind: Kind, name: &Name) -> Vec<Reference> {
+    let Some(object) = config.unreadable.get(&(kind, name.clone())) else {
+        return Vec::new();
+    };
+    let fields: Map<String, Value> = serde_json::from_slice(&object.stored.doc).unwrap_or_default();
+    let can_be_named = |target: &Kind| referring_kinds(*target).contains(&kind);
+
+    let mut references = Vec::new();
+    for (field, value) in fields {
+        let json = value.to_string();
+        for named in json.split('"').filter_map(|text| Name::new(text).ok()) {
+            let targets = Kind::ALL.into_iter().filter(can_be_named);
+            references.extend(targets.map(|target| Reference::new(&field, target, &named)));
         }
     }
     references
@@ -455,7 +477,7 @@ fn check_deleted(
 
     let mut reported_registries = BTreeSet::new();
     for kind in referring {
-        let report = |name: &Name, references: Vec<Reference>| {
+        let mut report = |name: &Name, references: Vec<Reference>| {
             // `check_written` has covered these objects.
             if written.contains(&(kind, name)) {
                 return;
@@ -476,7 +498,10 @@ fn check_deleted(
                 violations.add("", still_used_message(kind, name, &reference));
             }
         };
-        for_each_reference(after, kind, None, references_of_policy, report);
+        for_each_reference(after, kind, None, references_of_policy, &mut report);
+        for (_, name) in after.unreadable.keys().filter(|key| key.0 == kind) {
+            report(name, guess(after, kind, name));
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use base::clock::Timestamp;
 
-use super::references_of;
+use super::{references, references_of};
 use crate::{
     Config, Kind, Name, Op, Owner, PolicyCatalog,
     cluster::{ClusterChange, Role},
@@ -97,8 +97,10 @@ pub fn target_change(
         return Ok(());
     }
 
-    for (name, sink) in &config.sinks {
-        if sink.spec.audit && sink.spec.upstream == *upstream {
+    for name in audit_sinks(config) {
+        let known = config.sinks.get(&name).map(|sink| &sink.spec.upstream);
+        let guessed = references::guess(config, Kind::Sink, &name);
+        if known == Some(upstream) || guessed.iter().any(|named| named.name == *upstream) {
             let subject = format!("a target of the upstream {upstream}");
             return Err(NeedsAdmin {
                 subject,
@@ -107,6 +109,13 @@ pub fn target_change(
         }
     }
     Ok(())
+}
+
+/// Returns the sinks that get the audit log. An unreadable sink may get it.
+fn audit_sinks(config: &Config) -> Vec<Name> {
+    let mut names = config.names(Kind::Sink);
+    names.retain(|name| config.sinks.get(name).is_none_or(|sink| sink.spec.audit));
+    names
 }
 
 /// Returns the objects that only admins may change, each with a description of its purpose.
@@ -123,14 +132,14 @@ fn reserved_objects(
             let previous = reserved.insert((kind, name.clone()), purpose.to_owned());
             if previous.is_none() {
                 pending.extend(references_of(config, kind, &name, catalog));
+                let guessed = references::guess(config, kind, &name).into_iter();
+                pending.extend(guessed.map(|named| (named.kind, named.name)));
             }
         }
     };
 
-    for (name, sink) in &config.sinks {
-        if sink.spec.audit {
-            reserve_with_references(Kind::Sink, name, &format!("the audit sink {name}"));
-        }
+    for name in audit_sinks(config) {
+        reserve_with_references(Kind::Sink, &name, &format!("the audit sink {name}"));
     }
     for name in config.names(Kind::Sso) {
         reserve_with_references(Kind::Sso, &name, &format!("the sso {name}"));
@@ -215,6 +224,22 @@ mod tests {
         ]);
         assert!(config.unreadable.is_empty());
         config
+    }
+
+    #[test]
+    fn an_unreadable_sink_counts_as_an_audit_sink() {
+        let unreadable = json!({"type": 7, "upstream": "siem"});
+        let config = Config::default().with_ops(&[put(Kind::Sink, "old", &unreadable)]);
+        let upstream = |object| put(Kind::Upstream, object, &json!({"targets": []}));
+        for (op, is_allowed) in [
+            (sink("old", "app", false), false),
+            (upstream("siem"), false),
+            (upstream("app"), true),
+        ] {
+            let ops = [op];
+            let checked = operator_edit(&config, &config.with_ops(&ops), &ops, &[], &TestCatalog);
+            assert_eq!(checked.is_ok(), is_allowed, "{ops:?}: {checked:?}");
+        }
     }
 
     #[test]

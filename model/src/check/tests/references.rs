@@ -103,6 +103,28 @@ fn objects_stay_if_a_policy_that_can_not_be_parsed_may_name_them() {
 }
 
 #[test]
+fn objects_stay_if_an_unreadable_object_may_name_them() {
+    let secret = |name| put(Kind::Secret, name, &json!({"value": "hush"}));
+    let upstream = json!({"targets": 7, "token": {"secret": "used"}});
+    let config = Config::default().with_ops(&[
+        secret("used"),
+        secret("unused"),
+        put(Kind::Upstream, "old", &upstream),
+    ]);
+
+    let delete = |name| {
+        let op = Op::Delete {
+            kind: Kind::Secret,
+            name: Name::new(name).unwrap(),
+        };
+        check(&config, &change(&config, vec![op]))
+    };
+    let message = &delete("used")[0].message;
+    assert!(message.contains("upstreams.old.token"), "{message}");
+    assert_eq!(delete("unused"), []);
+}
+
+#[test]
 fn an_alias_belongs_to_one_consumer_or_group() {
     let consumer = |name, aliases: Value| put(Kind::Consumer, name, &json!({"aliases": aliases}));
     let group = |name, aliases: Value| put(Kind::Group, name, &json!({"aliases": aliases}));

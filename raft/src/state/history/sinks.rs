@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use model::{Config, Name};
+use model::{Config, Kind, Name};
 
 use super::{History, HistoryKey};
 
@@ -18,7 +18,9 @@ impl History {
     /// Adds and removes positions, so that exactly the sinks with `audit` have one.
     pub(super) fn follow_sinks(&mut self, config: &Config, touched: &mut Vec<HistoryKey>) {
         let start = self.newest_number().saturating_sub(BACKFILL_EVENTS);
-        let mut positions = BTreeMap::new();
+        // An unreadable sink gets its records after its correction.
+        let mut positions = self.head.delivered.clone();
+        positions.retain(|name, _| config.unreadable.contains_key(&(Kind::Sink, name.clone())));
         for (name, _) in config.sinks.iter().filter(|(_, sink)| sink.spec.audit) {
             let position = self.head.delivered.get(name).copied().unwrap_or(start);
             positions.insert(name.clone(), position);

@@ -511,6 +511,13 @@ fn a_sink_has_a_position_in_the_audit_log_that_only_advances() {
         loaded.load(&key, &payload).unwrap();
     }
     assert_eq!(loaded.delivered(), log.history.delivered());
+
+    log.change(vec![Op::Put {
+        kind: Kind::Sink,
+        name: name("siem"),
+        doc: document::canonical(&json!({"type": 7})),
+    }]);
+    assert_eq!(loaded.delivered(), log.history.delivered());
     log.change(sink(false));
     assert!(log.history.delivered().is_empty());
 }
