@@ -5,6 +5,7 @@ mod affected;
 mod bypasses;
 mod cancelled_fields;
 pub(crate) mod certificates;
+mod closed_policies;
 mod combinations;
 pub(crate) mod effects;
 mod expressions;
@@ -76,7 +77,17 @@ const REFERENCED_KINDS: [Kind; 5] = [
 /// policy.
 pub fn check(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violation> {
     // The base revision is checked elsewhere. This applies the change in any case.
-    check_applied(catalog, config, &config.with_ops(&change.ops), change)
+    let after = config.with_ops(&change.ops);
+    check_applied(catalog, config, &after, change, Input::New)
+}
+
+/// Where the objects of a change come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Input {
+    /// Somebody has written them.
+    New,
+    /// The config or its history has them, so they may use policies that can't be served.
+    Stored,
 }
 
 /// Like [`check`], where `after` is `config` with the change applied.
@@ -85,8 +96,9 @@ pub fn check_applied(
     config: &Config,
     after: &Config,
     change: &Change,
+    input: Input,
 ) -> Vec<Violation> {
-    let violations = find_violations(catalog, config, after, change);
+    let violations = find_violations(catalog, config, after, change, input);
     if violations.is_empty() {
         return violations;
     }
@@ -107,6 +119,7 @@ fn find_violations(
     config: &Config,
     after: &Config,
     change: &Change,
+    input: Input,
 ) -> Vec<Violation> {
     let mut violations = Violations::default();
     let mut policies_to_check = dependent_policies(catalog, after, &change.ops, &REFERENCED_KINDS);
@@ -169,6 +182,9 @@ fn find_violations(
     certificates::check(config, &affected, change, &mut violations);
     combinations::check(config, &affected, &mut violations);
     undone_policies::check(config, &affected, &change.ops, &mut violations);
+    if violations.is_empty() && input == Input::New {
+        closed_policies::check(config, &affected, &change.ops, &mut violations);
+    }
     if violations.is_empty() {
         takeovers::check(catalog, config, after, &change.ops, &mut violations);
     }
@@ -412,7 +428,14 @@ fn check_routes_of_policies(
                     .iter()
                     .any(|requirement| requirement.concerns(&entry.spec))
         };
-        if is_affected && let Err(errors) = install::compile_route(catalog, name, entry, after) {
+        // A closed route blocks no change that leaves its errors as they are.
+        if is_affected
+            && let Err(errors) = install::compile_route(catalog, name, entry, after)
+            && install::compile_route(catalog, name, entry, before)
+                .err()
+                .as_ref()
+                != Some(&errors)
+        {
             violations.extend(errors);
         }
     }

@@ -59,7 +59,7 @@ pub use upstream::{
 };
 
 pub use check::{
-    certificates::certificate_warnings, check, check_applied, effects::Effects,
+    Input, certificates::certificate_warnings, check, check_applied, effects::Effects,
     lost_hosts::UncoveredHost, takeovers::is_takeover,
 };
 pub use compiled::{CompiledConfig, sinks::Webhook};

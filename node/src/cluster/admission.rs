@@ -1,13 +1,10 @@
 //! The checks that a change must pass before the leader proposes it.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::OnceLock,
-};
+use std::{collections::BTreeSet, sync::OnceLock};
 
-use gateway_proxy::Catalog;
+use gateway_proxy::{Catalog, Input};
 use model::{
-    Change, Config, Kind, Name, Op, PolicyCatalog, Violation,
+    Change, Config, Name, Op, PolicyCatalog, Violation,
     check::{NeedsAdmin, VIOLATIONS_MAX},
     cluster::ClusterChange,
     feature::{FEATURE_LEVEL, FeatureLevel, supported_level},
@@ -78,7 +75,8 @@ impl Admission for Checks {
                 return model_violations;
             }
 
-            let mut violations = gateway_proxy::check_applied(&self.catalog, config, after, change);
+            let mut violations =
+                gateway_proxy::check_applied(&self.catalog, config, after, change, Input::Stored);
             // An undo may restore objects that a review would refuse as new. But a truncated list
             // is kept unchanged, because it may lack the errors that would prevent the
             // installation.
@@ -189,7 +187,13 @@ pub(crate) fn stored_violations(
     panics::with_stack("check", panics::STACK_BYTES, || {
         // These objects are already compiled for serving, so their regexes fit into the memory.
         let violations = model::check::check_applied(config, change, catalog);
-        with_data_plane_violations(catalog, &before, config, change, violations)
+        with_data_plane_violations(
+            catalog,
+            [&before, config],
+            change,
+            Input::Stored,
+            violations,
+        )
     })
 }
 
@@ -240,67 +244,15 @@ fn find_violations(
         return violations;
     }
 
-    violations.extend(find_new_uses_of_closed_policies(
-        catalog, config, after, change,
-    ));
-    with_data_plane_violations(catalog, config, after, change, violations)
-}
-
-/// Refuses routes and requirements that begin to use a stored policy which this version can't
-/// parse. Their requests would get 503.
-fn find_new_uses_of_closed_policies(
-    catalog: &Catalog,
-    before: &Config,
-    after: &Config,
-    change: &Change,
-) -> Vec<Violation> {
-    let policies_of = |config: &Config, kind: Kind, name: &Name| -> Option<Vec<Name>> {
-        match kind {
-            Kind::Route => {
-                let route = &config.routes.get(name)?.spec;
-                let steps = route.compose.iter().flat_map(|all| all.steps.values());
-                let of_steps = steps.flat_map(|step| &step.policies);
-                Some(route.policies.iter().chain(of_steps).cloned().collect())
-            }
-            Kind::Requirement => Some(config.requirements.get(name)?.spec.policies.clone()),
-            _ => None,
-        }
-    };
-    // A policy that the change puts gets its own errors.
-    let put: BTreeSet<&Name> = change.put_names(Kind::Policy).collect();
-    let is_closed = |name: &Name| {
-        let stored = after.policies.get(name).filter(|_| !put.contains(name));
-        stored.is_some_and(|policy| catalog.references(&policy.spec).is_none())
-    };
-
-    let mut is_closed_by_name = BTreeMap::new();
-    let mut violations = Vec::new();
-    for (kind, name) in change.ops.iter().map(Op::target) {
-        let old = policies_of(before, kind, name).unwrap_or_default();
-        for policy in policies_of(after, kind, name).unwrap_or_default() {
-            if !old.contains(&policy)
-                && *is_closed_by_name
-                    .entry(policy.clone())
-                    .or_insert_with(|| is_closed(&policy))
-            {
-                violations.push(Violation {
-                    path: format!("{}.{name}", kind.plural()),
-                    message: format!(
-                        "would use the policy {policy}, which can't be served: correct it first"
-                    ),
-                });
-            }
-        }
-    }
-    violations
+    with_data_plane_violations(catalog, [config, after], change, Input::New, violations)
 }
 
 /// Compiles a change, and adds the violations that the model's `violations` lack.
 fn with_data_plane_violations(
     catalog: &Catalog,
-    config: &Config,
-    after: &Config,
+    [config, after]: [&Config; 2],
     change: &Change,
+    input: Input,
     mut violations: Vec<Violation>,
 ) -> Vec<Violation> {
     let model_messages: BTreeSet<(String, String)> = violations
@@ -308,7 +260,7 @@ fn with_data_plane_violations(
         .map(|violation| (violation.path.clone(), violation.message.clone()))
         .collect();
 
-    for violation in gateway_proxy::check_applied(catalog, config, after, change) {
+    for violation in gateway_proxy::check_applied(catalog, config, after, change, input) {
         if !is_duplicate(&violation, &model_messages) {
             violations.push(violation);
         }
@@ -396,6 +348,17 @@ mod tests {
             put(Kind::Policy, "gone", json!({"type": "gone"})),
             put(Kind::Policy, "old", json!({"type": "ip", "allow": 7})),
             put(Kind::Policy, "ids", json!({"type": "request-id"})),
+            put(
+                Kind::Policy,
+                "bad",
+                json!({"type": "api-key", "in": {"header": "a b"}}),
+            ),
+            put(Kind::Upstream, "old", json!({"targets": 7})),
+            put(
+                Kind::Route,
+                "old",
+                json!({"hosts": ["old"], "upstream": "old"}),
+            ),
             put(Kind::Route, "closed", route("/a", "gone")),
             put(Kind::Sink, "closed", sink("gone()")),
         ]);
@@ -408,6 +371,11 @@ mod tests {
             (
                 put(Kind::Requirement, "all", json!({"policies": ["old"]})),
                 false,
+            ),
+            (put(Kind::Route, "new", route("/c", "bad")), false),
+            (
+                put(Kind::Requirement, "all", json!({"policies": ["ids"]})),
+                true,
             ),
             (put(Kind::Sink, "new", sink("true")), true),
             (put(Kind::Sink, "closed", sink("true && gone()")), false),

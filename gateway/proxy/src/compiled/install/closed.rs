@@ -121,7 +121,8 @@ impl CompiledConfig {
 
     /// Returns the headers from which the closed policies may read credentials.
     pub(crate) fn headers_of_closed_policies(&self) -> impl Iterator<Item = HeaderName> {
-        let policies = self.closed.keys().filter(|(kind, _)| *kind == Kind::Policy);
+        let objects = self.closed.keys().chain(self.config.unreadable.keys());
+        let policies = objects.filter(|(kind, _)| *kind == Kind::Policy);
         policies.flat_map(|(kind, name)| possible_headers(&self.config, *kind, name))
     }
 }
