@@ -258,7 +258,7 @@ impl Client {
     ///
     /// Nodes that cannot be reached, were removed or have a faulty disk are skipped. A request that
     /// was sent but got no response goes to no other node, because it may have crashed the first
-    /// node (ADR 0077).
+    /// node (docs/design/build.md#panics).
     pub(crate) async fn send<T: DeserializeOwned>(&self, call: Call<T>) -> Result<T, CommandError> {
         let body = self.exchange(call.raw, read_body).await?;
 

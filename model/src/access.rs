@@ -70,7 +70,7 @@ impl Config {
     }
 
     /// True if the operations only revoke access, and are few and need no compilation. Such a
-    /// change overtakes slower ones (docs/adr/0069).
+    /// change overtakes slower ones (docs/design/authentication.md#quick-revocations).
     pub fn is_quick_revocation(&self, ops: &[Op]) -> bool {
         let object_count = ops.iter().filter(|op| op.kind() != Kind::Key).count();
         let is_quick = |op: &Op| match op.kind() {

@@ -1,4 +1,9 @@
 //! The replicated configuration of the data plane.
+//!
+//! `Config` and the compiled config keep their objects in persistent maps (`imbl`). A copy shares
+//! all data with the original, and a comparison takes time only for the differences. So a change to
+//! one route does not copy, compare or compile the others, and requests in flight keep their old
+//! config. In exchange, a look-up is a little slower than in a normal map.
 
 mod alias;
 mod owners;

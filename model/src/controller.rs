@@ -1,4 +1,5 @@
-//! The objects that a controller generates from the Kubernetes Gateway API (ADR 0149).
+//! The objects that a controller generates from the Kubernetes Gateway API
+//! (docs/design/operations.md#gateway-api-controller).
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! Redacts config values that can be credentials for users with the role viewer. Redaction depends
-//! on the mark `x-text` in the schema of the field, not on names chosen by users ([ADR
-//! 0084](../../docs/adr/0084-viewers-see-structure.md)).
+//! on the mark `x-text` in the schema of the field, not on names chosen by users
+//! (docs/design/operations.md#viewers).
 
 mod literals;
 

@@ -1,5 +1,5 @@
 //! Drains: targets that get no new requests. They are replicated, but don't create a new revision
-//! of the config (docs/adr/0116).
+//! of the config (docs/design/upstreams.md#drains).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,5 +1,5 @@
-//! Feature levels, which say whether a build can read a log entry or a stored record ([ADR
-//! 0033](../../docs/adr/0033-new-records-wait-for-every-member.md)).
+//! Feature levels, which say whether a build can read a log entry or a stored record
+//! (docs/design/consensus.md#feature-levels).
 //!
 //! A member that cannot read a log entry cannot apply any further entries. So the leader refuses to
 //! use a level until all members support it.

@@ -1,4 +1,5 @@
-//! Floating IPs: addresses that one node at a time answers for. See ADR 0121.
+//! Floating IPs: addresses that one node at a time answers for
+//! (docs/design/membership.md#floating-ips).
 
 use std::net::IpAddr;
 

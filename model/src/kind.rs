@@ -197,7 +197,8 @@ impl Kind {
         matches!(self, Self::Schema | Self::RuleSet)
     }
 
-    /// True if objects of this kind can be too large for one record of the store (ADR 0044).
+    /// True if objects of this kind can be too large for one record of the store
+    /// (docs/design/config.md#large-objects).
     pub fn is_stored_in_parts(self) -> bool {
         self.has_files() || self == Self::Certificate
     }

@@ -1,5 +1,5 @@
 //! Leases: the targets that have registered themselves. They are replicated, but don't create a new
-//! revision of the config (ADR 0148).
+//! revision of the config (docs/design/upstreams.md#leases).
 
 use std::{collections::BTreeMap, net::SocketAddr, ops::RangeInclusive, sync::Arc, time::Duration};
 

@@ -1,5 +1,5 @@
 //! Reads what a schema declares about the fields of an object: their limits, and the kinds of
-//! their texts (ADR 0125).
+//! their texts (docs/design/config.md#the-schema).
 //!
 //! | keyword | declares |
 //! |---|---|

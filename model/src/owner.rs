@@ -1,4 +1,4 @@
-//! The owners of objects: the platform, teams and controllers (ADR 0150).
+//! The owners of objects: the platform, teams and controllers (docs/design/config.md#owners).
 //!
 //! The name of an object decides its owner. [`Config::owner`](crate::Config::owner) applies that
 //! rule.

@@ -1,5 +1,5 @@
 //! Registries: Kubernetes clusters and Consul datacenters from which upstreams take their targets
-//! (ADR 0147).
+//! (docs/design/upstreams.md#registries).
 
 use std::{fmt, net::SocketAddr};
 

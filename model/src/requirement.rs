@@ -1,5 +1,5 @@
 //! Requirements: policies that run for all requests of some hosts and paths, whichever route takes
-//! them. See ADR 0103.
+//! them. See docs/design/policies.md#required-policies.
 //!
 //! - A *host prefix* is an entry of `for` or `except`, such as `api.example/admin`.
 //! - A *region* is a set of requests that is compared with host prefixes, such as one match of a

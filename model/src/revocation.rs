@@ -6,7 +6,8 @@ use base::clock::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// How long a revocation waits for all nodes by default (docs/adr/0069).
+/// How long a revocation waits for all nodes by default
+/// (docs/design/authentication.md#revocations).
 pub const REVOCATION_WAIT: Duration = Duration::from_millis(500);
 /// The maximum number of revocations in a cluster.
 pub const REVOCATIONS_MAX: usize = 100_000;

@@ -1,5 +1,6 @@
 //! Rollouts: the cluster judges a change by its traffic. A guard compares the traffic before and
-//! after a change of the config, and a canary compares two upstreams (docs/adr/0135).
+//! after a change of the config, and a canary compares two upstreams
+//! (docs/design/operations.md#judging-traffic).
 
 mod canary;
 mod guard;

@@ -2,7 +2,17 @@
 //!
 //! A setting is one field in a [`declare_settings!`](crate::declare_settings) struct, in the crate
 //! that uses it. Its flag, environment variable, key in the file, `--help` text and row in the docs
-//! all follow from that field (ADR 0087). This module only parses strings; `gwnode` collects them.
+//! all follow from that field. This module only parses strings; `gwnode` collects them.
+//!
+//! Each source gives texts, and one parser reads them. So the file accepts `workers = "2"` as well
+//! as `workers = 2`, and paths must be UTF-8. The parser also reads the default, so an invalid
+//! default fails every test that starts a gateway.
+//!
+//! `node` passes each group of settings on whole, such as the `Options` and `Limits` of the data
+//! plane. A group is plain data, because trials and outages start further data planes from it.
+//!
+//! Why not derive clap's `Args`: the data plane would depend on a parser for arguments, and clap
+//! neither reads files nor reports more than one error.
 
 pub mod parse;
 

@@ -1,4 +1,8 @@
-//! Single sign-on: identity providers whose people and pipelines get admin tokens (ADR 0144).
+//! Single sign-on: identity providers whose people and pipelines get admin tokens
+//! (docs/design/operations.md#single-sign-on).
+//!
+//! A grant for the pipelines of github.com or gitlab.com must require a repository or an owner. The
+//! check reads the compiled condition, and refuses it if in doubt.
 
 use std::time::Duration;
 

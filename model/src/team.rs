@@ -1,4 +1,4 @@
-//! Teams: owners of objects that share one cluster (ADR 0150).
+//! Teams: owners of objects that share one cluster (docs/design/config.md#owners).
 
 mod host_prefixes;
 

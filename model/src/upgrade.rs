@@ -11,6 +11,9 @@
 //! A step stays for ever, because a backup can have any age. It must never apply to a valid object
 //! of this version. A value without a successor needs no step: the data plane closes the routes of
 //! an object that it can't compile.
+//!
+//! A step moves a field, replaces a value, or removes a field that protects nothing, such as
+//! `hedge`.
 
 use std::sync::Arc;
 

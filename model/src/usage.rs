@@ -44,7 +44,7 @@ pub struct NodeProcess {
 }
 
 /// The usage of a key by one process. The derived order compares `refunds` first, and `used` only
-/// grows between refunds. So the greater of two counts is the later one (docs/adr/0123).
+/// grows between refunds. So the greater of two counts is the later one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Count {
     /// How often the process has refunded a cost of the key.

@@ -1,5 +1,11 @@
-//! Helpers that own background tasks, restart them after a panic, and run them at intervals
-//! (docs/adr/0128).
+//! Helpers that own background tasks, restart them after a panic, and run them at intervals.
+//!
+//! `Node.tasks` owns all background tasks. A task that needs the cluster starts with the cluster
+//! handle, and ends before the handle stops. A process is a member at most once, so no task must
+//! handle a node without a cluster.
+//!
+//! A task acts for the cluster only while `leading_term` returns a term, which needs a quorum. Only
+//! the export of the audit log continues without a quorum, because it changes nothing.
 
 use std::time::Duration;
 
@@ -21,7 +27,7 @@ impl Tasks {
         self.spawn_boxed(Box::pin(task));
     }
 
-    /// Not generic, so that tokio's task is compiled once (ADR 0076).
+    /// Not generic, so that tokio's task is compiled once.
     fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
         let stop = self.stop.clone();
         self.spawn_graceful(stop.run_until_cancelled_owned(task).map(drop));

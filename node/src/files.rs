@@ -1,5 +1,5 @@
 //! Config files without `gwctl`: `gwnode check` checks them offline, and `gwnode serve` applies
-//! each save to a cluster of one node (docs/adr/0136).
+//! each save to a cluster of one node (docs/design/operations.md#served-files).
 
 pub(crate) mod check;
 mod follow;

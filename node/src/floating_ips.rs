@@ -1,5 +1,5 @@
 //! Drives the state machine of the floating IPs: gives it its inputs, and passes its decisions to
-//! the announcer and the data plane (ADR 0121).
+//! the announcer and the data plane (docs/design/membership.md#floating-ips).
 //!
 //! The announcer is a privileged helper that adds addresses to the interface. In a handover, the
 //! node first asks clients to close their connections (`Notify`), then drops new SYNs (`Drain`),

@@ -1,5 +1,5 @@
-//! Notifies webhooks of problems and reverted changes, once for the cluster and without Raft (ADR
-//! 0120).
+//! Notifies webhooks of problems and reverted changes, once for the cluster and without Raft
+//! (docs/design/operations.md#notifications).
 //!
 //! The reachable node with the lowest id is the sender. `tracker` finds the due notifications,
 //! `ledger` is the shared record of deliveries, and `message` is the format. This file does the

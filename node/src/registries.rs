@@ -1,4 +1,4 @@
-//! Connects the crate `discovery` with the node (docs/adr/0147).
+//! Connects the crate `discovery` with the node (docs/design/upstreams.md#registries).
 
 pub(crate) mod controller;
 mod edit;

@@ -1,4 +1,4 @@
-//! Guards and canaries (docs/adr/0135).
+//! Guards and canaries (docs/design/operations.md#guards).
 //!
 //! A *guard* watches the traffic after a config change, and reverts the change if it does harm. It
 //! has up to two *phases*: on one node, and then on all. A *canary* moves the traffic of a route to

@@ -1,7 +1,11 @@
 //! The traffic statistics of this node: requests and errors by route, consumer and target. The
 //! gateway's workers count requests. The counts are aggregated into 10 s summaries (*steps*) in
-//! memory, and into minute, hour and day summaries on disk (docs/adr/0045). The node also stores
-//! *copies* of the daily summaries of all other nodes.
+//! memory, and into minute, hour and day summaries on disk (docs/design/statistics.md#summaries).
+//! The node also stores *copies* of the daily summaries of all other nodes.
+//!
+//! For 5,000 requests a second to 400 routes, by 2,000 pairs of route and consumer, keeping every
+//! summary needs about 1.2 GB. The default `traffic_disk` then holds the minutes of 2 days, and not
+//! 7.
 
 pub(crate) mod backup;
 mod copies;

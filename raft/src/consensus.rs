@@ -172,7 +172,7 @@ impl Consensus {
             directory.clone(),
             addresses.clone(),
         ));
-        // Boxed, so that openraft is compiled here and not in each caller (ADR 0076).
+        // Boxed, so that openraft is compiled here and not in each caller.
         Box::pin(Self::start_with_dial(
             storage,
             identity,

@@ -46,7 +46,7 @@ pub use preload::Preload;
 pub use watch::Watch;
 pub use written::{Writers, Written};
 
-/// How far a restore raises revisions and node ids (docs/adr/0143).
+/// How far a restore raises revisions and node ids (docs/design/consensus.md#restores).
 const EPOCH_STRIDE: u64 = 1_000_000_000;
 
 /// How long a test waits for a condition before it fails.

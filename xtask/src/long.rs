@@ -32,7 +32,7 @@ with scope(): print(build_old_release())";
 /// The number of lines that are printed from the log of a failed check.
 const FAILURE_LINES: usize = 40;
 
-/// Run the long checks, and print the table for docs/inside/reliability.md
+/// Run the long checks, and print a table of their results
 ///
 /// A failed check does not stop the others. The table and the log of each check are written to
 /// target/long. Real nodes use the release build, or $PHALANX_GWNODE. Upgrades start from a build

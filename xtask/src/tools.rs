@@ -3,6 +3,9 @@
 //! Everything goes into `target/tools`. Nothing needs root, changes the system or starts a service.
 //! A program that is already in `PATH` is not installed again, except for an outdated cargo
 //! subcommand.
+//!
+//! Tests get the paths of the tools in the environment. Cargo subcommands come from conda-forge if
+//! `micromamba` is installed, and are compiled otherwise.
 
 mod debian;
 

@@ -1,6 +1,8 @@
 //! The node's own requests to outside servers, such as identity providers and ACME authorities
-//! ([ADR 0129](../../../docs/adr/0129-one-resolver-and-one-http-client.md)). Requests of routes
-//! never take this way.
+//! (docs/design/upstreams.md#outside-servers). Requests of routes never take this way.
+//!
+//! Policy types get the `HttpClient` in their `StartContext`. Its errors name only the host and the
+//! port of a URL.
 
 mod client;
 mod connector;

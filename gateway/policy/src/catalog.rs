@@ -1,4 +1,28 @@
 //! The list of the policy types that a data plane knows.
+//!
+//! A catalog has no state (docs/design/policies.md#policy-types). It orders types by stage, and
+//! then as they were added. So a new type can't run between two built-in types of one stage.
+//!
+//! - **State.** A type has no instance. `start` creates its state for the whole node. A policy gets
+//!   that state by its Rust type when it is compiled, so a request needs no lookup. Checks and
+//!   `route explain` get a default value instead, unless the type asks for the real one. `route
+//!   try` starts a data plane of its own.
+//! - **Counters** that must survive a change of the config are an extension of `PolicyStats`.
+//! - **Log fields** work in sinks, taps and conditions like the proxy's fields. Their names must be
+//!   unique in a catalog.
+//! - **Reasons** are numbers in counters and traffic records. Built-in types share one list. Other
+//!   types add theirs to a table of the process, before the workers start.
+//! - **References and credentials** are declared on the parsed config, and reach checks and tasks
+//!   as a `PolicyCatalog`. So a missing object is reported only once its policy parses. A change of
+//!   a policy, secret, schema or rule set parses all policies, and compiles only the dependent
+//!   ones.
+//! - **A stored policy that the node can't parse** keeps its rotating keys. The node also refuses
+//!   to delete an object whose name occurs as a value in that policy.
+//! - **Routes** of a policy begin with `/.`, so other requests skip them with one comparison.
+//! - **Private cookies** leave a request on arrival, before logs and routing, so no later code has
+//!   to remove them.
+//! - **Access tokens for upstreams** come from a `TokenSource`, which a type provides. In a build
+//!   without `jwt`, `introspect` and `login`, an upstream with `token` answers 503.
 
 pub(crate) mod build_context;
 mod closed;

@@ -1,4 +1,4 @@
-//! What a policy does to requests and responses. See ADR 0102.
+//! What a policy does to requests and responses. See docs/design/policies.md#declarations.
 
 pub(crate) mod source;
 
@@ -21,7 +21,7 @@ use crate::caller::CallerFact;
 pub struct Declaration {
     /// True if the other fields cover everything by which the policy's changes differ between
     /// clients. Otherwise the chain compares each request before and after the policy, and an
-    /// earlier cache stores nothing (docs/adr/0102).
+    /// earlier cache stores nothing (docs/design/policies.md#undeclared-changes).
     pub is_complete: bool,
     /// True if the policy's hooks call `make_private` for each response that they make personal.
     /// Without this or `is_complete`, each response for which the policy registers a hook or header
@@ -65,7 +65,8 @@ pub struct Declaration {
     /// and `apply` requires `protocol: http2` of them.
     pub http2_upstreams: Vec<Name>,
     /// The request headers that the policy sets or adds, besides `identity_headers`. If the policy
-    /// is required, a route must not undo these or its other declared changes (docs/adr/0103).
+    /// is required, a route must not undo these or its other declared changes
+    /// (docs/design/policies.md#required-policies).
     pub written_request_headers: Vec<HeaderName>,
     /// The request headers that the policy removes or replaces, besides credentials.
     pub removed_request_headers: Vec<HeaderName>,
@@ -122,7 +123,8 @@ pub struct Declaration {
     /// read this much of it.
     pub body_bytes_max: Option<u64>,
     /// True for a limit that runs before authentication, and not at the position of its type. It
-    /// must not need the caller, and no client may use up the limit of others (docs/adr/0083).
+    /// must not need the caller, and no client may use up the limit of others
+    /// (docs/design/limits.md#early-limits).
     pub is_early_limit: bool,
     /// True for a limit that counts the requests of all clients together. `apply` warns if it seems
     /// to be meant for each caller.

@@ -1,8 +1,13 @@
-//! Sends on many sockets at once: with one system call of io_uring, or else with a
-//! loop of `send` (docs/adr/0134).
+//! Sends on many sockets at once: with one system call of io_uring, or else with a loop of `send`
+//! (docs/design/http.md#batched-sends).
 //!
 //! The sends never wait, so all have ended when [`Batch::submit`] returns. The kernel keeps no
-//! buffer, and nothing has to be cancelled.
+//! buffer, and nothing has to be cancelled. A slow client holds no shared memory. If a ring fails,
+//! the loop sends the rest of that batch, and all later batches.
+//!
+//! Each way to submit has one `unsafe` block. CI runs the tests under `AddressSanitizer`, which
+//! does not see the kernel's reads. Only the submission differs between the two ways. So only the
+//! tests of the batch, of the socket and of the number of system calls run both ways.
 //!
 //! ```no_run
 //! # fn main() -> std::io::Result<()> {

@@ -1,6 +1,6 @@
 //! The time of day. It is the system clock until the process calls [`set`]. From then on it runs
 //! with the monotonic clock, so a jump of the system clock has no effect before the next call. A
-//! node uses this to keep the time of its cluster (docs/adr/0096).
+//! node uses this to keep the time of its cluster (docs/design/consensus.md#clocks).
 //!
 //! The time can still jump, so measure durations with [`Instant`].
 

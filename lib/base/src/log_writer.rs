@@ -1,5 +1,10 @@
 //! Writes a log on a thread of its own, so that a blocked destination blocks no other thread
-//! (ADR 0099).
+//! (docs/design/statistics.md#logs-never-block).
+//!
+//! A panic message or the reason of an exit ignores the queue's limit. Earlier lines get one second
+//! and are then dropped, and the message gets one more second. Then the process ends in any case.
+//! Rust's runtime writes its own message for a stack overflow, a failed allocation or a panic
+//! during a panic. That write can still block, and delay the abort.
 
 use std::{
     io,

@@ -2,6 +2,11 @@
 //!
 //! They have the syntax of the crate `regex`. As in RE2, `\w`, `\d`, `\s` and `\b` know only ASCII,
 //! while `.` and negated classes match all characters. After `(?u)`, all of them know Unicode.
+//!
+//! Routes, policies and expressions use this module. The check of a change measures the memory and
+//! the worst search time of each regex. In doubt it builds the whole DFA, since the syntax alone
+//! can't tell the fast `.*/[^/]{1,255}` from the slow `.*/.{1,255}`. Schemas and the WAF have other
+//! dialects, and share only these estimates.
 
 mod ascii;
 mod groups;

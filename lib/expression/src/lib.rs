@@ -24,6 +24,28 @@
 //! ```
 //!
 //! This crate has no clock and does no IO.
+//!
+//! # Design
+//!
+//! One language serves access rules, transformations and compositions, and many people know CEL
+//! from Kubernetes. Expressions read untrusted messages on threads that serve other requests too.
+//!
+//! - Names, functions and patterns are resolved when the config is applied.
+//! - A run counts its cost before each piece of work, and fails at a limit.
+//! - A JSON document is checked once. That pass notes the position of each value, so members are
+//!   found without reading the text again.
+//! - A scope declares the values that each variable can have, and the compiler checks the constants
+//!   that it is compared with. The findings are warnings, so stored configs still compile. A check
+//!   collects them with `expression_warnings`, so no policy type has to pass them on.
+//!
+//! Why not the crate `cel`: its objects have no order, it turns `19.90` into `19.9`, and an unknown
+//! function fails the request instead of the config. It limits only depth and iterations, and not
+//! time or memory. Why not only its parser: the one that ANTLR generates is large and slow, and the
+//! other one is not public.
+//!
+//! So a new function of CEL exists only once we write it. A fuzz target, the examples of the
+//! reference, and `tests/integration/conformance.rs` with cases for each rule of CEL test this
+//! crate. The reference lists the expressions that work only here, such as `7 * 2.5`.
 
 mod absence;
 mod compile;

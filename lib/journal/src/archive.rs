@@ -2,6 +2,11 @@
 //!
 //! Only the newest segment of a series is ever written. A torn record is zeroed before the next
 //! write. So corruption loses only the later records of the same segment.
+//!
+//! There is no index of records. Reading one record reads its file, which has at most 4 MiB.
+//!
+//! Why not redb: its file doubles when it grows and hardly shrinks, so it can't keep a limit of
+//! space. A damaged file can also make it panic. Removing whole files works even on a full disk.
 
 mod select;
 #[cfg(test)]

@@ -1,6 +1,16 @@
-//! Encryption at rest: a layer of [`Files`] below chains, spools and snapshots (docs/adr/0145).
+//! Encryption at rest: a layer of [`Files`] below chains, spools and snapshots
+//! (docs/design/consensus.md#encryption-at-rest).
 //!
 //! A [`DataDir`] carries the cipher of a directory to the code that opens its files.
+//!
+//! Opening a file reads all of it. The log has no preallocated space, so its syncs are slower. A
+//! part of a snapshot that is sent twice is stored twice.
+//!
+//! - Why not encrypt each record: that changes the offsets in the headers of segments. And a
+//!   snapshot arrives in parts that ignore records, in any order.
+//! - Why not fixed blocks: they write acknowledged bytes again, which a power failure can destroy.
+//! - Why not a counter as nonce: it could repeat after a truncated log or a copied disk. Instead,
+//!   each message has its own key from a random salt of 128 bits.
 
 mod data_dir;
 mod file;

@@ -10,6 +10,19 @@
 //! All consist of segments: files that are only appended to, and never written again once the next
 //! one exists. All access to files goes through the trait [`Files`], which simulations and
 //! [`encryption`] implement too.
+//!
+//! This crate knows only bytes. Votes, log entries and their indexes belong to `raft`.
+//!
+//! | | `Chain` | `Archive` |
+//! |---|---|---|
+//! | when opened | reads everything | reads only the headers |
+//! | damage | is an error, so the node does not start | loses the later records of the file |
+//! | after a failed write | refuses all writes until a restart | continues with the next record |
+//! | deletes | what its user no longer needs | the oldest records, by age or for space |
+//!
+//! A new version must open the log of the previous one. So a segment's header stays one message:
+//! field 1 belongs to this crate, and the other fields to its user. A test in `raft` compares the
+//! written bytes with a stored segment.
 
 mod archive;
 mod chain;

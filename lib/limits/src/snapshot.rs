@@ -1,9 +1,16 @@
 //! Snapshots: the counts that a node knows, for its next process or for a peer that has missed them
-//! (docs/adr/0015).
+//! (docs/design/limits.md#snapshots).
 //!
 //! A snapshot has one *part* for each boot that has counted. A part is the [`HEADER`], its time,
 //! and any number of records. Entries keep their ids, so a request counts once, however many
 //! snapshots contain it.
+//!
+//! - The entries of a window belong to the node, and not to its process. Holds end with their
+//!   process, so only peers get them.
+//! - The asking node names the members that answer for themselves. It gets the counts of all
+//!   others, including former members. A snapshot has pages, and says which pushes it covers.
+//! - Records carry their rule. So every node keeps the counts of a silent node for as long as they
+//!   matter, and passes them to nodes that start.
 
 use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 

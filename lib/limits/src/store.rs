@@ -1,4 +1,5 @@
-//! The usage of quotas and the resets that a cluster has stored (docs/adr/0015).
+//! The usage of quotas and the resets that a cluster has stored
+//! (docs/design/limits.md#stored-quotas).
 //!
 //! The limiter reads the stored usage of a key when the key enters the table. So an evicted key
 //! loses none of it, and stored keys without requests take no room.

@@ -1,8 +1,35 @@
-//! Lets a panic end one operation instead of the process (ADR 0077).
+//! Lets a panic end one operation instead of the process (docs/design/build.md#panics).
 //!
 //! Code that can survive a failed operation runs it in [`catch`], or in its wrappers for tasks and
 //! threads. After [`install_hook`], every other panic aborts the process. So no task or thread ends
 //! unnoticed, and consensus and storage never continue after a panic.
+//!
+//! The hook also applies to debug builds, and to the tasks that chitchat, hickory and tonic spawn.
+//! A forgotten `catch` costs a restart, and never leaves a broken node. The price of unwinding is
+//! larger binaries.
+//!
+//! | a panic in | costs |
+//! |---|---|
+//! | a request, with its policies, hooks and helper threads | 500, and an HTTP/1.1 connection |
+//! | a response body, a connection or a handshake | this HTTP/2 stream, or this connection |
+//! | an admin call, or a node's call that is not Raft's own | 500, or the gRPC status `internal` |
+//! | the check of a change | 500, and nothing is changed |
+//! | the installation of a config | the previous config stays, and `gwctl doctor` reports it |
+//! | a health check, a DNS lookup, a mirrored request, a gossip datagram | this attempt |
+//! | a batch of logouts, quota usage or traffic statistics | this batch |
+//! | the task for providers, sinks, ACME, key rotation, expiry or `doctor` | its restart |
+//! | consensus, storage, and all code without a `catch` | the process |
+//!
+//! Restarts of a task have a backoff.
+//!
+//! A starting node has no previous config. If its installation panics, the node serves no routes
+//! and is not ready. It still takes part in the cluster, so the change can be undone.
+//!
+//! `phalanx_panics_total` counts each caught panic. The log gets at most 5 lines in 10 s for each
+//! kind of operation, without a backtrace.
+//!
+//! The `fault` policy panics on request, and `cargo xtask bench panics` uses it on a release build.
+//! Only debug builds can provoke a panic in a check or an installation.
 
 mod report;
 mod task;

@@ -99,7 +99,7 @@ pub fn spawn(operation: Operation, task: impl Future + Send + 'static) {
     spawn_boxed(Box::pin(contain(operation, task)));
 }
 
-/// Not generic, so that tokio's task is compiled once (ADR 0076).
+/// Not generic, so that tokio's task is compiled once.
 fn spawn_boxed(task: Pin<Box<dyn Future<Output = ()> + Send>>) {
     tokio::spawn(task);
 }
@@ -148,7 +148,7 @@ where
 
 type AnyOutput = Box<dyn Any + Send>;
 
-/// Not generic, so that tokio's task is compiled once (ADR 0076).
+/// Not generic, so that tokio's task is compiled once.
 fn spawn_blocking_boxed(
     work: Box<dyn FnOnce() -> AnyOutput + Send>,
 ) -> JoinHandle<Result<AnyOutput, Panic>> {

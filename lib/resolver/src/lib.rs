@@ -1,9 +1,8 @@
 //! Resolves all host names of `gwnode` and `gwctl`, and connects to hosts.
 //!
 //! The C library must not do this. Its `getaddrinfo` loads the NSS modules of the machine, and a
-//! static binary crashes if they belong to another glibc
-//! ([ADR 0129](../../../docs/adr/0129-one-resolver-and-one-http-client.md)). So never pass a name
-//! to `TcpStream::connect` or to `bind`: use [`Resolver::connect`].
+//! static binary crashes if they belong to another glibc (docs/design/upstreams.md#resolver). So
+//! never pass a name to `TcpStream::connect` or to `bind`: use [`Resolver::connect`].
 
 mod race;
 mod sources;

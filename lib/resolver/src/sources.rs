@@ -74,7 +74,7 @@ impl Sources {
 
     /// Asks the name servers for the addresses of a name.
     ///
-    /// The future is boxed, so that hickory is compiled here and not in each caller (ADR 0076).
+    /// The future is boxed, so that hickory is compiled here and not in each caller.
     pub(crate) fn lookup_ips(&self, name: Name) -> BoxFuture<'_, Result<LookupIp, NetError>> {
         Box::pin(self.dns.lookup_ip(name))
     }

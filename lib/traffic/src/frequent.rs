@@ -1,5 +1,9 @@
 //! Finds the most frequent client addresses and paths in limited memory. An attacker can invent any
 //! number of both.
+//!
+//! The algorithm of Misra and Gries keeps at most 2,000 names. A summary has the 200 most frequent,
+//! and the sum of the rest. Ids in paths become `{id}`. Unlike the sketches of crates such as
+//! `topk`, a list of names and counts adds up across workers, minutes and nodes.
 
 use std::cmp::Reverse;
 

@@ -1,4 +1,9 @@
-//! The sums of a minute, an hour or a day, as nodes store and send them (docs/adr/0045).
+//! The sums of a minute, an hour or a day, as nodes store and send them
+//! (docs/design/statistics.md#summaries).
+//!
+//! A summary has five parts: totals, routes, consumers, targets and samples. Each is compressed on
+//! its own with zstd, so a chart reads only the part that it needs. Older versions refuse a summary
+//! with a newer format.
 
 mod add;
 mod build;

@@ -5,6 +5,21 @@
 //! has the same meaning in YAML 1.1 and YAML 1.2. [`Outline`] finds the lines of values, and custom
 //! tags. [`parse_documents`] returns the trees of a file of another program. All readers
 //! expand merge keys (`<<: *name`).
+//!
+//! All code reads and writes YAML through this crate, and `granit-parser` is the only YAML library.
+//! This crate builds a tree from the parser's events, and offers the tree to serde. The importer
+//! takes the tree itself, because it needs the line of each value. Its files may have several
+//! documents, any tags, and control characters.
+//!
+//! Elsewhere, control characters are errors. If NUL ended the text, a truncated document would
+//! delete objects with `apply --prune`. Callers limit the bytes that they copy.
+//!
+//! Why not another library:
+//!
+//! - `serde_yaml_ng` rests on the unmaintained `unsafe-libyaml`.
+//! - `saphyr-parser` refuses a closing bracket at the indentation of its key, which is common. It
+//!   also buffers a whole collection in brackets, without a limit.
+//! - `serde-saphyr` would not serve the importer, and has more dependencies.
 
 mod deserialize;
 mod error;

@@ -1,4 +1,15 @@
-//! Values for an environment, which documents use through the tags `!value` and `!sub` (ADR 0118).
+//! Values for an environment, which documents use through the tags `!value` and `!sub`.
+//!
+//! Only a tagged scalar is replaced, after parsing, and a value is not searched for references.
+//! Replacing text before parsing would let a value add fields. A marker inside texts could also
+//! occur in expressions, regexes or WAF rules. Exports have no tags, so they apply unchanged. JSON
+//! files can't use values, and there are no conditions, loops or patches.
+//!
+//! Values never come from environment variables, because a pull request could then print the
+//! pipeline's token in a plan.
+//!
+//! Nodes know nothing about files and values. `gwctl` merges all files into one JSON document, and
+//! finds the file and line of an error from the path that the node returns.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,20 @@
 //! How an operation of the admin API is declared.
+//!
+//! An operation is a struct next to its JSON types, and its fields are the parameters of its path
+//! and query (docs/design/build.md#operations-and-settings). A policy crate can declare its own
+//! operations, and returns their handlers from `PolicyType::endpoints`.
+//!
+//! - A handler's type names its operation, as in `Call<PurgeCache>`, so the compiler checks the
+//!   response.
+//! - Parameters go through the strict reader of documents. Their JSON Schema says which texts are
+//!   numbers or booleans. An operation lists the common parameters that it takes, such as `wait`.
+//! - The order is fixed: check access, reserve memory, read the body, check access again, parse,
+//!   and call the handler.
+//! - Only parsing and boxing the handler are generic. All other code works on a `Signature`, and is
+//!   compiled once.
+//!
+//! Why not axum with aide: they would replace only the matching of paths. We would still need our
+//! own order, reader, error messages and client.
 
 use http::Method;
 use schemars::{JsonSchema, Schema, SchemaGenerator};

@@ -1,5 +1,5 @@
-//! Checks that each object stays within the bounds of its owner (ADR 0150): which objects it names,
-//! and for a team also its kind, its requests and its targets.
+//! Checks that each object stays within the bounds of its owner: which objects it names, and for a
+//! team also its kind, its requests and its targets (docs/design/config.md#owners).
 
 use std::collections::BTreeSet;
 

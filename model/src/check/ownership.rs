@@ -1,4 +1,4 @@
-//! Checks that the author of a change owns its objects (ADR 0150).
+//! Checks that the author of a change owns its objects (docs/design/config.md#owners).
 
 use super::Violations;
 use crate::{

@@ -1,7 +1,9 @@
-//! The admin tokens that logins have created (ADR 0144).
+//! The admin tokens that logins have created (docs/design/operations.md#single-sign-on).
 //!
 //! A user logs in through single sign-on, which an `sso` object in the config sets up. The *label*
 //! of the token identifies the user.
+//!
+//! The tokens are in a persistent map, so a log entry encodes only the tokens that it changes.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -75,9 +77,8 @@ impl Logins {
     }
 
     /// Adds a new login, and deletes the logins that have expired at `at_ms`. At a limit, the
-    /// oldest token with the same label is deleted, or else the oldest of all. So a user who logs
-    /// in again and again loses only their own tokens. If the list is full, only the owner with the
-    /// most logins loses one.
+    /// oldest token with the same label is deleted. So a user who logs in again and again loses
+    /// only their own tokens. If the list is full, only the owner with the most logins loses one.
     pub(crate) fn add(&mut self, id: &str, login: &Login, at_ms: u64) {
         self.retain(|old| {
             old.token

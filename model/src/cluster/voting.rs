@@ -1,4 +1,8 @@
-//! The facts about members from which the leader chooses the voters (docs/adr/0095).
+//! The facts about members from which the leader chooses the voters
+//! (docs/design/membership.md#voters).
+//!
+//! The settings are in each member's entry, and the highest `voters_max` counts. So every node can
+//! compute the choice, and a new leader does not choose differently.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,14 @@
 //! API keys in memory. A config can have a million of them, so they have a smaller form than other
-//! objects ([ADR 0068](../../../docs/adr/0068-api-keys-in-a-compact-form.md)).
+//! objects. A node should need at most 300 MB for them, which `cargo xtask bench keys` measures.
+//!
+//! A key is one allocation of 128 bytes, which the config and the data plane share. All keys of a
+//! consumer share its name, and a label needs a second allocation. Times have 32 bits, so a key
+//! expires in the year 2106 at the latest, if it expires at all.
+//!
+//! The JSON document is regenerated for snapshots and the admin API. It is kept only if that would
+//! give other bytes, because nodes compare bytes (docs/design/config.md#objects-as-bytes).
+//!
+//! Keys don't stay on disk behind a cache: an attacker could cause a read with each unknown key.
 
 use std::{borrow::Borrow, cmp::Ordering, fmt, num::NonZeroU32, ops::Bound, sync::Arc};
 

@@ -1,4 +1,5 @@
-//! Checks a value against the range or the length that its schema declares (ADR 0125).
+//! Checks a value against the range or the length that its schema declares
+//! (docs/design/config.md#the-schema).
 
 use serde_json::Value;
 

@@ -1,4 +1,8 @@
-//! Finds the feature level of a document by the `x-level` marks in its schema (ADR 0033).
+//! Finds the feature level of a document by the `x-level` marks in its schema
+//! (docs/design/consensus.md#giving-a-change-its-level).
+//!
+//! The level is the highest mark among the parts that the document uses. Only documents of kinds
+//! that have a mark are parsed.
 
 use serde_json::{Map, Value};
 

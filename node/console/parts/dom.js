@@ -1,4 +1,6 @@
 // Builds elements, and updates those on the page without losing focus, selection or scroll position.
+// A page builds all its elements again, and `update` changes only what differs. So pages have no
+// state. Texts never become markup.
 
 const LISTENERS = [
   "onclick",

@@ -1,4 +1,7 @@
 //! Runs one client for each registry of the config.
+//!
+//! Each registry has one thread, so a large list never delays consensus. Without a registry there
+//! is no thread and no timer.
 
 use std::{
     collections::{BTreeMap, HashMap},

@@ -1,4 +1,5 @@
-//! The controller for the Kubernetes Gateway API. It runs on the leader (docs/adr/0149).
+//! The controller for the Kubernetes Gateway API. It runs on the leader
+//! (docs/design/operations.md#gateway-api-controller).
 //!
 //! Each registry with `gateway_api` has three loops. Each passes only its newest result to the next
 //! one, so that a slow step never delays an earlier step.

@@ -1,9 +1,9 @@
-//! Queries Kubernetes and Consul for the targets of upstreams (ADR 0147). A module uses only the
-//! modules below it in this table.
+//! Queries Kubernetes and Consul for the targets of upstreams
+//! (docs/design/upstreams.md#registries). A module uses only the modules below it in this table.
 //!
 //! | module | contents |
 //! |---|---|
-//! | `controller` | serves the Gateway API (ADR 0149) |
+//! | `controller` | serves the Gateway API |
 //! | `clients` | runs one client for each registry of the config |
 //! | `slices` | follows the EndpointSlices of Kubernetes |
 //! | `consul` | follows the services of Consul |

@@ -1,5 +1,7 @@
 //! Follows the EndpointSlices of a Kubernetes registry: one watch for the cluster, or one for each
 //! of its `namespaces`.
+//!
+//! Each node keeps all slices that it watches in memory.
 
 mod table;
 

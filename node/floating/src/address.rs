@@ -8,6 +8,26 @@
 //! - The *claim number* decides between two holders: the higher one wins. Only a node with a stable
 //!   majority may increment it.
 //! - A *witness* reports that it hears a holder, for the nodes that don't hear the holder.
+//!
+//! The rules:
+//!
+//! 1. A free address goes to the node with the fewest addresses, and a hash breaks ties. That node
+//!    probes for 300 ms, and takes the address if nobody answers. Nodes may hear different nodes,
+//!    so each further candidate tries 700 ms later.
+//! 2. A node with a majority skips the probe if the holder was silent for `takeover_after`, or has
+//!    heard no majority for 1 s longer. Such a holder would answer, but would miss revocations.
+//! 3. A witness keeps a cut between two nodes from moving the address. Witnesses also prevent most
+//!    false takeovers on a lossy link, so the timeout does not adapt.
+//! 4. A new holder increments the claim number once it has heard a majority for 1 s. Until then,
+//!    its claim is 0. A holder yields to a higher claim, also through a witness. Between equal
+//!    claims, the lower node id wins. So the return of an unplugged node moves nothing.
+//! 5. If another machine announces the address, a holder without a majority drops it. Any other
+//!    holder announces it again, at most once a second.
+//! 6. A node that gives up an address names its successor, which needs no probe. So two nodes never
+//!    race for it.
+//!
+//! Claim numbers are only in memory. If all nodes of a majority restart during a partition, they
+//! can't tell the minority's holder from a foreign machine, and that holder keeps the address.
 
 mod hold;
 

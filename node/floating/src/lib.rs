@@ -1,5 +1,6 @@
 //! Decides which node holds each floating IP. No clock and no IO: the caller passes the time, in
-//! milliseconds of a monotonic clock. ADR 0121 explains the rules.
+//! milliseconds of a monotonic clock. The module `address` has the rules, and
+//! docs/design/membership.md#floating-ips has the reasons.
 //!
 //! Each node runs a [`Machine`], and sends its [`Report`] to all other nodes: with each heartbeat,
 //! and at once after a change. No quorum is needed.

@@ -1,8 +1,13 @@
-//! Decides which time this node uses, from the clocks of the voters (docs/adr/0096, 0140).
+//! Decides which time this node uses, from the clocks of the voters
+//! (docs/design/consensus.md#clocks).
 //!
 //! The *running time* is the time that this process currently uses. It follows the system clock
 //! while most voters agree with that clock, and the median of their clocks otherwise. All readings
 //! are offsets from the running time. A *step* is a jump of more than [`TOLERANCE_MS`].
+//!
+//! A majority of wrong clocks outvotes a right one. If all clocks are set, nodes follow within
+//! about a second. Until its first comparison, a node uses its system clock. If all nodes restart
+//! every hour, nothing is deleted by age, but the limits of size still apply.
 
 use std::{
     collections::BTreeMap,

@@ -1,7 +1,8 @@
 //! Gossip: tracks which members are alive, and some slowly changing metadata about each.
 //!
 //! Heartbeats show which members are alive, and the gossip library `chitchat` carries the metadata.
-//! All datagrams are encrypted. Members don't trust each other here: see ADR 0141.
+//! All datagrams are encrypted. Members don't trust each other here
+//! (docs/design/membership.md#trust-in-gossip).
 //!
 //! A *boot* is one run of a node's process. A *hub* is a member that sends heartbeats to all
 //! others, and vouches in them for the members that it hears.

@@ -4,6 +4,10 @@
 //! A result is sent once. A node that misses it uses the result of another node, or checks the
 //! target itself. The heartbeats of a node say whether it runs checks. When a node has been silent
 //! for too long, the others take over its targets.
+//!
+//! Results are encrypted datagrams on the gossip socket, with nine bytes for each check and node.
+//! They are not keys of chitchat, because each result would be a new version of a key, kept in
+//! memory for every target on every node.
 
 mod metrics;
 #[doc(hidden)]

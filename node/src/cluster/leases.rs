@@ -1,5 +1,10 @@
 //! The leader's part of leases: it takes renewals, and expires the leases of registered targets
-//! (docs/adr/0148).
+//! (docs/design/upstreams.md#leases).
+//!
+//! The leader gives each lease a full `ttl` after its election, and after it regains its quorum. It
+//! can't forward an expiry to its successor, and renewals wait while an expiry is committed. So a
+//! renewal that has succeeded is not undone. A held lease ends one `ttl` after other hosts renew
+//! again, so that the first host that is back does not get all requests.
 
 mod timers;
 

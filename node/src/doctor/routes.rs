@@ -6,6 +6,22 @@
 //!   says which symptom, failure and consumer it concerns. A worse symptom compares as smaller.
 //! - A *suspect* is a route that seems to have a regression, by this node's traffic alone.
 //! - An *incident* is a regression that the traffic of the whole cluster confirms.
+//!
+//! The rules for incidents:
+//!
+//! - Missing data ends no incident. A query has at most 300 routes, so larger incidents take turns.
+//!   An incident waits 30 s for a silent node that had harmed requests.
+//! - The routes of a recent revision are also judged together, with the 4xx of the routes to which
+//!   their requests may have moved. This finds a deleted route, and a lockout of many quiet routes.
+//!   An incident of one route stands for them only while it is open, because its team can end it.
+//! - Refusals count by their share alone if they begin with a revision that has touched the
+//!   refusing policy or match. Otherwise the rate of successes must fall.
+//! - An incident has one cause: a problem that a check has found for its route, or else a revision
+//!   that can be the cause, or else the node or upstream with the failures. A team's consumers,
+//!   groups and keys explain only the refusals on its own routes.
+//! - An incident describes the present failure. A worse symptom replaces it, and so do refusals
+//!   that leave neither errors nor successes. If only the failure changes, its cause is searched
+//!   again.
 
 mod changes;
 mod describe;

@@ -1,5 +1,10 @@
 //! Finds stored objects that are served, but fail a check that an older release did not have
-//! (docs/adr/0124).
+//! (docs/design/build.md#removed-features).
+//!
+//! A new check needs no upgrade step. It runs only for the objects that a change puts, never at
+//! installation, and not for the revert of an open change. A later revert or rollback skips the
+//! rules for single objects, but its result must compile. This module checks each stored object
+//! once as if it were new, so a new check needs no code here.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

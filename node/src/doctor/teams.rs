@@ -1,4 +1,4 @@
-//! Decides what a team learns of a problem (ADR 0150).
+//! Decides what a team learns of a problem (docs/design/config.md#what-teams-see).
 //!
 //! The texts and numbers of a problem can describe any of its routes, its subject and its revision.
 //! So a team gets them only if it owns all of these. Otherwise it gets a *summary*: a fixed text

@@ -2,6 +2,10 @@
 //!
 //! The files *own* the objects that they define. A save changes the config to match the files, and
 //! leaves objects from other sources alone. If a save fails, the previous config stays in use.
+//!
+//! A failed save is tried again after each revision, so storing a missing secret applies it. A
+//! document without objects is an error, because a truncated file can look like that. A removed
+//! consumer with keys or a block is only disabled, and the files no longer own it.
 
 use std::sync::Arc;
 

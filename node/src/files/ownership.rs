@@ -3,6 +3,11 @@
 //!
 //! Likewise, the files enable only the consumers that they have disabled themselves. A consumer
 //! that an operator has disabled is *blocked*, and stays disabled across saves.
+//!
+//! `served.json` in the data directory lists the objects. The list is not in the Raft log, because
+//! it ends when a second node joins. `served-save.json` lists the consumers that the files have
+//! disabled, so its loss ends no block. It also has the digest of the last save, so that a restart
+//! does not apply the same files again.
 
 use std::{collections::BTreeSet, sync::Arc};
 

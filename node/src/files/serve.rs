@@ -1,4 +1,7 @@
 //! `gwnode serve`: a cluster of one node that follows files.
+//!
+//! `gwctl` gets the context `serve`, with a new token at each start. The context is removed at the
+//! end, unless the cluster has grown.
 
 use std::{path::Path, sync::Arc, time::Duration};
 

@@ -1,4 +1,9 @@
 //! Notices when a save of the served files has ended.
+//!
+//! The node polls the inode, size and change time of each file four times a second, and reads the
+//! files once they have been the same for half a second. This needs no rules for replaced files,
+//! links or network file systems. inotify only says whether a writer still has a file open: then
+//! the node waits up to 30 s. If a writer dies after a valid part of a file, that part is applied.
 
 use std::{
     collections::BTreeSet,

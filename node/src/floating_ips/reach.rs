@@ -1,5 +1,5 @@
-//! Judges whether other nodes would serve clients better, because they reach more targets (ADR
-//! 0121).
+//! Judges whether other nodes would serve clients better, because they reach more targets
+//! (docs/design/membership.md#floating-ips).
 //!
 //! If all targets of an upstream fail, this node and some peers each try a TCP connection to them,
 //! once per round. A peer that repeatedly connects where this node can't is *better*, and gets this
@@ -9,6 +9,28 @@
 //! The probe tests the network path, also for upstreams without a health check. So it does not use
 //! the client of the health checks, and misses faults of TLS or DNS. A target that bans the holder
 //! looks like a broken path. No node can test the path from the clients to the holder.
+//!
+//! This node and up to four peers try up to four targets of an upstream, once a second. If a peer
+//! does better, the next rounds cover up to 32 upstreams. A peer is better if it reaches an
+//! upstream that this node does not, and misses none that this node reaches, in three rounds in a
+//! row. It stays better for 30 rounds after the repair. The obstacle applies only while a better
+//! node can hold the address, so an address never loses its last candidate.
+//!
+//! An open connection is *stalled* if two retransmissions or TCP probes in a row have no answer. On
+//! a broken path, the first connection that sends anything stalls. A failed probe is no evidence
+//! while the target has open connections and none is stalled. So:
+//!
+//! - If a path fails while all its connections are idle, the address stays until TCP keepalive
+//!   stalls one.
+//! - A packet filter that blocks only new connections moves nothing while an old one is open.
+//! - An overload still moves the address if it fails all requests and only the holder's probe, and
+//!   the holder has no open connection or a stalled one.
+//!
+//! The upstreams of policies are not compared.
+//!
+//! Why not compare statistics: a standby node has no requests, and clients choose which requests
+//! fail. Here clients can only start a comparison. Why not readiness: it is local, so a dead
+//! upstream would take all nodes out of a load balancer.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

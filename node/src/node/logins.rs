@@ -1,8 +1,12 @@
 //! A node's state for single sign-on: the check of proofs, and limits for the work that
-//! unauthenticated clients can cause (ADR 0144).
+//! unauthenticated clients can cause (docs/design/operations.md#login-limits).
 //!
 //! A login exchanges a *proof*, an authorization code or a JWT, for an admin token. The token's
 //! *label* identifies the user.
+//!
+//! A JWT is identified by the digest of its signed part, because signatures are malleable. A
+//! refused replay does not count for its label. A code counts only if it is about to go to a
+//! provider.
 
 use std::{
     net::IpAddr,

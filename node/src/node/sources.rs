@@ -1,5 +1,6 @@
-//! Keeps the targets while the DNS or a registry is down (docs/adr/0016). A node stores the answers
-//! of all sources, and asks the other members for the answers that it lacks.
+//! Keeps the targets while the DNS or a registry is down (docs/design/upstreams.md#stored-answers).
+//! A node stores the answers of all sources, and asks the other members for the answers that it
+//! lacks.
 //!
 //! A *source* is a DNS name, or a service in a registry. Its *answer* is its list of addresses.
 

@@ -1,4 +1,13 @@
-//! Waits until a change has taken effect on members (docs/adr/0128).
+//! Waits until a change has taken effect on members.
+//!
+//! `AwaitGoal` is the only wait for other nodes. A change with `wait` costs one call to each
+//! member, which returns when the member has reached the goal.
+//!
+//! Why not wait for a log index: an applied entry is not in effect yet, and a purge must not wait
+//! for a config that a node can't install.
+//!
+//! Why not wait by gossip, which carries the installed revision: its delay would slow down a script
+//! that makes many changes.
 
 use std::{num::NonZeroU64, sync::Arc, time::Duration};
 

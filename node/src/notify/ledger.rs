@@ -1,5 +1,9 @@
 //! The last delivered notification for each sink and key. A sink is a webhook, and a key identifies
 //! a problem. Each node has a copy of the ledger, so that a new sender repeats nothing.
+//!
+//! Each entry has a counter, and the highest counter wins. The sender exchanges the entries with
+//! all nodes in each round and after each delivery. A separate task writes them to the data
+//! directory, so a hanging disk delays no delivery. A damaged file counts as empty.
 
 use std::collections::BTreeMap;
 

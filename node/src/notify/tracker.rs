@@ -3,6 +3,10 @@
 //! The one node that sends notifications calls it once per round. A problem is `found` when it is
 //! present in two consecutive rounds, and `resolved` when it is missing in three. In between, it is
 //! *open*. Its *finders* are the nodes that report it. The ledger records the deliveries.
+//!
+//! A round counts as a miss only if a finder answers, or if all finders have left the cluster. A
+//! node that takes over sends problems older than 10 s at once. Reverts come from the last hour of
+//! the history, and a sink gets none from before its creation.
 
 #[cfg(test)]
 mod tests;

@@ -1,7 +1,15 @@
-//! The data key, which encrypts the data directory (docs/adr/0145).
+//! The data key, which encrypts the data directory (docs/design/consensus.md#encryption-at-rest).
 //!
 //! This is envelope encryption: a random key encrypts the files, and the data key only wraps that
 //! key, in [`FILE`]. So a rotation of the data key rewrites one small file.
+//!
+//! A process unwraps the key before it touches any other file. The first start stores the wrapped
+//! key, deletes the store, replaces the files by encrypted copies, and then marks the key as
+//! complete. Small files without secrets, such as `address.json`, are encrypted when they are next
+//! written.
+//!
+//! The wrapped key has a checksum, and encrypted files begin with a marker. So a wrong key, a
+//! damaged key file and a missing one each have their own error, and none looks like damaged data.
 
 use std::{
     fs::{self, File},

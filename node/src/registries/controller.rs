@@ -1,5 +1,5 @@
 //! Runs the controllers for the Kubernetes Gateway API while this node is the leader
-//! (docs/adr/0149).
+//! (docs/design/operations.md#gateway-api-controller).
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -1,8 +1,12 @@
 //! Turns the controller for the Gateway API on and updates it from the setting `gateway_api`, so
-//! that the Helm chart needs no command (docs/adr/0149).
+//! that the Helm chart needs no command (docs/design/operations.md#gateway-api-controller).
 //!
 //! Only the config says whether this has been done. So it also works for a cluster that gets the
 //! setting later, that has lost all its data, or that was restored from an older backup.
+//!
+//! An update changes only the fields that the setting names, because operators add `uses` and
+//! others. It waits until a majority has the value and no member reports another, so that the
+//! config does not flap during a rolling upgrade.
 
 use std::{sync::Arc, time::Duration};
 

@@ -2,6 +2,9 @@
 //!
 //! A guarded change is measured for each *phase* (on one node, then on all) and *row* (a group of
 //! routes). A canary is measured for each *step* of its traffic share.
+//!
+//! A change that was just reverted does not count for the baseline, or its errors would excuse a
+//! second attempt. A node that restarts no longer counts, because its baseline was in memory.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

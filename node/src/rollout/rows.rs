@@ -3,6 +3,8 @@
 //! Routes between which the change moves requests (`moves`) share a row. Each other route that the
 //! change touches gets its own row, and so does each *neighbour*: a route that only shares an
 //! upstream with the change.
+//!
+//! Beyond 300 routes, several are judged as a sum, which limits memory and messages.
 
 use std::collections::BTreeSet;
 

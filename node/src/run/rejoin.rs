@@ -1,7 +1,16 @@
-//! Lets a removed node with the join secret rejoin as a new member (docs/adr/0066).
+//! Lets a removed node with the join secret rejoin as a new member
+//! (docs/design/membership.md#replacing-and-evicting).
 //!
 //! The node writes a marker, stops, and executes its binary again. At that start, it moves its old
 //! data to a subdirectory.
+//!
+//! A node that learns of its removal at its start always joins again. A running node does so only
+//! after an eviction, which has its own log entry, unlike a removal by an admin. It asks the
+//! members, which remember the last 1,024 evicted ids. It then tries the addresses in `join`, and
+//! those of its former members.
+//!
+//! A process becomes a member only once, so a restart in place is simpler than a second way to
+//! start all parts. A node never deletes its data, so `removed-ID` stays until an admin deletes it.
 
 use std::{
     env, fs, io, os::unix::process::CommandExt, path::Path, process::Command, time::Duration,

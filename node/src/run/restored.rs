@@ -1,8 +1,12 @@
 //! Moves a running member to a cluster that was restored from a backup of its current cluster
-//! (docs/adr/0143). The restored cluster has the same id, and a higher *epoch*.
+//! (docs/design/consensus.md#restores). The restored cluster has the same id, and a higher *epoch*.
 //!
 //! The node stores the join token and restarts itself. At that start, it sets its data aside, and
 //! joins.
+//!
+//! A member moves only to a cluster with the same id and the next epoch. It refuses if it has a
+//! higher revision than the one that was restored, or if that cluster would not admit it. The check
+//! compares only revisions of the config, and no admin tokens or quotas.
 
 use std::path::Path;
 

@@ -1,6 +1,6 @@
 //! Orders and renews certificates from ACME authorities, such as Let's Encrypt (RFC 8555).
 //!
-//! Only the leader places orders, but any node can send its requests (docs/adr/0098).
+//! Only the leader places orders, but any node can send its requests (docs/design/http.md#acme).
 //!
 //! | module | purpose |
 //! |---|---|

@@ -1,5 +1,7 @@
 //! On the leader, passes the audit log to the data plane, which exports it to sinks, and replicates
-//! how far each sink has got (ADR 0099).
+//! how far each sink has got (docs/design/statistics.md#audit-positions).
+//!
+//! The leader commits positions at most every 5 s, only after a delivery, and before it stops.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,5 +1,5 @@
 //! Fetches snapshots of counts from the other members: at a start, after a large gap in a peer's
-//! pushes, and when a peer returns (docs/adr/0015).
+//! pushes, and when a peer returns (docs/design/limits.md#snapshots).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

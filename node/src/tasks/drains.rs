@@ -1,5 +1,9 @@
 //! A drain keeps new requests away from an address of an upstream. This task ends the drains of
 //! addresses that have left their upstream, because a new server may get such an address later.
+//!
+//! Each node measures how long an address has been missing. After 10 minutes, the leader asks all
+//! nodes, and ends the drain if none has the address. After a restart of the leader, this can take
+//! longer.
 
 use std::{collections::BTreeMap, time::Duration};
 

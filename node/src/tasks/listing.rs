@@ -1,5 +1,13 @@
 //! Keeps this node's entry in the cluster's list of members up to date. A node may restart with
 //! other settings or another version, and is listed as stopped after a graceful shutdown.
+//!
+//! At every start, and before it replaces its address, a node calls its listed address. If another
+//! process with the same identity answers, one of the two runs on a copy of the data directory, and
+//! the caller stops.
+//!
+//! Nodes may exchange their addresses. If another member is still listed at this node's new
+//! address, this node first gives up its old one, for which that member may be waiting. Meanwhile
+//! it is listed as `node-ID.moving.invalid`, which leads nowhere.
 
 use std::{sync::Arc, time::Duration};
 

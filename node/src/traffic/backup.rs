@@ -1,4 +1,9 @@
-//! Puts the daily summaries of all nodes into backups, and restores them (docs/adr/0063).
+//! Puts the daily summaries of all nodes into backups, and restores them
+//! (docs/design/statistics.md#copies-of-days).
+//!
+//! For each node and day, a backup has the summary with the most requests that any member has. A
+//! restore stores them as copies of former members. It marks the days of a silent member as
+//! incomplete, from its newest copy until the backup.
 //!
 //! The summaries precede the snapshot in a backup, unless there are none. They begin with
 //! `PHXDAYS1`, followed by frames of `[length u32][record]`. Each record is a payload with a

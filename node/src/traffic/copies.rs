@@ -1,7 +1,12 @@
-//! Copies of other nodes' daily summaries, one file per node and day (docs/adr/0063).
+//! Copies of other nodes' daily summaries, one file per node and day
+//! (docs/design/statistics.md#copies-of-days).
 //!
 //! Followers keep copies too, so that any surviving node has the history of the whole cluster. This
 //! work grows with the cluster, but runs only every hour and after a change of the members.
+//!
+//! Each file has a checksum. Copies arrive in any order and are replaced, which the append-only
+//! files of a node's own summaries don't allow. They take at most half of `traffic_disk`, for at
+//! most 1,024 nodes a day, and never for days after tomorrow.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,5 +1,7 @@
 //! Prepares the daily traffic summaries of a node that is no longer a member. They are stored as
-//! *copies*, like the summaries of other members (docs/adr/0063).
+//! *copies*, like the summaries of other members (docs/design/statistics.md#copies-of-days).
+//!
+//! A removed node that joins again turns its own days into copies under its old id.
 
 use std::{io, path::Path};
 

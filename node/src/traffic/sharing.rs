@@ -1,5 +1,10 @@
 //! Replicates daily summaries to all nodes, so that the statistics outlive the node that counted
-//! them (docs/adr/0063).
+//! them (docs/design/statistics.md#copies-of-days).
+//!
+//! A node fetches the days that it lacks once an hour, and when a member comes or goes. A member
+//! offers its own days, and its copies of former members. A copy with more requests replaces an
+//! older one. Before a node stops or is removed, it waits at most 3 s for the others to copy its
+//! days.
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 

@@ -3,6 +3,9 @@
 //! Traffic is compared by *rows*, which are groups of routes. A row has *harm* if its share of bad
 //! responses has risen. The verdict is *passed* if enough requests have tested the change, and the
 //! share of successes has not fallen. It is *undecided* if the change stays without such evidence.
+//!
+//! A cause comes before its effect: if targets have worked with a change, only a change of
+//! upstreams can break them later. Threads that wait for a core explain slow responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! Decides whether a change of the config has harmed clients (docs/adr/0135).
+//! Decides whether a change of the config has harmed clients
+//! (docs/design/operations.md#judging-traffic).
 //!
 //! The crate `traffic` finds *harm* in the responses of a route. This crate knows the config too:
 //!

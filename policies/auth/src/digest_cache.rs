@@ -15,7 +15,7 @@ pub(crate) type Digest = [u8; 32];
 
 /// A cache in which each value has its own weight and time to live.
 ///
-/// The values are type-erased, so that moka is compiled once for all caches (ADR 0076).
+/// The values are type-erased, so that moka is compiled once for all caches.
 pub(crate) struct DigestCache<V> {
     entries: Cache<Digest, Entry, ahash::RandomState>,
     values: PhantomData<V>,

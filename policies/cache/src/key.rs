@@ -159,6 +159,8 @@ pub(crate) fn write_identity(
 ) {
     let reads_caller = dependence == Dependence::Caller;
     // `by: group` states that it does not matter which member sends a request.
+    // The target still gets `X-Consumer`. In the key, it would make the setting useless. Removing
+    // it would break the personal pages of the same route.
     let distinguishes_members = reads_caller || !owners.contains(&Owner::Group);
     let names = identity_headers(exchange);
     let is_identifying = |name: &HeaderName| match name.as_str() {

@@ -1,4 +1,16 @@
 //! The in-memory response store. It wraps the underlying cache crate.
+//!
+//! The store must stay within `cache_memory`, even if many threads replace the same pages again and
+//! again, as refreshes do. `quick_cache` makes room before it adds a page. `moka` evicts later, in
+//! a thread that may get no CPU time when it is needed most. Its hit ratio also falls if entries
+//! have sizes or are changed with `and_compute_with`, and both are necessary here.
+//!
+//! Each read takes the shared lock of a shard. `quick_cache` can change a page in place, but then
+//! makes no room for a larger one. So pages are replaced under the store's own locks.
+//!
+//! The goal for a node is at most 1.15 times `cache_memory` above its memory when empty. `cargo
+//! xtask bench cache` measures this. It holds only because a page copies its headers out of the
+//! connection's read buffer.
 
 pub(crate) mod content;
 pub(crate) mod entry;

@@ -1,4 +1,13 @@
-//! Compacts the log by bytes (docs/adr/0100). openraft itself only counts entries.
+//! Compacts the log by bytes (docs/design/consensus.md#compaction). openraft itself only counts
+//! entries.
+//!
+//! By default, a snapshot is due after 10,000 entries or 32 MiB of entries. The threshold in bytes
+//! is at least half of the last snapshot (Ongaro, "Consensus: Bridging Theory and Practice",
+//! section 5.1.2). A snapshot is also due when the state has lost half of its size, and at least 32
+//! MiB. At most 1,000 entries and 16 MiB remain before the snapshot.
+//!
+//! openraft reads committed entries that are not applied yet into memory, up to 1,024 at a time. So
+//! a follower that catches up can hold about as much as the leader's log.
 
 use std::{
     sync::{

@@ -1,13 +1,28 @@
-//! Replaces a failed leader sooner than openraft's election timer does (docs/adr/0092).
+//! Replaces a failed leader sooner than openraft's election timer does
+//! (docs/design/consensus.md#failover).
 //!
 //! openraft waits for the leader's lease and then for an election timeout. This task only shortens
 //! that wait. Whenever it is in doubt it does nothing, and the timer still runs.
 //!
 //! When a heartbeat is overdue, a voter probes the leader. If the probe fails, the voter has
 //! *lost* the leader, and polls the other voters. Once a majority has lost the leader, the voter
-//! with the newest log stands for election.
+//! with the newest log stands for election. All choose the same voter, so the vote is not split.
+//! The election starts as a leadership transfer, for which voters ignore the lease.
+//!
+//! The probe starts when a heartbeat is 100 ms overdue. It fails if the leader refuses the
+//! connection, says that it does not lead, or gives no answer within 750 ms. Both times grow with
+//! the longest recent delay of a heartbeat.
 //!
 //! A leader that still sends heartbeats but can't commit is detected by [`progress`].
+//!
+//! Why not a shorter lease: a leader accepts changes only within its lease, and has one heartbeat
+//! in flight for each follower. With a round trip of 600 ms, its newest acknowledgement is up to
+//! 1.2 s old. Heartbeats every 100 ms, as in etcd, need pipelining, which openraft lacks, and more
+//! than double the idle traffic.
+//!
+//! Why not let the leader step down: it can't know whether the others can call it, or each other.
+//! openraft's `quorum_loss_probe_interval` covers only a leader without a quorum, and pauses
+//! heartbeats for at least 4 s even if no other node can lead.
 
 mod progress;
 

@@ -1,8 +1,12 @@
-//! Whether members can store changes, and whether this node's config is old (docs/adr/0094).
+//! Whether members can store changes, and whether this node's config is old
+//! (docs/design/membership.md#faults-and-readiness).
 //!
 //! Each member judges itself, and each probe carries its report. A member sends extra probes only
 //! while it has a fault or may be behind. Raft's own task takes no part in this, because it may
 //! hang on the disk.
+//!
+//! A member also sends extra probes while it has no quorum, and for `cluster status`. A report
+//! expires after 10 s.
 //!
 //! A revision of the config is *applied* once the state machine has it, and *installed* once the
 //! node serves clients with it.

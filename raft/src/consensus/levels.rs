@@ -1,5 +1,4 @@
-//! Tracks the feature level that each member supports ([ADR
-//! 0033](../../../docs/adr/0033-new-records-wait-for-every-member.md)).
+//! Tracks the feature level that each member supports (docs/design/consensus.md#feature-levels).
 //!
 //! Members report their levels to each other at every start and every 10 s. A member that is down
 //! counts with its last level, or with [`BASE_LEVEL`] if it has reported none.

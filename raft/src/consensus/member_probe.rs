@@ -5,7 +5,10 @@
 //! Otherwise a removed node could contact it first and act as its leader.
 //!
 //! Its list of voters may be outdated too. So a node asks all members at its start, and while any
-//! of them knows of other members. Otherwise it asks the voters (docs/adr/0140).
+//! of them knows of other members. Otherwise it asks the voters
+//! (docs/design/consensus.md#followers). It also asks all members for an unknown caller. To notice
+//! an outdated list, a node with an unconfirmed state asks two followers in each round. Their
+//! answers count only until a quorum confirms the state.
 
 use std::time::Duration;
 

@@ -1,5 +1,15 @@
 //! Changes the membership of the Raft group, step by step, until it matches the list of nodes in
-//! the cluster state and the choice of voters. Runs on the leader (docs/adr/0095).
+//! the cluster state and the choice of voters. Runs on the leader
+//! (docs/design/membership.md#the-list-of-members).
+//!
+//! The steps are: add a node without a vote, change the voters, move the leadership away from a
+//! node that leaves, and remove it. Unreachable nodes are removed first, and only if a majority of
+//! the remaining voters answers.
+//!
+//! The leader changes to the whole choice of voters at once, by joint consensus. New voters must
+//! first store a blank entry, because a member whose disk has just begun to hang still answers
+//! heartbeats. A replacement only has to be up to date, and so do the members that bring the voters
+//! to three. Other changes wait for `promote_after`, so a flapping member causes few of them.
 
 mod health;
 

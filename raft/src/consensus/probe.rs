@@ -1,7 +1,17 @@
-//! The one call with which members ask each other about their state (docs/adr/0128).
+//! The one call with which members ask each other about their state.
 //!
 //! Each probe exchanges the health reports and feature levels of the two members. The member probe,
 //! the failover, the health monitor and the status each decide when they send one.
+//!
+//! Each caller has its own interval and timeout. The leader adds when it last heard each member. A
+//! new fact of a few bytes becomes a field of the reply, and not a new call.
+//!
+//! Two details are sent only on request. The list of members is large. The leader state comes from
+//! Raft's own task, so that a leader whose Raft hangs fails the probe. Everything else must work
+//! without that task.
+//!
+//! A starting node believes no report before its first member probe, because the caller may have
+//! been removed. It answers only a request for the members earlier, and ignores that report.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,12 +1,12 @@
 //! The task on the leader that turns edits into Raft proposals. It checks them in order and commits
-//! them together (docs/adr/0002).
+//! them together (docs/design/config.md#checks-on-the-leader).
 //!
 //! [`Proposer::submit`] queues a [`Job`]. [`Worker::propose`] checks a batch of jobs, and
 //! [`Worker::commit`] hands the valid ones to openraft. On each node, openraft then calls
 //! `storage/log.rs` to write the entries, and `storage/state_machine.rs` to apply them.
 //!
 //! A check can take long, because it compiles the change. So revocations have a queue of their own,
-//! and are committed in the meantime (docs/adr/0069).
+//! and are committed in the meantime (docs/design/authentication.md#quick-revocations).
 
 mod check;
 

@@ -1,5 +1,12 @@
 //! Checks, commits and awaits the removal of a member. The steps that follow the commit are in
 //! [`crate::consensus::membership`].
+//!
+//! The leader first waits until a majority of the remaining voters has answered a new heartbeat.
+//! The proposer repeats this check in the order of the log, because two concurrent removals could
+//! cost the quorum. There is no lock, because a stolen node could hold it.
+//!
+//! A node reports success only after it has applied the removal. A node that removes itself waits
+//! until another member refuses its calls.
 
 use std::{collections::BTreeSet, time::Duration};
 

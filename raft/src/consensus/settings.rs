@@ -66,9 +66,10 @@ impl Settings {
             enable_pre_vote: Some(true),
             // The leader sends an entry to its followers before it has stored the entry itself. If
             // it lost the entry in a crash and remained leader in the same term, it could write a
-            // different entry with the same log id (docs/adr/0009).
+            // different entry with the same log id (docs/design/consensus.md#votes).
             enable_leader_restore: Some(false),
-            // A member whose disk was rolled back gets its entries again (docs/adr/0094).
+            // A member whose disk was rolled back gets its entries again
+            // (docs/design/membership.md#rolled-back-disks).
             allow_log_reversion: Some(true),
             ..openraft::Config::default()
         };

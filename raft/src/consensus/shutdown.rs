@@ -1,5 +1,8 @@
 //! A member announces its graceful shutdown, waits until the quorum no longer needs it
-//! (docs/adr/0095), and stops Raft.
+//! (docs/design/membership.md#shutdown), and stops Raft.
+//!
+//! The leader answers the change to `stopped` when no change of the voters is due. A restart writes
+//! three log entries, and three more if a vote moves.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Pauses the replication to members that have shut down gracefully (docs/adr/0140).
+//! Pauses the replication to members that have shut down gracefully
+//! (docs/design/consensus.md#followers).
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -1,5 +1,15 @@
-//! Chooses the members that vote (docs/adr/0095). [`choose`] is a pure function.
+//! Chooses the members that vote (docs/design/membership.md#voters). [`choose`] is a pure function.
 //! [`super::membership`] carries out its choice.
+//!
+//! - The number of voters is the odd number that tolerates most failures, up to `voters_max`.
+//!   Failures never bring it below three.
+//! - A change takes the best set in which each zone has less than half of the votes. Such a set
+//!   needs three zones. It may keep a lost or stopped voter, and may be smaller than `voters_max`.
+//! - Within that rule, healthy members come first, then zones with few voters, then present voters.
+//! - Zones give way if the set would have no quorum, as when all zones but one shut down
+//!   gracefully. They also give way if the set would tolerate fewer failed nodes than the present
+//!   voters, among which one zone already has the majority.
+//! - A leader without a successor stands in for the new voter of its zone, and is no fourth voter.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,6 +4,13 @@
 //! address can't always change that list: without its vote, there may be no leader. So every member
 //! also sends its address directly to the others, and they pass it on. A connection is tried at all
 //! known addresses of a member. The server's public key proves that it is the right member.
+//!
+//! A member that is listed by a DNS name keeps the name when it moves, and caches still answer with
+//! its old IP address. So it is also dialled where it has last connected from. For two minutes
+//! after its start, gossip also sends a copy to the source of its datagrams.
+//!
+//! Nodes may exchange their addresses. So every 3 s, a silent member is also looked for at the
+//! addresses of other members that are silent or have moved.
 
 use std::{
     collections::BTreeMap,

@@ -7,6 +7,14 @@
 //! The applied state can be old, for example after a restart. So the directory also uses *member
 //! probes*, in which this node asks the others for their member lists. A node that most of them
 //! list is *announced*, and may make Raft calls before this node has applied its admission.
+//!
+//! - A node that starts accepts no calls before the first answers. A joining node gets the members'
+//!   keys with its certificate.
+//! - An announced node is trusted only while one of its announcers is still a member, and until a
+//!   majority confirms the applied state. Otherwise a stolen node could invent its successor.
+//! - Members that may lag behind an admission are left out of the vote on it.
+//! - A node believes others about removals only if no majority has confirmed its state for 15 s.
+//! - The answers also list nodes whose removal is not complete, because the quorum may need them.
 
 mod certificate;
 

@@ -1,5 +1,12 @@
 //! Limits the TLS handshakes in progress on the peer port. Until a handshake has ended, only the
 //! address suggests whether the caller is a member.
+//!
+//! A handshake holds up to 50 KB, so there can't be enough slots to outlast a flood. Instead, two
+//! slots are reserved for each address at which this node has last reached a member, or from which
+//! the member has last connected. A removed node's addresses keep theirs until this node restarts.
+//!
+//! If no slot is free, the oldest connection of the address with the most connections is closed. An
+//! IPv6 /64 counts as one address.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 

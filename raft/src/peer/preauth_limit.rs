@@ -2,7 +2,10 @@
 //!
 //! TLS, HTTP/2 and gRPC each buffer partial messages, together a few hundred KB per connection. One
 //! limit below these layers keeps all these buffers small. Header lists and certificate chains
-//! expand when they are parsed, and need their own limits (ADR 0073).
+//! expand when they are parsed, and need their own limits
+//! (docs/design/membership.md#unauthenticated-peers).
+//!
+//! A new member can be unknown at its handshake. Its first authorized call lifts the limit.
 
 use std::{
     io,

@@ -4,6 +4,9 @@
 //! of callers that are not members are limited in number, duration and bytes read, and never
 //! displace the connections of members. [`crate::peer::authorize`] decides which calls a caller may
 //! make.
+//!
+//! The listener collects ended handshakes before it accepts new connections. Otherwise a flood
+//! would pile them up outside all limits. When a member is removed, its connections are closed.
 
 use std::{io, net::SocketAddr, os::fd::AsRawFd, sync::Arc, time::Duration};
 

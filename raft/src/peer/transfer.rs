@@ -1,9 +1,24 @@
 //! Moves large data between members: log entries, snapshots, forwarded changes, queries and
-//! answers (docs/adr/0093).
+//! answers (docs/design/consensus.md#large-transfers).
 //!
 //! The sender uploads the data in small parts, over a connection that carries no heartbeats. The
 //! call that needs the data then only names the upload. The receiver keeps the parts that it has,
 //! so a repeated upload resumes where the last one stopped.
+//!
+//! Each part is a call of its own, with 8 to 256 KiB. The window of unacknowledged parts needs up
+//! to 15 round trips to open fully. If other traffic adds more than 700 ms, an upload sends only 16
+//! KiB in each round trip.
+//!
+//! The key of an upload is the digest of its data, or for log entries the term and the first index.
+//! Snapshots go to a file. Other uploads stay in memory: at most 16 and 144 MiB for each member. An
+//! upload starts over if the receiver restarts, another node becomes the leader, or the leader
+//! replaces the snapshot during a break.
+//!
+//! Why not one call with a longer deadline: TCP fills the queue of the slowest router. Heartbeats
+//! and gossip then wait for seconds, also on other connections.
+//!
+//! Why not one stream with a timeout for progress: the sender only sees that the kernel has taken
+//! the bytes. It can neither keep the queue short nor know where to resume.
 
 pub(crate) mod inbox;
 pub(crate) mod send;

@@ -1,12 +1,29 @@
 //! The history of the config in the replicated state: the author and objects of each change, and
-//! the previous versions of these objects ([ADR
-//! 0049](../../../docs/adr/0049-history-in-the-replicated-state.md)).
+//! the previous versions of these objects (docs/design/config.md#history).
 //!
 //! All nodes must keep the same records. So the limits depend only on numbers of records and on
 //! uncompressed bytes, and no clock is used.
 //!
 //! Old versions are kept only for *objects in documents*: the kinds that a config document
 //! contains. Keys, certificates and secrets are not among them, so their changes can't be undone.
+//! So an event names the consumer of each API key: nothing else could say whose key was deleted.
+//! An old version shares its bytes with the object that it comes from. A restored route gets its
+//! old age back, because the older of two equally specific routes gets a request.
+//!
+//! Changes of only consumers have their own budget, so that sign-ups displace no change of a route.
+//! So do the events of each role, so that no flood displaces the records of admins. A full budget
+//! drops the oldest record of the owner that has the most: by bytes if the budget is too large, and
+//! otherwise by count. Nothing from the open change on is dropped, and no recent event that a sink
+//! still needs.
+//!
+//! So the history has gaps. It remembers the newest dropped change of each owner, so that a busy
+//! team does not make another owner's base revision too old. A team's history begins with its
+//! creation. It also remembers each owner's newest dropped change of consumers. Before that
+//! revision, a diff omits consumers, and a rollback must keep them. An older change with a consumer
+//! can be reverted only if the next known version of that consumer is its own.
+//!
+//! The time for a confirmation runs on each node's monotonic clock, from when the node applied the
+//! change. The leader reverts the change when that time is over.
 //!
 //! A *controller* is a program that owns some objects, such as the Kubernetes controller. Methods
 //! that change the history add the keys of the affected records to `touched`, so that the caller

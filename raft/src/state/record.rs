@@ -1,7 +1,7 @@
 //! The messages in records on disk. The crate `journal` adds a format byte and a checksum.
 //!
 //! Payloads are protobuf, so versions can add and remove fields. Only the envelope of log entries
-//! is frozen (docs/adr/0001).
+//! is frozen.
 
 use bincode::Options;
 pub(crate) use cluster_proto::raft::{LogId as LogIdRecord, Vote as VoteRecord};

@@ -1,8 +1,12 @@
 //! Measures disk operations while they run, because a disk can hang instead of failing
-//! (docs/adr/0094).
+//! (docs/design/membership.md#faults-and-readiness).
 //!
 //! Each operation is *due* when the slowest working disk would have finished it. Its *delay* is the
 //! time by which it exceeds that.
+//!
+//! This covers the log, the high-water mark, snapshots and the store, at 8 MB/s. An idle disk is
+//! probed every 10 s. No disk operation blocks a worker of the runtime, so the node can still
+//! report.
 
 use std::{
     collections::BTreeMap,

@@ -40,7 +40,7 @@ pub(crate) struct Mark {
     #[prost(uint64, optional, tag = "4")]
     pub applied: Option<u64>,
     /// While syncs are slow, votes up to this term are granted before they are durable. After a
-    /// crash of the machine, this node abstains in these terms (docs/adr/0031).
+    /// crash of the machine, this node abstains in these terms (docs/design/consensus.md#votes).
     #[prost(uint64, tag = "5")]
     pub vote_reserved_to: u64,
 }

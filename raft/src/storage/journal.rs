@@ -4,7 +4,7 @@
 //! (`high_water.rs`) detects that.
 //!
 //! The log is not in sled, which does not survive writes that reach the disk out of order
-//! (docs/adr/0011).
+//! (docs/design/consensus.md#log-and-store).
 
 mod index;
 mod record;

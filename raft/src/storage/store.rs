@@ -3,7 +3,7 @@
 //!
 //! The store contains nothing that the journal and the snapshot don't contain too. It only makes
 //! restarts faster. So nothing waits until the store is durable, and it is rebuilt if it is damaged
-//! or the machine has restarted (docs/adr/0011).
+//! or the machine has restarted (docs/design/consensus.md#log-and-store).
 
 pub(crate) mod sled;
 pub(crate) mod writer;

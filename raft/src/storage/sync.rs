@@ -3,7 +3,8 @@
 //!
 //! On a slow disk, a vote that waits for its sync would miss the election. So the node *reserves*
 //! the next terms in the high-water mark, and grants votes in these terms without waiting. After a
-//! crash it abstains in all reserved terms, so it never votes twice (docs/adr/0031).
+//! crash it abstains in all reserved terms, so it never votes twice
+//! (docs/design/consensus.md#votes).
 
 use std::{
     sync::{
@@ -29,7 +30,7 @@ use crate::{
 /// Maximum number of jobs that one barrier serves.
 const JOBS_MAX: usize = 4_096;
 /// If a sync takes longer than this, votes could come too late for the election. So the node
-/// reserves terms (docs/adr/0031).
+/// reserves terms (docs/design/consensus.md#votes).
 const SLOW_SYNC: Duration = Duration::from_millis(100);
 /// How many terms are reserved at a time. One election needs fewer.
 const RESERVED_TERMS: u64 = 16;

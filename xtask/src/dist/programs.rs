@@ -1,5 +1,13 @@
 //! Static release builds of `gwnode` and `gwctl`, with or without profile-guided optimization
-//! (ADR 0026).
+//! (docs/design/build.md#release-builds).
+//!
+//! The training load has the frequent cases in large numbers, and some of every policy, kind of
+//! route and body. The benchmark against nginx uses other clients and requests, so that it stays
+//! fair. PGO needs `llvm-profdata` of the compiler's LLVM version, and does not cover the C
+//! libraries.
+//!
+//! Why not keep a profile in the repository: nobody can review that binary file, and the next
+//! change makes it outdated.
 
 use std::path::{Path, PathBuf};
 

@@ -223,8 +223,9 @@ fn scrubs_more_headers(rule: &Rule, baseline: &Rule) -> bool {
 
 /// True if `rule`, with `raw_path`, might match another spelling of a path of `other`.
 ///
-/// The data plane refuses such a request if `other` has a further policy (ADR 0081), but it can't
-/// know the checks of the old gateway, and it does not compare changes to headers.
+/// The data plane refuses such a request if `other` has a further policy
+/// (docs/design/http.md#raw-paths), but it can't know the checks of the old gateway, and it does
+/// not compare changes to headers.
 fn could_bypass(rule: &Rule, other: &Rule) -> bool {
     if !rule.shares_host(other) {
         return false;

@@ -1,4 +1,16 @@
 //! Bodies of requests and responses that a policy checks or changes while they are forwarded.
+//!
+//! A `BodyFilter` sees the chunks of a body in either direction. Buffering would not do: an
+//! external processor answers each chunk later, and a limit must read the usage in a response
+//! without holding it back.
+//!
+//! - A filter that only watches returns each chunk at once, and the body keeps its length.
+//! - A filter that waits keeps the chunks, and the gateway reads on until the filter is full. These
+//!   waits don't count towards a policy's 16 waits, so the filter needs its own timeout and charges
+//!   its own memory.
+//! - Filters don't see trailers or WebSocket frames.
+//! - The error of a request's filter becomes 400, unless the policy replaces that response in its
+//!   hook.
 
 use std::{
     fmt::Debug,

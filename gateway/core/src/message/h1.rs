@@ -1,8 +1,16 @@
 //! HTTP/1.1 for clients and targets: heads, bodies and connections (RFC 9112).
 //!
 //! The gateway has its own implementation instead of hyper's for three reasons
-//! (docs/adr/0022-http-1-is-ours.md): it can reject invalid messages while it parses them, a
-//! request and its response need only one task, and an idle connection needs no buffer.
+//! (docs/design/http.md#http11): it can reject invalid messages while it parses them, a request and
+//! its response need only one task, and an idle connection needs no buffer.
+//!
+//! A head is parsed once, into the types of the crate `http`, which check names, values and
+//! methods. Output is always written from these types, and never copied from input. The handle of a
+//! body knows the number of its request, and can't read another request. If the client leaves, the
+//! request's task ends.
+//!
+//! Besides unit and property tests, a fuzz target compares the parser with `httparse`. The proxy's
+//! tests have a table of rules (`http_rules.rs`) and of disguised headers (`transfer_encoding.rs`).
 
 pub mod buffers;
 mod chunk;

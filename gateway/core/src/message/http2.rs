@@ -1,5 +1,13 @@
-//! HTTP/2 for clients and targets, on the crate `h2` (RFC 9113, docs/adr/0133): connections,
-//! bodies, and the conversion of heads from and to the form of HTTP/1.1.
+//! HTTP/2 for clients and targets, on the crate `h2` (RFC 9113, docs/design/http.md#http2):
+//! connections, bodies, and the conversion of heads from and to the form of HTTP/1.1.
+//!
+//! A request target must not contain `#` (RFC 9113, section 8.3.1), and HTTP/1.1 answers 400. But
+//! `h2` and `http` remove a fragment without a trace, so the gateway accepts the shortened path.
+//! Routes, policies and the target all see that path, so a fragment can't bypass a policy
+//! (CVE-2021-32779). Refusing it would need a fork of `h2`, which delays security fixes, or a
+//! second decoder, which slows every request. The test
+//! `over_http2_a_fragment_is_cut_off_before_the_request_is_routed` fails once `h2` refuses such
+//! requests.
 
 mod frames;
 mod receive;

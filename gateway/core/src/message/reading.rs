@@ -3,7 +3,7 @@
 //! Servers disagree about `?a=1&a=2`, `/admin;x` and `X-HTTP-Method-Override`. So code that decides
 //! by the method, the path, a parameter or a header gets the value from a [`Reading`], and repeats
 //! its decision as long as [`Reading::advance`] finds another reading. Only the parts that the
-//! decision accessed vary, so most requests have one reading. See ADR 0081.
+//! decision accessed vary, so most requests have one reading. See docs/design/http.md#readings.
 
 mod body;
 mod values;

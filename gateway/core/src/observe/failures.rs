@@ -1,7 +1,10 @@
-//! Recent failed and refused requests, for `gwctl request` (docs/adr/0127).
+//! Recent failed and refused requests, for `gwctl request`
+//! (docs/design/statistics.md#failed-requests).
 //!
 //! Each request writes a [`RequestSummary`] into buffers that its worker reuses. Only the summary
 //! of a failed request is copied to the node's [`Failures`].
+//!
+//! A worker never waits for the store's lock, and copies in batches during a flood.
 
 mod log;
 mod store;

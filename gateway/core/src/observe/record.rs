@@ -1,5 +1,5 @@
 //! The record of a request. Traffic statistics, the list of failed requests, the access log, sinks,
-//! traces and taps all read it (docs/adr/0127).
+//! traces and taps all read it (docs/design/statistics.md#the-record-of-a-request).
 
 mod summary;
 

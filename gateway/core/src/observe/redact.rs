@@ -1,5 +1,5 @@
-//! Hides credentials in the records of requests. The access log, sinks, traces, taps, the audit
-//! log and the list of failed requests all follow these rules (docs/adr/0127).
+//! Hides credentials in the records of requests. The access log, sinks, traces, taps, the audit log
+//! and the list of failed requests all follow these rules (docs/design/statistics.md#redaction).
 
 use std::borrow::Cow;
 

@@ -1,7 +1,22 @@
 //! Request sampling, for data that is too expensive to collect for every request: the busiest
-//! client addresses, unmatched paths, and copies of recent requests (docs/adr/0062).
+//! client addresses, unmatched paths, and copies of recent requests
+//! (docs/design/statistics.md#samples).
 //!
 //! A request that is not sampled only decrements two counters.
+//!
+//! Each worker samples about 100 requests a second, and all requests if it has fewer than 200. In 5
+//! minutes, a client with 1 % of a busy worker's requests has 300 samples, so its number is
+//! typically 6 % off.
+//!
+//! Copies are the costliest part of sampling, so their rate must be low even at a moderate load. A
+//! worker copies the first request of each group, and two further requests a second. Copies are no
+//! fair sample, so each group also has a counter, which a plan divides among the group's copies.
+//!
+//! A copy has all headers and parameters, because a new route may have a condition for any name.
+//! Other nodes get only the names that the old or new routes have conditions for. Credentials have
+//! no values, so a plan can't decide conditions on them. A plan compiles only the new routes, and
+//! the access policies that it needs to find lost protection. It starts no lookups and changes no
+//! counters.
 
 mod groups;
 mod rate;

@@ -1,5 +1,9 @@
 //! Taps: live views of finished requests. The node that the user is connected to polls the tap on
-//! each node several times a second ([ADR 0061](../../../../docs/adr/0061-taps-are-polled.md)).
+//! each node several times a second (docs/design/statistics.md#taps).
+//!
+//! While the client does not read, requests wait on their node, in 16 MiB. Further requests are
+//! skipped and counted, as are those above 100 a second. Viewers may tap log lines, so the cost of
+//! a condition is limited. Credentials are hidden before a request leaves its node.
 
 mod capture;
 

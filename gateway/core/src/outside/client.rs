@@ -98,7 +98,7 @@ impl HttpClient {
         request: Request<Bytes>,
         options: RequestOptions<'a>,
     ) -> BoxFuture<'a, io::Result<Response<Bytes>>> {
-        // Boxed, so that hyper and the TLS handshake are compiled only here (ADR 0076).
+        // Boxed, so that hyper and the TLS handshake are compiled only here.
         Box::pin(self.send_with_timeout(request, options))
     }
 

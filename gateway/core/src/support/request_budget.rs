@@ -1,7 +1,24 @@
-//! The budget of memory and file descriptors for open requests (docs/adr/0133).
+//! The budget of memory and file descriptors for open requests
+//! (docs/design/http.md#request-budget).
 //!
 //! An HTTP/2 connection carries many requests, so the limits for connections don't bound their
 //! cost. The only request of a connection is always admitted, as in HTTP/1.1.
+//! Otherwise, a load balancer that is not a trusted proxy would get the share of one network.
+//!
+//! - With a fixed quarter for each network, four networks could take everything. Instead, a part of
+//!   the budget is *open*, and a network can get a third of that part. Beyond that, it gets more
+//!   only while it holds at most 1/128 of the free rest (`Permit::grow_fairly`).
+//! - The open part is a half for new requests and descriptors. It is five eighths for buffers, so
+//!   that open requests can continue when new ones are refused.
+//! - The growth of a window is reserved in advance, so a client that stops reading is not reset for
+//!   it. Reservations grow only within the first quarter of the budget, so they displace no
+//!   request. If slow clients hold them all, other downloads keep the configured window.
+//! - Only HTTP/1.1 connections to targets cost a descriptor, since HTTP/2 connections have a fixed
+//!   limit. The charge comes before connecting, because many streams may connect at once.
+//! - A stream above the budget gets `REFUSED_STREAM`, which is cheap, and lets the client repeat
+//!   any method. A missing descriptor gives 503, because policies have already run.
+//!
+//! The charges are estimates. Connections that policies open for their own calls are not counted.
 
 use std::{net::IpAddr, rc::Rc, sync::Arc};
 

@@ -1,9 +1,21 @@
-//! TCP sockets whose small writes leave in batches (docs/adr/0134).
+//! TCP sockets whose small writes leave in batches (docs/design/http.md#batched-sends).
 //!
 //! A write is copied into the batch of the thread, and counts as done. The batch is submitted after
 //! the other runnable tasks have had their turn. If a socket does not accept all its data, a task
 //! sends the rest, and further writes wait for it. So a socket holds at most one small write beyond
 //! the kernel's buffer.
+//!
+//! - Only 32 KiB between two reads are batched. A longer stream could fill the send buffer, so it
+//!   is written directly. A partial send then needs a peer that sends without reading, or a very
+//!   small send buffer.
+//! - The first write wakes the task that submits. Tokio's queue is first in, first out, and one
+//!   `epoll_wait` queues the tasks of all its events. So the batch leaves before the worker waits
+//!   again, or at 64 sends or 128 KiB. There is no timer.
+//! - With `yield_now`, batches would be larger, but each send of a single connection would wait for
+//!   one more system call. `on_thread_park` would hold back the sends of a busy worker.
+//! - The next write reports a failed write, and the next read also reports a reset.
+//! - If the connection fails while the rest of a partial send waits, the rest is lost. A client
+//!   that never reads it is closed by the idle timeout, and not by the stall timeout.
 
 #[cfg(test)]
 mod tests;

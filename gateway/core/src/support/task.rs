@@ -10,7 +10,7 @@ pub fn spawn(operation: Operation, task: impl Future + 'static) -> JoinHandle<()
     spawn_boxed(Box::pin(panics::contain(operation, task)))
 }
 
-/// Not generic, so that tokio's task is compiled once (ADR 0076).
+/// Not generic, so that tokio's task is compiled once.
 fn spawn_boxed(task: Pin<Box<dyn Future<Output = ()>>>) -> JoinHandle<()> {
     tokio::task::spawn_local(task)
 }

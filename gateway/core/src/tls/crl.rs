@@ -1,12 +1,23 @@
 //! Certificate revocation lists (CRL, RFC 5280, section 5) for client certificates.
 //!
 //! rustls would check a certificate only in a full handshake, and only up to the first trusted CA.
-//! So the serial numbers are kept in an index, which each request can afford to search (ADR 0146).
+//! So the serial numbers are kept in an index, which each request can afford to search.
+//! See docs/design/http.md#revocation-lists.
 //!
 //! - `RevocationLists` has the CRLs of one server certificate, grouped by the CA that signed
 //!   them.
 //! - `CrlIndex` combines the CRLs of all server certificates.
 //! - [`ClientChain`] has the certificates of one client, and caches the result of their last check.
+//!
+//! A node verifies the signature of each list once. Workers, and certificates with the same
+//! settings, share the index. Each handshake searches it, and a connection searches it again only
+//! after the lists have changed.
+//!
+//! `with_crls` of rustls only checks the format of lists with extensions, and decides nothing. It
+//! hashes the whole list in each check, which would stall a worker with many open connections. It
+//! uses only the first list with the issuer's name, so two CAs with one name would lock out each
+//! other's clients. It also can't read version 1, which `openssl ca -gencrl` writes without
+//! `crlnumber`.
 
 use std::{
     cell::Cell,

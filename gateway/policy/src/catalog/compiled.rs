@@ -1,6 +1,18 @@
 //! A policy as the chain of a route runs it. This wrapper does what all policy types have in
 //! common: it names the policy, counts its decisions, and applies shadow mode, in which a refusal
-//! is counted but the request passes. See ADR 0085.
+//! is counted but the request passes (docs/design/policies.md#policy-types).
+//!
+//! Every result of a policy passes through `conclude`. A refusal with its own response is
+//! `Verdict::Deny`, so that the chain can tell it from an answer. The catalog reads the field
+//! `shadow`, adds it to the schema, and adds the policy's path to errors.
+//!
+//! In shadow mode, the wrapper removes the declared identity headers and the policy's caller from a
+//! refused request. It also clears what the declaration requires, so no check takes the policy for
+//! a protection.
+//!
+//! A type reads `BuildContext::is_shadow` only for what the chain can't see: the refusal of a
+//! response or of a streamed body, and work that would delay the client. A type that stops an
+//! exchange after its verdict must also count that itself.
 
 use std::sync::Arc;
 

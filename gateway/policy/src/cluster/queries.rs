@@ -2,6 +2,12 @@
 //!
 //! A module that needs a query declares its type, implements [`PeerQuery`], and adds a function
 //! to the [`Responders`]. On the wire, a query is the JSON object `{NAME: query}`.
+//!
+//! A query may have 8 MiB, like an answer. Above 32 KiB it is uploaded in parts, so no caller
+//! splits its query.
+//!
+//! The names of queries must be unique in a catalog. A node that lacks a policy type counts as
+//! silent for that type's queries.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 

@@ -1,5 +1,5 @@
 //! Single sign-on for admins. A type that talks to identity providers checks the proofs, and the
-//! node creates the tokens (ADR 0144).
+//! node creates the tokens (docs/design/operations.md#single-sign-on).
 
 use std::net::IpAddr;
 

@@ -34,7 +34,7 @@ pub trait Directory {
 }
 
 /// The directory as the running policy sees it. It has only the keys, consumers and groups of the
-/// policy's owner (ADR 0150).
+/// policy's owner (docs/design/config.md#owners).
 #[derive(Clone, Copy)]
 pub struct ScopedDirectory<'a> {
     all: &'a dyn Directory,

@@ -1,4 +1,12 @@
 //! Requests that policies send to upstreams.
+//!
+//! Such a request has the timeouts, retries, TLS settings, balancing and health checks of an
+//! upstream in the config, which must exist. So policies need no pool and no gRPC library of their
+//! own. `send_duplex` uses the HTTP/2 pool of the same worker. Its request is sent again only if no
+//! target has processed it, and dropping it resets the stream.
+//!
+//! This crate can't depend on the proxy. So `Outbound`, like `Directory` for keys and consumers, is
+//! a trait that the layers above implement.
 
 use std::pin::Pin;
 

@@ -1,5 +1,16 @@
 //! Finds out what a policy has changed in a request, by comparing it before and after the policy.
-//! Caches treat each change that no [`Declaration`] covers as specific to the client. See ADR 0102.
+//! Caches treat each change that no [`Declaration`] covers as specific to the client
+//! (docs/design/policies.md#undeclared-changes).
+//!
+//! The comparison costs two copies of the headers, so it is skipped for a complete declaration. It
+//! ignores `Accept-Encoding`, `If-None-Match` and ranges of bytes, which select only a form or a
+//! part of the same page.
+//!
+//! - Why not track each write in `Exchange`: every policy would pay, and would lose the plain
+//!   `HeaderMap`.
+//! - Why not `Vary` instead of `private`: nobody knows which headers an undeclared policy has read.
+//! - Why not put changed headers into the key of a shared page: with a new value for each request,
+//!   even `public` pages would never be hits.
 
 use gateway_core::message::changed_body::remove_byte_range;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};

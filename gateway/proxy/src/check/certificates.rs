@@ -1,5 +1,8 @@
-//! Checks changes of certificates, so that mTLS is never turned off as a side effect (ADR 0018).
-//! Also warns about chains that clients may refuse.
+//! Checks changes of certificates, so that mTLS is never turned off as a side effect
+//! (docs/design/http.md#certificates). Also warns about chains that clients may refuse.
+//!
+//! The check reads the hosts from the config, so that the leader need not load every private key. A
+//! test makes sure that it chooses certificates as the data plane does.
 
 pub(super) mod hosts;
 mod mtls;

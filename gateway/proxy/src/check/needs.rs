@@ -1,5 +1,27 @@
 //! Finds policies and expressions that need something which their route does not provide: a fact
-//! about the caller, such as the consumer or the groups, or HTTP/2 to the upstream. See ADR 0102.
+//! about the caller, such as the consumer or the groups, or HTTP/2 to the upstream.
+//!
+//! A fact counts if an earlier policy of the route, or of a requirement, may give it. A policy that
+//! authenticates and declares no facts may give all of them. That is an exception to "anything
+//! undeclared is unsafe": the opposite would refuse routes that work.
+//!
+//! - A new or changed route is refused if it names a policy whose `deny` rule lacks its fact,
+//!   because the rule fails open. A change of another object only warns, because it may be a
+//!   revocation.
+//! - The same gap only warns in shadow mode, or in a required policy, which may also cover public
+//!   routes.
+//! - Any other missing fact warns. The policy fails closed or has a fallback, and routes share
+//!   policies.
+//! - An upstream that a policy calls itself is refused if it lacks HTTP/2, because no call can
+//!   work. The upstream of a route or step only gets a warning, because other requests may work.
+//!
+//! The check compiles each affected route once more, and has these limits:
+//!
+//! - With `any-of`, shadow mode or a partial requirement, some callers still lack a fact, and there
+//!   is no warning.
+//! - An expression that tests for a fact, as in `has(caller.consumer)`, also causes the warning.
+//! - A group's override needs `caller.groups` only on a route that authenticates, or if no route of
+//!   the policy does. The inputs of an overridden `cost` are not examined.
 
 use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
 

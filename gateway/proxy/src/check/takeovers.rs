@@ -1,5 +1,6 @@
 //! Refuses a team's route that newly takes requests from a protected route of the platform. The
-//! team's targets would get these requests with their credentials. See ADR 0150.
+//! team's targets would get these requests with their credentials
+//! (docs/design/config.md#requests-of-teams).
 
 use std::collections::BTreeSet;
 

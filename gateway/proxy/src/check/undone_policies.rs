@@ -1,7 +1,13 @@
-//! Finds the routes that undo the changes of a required policy. See ADR 0103.
+//! Finds the routes that undo the changes of a required policy.
+//! See docs/design/policies.md#required-policies.
 //!
 //! A *writer* is a part of a route that changes messages: the route's own fields, one of its
 //! policies, or one of its upstreams. A [`Declaration`] describes each writer.
+//!
+//! The check compares the declared changes in the order in which they run. A body counts as a
+//! whole, and a processor may change any header, so some harmless routes of teams are refused. The
+//! controller closes an offending rule from Kubernetes, which stays open until the controller can
+//! change the config.
 
 mod writers;
 

@@ -1,4 +1,4 @@
-//! The required policies of routes. See ADR 0103.
+//! The required policies of routes. See docs/design/policies.md#required-policies.
 //!
 //! A compiled route lists all policies that run for any of its requests. If the route lies only
 //! partly inside a requirement, routing tests the request, and [`Matched::policies`] leaves out the
@@ -6,6 +6,18 @@
 //!
 //! Such a requirement is called *partial*. It is tested against all *readings* of a path: the ways
 //! in which a target could interpret the path.
+//!
+//! The test gives one bit for each requirement, and the bits are part of the version in cache keys.
+//! A route with a regular expression counts as partly inside each prefix of its hosts. A change of
+//! a requirement compiles all routes that it concerns again.
+//!
+//! `Config::policies_of` leaves out the requirements for requests that the teams' host prefixes
+//! keep from the route, so they cause no error or warning. The compiled route keeps them, because
+//! host prefixes respect case: if one team owns `/pay`, another team can get `/PAY`. That request
+//! runs the required policy, or gets 400 if the policy can't be combined with the route's own.
+//!
+//! Why not a chain for each combination: the readings of one path can fit several prefixes, so n
+//! partial requirements would need up to 2^n chains.
 
 use std::{cell::LazyCell, sync::Arc};
 

@@ -1,5 +1,14 @@
-//! Gives a protected route the other spellings of its paths: in another case, and with or without
-//! a slash at the end. Many targets serve the same page for all of them. See ADR 0081.
+//! Gives a protected route the other spellings of its paths: in another case, and with or without a
+//! slash at the end. Many targets serve the same page for all of them. See
+//! docs/design/http.md#equivalent-paths.
+//!
+//! - The whole route serves the request. Its policies may read its path variables, and only its
+//!   target should get the credential.
+//! - Policies see the route's spelling. Otherwise `/API/admin` would pass a rule against
+//!   `/api/admin`, and a rewrite of the prefix would produce the forbidden path.
+//! - The target gets the path as sent, or a redirect from `/login` to `/login/` would loop. Only a
+//!   target that this spelling would not have reached gets the route's case, because nobody has
+//!   published its `/PUBLIC`.
 
 use std::{borrow::Cow, sync::Arc};
 

@@ -1,4 +1,5 @@
-//! Keeps the objects and requests of other owners out of the reports for a team (ADR 0150).
+//! Keeps the objects and requests of other owners out of the reports for a team
+//! (docs/design/config.md#what-teams-see).
 
 use gateway_core::message::{matcher::Head, path};
 use model::{Config, Kind, Name, Violation, Visibility, api::ExplainRequest};

@@ -1,4 +1,5 @@
-//! Lets revocations take effect while a config is compiled (docs/adr/0069).
+//! Lets revocations take effect while a config is compiled
+//! (docs/design/authentication.md#quick-revocations).
 
 use std::{pin::pin, sync::Arc, time::Duration};
 

@@ -1,7 +1,8 @@
 //! Keeps the request headers of a required processor from the filters of a route from Kubernetes.
 //!
 //! The controller closes a rule that undoes any other required policy. But only a request shows
-//! which headers a processor changes. See ADR 0103.
+//! which headers a processor changes. So the data plane restores these headers. Otherwise every
+//! rule with a header filter would have to be closed.
 
 use gateway_core::message::{header_map::AppendLine, headers::remove_spellings};
 use http::{HeaderMap, HeaderName};

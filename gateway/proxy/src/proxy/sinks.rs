@@ -1,9 +1,17 @@
-//! Sends traces and log lines to sinks ([ADR
-//! 0060](../../../../docs/adr/0060-the-way-to-a-sink.md)).
+//! Sends traces and log lines to sinks (docs/design/statistics.md#sinks).
 //!
 //! Each worker encodes them into its own buffers, and pushes the buffers to the sink's queue. One
 //! thread has a task for each sink, which stores and sends the data. So neither requests nor other
 //! sinks ever wait for a sink.
+//!
+//! A worker pushes a buffer every 50 ms, or at 32 KiB, without a lock. The sink's `buffer` limits
+//! the queue. A task sends up to four requests at a time. Data waits under the name of its sink, so
+//! it survives a repair of the sink.
+//!
+//! With a spool, all data first goes to the segment files of `journal`, and a record is deleted
+//! once the receiver has accepted it. If the disk is full or fails, data waits in memory. Syslog
+//! has no responses, so each batch gets a connection of its own, and counts as accepted when the
+//! receiver closes it after the last byte.
 
 mod audit;
 mod disk;

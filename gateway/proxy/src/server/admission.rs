@@ -1,10 +1,14 @@
-//! Shares `connections_max` among client networks (docs/adr/0133).
+//! Shares `connections_max` among client networks.
 //!
 //! Any network can take the *open part* of the limit. The rest is a *reserve* for networks with few
 //! connections. When the open part is full, idle connections make room for new ones.
 //!
 //! A worker can only close its own connections. If it has no idle one, the newcomer uses the
 //! reserve, and the other workers refill the reserve at their next tick.
+//!
+//! Closing needs no lock. Idle connections are ranked by their idle time, multiplied by the
+//! connections of their network, so that a flood displaces itself. Networks have no fixed share,
+//! because it would limit a NAT, or a load balancer that is not a trusted proxy.
 
 use std::{
     cell::{Cell, Ref, RefCell},

@@ -1,4 +1,4 @@
-//! Ends a worker's connections to a floating IP that moves to another node (ADR 0121).
+//! Ends a worker's connections to a floating IP that moves to another node.
 
 use std::{cell::RefCell, collections::HashMap, net::IpAddr, rc::Rc, time::Duration};
 

@@ -1,5 +1,20 @@
 //! TCP routes: forwards connections without reading their contents. Routes are selected by the
 //! listener and the server name in the TLS handshake (SNI).
+//!
+//! - If no route of a listener has hosts, the gateway connects without reading, because the server
+//!   may speak first, as in MySQL and SMTP.
+//! - Otherwise a silent client is disconnected after `handshake_timeout`. It gets no fallback
+//!   route: a protocol that works after ten seconds would hide the error until production.
+//! - rustls reads the whole ClientHello, which post-quantum keys spread over several packets, and
+//!   nothing after it. So the gateway can forward these bytes, or continue the handshake itself.
+//!   With a TCP route on `proxy-tls`, this buffering makes each handshake there slightly more
+//!   expensive.
+//! - Only a refused or late connection is a failure of the target. Clients could provoke later
+//!   resets, and get all targets ejected.
+//! - A reset is passed on as a reset, so that it doesn't look like a normal end. The exception is a
+//!   side that had finished sending, because a reset could destroy its complete data.
+//! - `idle_timeout` is an hour by default, because database connections are often quiet.
+//!   Half-closed connections get only 5 minutes, so that they don't pile up.
 
 pub(crate) mod explain;
 pub(crate) mod hello;

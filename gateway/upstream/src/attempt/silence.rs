@@ -1,5 +1,9 @@
 //! Waits for the response of a silent target, and notices if its host is gone. A removed container
 //! does not close its connections.
+//!
+//! The request is only given up if the address has left the DNS and a new connection gets no
+//! answer. `TCP_USER_TIMEOUT` would notice a removed host too, but it closes the connections of
+//! targets that read an upload slowly.
 
 use std::pin::pin;
 

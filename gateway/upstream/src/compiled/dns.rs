@@ -1,4 +1,10 @@
 //! Reports failing endpoints to their DNS names, because the target may have moved.
+//!
+//! A TTL says nothing about how long a container keeps its address. So evidence against an address
+//! causes a lookup, at most once a second for each name. A worker sets a flag, and only the first
+//! report after a lookup wakes the DNS thread. Code that finds a new kind of failure calls
+//! `suspect_address`. Silence for 500 ms is evidence too, so the name of a slow target is looked up
+//! once a second.
 
 use std::time::Duration;
 

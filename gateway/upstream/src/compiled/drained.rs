@@ -1,5 +1,10 @@
 //! The endpoints that get no new requests, because of a drain, their weight or their readiness
-//! (docs/adr/0116).
+//! (docs/design/upstreams.md#drains).
+//!
+//! An upstream is compiled without them, so cookies, hash tables, priorities and panic mode need no
+//! special case. A request may still use an older compiled config, so the installer also sets a
+//! flag in the shared state of a drained target. Compiling never sets it, because `explain`
+//! compiles configs too.
 
 use std::{
     collections::{BTreeSet, HashSet},

@@ -7,6 +7,10 @@
 //! gRPC calls share connections among themselves: their servers expect that, and small calls then
 //! share system calls. They avoid a *strained* connection, with many resets, a blocked upload or an
 //! enlarged window.
+//!
+//! For example, Tomcat works on 20 streams at a time, and nginx ends the connection for one long
+//! URL. A worker opens up to 64 connections. A request with a head above 8 KiB gets its own
+//! connection even then.
 
 use std::{
     cell::{Cell, RefCell},

@@ -1,8 +1,15 @@
-//! Enlarges the flow-control window for a download from a distant target (docs/adr/0133).
+//! Enlarges the flow-control window for a download from a distant target.
 //!
 //! h2 can't change the window of one stream, but only the setting for all streams of a connection
 //! (RFC 9113, section 6.9.2). So the window grows only for a request that has the connection to
 //! itself, and the next request resets it.
+//!
+//! A request that joins just after the growth has the larger window for up to one round trip. Its
+//! data is charged as it arrives.
+//!
+//! The acknowledgement of our first SETTINGS gives the round trip. The window grows up to the
+//! bandwidth-delay product of 1 Gbit/s. It grows in one step, because each doubling would cost a
+//! round trip, and only after the client has taken half of the window within a round trip.
 
 use std::{
     cell::{Cell, RefCell},

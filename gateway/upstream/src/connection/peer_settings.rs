@@ -1,5 +1,9 @@
 //! The settings that an HTTP/2 target has sent on a connection (RFC 9113, section 6.5), and a way
 //! to wait for them.
+//!
+//! An extended CONNECT may be sent only after the target has announced support, but h2 does not
+//! report when the settings arrive. So a connection begins with an impossible limit for streams,
+//! which the target's settings replace.
 
 use std::{cell::Cell, rc::Rc};
 

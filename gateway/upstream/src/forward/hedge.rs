@@ -5,6 +5,11 @@
 //! A hedge is an early retry. It counts towards the request's retries and the retry budget, and
 //! only requests that may be sent twice are hedged. Dropped attempts count neither as successes nor
 //! as failures of their targets.
+//!
+//! A response that `retry.on` names does not win while another attempt is running. A body is hedged
+//! only after all of it has arrived, so hedging does not help if a target does not accept a large
+//! body. Each request that could be hedged costs a timer, a copy of its head and some allocations.
+//! Other requests pay nothing.
 
 use std::{
     future::poll_fn,

@@ -1,10 +1,12 @@
-//! Carries the excess of a rate limit into the next windows (docs/adr/0013).
+//! Carries the excess of a rate limit into the next windows.
 //!
 //! A client can exceed a limit on purpose: by a burst on all nodes at once, or by costs that only
 //! the responses show. When such charges expire, they become a *debt*. The key is then refused for
 //! the time in which its limit would have allowed them.
 //!
-//! Each node derives the debt from its own log, so no datagram carries it.
+//! Each node derives the debt from its own log, so no datagram carries it, and refunds need no
+//! correction. A debt that only lowered the limit would let a client with bursts keep half of its
+//! excess.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! Decisions about holds: permits of a concurrency limit, costs that the response may lower, and
-//! reservations of large costs (docs/adr/0123).
+//! reservations of large costs (docs/design/limits.md#holds).
 //!
 //! A hold can end at any moment, so the report of a peer's hold is no evidence for a refusal. And
 //! one reservation can take most of a limit, so a node can't risk admitting it alone. In both
@@ -8,6 +8,18 @@
 //! To spare most requests that wait, each node has an allowance for the key. The counts and the
 //! allowances of all nodes together stay within the limit (O'Neil, "The escrow transactional
 //! method", 1986).
+//!
+//! - A node refuses only if holds from before its query still exist and leave no room. For the next
+//!   20 ms, it refuses without asking.
+//! - For more than its allowance, and so for a key's first reservation, a node asks all reachable
+//!   nodes. They lower their allowances to an even share of the rest after that request. If two
+//!   nodes need the rest at once, the lower node id wins.
+//! - Permits use escrow only for a second after a refusal. So a client within its limit rarely
+//!   waits, and a flood can't fill the limit on each node.
+//! - A silent peer holds nothing. After 250 ms, a request passes unless its refusal is proven.
+//! - A waiting request is not counted. Otherwise all nodes would refuse all of a burst.
+//! - Queries are gossip datagrams, and not gRPC calls. So the protocol is in this crate, and the
+//!   simulation runs all of it.
 
 use super::{Context, Counter, Decision, Receipt};
 use crate::{

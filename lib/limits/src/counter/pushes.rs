@@ -5,6 +5,12 @@
 //! too small for a push is pushed once, when the client pauses.
 //!
 //! A refund can still be late or lost, because no response waits for the peers to confirm it.
+//!
+//! With more than 12 nodes, a key far below its limit is pushed for every second request at most:
+//! while three quarters of the limit remain, and two requests for each node. The unreported
+//! requests fit into the remainder, which a client can see too high by one request for each node. A
+//! limit below twice the number of nodes still pushes every request. A timer for batches would send
+//! each request to all nodes, which costs more.
 
 use std::time::Duration;
 

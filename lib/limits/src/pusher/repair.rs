@@ -1,9 +1,9 @@
-//! Repairs lost pushes (docs/adr/0013).
+//! Repairs lost pushes (docs/design/limits.md#countdown-push).
 //!
 //! A node numbers its pushes, and keeps the latest ones. A receiver that sees a gap in the numbers
 //! asks for the missing pushes. If they are many, or the sender no longer has them, the receiver
 //! reports a [`Lag`] instead. Datagrams have no flow control, so a large repair by datagrams would
-//! cause the next loss.
+//! cause the next loss. The kept pushes take up to 5 MB.
 
 use std::{
     collections::{BTreeSet, VecDeque},

@@ -1,5 +1,5 @@
 //! Asks the peers before a hold is refused, or admitted beyond this node's allowance
-//! (docs/adr/0123).
+//! (docs/design/limits.md#holds).
 //!
 //! A *reservation round* is one query about a key to all peers, with their replies. An *allowance*
 //! is the part of a limit that a node may use without a round.

@@ -4,6 +4,10 @@
 //! a *window* is a run of periods, each of which must show the harm. Harm gets a [`Doubt`] if
 //! something other than the change explains it: a burst, an earlier outage, or the same failures
 //! without the change.
+//!
+//! A window has at least three slices, so a phase or step lasts at least that long. Its totals are
+//! judged too before it passes. A doubt needs only 2 standard deviations, because a wrong revert
+//! can cause an outage. A first phase is also compared with the other nodes.
 
 mod change;
 

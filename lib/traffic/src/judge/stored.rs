@@ -1,5 +1,8 @@
 //! Reads the stored statistics as responses. They know the consumers of a route, but not its
 //! addresses.
+//!
+//! So `traffic --compare` can leave out only consumers. The statistics include outages: if all
+//! nodes restart during one, it becomes the baseline.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

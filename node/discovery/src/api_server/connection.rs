@@ -2,7 +2,9 @@
 //! the size of each response.
 //!
 //! This uses the client of `kube` instead of our `HttpClient`, because `kube` provides paging,
-//! bookmarks and rotating tokens on top of its own client (ADR 0147).
+//! bookmarks and rotating tokens on top of its own client.
+//!
+//! The log of `kube` is off, because it quotes responses, which can contain keys.
 
 use std::{io, time::Duration};
 

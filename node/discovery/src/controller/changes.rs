@@ -3,6 +3,10 @@
 //! The difference is divided into [`Step`]s, which are normally proposed as one change. If that
 //! change is too large or invalid, it is bisected, so that one bad object does not block the
 //! others.
+//!
+//! `gwctl doctor` names the bad object. The routes of one object always change together. Routes
+//! with policies or a fixed response are added before other routes, and deleted after them, so that
+//! their requests never reach a less specific route.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -2,6 +2,18 @@
 //!
 //! The translation is the set of config objects that the Gateway API objects generate. Each round
 //! translates the watcher's store, proposes the difference to the cluster, and emits the statuses.
+//!
+//! Nothing changes until each watch has a complete list or has failed, and a `GatewayClass` names
+//! the controller. A kind whose CRD is not installed counts as empty. There is no debounce timer:
+//! changes that arrive during a proposal share the next one.
+//!
+//! Each object is checked alone, against the config without `k8s.` objects. A change of a policy or
+//! a requirement repeats the checks, and a change of the registry also repeats the lists.
+//!
+//! Statuses wait up to 1 s until the members serve the revision, so a change usually needs one
+//! write. Until the members serve a translation, only a generation without a status gets one, with
+//! `Programmed: False`. This one rule covers freezes, unconfirmed changes, refused objects and late
+//! members.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

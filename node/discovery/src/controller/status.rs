@@ -1,4 +1,6 @@
 //! Writes the statuses of objects to the API server, in the background.
+//!
+//! A status is written with the object's `resourceVersion`, and only if it differs.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,5 +1,12 @@
 //! Serves the files of the web console. They contain no data of the cluster: the page asks the
 //! admin API for that.
+//!
+//! The files are below a path with their digest, and are sent with gzip. Pages and forms are loaded
+//! when they are first needed. So after an upgrade, an open page can miss a file, and asks to be
+//! loaded again.
+//!
+//! Types are `JSDoc` comments and the generated `types.d.ts`. Tests check them with Deno, also
+//! against the answers of a real cluster.
 
 #[doc(hidden)]
 pub mod encoding;

@@ -1,5 +1,4 @@
-//! Redacts client request data in reports for the viewer role ([ADR
-//! 0084](../../../../docs/adr/0084-viewers-see-structure.md)).
+//! Redacts client request data in reports for the viewer role (docs/design/operations.md#viewers).
 
 use model::credential::HIDDEN;
 

@@ -1,4 +1,4 @@
-//! Reports the state of targets in the cluster, and drains them (docs/adr/0116).
+//! Reports the state of targets in the cluster, and drains them (docs/design/upstreams.md#drains).
 
 use std::sync::Arc;
 

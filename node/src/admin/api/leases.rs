@@ -1,4 +1,4 @@
-//! Registers and deregisters targets (docs/adr/0148).
+//! Registers and deregisters targets (docs/design/upstreams.md#leases).
 
 use std::{net::SocketAddr, sync::Arc};
 

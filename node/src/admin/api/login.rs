@@ -1,4 +1,5 @@
-//! Single sign-on: exchanges a proof from an identity provider for an admin token (ADR 0144).
+//! Single sign-on: exchanges a proof from an identity provider for an admin token
+//! (docs/design/operations.md#single-sign-on).
 
 use std::{net::IpAddr, sync::Arc, time::Instant};
 

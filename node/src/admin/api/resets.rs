@@ -1,4 +1,4 @@
-//! Resets the usage of quotas and rate limits on all nodes (docs/adr/0015).
+//! Resets the usage of quotas and rate limits on all nodes (docs/design/limits.md#resets).
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,5 +1,5 @@
 //! Browser sessions: a cookie and a session key that together replace an admin token
-//! (docs/adr/0064).
+//! (docs/design/operations.md#console-sessions).
 
 use std::{sync::Arc, time::Duration};
 

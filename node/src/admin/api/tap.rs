@@ -1,5 +1,9 @@
-//! Streams the completed requests of all nodes as JSON Lines ([ADR
-//! 0061](../../../../docs/adr/0061-taps-are-polled.md)).
+//! Streams the completed requests of all nodes as JSON Lines (docs/design/statistics.md#taps).
+//!
+//! One query begins a tap or keeps it alive, and fetches its requests. So requests appear up to 250
+//! ms late, and up to 2 s while a member does not answer. A lost answer loses its requests, and the
+//! client gets a notice. Headers and bodies need the role operator, and such a tap is in the audit
+//! log before its first request is shown.
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 

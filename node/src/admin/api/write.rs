@@ -334,8 +334,8 @@ async fn commit_and_wait(
 
     if must_await_revocation {
         // Followers learn of a commit only after the leader. If the leader failed right after its
-        // answer, they would accept the revoked credential until the next election has ended (ADR
-        // 0069).
+        // answer, they would accept the revoked credential until the next election has ended
+        // (docs/design/authentication.md#revocations).
         wait::briefly(cluster, goal(revision), REVOCATION_WAIT).await;
     }
     options.timeout = allowance.extend(options.timeout);

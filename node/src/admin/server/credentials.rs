@@ -1,11 +1,12 @@
 //! Parses admin API credentials. The input is unauthenticated, so the fuzz target `tokens` covers
 //! this file.
 //!
-//! A session has two halves (docs/adr/0064). The cookie, `EXPIRY.TOKEN`, holds the encrypted admin
-//! token. Scripts can't read it, but browsers send it to all ports of the host. The session key
-//! decrypts the token, and only pages from the admin port can read the key. Sessions are stateless,
-//! so they are valid on every node, need no quorum, and expire with their token. A node's data or a
-//! backup is not enough to forge a session, because both contain only token digests.
+//! A session has two halves (docs/design/operations.md#console-sessions). The cookie,
+//! `EXPIRY.TOKEN`, holds the encrypted admin token. Scripts can't read it, but browsers send it to
+//! all ports of the host. The session key decrypts the token, and only pages from the admin port
+//! can read the key. Sessions are stateless, so they are valid on every node, need no quorum, and
+//! expire with their token. A node's data or a backup is not enough to forge a session, because
+//! both contain only token digests.
 
 use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey},

@@ -1,7 +1,15 @@
 //! The listeners of the admin API, and the connections on them.
 //!
-//! They only speak HTTP/1.1. With HTTP/2, a few bytes from an attacker can take megabytes of memory
-//! (ADR 0074).
+//! They only speak HTTP/1.1. With HTTP/2, a few bytes from an attacker can take megabytes of
+//! memory: a connection has many requests, and a repeated header costs the sender only one byte.
+//! The peer port limits all bytes of an unauthenticated connection instead. That does not fit
+//! health checks, which keep their connection open. So a proxy in front of the admin port must use
+//! HTTP/1.1, and a browser needs a few more round trips to load the console.
+//!
+//! A connection has one request at a time and small buffers, and is closed if the client reads
+//! nothing for 60 s. But rustls buffers up to 64 KiB of a handshake message, and the kernel has
+//! buffers too. So unauthenticated clients can take several times more memory here than on the peer
+//! port. `cargo xtask bench security` measures each form of attack, but no combination.
 
 use std::{convert::Infallible, io, net::SocketAddr, os::fd::AsRawFd, sync::Arc, time::Duration};
 
@@ -51,7 +59,7 @@ pub(crate) trait Api: Send + Sync + 'static {
     ) -> BoxFuture<'_, Response<Body>>;
 }
 
-/// A connection to either listener. As a trait object, it needs one copy of hyper (ADR 0076).
+/// A connection to either listener. As a trait object, it needs one copy of hyper.
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}

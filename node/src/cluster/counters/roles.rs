@@ -1,4 +1,5 @@
-//! The roles of the members, and whether this node is isolated from most voters (docs/adr/0095).
+//! The roles of the members, and whether this node is isolated from most voters
+//! (docs/design/membership.md#isolated-nodes).
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,6 @@
-//! The one way in which a node catches up with counts: a snapshot of a limiter (docs/adr/0015). A
-//! node that stops saves one in a file. A node that starts, or has missed pushes, fetches one from
-//! its peers.
+//! The one way in which a node catches up with counts: a snapshot of a limiter
+//! (docs/design/limits.md#snapshots). A node that stops saves one in a file. A node that starts, or
+//! has missed pushes, fetches one from its peers.
 
 use std::sync::Arc;
 

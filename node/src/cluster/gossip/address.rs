@@ -1,5 +1,13 @@
-//! The addresses by which chitchat knows the members. They hold a node id and are not routable (ADR
-//! 0141).
+//! The addresses by which chitchat knows the members. They hold a node id and are not routable.
+//!
+//! Node 7 is always `fd00::7`, port 1, also in chitchat's logs. For chitchat, the address is part
+//! of a node's identity, so a node that moves would be a new node. chitchat also supports no DNS
+//! names, and would send to any address that another node names. With these addresses, it reaches
+//! only listed members. Its list of first contacts is empty, so our own task introduces the
+//! members.
+//!
+//! The transport takes the real address from the list of members, the DNS, or the node's last valid
+//! datagram. A received datagram gets the address of the node that sealed it.
 
 use std::net::{Ipv6Addr, SocketAddr};
 

@@ -3,6 +3,8 @@
 //! The session contains the secret that decrypts the member's datagrams. Anyone can send a datagram
 //! whose header claims that a member has restarted. So such a datagram only triggers a query to the
 //! member: one at a time, and at most four per second for each member.
+//!
+//! The former session stays valid until the member answers. Clocks play no part in this.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 

@@ -3,6 +3,17 @@
 //! Only the gaps between datagrams count, so the round trip plays no part. The timeout follows the
 //! longest recent gap. It is short on a good link, and grows on a link that loses or holds back
 //! datagrams.
+//!
+//! The timeout is four times the longest gap of the last 30 to 60 s, at least 1 s and at most 5 s.
+//! A longer gap was an outage, and does not count. After the timeout, a member no longer shares
+//! rate limits. So for up to a minute after a loss or a stall, noticing a partition takes up to 5
+//! s.
+//!
+//! Why not a fixed timeout: four heartbeats fail about every two minutes on a link that loses a
+//! fifth of its datagrams. A long timeout would delay `on_partition: deny` on every network.
+//!
+//! A node that starts counts all members as reachable for 1 s. That lasts up to 5 s while datagrams
+//! arrive that it can't read yet, because fetching their secret takes several round trips.
 
 use std::{
     net::SocketAddr,

@@ -1,8 +1,27 @@
-//! Decides who gets this node's heartbeats, and which members count as heard (ADR 0141).
+//! Decides who gets this node's heartbeats, and which members count as heard
+//! (docs/design/membership.md#gossip).
 //!
 //! A *hub* sends heartbeats to all members, and vouches in them for the members that it hears.
 //! Voters are hubs. The other members are *followers*. A follower sends heartbeats to the hubs,
 //! and to one other follower in rotation.
+//!
+//! - A node that can hold floating IPs is a hub too, and so is any node for 5 s after its start.
+//! - A follower counts another follower as heard if a hub vouches for it, unless four rotations
+//!   have missed it. Then the two send heartbeats to each other until they arrive.
+//! - Voters are always heard directly, and take nobody's word.
+//! - A follower becomes a hub if no voter and no hub with a lower id has vouched for it for 600 ms.
+//!   So when the last hub fails, all followers send one heartbeat to all members, and the lowest id
+//!   stays a hub.
+//! - Silent stopped members get heartbeats only from a node that has just started. After a restart
+//!   without a quorum, running members are still listed as stopped.
+//!
+//! A hub's traffic grows with the cluster. A follower misses a dead follower after 2 s instead of 1
+//! s. Noticing a cut between only these two takes a second for each follower in the cluster, and a
+//! member can keep a dead follower counted for as long by vouching for it. If UDP stays blocked
+//! between two members, each shows the other as down, although a third member hears both.
+//!
+//! With its seal and the headers of UDP and IPv4, a heartbeat has 85 bytes before the lists. It is
+//! sealed for each receiver.
 //!
 //! | bytes | content of a heartbeat |
 //! |---|---|

@@ -1,6 +1,9 @@
 //! The metadata that each node announces about itself, and its exchange by chitchat.
 //!
 //! chitchat has one global lock, so only [`Exchange`] uses it. The rest of the node reads a copy.
+//!
+//! A node starts a round with all members within 200 ms after its metadata has changed, and with a
+//! member whose metadata it lacks. chitchat's own rounds, one a second, repair losses.
 
 use std::{
     collections::BTreeMap,

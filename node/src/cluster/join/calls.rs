@@ -1,8 +1,11 @@
 //! Tells nodes without data that the cluster exists, so that they form no second one
-//! (docs/adr/0066).
+//! (docs/design/membership.md#forming-a-cluster).
 //!
 //! A call is a TLS connection to the peer port, on which a voter sends its address and a proof that
 //! it has the join secret.
+//!
+//! The proof is bound to the TLS connection. A new node's 5 s of listening begin again whenever it
+//! drops a connection for lack of handshake slots, so a flood delays a first installation.
 
 use std::{
     sync::Arc,

@@ -236,7 +236,7 @@ impl<G: Group> JoinService<G> {
 
         if let Some(node_id) = replaced {
             // The new node answers at the member's address, so the member has lost its data. The
-            // removal deletes the token, which the leader creates again (docs/adr/0066).
+            // removal deletes the token, which the leader creates again.
             self.propose(ClusterChange::Remove { node_id }).await?;
             tracing::warn!(node = %node_id, "removed a member, because a new node has its address");
             let name = cluster.name_of(node_id);

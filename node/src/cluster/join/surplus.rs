@@ -1,4 +1,5 @@
-//! Removes unresponsive members while the cluster is larger than `cluster_size` (docs/adr/0066).
+//! Removes unresponsive members while the cluster is larger than `cluster_size`
+//! (docs/design/membership.md#replacing-and-evicting).
 
 use std::{
     collections::BTreeMap,

@@ -4,6 +4,14 @@
 //! 9773), or deletes an obsolete order from the replicated state.
 //!
 //! A [`ManagedCertificate`] is a certificate of the config that an ACME authority issues.
+//!
+//! Each order is a task, and at most 32 run at one authority. Orders with fewer attempts go first.
+//! An order with DNS-01 counts only for its first minute, because name servers can take much
+//! longer.
+//!
+//! Advice can only advance a renewal: two thirds of the lifetime remain the latest time. It is not
+//! replicated. A new leader asks once for each certificate, and picks the same time in the window,
+//! by the fingerprint.
 
 use std::{collections::BTreeMap, sync::Arc};
 

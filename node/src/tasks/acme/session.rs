@@ -2,6 +2,14 @@
 //! wait that the authority asks for (RFC 8555, section 6.6), and sends nothing during a wait.
 //!
 //! A *wait* comes from `Retry-After`. It is replicated, so that a new leader respects it too.
+//!
+//! Waits are enforced here, so that no step can forget them. A 429 holds for the same request:
+//! orders for the same hosts, or new accounts. Most limits of Let's Encrypt concern some hosts, and
+//! must not stop the others. A 503 holds for the whole authority. A wait is lost if the leader dies
+//! before its commit, but the backoff still holds.
+//!
+//! An attempt asks one node after another for the directory, with a head start of 2 s each. It
+//! stays with the first node that gets it, so no POST is sent twice.
 
 use std::{
     sync::{Arc, OnceLock},

@@ -1,5 +1,10 @@
 //! Shares the store of quotas among the policies. Keys that clients can invent get a limited part
-//! of it, and never displace a key of another policy. See ADR 0015.
+//! of it, and never displace a key of another policy (docs/design/limits.md#stored-quotas).
+//!
+//! A policy gets a third of the store for keys that clients can invent, and never more than it
+//! leaves free. Only keys of consumers displace them. The node that needs room proposes the
+//! deletions, so applying the log needs only the capacity. A team with half of the store does not
+//! get the last tenth, because taking room back would delete its bills.
 
 use std::collections::BTreeMap;
 

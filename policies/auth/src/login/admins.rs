@@ -1,8 +1,12 @@
-//! Single sign-on for the admin API (ADR 0144). Each `sso` object of the config names an identity
-//! provider.
+//! Single sign-on for the admin API (docs/design/operations.md#single-sign-on). Each `sso` object
+//! of the config names an identity provider.
 //!
 //! A person proves their identity with an authorization code, and a CI pipeline with a JWT. The
 //! claims of the verified token then decide the admin's role.
+//!
+//! A JWT must have a value of `audience`. The id of `client` counts only for codes. Clients pass on
+//! the callback's `iss`, and the node checks it before it sends the code to the provider (RFC
+//! 9207).
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 

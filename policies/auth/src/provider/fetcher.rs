@@ -1,6 +1,11 @@
 //! The thread that talks to identity providers. It fetches their keys and endpoints regularly, and
-//! sends the requests of policies ([ADR
-//! 0039](../../../../docs/adr/0039-key-sets.md)).
+//! sends the requests of policies (docs/design/authentication.md#key-sets).
+//!
+//! It uses our own small HTTP client, and not the pooling client of `hyper-util`. That client races
+//! only IPv4 against IPv6, so one silent address delays the others of its family. It continues a
+//! TLS handshake in the background, beyond our timeout. And it can't choose the CA or demand a new
+//! connection for one request, which codes and refresh tokens need. The workarounds would be about
+//! as long as our client.
 
 mod document;
 mod http;

@@ -1,5 +1,5 @@
 //! Refreshes the tokens of login sessions once for the whole cluster
-//! ([ADR 0042](../../../../docs/adr/0042-one-node-refreshes-a-session.md)).
+//! (docs/design/authentication.md#token-refresh).
 //!
 //! Many providers end a session if they see a refresh token twice, and the requests of one browser
 //! can reach all nodes at once.

@@ -1,5 +1,5 @@
 //! Lets one node refresh the tokens of each login session, so that the provider sees a refresh
-//! token only once ([ADR 0042](../../../../docs/adr/0042-one-node-refreshes-a-session.md)).
+//! token only once (docs/design/authentication.md#token-refresh).
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 

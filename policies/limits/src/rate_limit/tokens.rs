@@ -1,7 +1,21 @@
-//! Limits of `tokens`: the reservation and the final cost of a call to an LLM server. See ADR 0132.
+//! Limits of `tokens`: the reservation and the final cost of a call to an LLM server
+//! (docs/design/limits.md#llm-tokens).
 //!
 //! Nothing that the client says lowers the final cost. Its body and its path only decide the
 //! reservation.
+//!
+//! - The most expensive reading of the body counts. A maximum lowers the reservation only in a
+//!   field that the endpoint obeys. A document reserves as much as text of its size, even if it
+//!   consists of images.
+//! - The estimate counts text, and not bytes, because an event is many times larger than its token.
+//!   It misses hidden reasoning, stored context, and files that the server fetches.
+//! - The policy sets `include_usage`, also in shadow mode, which could not measure otherwise.
+//! - Free calls pass a used-up budget only by their exact path. A path that only ends like one may
+//!   be a disguise. It reserves 0, and needs a budget that is not overdrawn.
+//! - A policy has one unit, because a group shares the policy's counter, and a request has one
+//!   cost.
+//! - The reader knows the final events of OpenAI and Anthropic. Their clients may close before the
+//!   last chunk, and would otherwise pay the reservation for a complete response.
 
 mod endpoint;
 mod request_body;

@@ -2,6 +2,10 @@
 //!
 //! The validator can't be cancelled. But it reads a message only through [`Cursor`](crate::cursor),
 //! which counts each access. At a limit, the check unwinds to [`attempt`].
+//!
+//! So this crate needs `panic = "unwind"`. The alternatives are a fork of the validator, or a
+//! validator of our own. `uniqueItems` sorts, because hashing is quadratic for items that hash
+//! alike.
 
 #[cfg(not(panic = "unwind"))]
 compile_error!("a check ends at its limits by unwinding");

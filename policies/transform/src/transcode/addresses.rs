@@ -1,5 +1,6 @@
 //! The alternative ways to reach a method: gRPC calls, additional paths, and alternative field
-//! names. None of them may bypass the routes and rules that protect another (docs/adr/0078).
+//! names. None of them may bypass the routes and rules that protect another
+//! (docs/design/inspection.md#second-addresses).
 
 use std::collections::BTreeMap;
 

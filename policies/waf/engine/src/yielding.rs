@@ -1,4 +1,15 @@
 //! Yield points for parsers. The parsers are futures, so they need not save their own state.
+//!
+//! They do no IO, and return `Pending` after each KiB. A turn polls them until its time is over.
+//! quick-xml reads from an input that yields in the same way. That input needs two traits of tokio,
+//! and a test checks that this crate uses nothing else of it. Storing, counting and collecting
+//! values can yield too. A large list grows only once, because growing copies it.
+//!
+//! Rules keep explicit positions instead of futures, because most requests run only rules.
+//!
+//! Parsing in one step on a helper thread would delay others: Linux lets another thread on that
+//! core wait for up to a tick, often 4 ms. A lower priority doesn't help requests that need a
+//! helper thread themselves. Frequent calls of `sched_yield` slow down parsing on a busy node.
 
 use std::{
     future::poll_fn,

@@ -1,5 +1,8 @@
 //! The content coding `aws-chunked`, in which S3 clients upload objects. It has the syntax of
 //! chunked transfer coding (RFC 9112, section 7.1), with signatures and a checksum.
+//!
+//! It is decoded like a compression. The lines around its chunks may contain no markup, because
+//! applications that ignore the coding would read them.
 
 use http::{HeaderMap, HeaderValue, header};
 

@@ -1,5 +1,10 @@
 //! Long inspections take turns on helper threads, so that a slow one doesn't hold up the others
-//! (ADR 0070).
+//! (docs/design/inspection.md#waf-turns).
+//!
+//! A worker thread does the first 0.5 ms, by the clock, and only for heads of up to 4 KiB and
+//! bodies of up to 2 KiB. The rest runs on the worker's two helper threads: 0.5 ms in the first
+//! turn, and 0.2 ms in later ones. A request has one turn at a time, so the second thread stays
+//! free during a long step. Responses take turns too.
 
 use std::{
     pin::Pin,

@@ -1,4 +1,13 @@
-//! Finds a leader that sends heartbeats, but can't commit or can't be called (docs/adr/0092).
+//! Finds a leader that sends heartbeats, but can't commit or can't be called
+//! (docs/design/consensus.md#failover).
+//!
+//! Each voter probes the leader once a second. The check fails if the leader does not answer, has
+//! no quorum, or uploads entries that the voter lacks while no bytes arrive. After 1.5 s of failed
+//! checks, the voter has lost the leader. A long round trip, late heartbeats and a slow disk of the
+//! voter extend that time.
+//!
+//! Such a leader is replaced after 3 to 6 s. It is never the candidate, and pre-vote keeps it from
+//! disturbing its successor.
 
 use std::time::Duration;
 

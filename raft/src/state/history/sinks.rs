@@ -1,4 +1,8 @@
-//! The position of each sink in the audit log, so that a new leader resumes there (ADR 0099).
+//! The position of each sink in the audit log, so that a new leader resumes there
+//! (docs/design/statistics.md#audit-positions).
+//!
+//! Applying the change that creates a sink sets its first position. An entry with new positions
+//! makes no event and no revision.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Keeps the store equal to the applied state, with bounded memory and disk space (docs/adr/0100).
+//! Keeps the store equal to the applied state, with bounded memory and disk space
+//! (docs/design/consensus.md#compaction).
 //!
 //! A store is valid only while it has the record [`APPLIED`]. A change that is too large for one
 //! batch deletes this record first and writes it last. If the process ends in between, the next
@@ -6,6 +7,15 @@
 //!
 //! All nodes report the usage of the same quotas every few seconds. These writes are *deferred*, so
 //! that most are overwritten in memory. The next start replays the missing reports from the log.
+//! They reach the store with the next other change or snapshot, or after 4 MiB of reports.
+//!
+//! A batch has at most 256 records. sled copies a page for each write, and frees the copies only
+//! when no running operation can see them. A batch is one operation, while single writes free their
+//! copies at once. A copy of the log does not need their atomicity.
+//!
+//! sled returns disk space only at the end of its file, and leaks large pages, so only a new store
+//! is smaller. The store is rebuilt when a snapshot is installed, and after a snapshot if it is
+//! more than 16 MiB larger than four snapshots. Changes continue during the second kind of rebuild.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,6 @@
-//! Replaces machines, evicts a member, and recovers a lost quorum (docs/adr/0066 and 0143).
+//! Replaces machines, evicts a member, and recovers a lost quorum
+//! (docs/design/membership.md#replacing-and-evicting,
+//! docs/design/consensus.md#restores).
 
 use std::{fs, time::Instant};
 

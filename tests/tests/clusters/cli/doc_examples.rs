@@ -155,9 +155,7 @@ fn config_examples_in_the_docs_are_accepted() {
         .split("](")
         .skip(1)
         .filter_map(|rest| rest.split(')').next());
-    let pages = links
-        .filter(|link| !link.starts_with("adr/"))
-        .map(|link| format!("docs/{link}"));
+    let pages = links.map(|link| format!("docs/{link}"));
     let mut count = 0;
     let mut refused = Vec::new();
     for page in pages.chain(["README.md".to_owned()]) {

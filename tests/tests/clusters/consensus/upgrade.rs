@@ -1,5 +1,5 @@
 //! Tests a rolling upgrade under traffic. New features wait until the last node is upgraded. Until
-//! one is used, all nodes can return to the older build (docs/adr/0033).
+//! one is used, all nodes can return to the older build (docs/design/consensus.md#feature-levels).
 //!
 //! The older build is the real `gwnode`. With `PHALANX_FEATURE_LEVEL`, a debug build simulates the
 //! next release, in which freezing the config is the new feature.

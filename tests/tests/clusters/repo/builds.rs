@@ -1,4 +1,5 @@
-//! The tests reuse the build of the demo, and a release has no feature for tests (ADR 0076).
+//! The tests reuse the build of the demo, and a release has no feature for tests
+//! (docs/design/build.md#one-build).
 
 use std::{collections::BTreeSet, fs, process::Command};
 

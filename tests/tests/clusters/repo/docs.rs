@@ -1,6 +1,6 @@
-//! Links in Markdown files lead somewhere, every page of docs/ is in the site's table of contents,
-//! pages are short, source files that the docs name exist, and release files have the version of
-//! the workspace.
+//! Links in Markdown files and citations in comments lead somewhere, every page of docs/ is in the
+//! site's table of contents, pages are short, source files that the docs name exist, and release
+//! files have the version of the workspace.
 
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
@@ -186,7 +186,9 @@ fn source_files_that_the_docs_name_exist() {
     let mut sources = BTreeSet::new();
     find_files(Path::new(""), ".rs", &mut sources).unwrap();
     let mut pages = BTreeSet::new();
-    find_files(Path::new("docs/inside"), ".md", &mut pages).unwrap();
+    for folder in ["docs/inside", "docs/design"] {
+        find_files(Path::new(folder), ".md", &mut pages).unwrap();
+    }
     pages.insert("CONTRIBUTING.md".into());
 
     let mut missing = Vec::new();
@@ -205,29 +207,47 @@ fn source_files_that_the_docs_name_exist() {
     );
 }
 
-#[test]
-fn every_decision_has_a_status_and_is_in_the_index() {
-    let read = |page: &Path| fs::read_to_string(Path::new(ROOT).join(page)).unwrap();
-    let index = read(Path::new("docs/adr/README.md"));
-    let mut pages = BTreeSet::new();
-    find_files(Path::new("docs/adr"), ".md", &mut pages).unwrap();
-    pages.remove(Path::new("docs/adr/README.md"));
-    for page in pages {
-        let name = page.file_name().unwrap().to_str().unwrap();
-        assert!(
-            links(&index).contains(&name),
-            "docs/adr/README.md lacks {name}"
-        );
+/// Returns what is wrong with the citations of design pages in a text.
+fn citation_problems(text: &str) -> Vec<String> {
+    const FOLDER: &str = "docs/design/";
+    let mut problems = Vec::new();
+    for rest in text.split(FOLDER).skip(1) {
+        let mut parts = rest.split(|c: char| !c.is_alphanumeric() && !"-_.#".contains(c));
+        let page = parts.next().unwrap_or_default().trim_end_matches('.');
+        problems.extend(problem(Path::new("README.md"), &format!("{FOLDER}{page}")));
+    }
 
-        let text = read(&page);
-        let status = text
-            .split("\n\n")
-            .nth(1)
-            .and_then(|first| first.strip_prefix("**Status:** "));
-        assert!(
-            status.is_some_and(|status| status.starts_with("accepted")),
-            "{name} must begin with the status `accepted`: edit a record instead of replacing it"
-        );
+    let words: Vec<&str> = text.split(|c: char| !c.is_alphanumeric()).collect();
+    let is_number = |word: &str| word.parse::<u32>().is_ok();
+    for pair in words.windows(2) {
+        if pair[0].eq_ignore_ascii_case("adr") && is_number(pair[1]) {
+            problems.push(format!("cites the record {}: cite a design page", pair[1]));
+        }
+    }
+    problems
+}
+
+#[test]
+fn comments_cite_headings_of_design_pages_and_no_numbered_records() {
+    let mut files = BTreeSet::new();
+    for ending in [".rs", ".proto", ".toml", ".md"] {
+        find_files(Path::new(""), ending, &mut files).unwrap();
+    }
+    // This file has wrong citations as examples.
+    assert!(files.remove(Path::new(file!())));
+
+    let mut wrong = Vec::new();
+    for file in &files {
+        let text = fs::read_to_string(Path::new(ROOT).join(file)).unwrap();
+        let problems = citation_problems(&text).into_iter();
+        wrong.extend(problems.map(|why| format!("{}: {why}", file.display())));
+    }
+    assert!(wrong.is_empty(), "wrong citations:\n{}", wrong.join("\n"));
+
+    let right = "See docs/design/config.md#large-objects.";
+    assert_eq!(citation_problems(right), [""; 0]);
+    for text in ["docs/design/config.md#none", "(ADR 0033)", "docs/adr/0033"] {
+        assert_eq!(citation_problems(text).len(), 1, "{text}");
     }
 }
 
@@ -254,8 +274,7 @@ fn release_files_and_image_tags_have_the_version_of_the_workspace() {
     find_files(Path::new("deploy"), "", &mut files).unwrap();
 
     let mut outdated = Vec::new();
-    // Decisions are history.
-    for file in files.iter().filter(|file| !file.starts_with("docs/adr")) {
+    for file in &files {
         let bytes = fs::read(Path::new(ROOT).join(file)).unwrap();
         for (index, line) in String::from_utf8_lossy(&bytes).lines().enumerate() {
             if names_another_release(line, version) {

@@ -1,4 +1,20 @@
-//! One idea has one name and one notation in all fields of the config and all flags (ADR 0088).
+//! One idea has one name and one notation in all fields of the config and all flags
+//! (docs/design/build.md#names).
+//!
+//! Old names have no aliases. The error for an unknown field suggests or lists the valid names.
+//!
+//! These differences are deliberate:
+//!
+//! - Keys and tokens also accept `issue` and `revoke`, which are as natural as `create` and
+//!   `delete`.
+//! - `headers` and `--by` have several meanings, but no meaning has a second name.
+//! - `waf` requires `shadow`, because neither default is safe.
+//! - Routes and upstreams refuse a plain `timeout: 60s`. It would look like the only timeout, while
+//!   the upstream's `timeout.response` still applies.
+//! - `tap --for` is how long the command runs, and no deadline.
+//! - `cluster remove` takes a node out of the cluster and deletes nothing, as in etcd.
+//! - A report names a list that is not its only content: `rows` of traffic, `problems` of `doctor`.
+//! - A time in JSON has its unit in its name: `_s` for traffic and quotas, `_ms` for events.
 
 use std::{path::Path, process::Command};
 

@@ -1,4 +1,12 @@
 //! The body of an HTTP/2 request or response, as it arrives.
+//!
+//! In h2, a frame of a few bytes takes hundreds, and keeps a read buffer alive. So after each 64
+//! KiB, the connection copies the unread frames of a stream into its *inbox*, in blocks of 16 KiB.
+//! The window is released only when the reader takes the data.
+//!
+//! Trailers move there in the turn in which they arrive, because h2 queues them decoded, also for a
+//! dropped body. So the inbox of a request lives as long as its stream. It discards trailers
+//! without a reader, and otherwise applies `headers_max` and charges them.
 
 use std::{
     cell::RefCell,

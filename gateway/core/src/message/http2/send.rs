@@ -1,4 +1,11 @@
 //! Sends the body of an HTTP/2 request or response.
+//!
+//! h2 advances a chunk as it writes, and then drops it. So the sender knows how fast the peer
+//! reads, and when all is written. It stops reading its body while more than 32 KiB wait.
+//!
+//! Only `END_STREAM` completes a body. If a response breaks off, the client gets the data that has
+//! arrived, and then `INTERNAL_ERROR`. The target's code is not passed on, because clients take
+//! `NO_ERROR` and `CANCEL` for the end of the body.
 
 use std::{
     cell::{Cell, RefCell},

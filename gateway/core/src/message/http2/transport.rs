@@ -1,7 +1,8 @@
-//! The layer between h2 and the socket or TLS, for clients and targets (docs/adr/0133).
+//! The layer between h2 and the socket or TLS, for clients and targets (docs/design/http.md#http2).
 //!
-//! The task of a connection works in turns. A turn reads a limited amount, and collects h2's
-//! writes, so that they share TLS records and system calls.
+//! The task of a connection works in turns. A turn reads about 64 KiB, where each frame counts 256
+//! bytes more than its size. It copies up to 32 KiB of h2's writes and flushes at its end, so that
+//! they share TLS records and system calls.
 //!
 //! This layer also bounds two queues of h2:
 //!

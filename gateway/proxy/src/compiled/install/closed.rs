@@ -195,7 +195,7 @@ fn read_stand_in(object: &UnreadableObject) -> Option<Entry<Route>> {
     let stored = &object.stored;
     let mut fields: Map<String, Value> = serde_json::from_slice(&stored.doc).ok()?;
     fields.retain(|field, _| MATCH_FIELDS.contains(&field.as_str()));
-    // `from_value` would compile a further parser for routes (ADR 0076).
+    // `from_value` would compile a further parser for routes.
     let route = serde_json::from_slice(&serde_json::to_vec(&fields).ok()?).ok()?;
     Some(Entry {
         created: stored.created,

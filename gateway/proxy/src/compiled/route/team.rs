@@ -1,4 +1,4 @@
-//! Which requests the routes of each owner may take (ADR 0150).
+//! Which requests the routes of each owner may take (docs/design/config.md#requests-of-teams).
 
 use model::{Name, Owner};
 

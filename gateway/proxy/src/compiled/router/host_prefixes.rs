@@ -1,4 +1,4 @@
-//! Finds the team that a request belongs to (ADR 0150).
+//! Finds the team that a request belongs to (docs/design/config.md#requests-of-teams).
 
 use std::sync::Arc;
 

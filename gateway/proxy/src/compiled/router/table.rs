@@ -6,6 +6,14 @@
 //! estimated (interpolation search, W. W. Peterson, "Addressing for Random-Access Storage", 1957).
 //! In a usual persistent trie with 100,000 values, a look-up has two cache misses. Here it has one,
 //! because the branches are small enough for the cache.
+//!
+//! The persistent maps of `imbl` would need eight cache misses to find a route. These tables need
+//! one for the host and one for the match, besides the route itself. Short host names are stored in
+//! the table, and short paths in their route, instead of behind a pointer.
+//!
+//! Adding an entry copies one leaf. When leaves have more than 32 entries on average, the table
+//! doubles, which copies all of it. It never shrinks. A property test compares it with an ordered
+//! map.
 
 use std::{array, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! Sends the audit log to a sink, on the leader (ADR 0099).
+//! Sends the audit log to a sink, on the leader (docs/design/statistics.md#audit-positions).
 //!
 //! Records wait in the replicated history and not in this node's memory, so that the next leader
 //! can send them. They are sent in order, one batch at a time.

@@ -4,6 +4,10 @@
 //! redirects, while retries and growth distort all rates. So for these, the judge asks what the
 //! [regulars](crate::judge::regulars) get. If it knows too few regulars, it has only the shares and
 //! the rates of all requests.
+//!
+//! The failures of regulars count by share, and their success excuses the failures of strangers.
+//! Without enough regulars, the refusals of a policy or match that the change has touched count by
+//! share. A clear rise of any symptom prevents `passed`, even with an excuse.
 
 use base::clock::Timestamp;
 

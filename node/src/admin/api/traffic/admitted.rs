@@ -1,4 +1,4 @@
-//! The admitted requests of each consumer, for billing (docs/adr/0114).
+//! The admitted requests of each consumer, for billing (docs/design/statistics.md#billing).
 
 use std::{collections::BTreeMap, sync::Arc};
 

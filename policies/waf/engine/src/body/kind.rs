@@ -4,6 +4,13 @@
 //! make a file, because attackers can put them into a string, a comment or a field, or append them.
 //! So a binary body is a file only if its beginning also breaks that syntax. Where the bytes end
 //! too early to show this, the body is a document.
+//!
+//! Binary bytes are no syntax error, and only misplaced brackets break JSON. In a file that begins
+//! like a form, a named field with 10 consecutive bytes of text is inspected with all its bytes.
+//!
+//! Valid XML without a type is not also read as a form if it has a declaration or a namespace. Only
+//! the fields that hide in its texts and comments are. A POST loses this exception if it has a
+//! comment, an instruction or a bare `&`. S3 clients send none of these.
 
 use memchr::{memchr_iter, memmem};
 

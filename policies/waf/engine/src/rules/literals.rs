@@ -3,6 +3,10 @@
 //! Two tables of hashes find the few offsets in a text at which a literal may begin. A trie then
 //! finds the literals that begin there. An Aho-Corasick automaton would look at each byte only
 //! once, but with thousands of literals it needs 6 to 15 ns for a byte, and the hashes less than 2.
+//!
+//! A full transition table would not fit the CPU's cache, and the vector instructions of Hyperscan
+//! need C++ or unsafe code. The trie can read a byte once for each byte of the longest literal,
+//! which counts as work. Lists of phrases use the same search, with 64 KiB of tables each.
 
 use std::ops::ControlFlow;
 

@@ -1,8 +1,19 @@
-//! Regex searches that can yield after any byte, and that count their work (ADR 0070).
+//! Regex searches that can yield after any byte, and that count their work
+//! (docs/design/inspection.md#waf-work).
 //!
 //! A search has up to three stages. A forward [`Scan`] finds the end of the first match, a reverse
 //! scan finds its start, and a [`GroupSearch`] finds its capture groups. The results are the same
-//! as with the `regex` crate.
+//! as with the `regex` crate. Property tests and `rules/tests/pairs.rs` compare them.
+//!
+//! `regex-automata` parses the patterns and builds their NFAs, but the lazy DFA is our own. A
+//! paused search keeps its NFA states, so it can continue on another thread. The library's searches
+//! can't be interrupted, and don't report their work. Words of the rules in a random order make
+//! them compute a new state for most bytes.
+//!
+//! The library's lazy DFA can be driven byte by byte, but its states are valid only in one cache.
+//! Each new state also repeats the work for matches that begin at its byte, which is most of the
+//! work with the hundreds of alternatives in CRS. Ours looks that up. So a harmless text stays
+//! within the limit even if no state is known, and emptying the tables can't get it refused.
 
 mod automaton;
 mod groups;

@@ -3,6 +3,9 @@
 //!
 //! A *text* is a value, or the result of transforming it. Each value is transformed in every way
 //! that its rules need, and each distinct text is then checked once.
+//!
+//! The transformations of a value with fewer than 256 bytes are dropped once their conditions are
+//! checked. The few rules that need them compute them again.
 
 use std::ops::Range;
 

@@ -2,6 +2,11 @@
 //!
 //! All values are in one vector, in which each [`List`] is a range. Their bytes are in [`Texts`].
 //! Adding the lists of a phase can yield at the end of a time slice, and resumes at the same value.
+//!
+//! Rules read the arguments of a body without a copy. Beyond 512 values, a short value keeps its
+//! transformations only while it is inspected. Only the limit for work bounds the memory for the
+//! transformations of long values, for transformed values that match, and for the matches of a rule
+//! that reads `MATCHED_VARS`.
 
 use std::ops::Range;
 

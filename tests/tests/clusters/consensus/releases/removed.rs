@@ -1,5 +1,6 @@
-//! A node works with stored data that uses removed features (ADR 0124). The route `checked` has the
-//! policy `body-digest`, and the upstream of the route `hedged` hedges after a percentile.
+//! A node works with stored data that uses removed features
+//! (docs/design/build.md#removed-features). The route `checked` has the policy `body-digest`, and
+//! the upstream of the route `hedged` hedges after a percentile.
 
 use std::path::Path;
 

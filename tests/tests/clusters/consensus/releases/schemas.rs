@@ -1,5 +1,6 @@
 //! The config, the admin API, the settings and the metrics keep all that the last release had,
-//! except for the intended removals. New parts of the config have a feature level (ADR 0033).
+//! except for the intended removals. New parts of the config have a feature level
+//! (docs/design/consensus.md#giving-a-change-its-level).
 
 use std::process::Command;
 
@@ -51,7 +52,8 @@ fn the_schemas_are_compatible_with_the_last_release() {
     assert!(
         violations.is_empty(),
         "see docs/reference/compatibility.md. List intended removals in REMOVED. New parts need \
-         an x-level above the released level (ADR 0033):\n{}",
+         an x-level above the released level \
+         (docs/design/consensus.md#giving-a-change-its-level):\n{}",
         violations.join("\n")
     );
 }

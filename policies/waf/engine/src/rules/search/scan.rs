@@ -3,6 +3,10 @@
 //! A transition is a `u32`: the id of the next state, with the flags [`MATCHES`] and [`ENDS`] in
 //! its top bits. [`UNKNOWN`] has all bits set. So `transition < ENDS` means an ordinary, cached
 //! transition. A [`Walk`] follows these in a tight loop, and the [`Scan`] handles all others.
+//!
+//! Each step waits for the step before. So a scan follows four parts of a long text at once, in
+//! *lanes*. It guesses the first state of a lane from the 12 bytes before. If the previous lane
+//! ends in another state, the lane is followed again, and the wasted steps count as work.
 
 use super::{
     automaton::{Automaton, PreviousByte},

@@ -1,6 +1,10 @@
 //! Lazy DFAs: deterministic automata that are built during the search.
 //!
 //! A DFA state stands for a list of NFA states. A transition is computed when it is first needed.
+//!
+//! The tables of all regexes share 4 MiB on each thread. If that is full, the largest are dropped.
+//! Each regex has its own automaton. A combined one would have many more states, and new states are
+//! the most expensive work.
 
 use ahash::{AHashMap, RandomState};
 
