@@ -51,7 +51,7 @@ model::declare_settings! {
         /// connection: `off`, `v1`, `v2` or `any`
         pub proxy_protocol: Option<ProxyProtocol> = setting(Proxies, proxy_protocol(), "off"),
         /// [HTTP proxy](#outbound-http-proxy) for TLS connections to identity providers, ACME
-        /// authorities, DNS webhooks and sinks: `http://[USER:PASSWORD@]HOST:PORT`
+        /// authorities, DNS webhooks, registries and sinks: `http://[USER:PASSWORD@]HOST:PORT`
         pub http_proxy: Option<HttpProxy> = optional(Proxies, proxy_url()),
         /// Hosts that are reached without `http_proxy`: domains with all names below them, IP
         /// addresses and networks. A list: repeat the flag, or use commas
