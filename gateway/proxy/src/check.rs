@@ -31,6 +31,7 @@ mod restarted_quotas;
 mod search;
 mod shared_keys;
 mod shared_limits;
+mod sinks;
 pub(crate) mod takeovers;
 mod target_hosts;
 mod undone_policies;
@@ -39,7 +40,7 @@ mod upstream_mapping;
 mod warnings;
 mod wider_routes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use base::clock::Timestamp;
 use gateway_core::{
@@ -58,7 +59,7 @@ use upstream::{
 
 use crate::{
     check::affected::{Affected, dependent_policies},
-    compiled::{install, own_routes::OwnRoutes, required, route::PolicyKinds, sinks::Sinks, teams},
+    compiled::{install, own_routes::OwnRoutes, required, route::PolicyKinds, teams},
 };
 
 /// The kinds of objects whose changes can break a policy that refers to them. For example, a secret
@@ -172,7 +173,7 @@ fn find_violations(
     }
     violations.extend(review_policies(catalog, config, after, &change.ops));
     if must_check_sinks {
-        check_sinks(catalog, config, after, change, &mut violations);
+        sinks::check(catalog, config, after, change, &mut violations);
     }
     check_users_of_secrets(catalog, after, change, &mut violations);
     check_routes_of_policies(catalog, config, after, change, &mut violations);
@@ -248,31 +249,6 @@ fn check_group<'c>(after: &'c Config, name: &Name, violations: &mut Violations) 
         }
     }
     overridden
-}
-
-/// Checks the sinks that a change puts, and those to which it gives new errors.
-fn check_sinks(
-    catalog: &Catalog,
-    before: &Config,
-    after: &Config,
-    change: &Change,
-    violations: &mut Violations,
-) {
-    // The sinks are compiled only for their errors, and then dropped.
-    let find_errors = |config: &Config| {
-        let mut by_sink = BTreeMap::new();
-        Sinks::default().install(config, catalog.log_fields(), &mut |name, errors| {
-            by_sink.insert(name.clone(), errors);
-        });
-        by_sink
-    };
-    let old_errors = find_errors(before);
-    for (name, errors) in find_errors(after) {
-        let is_put = change.put_names(Kind::Sink).any(|put| *put == name);
-        if is_put || old_errors.get(&name) != Some(&errors) {
-            violations.extend(errors);
-        }
-    }
 }
 
 fn check_schema(after: &Config, name: &Name, violations: &mut Violations) {
@@ -428,7 +404,7 @@ fn check_routes_of_policies(
                     .iter()
                     .any(|requirement| requirement.concerns(&entry.spec))
         };
-        // A closed route blocks no change that leaves its errors as they are.
+        // A closed route blocks no change that leaves its errors unchanged.
         if is_affected
             && let Err(errors) = install::compile_route(catalog, name, entry, after)
             && install::compile_route(catalog, name, entry, before)

@@ -25,7 +25,7 @@ impl OwnRoutes {
         }
     }
 
-    /// Compiles the routes of all policies of a config, except those that [`Self::check`] refuses.
+    /// Compiles the routes of all policies of a config that pass [`Self::check`].
     pub(crate) fn compile(catalog: &Catalog, config: &Config) -> Self {
         let mut routes = Self::new(RandomState::new());
         for (name, policy) in &config.policies {

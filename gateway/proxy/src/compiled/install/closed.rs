@@ -8,7 +8,7 @@
 //! would lack the protections that later changes add.
 //!
 //! Some objects protect requests that can't be named without reading the object, such as a
-//! requirement or a revocation. A config in which one of them is unreadable is not installed.
+//! requirement or a revocation. A config with such an unreadable object is not installed.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -35,7 +35,7 @@ impl CompiledConfig {
         self.closed.clone().into_iter().chain(unreadable).collect()
     }
 
-    /// Returns the errors of the closed objects, except those that `old` has too.
+    /// Returns the errors of the closed objects that are new since `old`.
     pub(crate) fn violations_since(&self, old: &Self) -> Vec<Violation> {
         let known = old.closed_objects();
         self.closed_objects()
@@ -45,7 +45,7 @@ impl CompiledConfig {
             .collect()
     }
 
-    /// Closes an object that has errors, and opens one that has none.
+    /// Closes the object if it has errors, and opens it otherwise.
     pub(super) fn record_errors(&mut self, kind: Kind, name: &Name, errors: Vec<Violation>) {
         let key = (kind, name.clone());
         if errors.is_empty() {
@@ -96,7 +96,7 @@ impl CompiledConfig {
         self.protected_headers.set_closed(headers);
     }
 
-    /// Tries the closed routes again, and installs the stand-ins for those that stay closed.
+    /// Tries the closed routes again, and installs a stand-in for each that stays closed.
     pub(super) fn install_closed_routes(&mut self, config: &Config, violations: &mut Violations) {
         let closed = self.closed.clone();
         for (_, name) in closed.keys().filter(|(kind, _)| *kind == Kind::Route) {
@@ -180,7 +180,7 @@ fn can_be_left_out(kind: Kind) -> bool {
 
 fn describe_unreadable(kind: Kind, name: &Name, object: &UnreadableObject) -> Violation {
     let mut message = "was written by another version of the gateway".to_owned();
-    // The parser quotes values, and those of the other kinds are secret.
+    // The parser quotes values, which are secret in the other kinds.
     if kind.is_in_documents() {
         message = format!("{message}: {}", object.error);
     }
