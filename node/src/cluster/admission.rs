@@ -337,8 +337,14 @@ mod tests {
             name: Name::new(name).unwrap(),
             doc: document::canonical(&spec),
         };
-        let route = |path: &str, policy: &str| json!({"match": [{"path": {"exact": path}}], "policies": [policy], "upstream": "u"});
+        let route = |path: &str, policy: &str| {
+            let matches = json!([{"path": {"exact": path}}]);
+            json!({"hosts": ["h"], "match": matches, "policies": [policy], "upstream": "u"})
+        };
         let sink = |when: &str| json!({"type": "syslog", "upstream": "u", "logs": {"when": when}});
+        let required = |hosts: &[&str]| json!({"for": hosts, "policies": ["gone"]});
+        let of_team =
+            json!({"hosts": ["pay"], "policies": ["pay.keys"], "respond": {"status": 200}});
         let config = Config::default().with_ops(&[
             put(
                 Kind::Upstream,
@@ -361,6 +367,14 @@ mod tests {
             ),
             put(Kind::Route, "closed", route("/a", "gone")),
             put(Kind::Sink, "closed", sink("gone()")),
+            put(Kind::Requirement, "some", required(&["a"])),
+            // Only a new policy must stay within the `uses` of its team.
+            put(Kind::Team, "pay", json!({"owns": ["pay"]})),
+            put(
+                Kind::Policy,
+                "pay.keys",
+                json!({"type": "api-key", "allow": {"groups": ["gold"]}}),
+            ),
         ]);
 
         for (op, is_accepted) in [
@@ -376,6 +390,12 @@ mod tests {
             (
                 put(Kind::Requirement, "all", json!({"policies": ["ids"]})),
                 true,
+            ),
+            (put(Kind::Route, "pay.new", of_team), true),
+            (put(Kind::Requirement, "some", required(&["a", "b"])), true),
+            (
+                put(Kind::Requirement, "some", required(&["a", "old"])),
+                false,
             ),
             (put(Kind::Sink, "new", sink("true")), true),
             (put(Kind::Sink, "closed", sink("true && gone()")), false),

@@ -1,44 +1,68 @@
-//! Refuses a route or requirement that begins to use a stored policy which can't be compiled. Its
-//! requests would get 503.
+//! Refuses a change by which a route or requirement gains a stored policy that can't be compiled.
+//! The requests would get 503.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use gateway_core::support::violations::Violations;
 use model::{Config, Kind, Name, Op};
+use policy::{
+    Purpose,
+    host::{Compiler, GroupedPolicy},
+};
 
 use super::affected::Affected;
 
-/// Checks the objects that `ops` put. Other checks have found that the changed policies are valid.
+/// Checks the requirements that `ops` put, and the affected routes. Other checks have found that
+/// the changed policies are valid.
 pub(super) fn check(
     before: &Config,
     affected: &Affected<'_>,
     ops: &[Op],
     violations: &mut Violations,
 ) {
-    for (kind, name) in ops.iter().map(Op::target) {
-        let old = named_policies(before, kind, name);
-        for policy in named_policies(affected.kinds.config, kind, name) {
-            if !old.contains(&policy) && affected.policy(policy).is_none() {
-                violations.add(
-                    format!("{}.{name}", kind.plural()),
-                    format!(
-                        "would use the policy {policy}, which can't be served: correct it first"
-                    ),
-                );
-            }
+    let requirements = ops.iter().map(Op::target);
+    let requirements = requirements.filter(|(kind, _)| *kind == Kind::Requirement);
+    let routes = affected.routes.iter().map(|(name, _)| (Kind::Route, *name));
+
+    // Each policy is reported once, with the first object that gains it.
+    let mut gained = BTreeMap::new();
+    for (kind, name) in requirements.chain(routes) {
+        let old = policies_of(before, kind, name);
+        for policy in policies_of(affected.kinds.config, kind, name).difference(&old) {
+            gained.entry(*policy).or_insert((kind, name));
+        }
+    }
+
+    for (policy, (kind, name)) in gained {
+        if affected.policy(policy).is_none() && is_closed(affected, policy) {
+            violations.add(
+                format!("{}.{name}", kind.plural()),
+                format!("would use the policy {policy}, which can't be served: correct it first"),
+            );
         }
     }
 }
 
-/// Returns the policies that a route, its steps, or a requirement name.
-fn named_policies<'c>(config: &'c Config, kind: Kind, name: &Name) -> Vec<&'c Name> {
+/// Returns the policies of a route or a requirement.
+fn policies_of<'c>(config: &'c Config, kind: Kind, name: &Name) -> BTreeSet<&'c Name> {
     match kind {
         Kind::Route if let Some(route) = config.routes.get(name) => {
-            let steps = route.spec.compose.iter().flat_map(|all| all.steps.values());
-            let of_steps = steps.flat_map(|step| &step.policies);
-            route.spec.policies.iter().chain(of_steps).collect()
+            config.all_policies_of(name, &route.spec).collect()
         }
         Kind::Requirement if let Some(requirement) = config.requirements.get(name) => {
             requirement.spec.policies.iter().collect()
         }
-        _ => Vec::new(),
+        _ => BTreeSet::new(),
     }
+}
+
+/// True if a policy also fails without the rules that only apply to new policies.
+fn is_closed(affected: &Affected<'_>, name: &Name) -> bool {
+    let config = affected.kinds.config;
+    let compiler = Compiler {
+        purpose: Purpose::Explain,
+        ..Compiler::check(affected.kinds.catalog, config)
+    };
+    let policy = config.policies.get(name);
+    policy.is_some_and(|policy| GroupedPolicy::build(name, &policy.spec, None, compiler).is_err())
 }
