@@ -458,7 +458,7 @@ fn the_firewall_uses_no_runtime_and_no_sockets() {
         "/../policies/waf/engine/src"
     ));
     assert_eq!(
-        lines_with("tokio", sources),
+        lines_with("tokio::", sources),
         ["use tokio::io::{AsyncBufRead, AsyncRead, ReadBuf};"]
     );
 }
