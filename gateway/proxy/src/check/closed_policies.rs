@@ -12,8 +12,7 @@ use policy::{
 
 use super::affected::Affected;
 
-/// Checks the requirements that `ops` put, and the affected routes. Other checks have found that
-/// the changed policies are valid.
+/// Checks the requirements that `ops` put, and the affected routes.
 pub(super) fn check(
     before: &Config,
     affected: &Affected<'_>,
@@ -31,6 +30,11 @@ pub(super) fn check(
         for policy in policies_of(affected.kinds.config, kind, name).difference(&old) {
             gained.entry(*policy).or_insert((kind, name));
         }
+    }
+
+    // A policy that the change puts gets its own errors.
+    for op in ops.iter().filter(|op| op.kind() == Kind::Policy) {
+        gained.remove(op.name());
     }
 
     for (policy, (kind, name)) in gained {
