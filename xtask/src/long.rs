@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The oracles and simulations that need no real node, as a filterset of nextest.
-const ORACLE_TESTS: &str = "test(check::oracle::) | binary_id(verdict::oracle) \
+const ORACLE_TESTS: &str = "(binary_id(gateway-check::checks) & test(oracle::)) | binary_id(verdict::oracle) \
     | (package(floating) | package(traffic)) & test(/(^|::)(simulation|situations)::/)";
 /// Prints the folder with the binaries of the previous release, after building them if needed.
 const BUILD_PREVIOUS_RELEASE: &str = "\

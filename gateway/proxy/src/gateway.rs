@@ -27,6 +27,12 @@ use gateway_core::{
     support::{limits::Limit, memory::Memory, request_budget::RequestBudget},
     tls::tickets::Tickets,
 };
+use gateway_routes::{
+    CompiledConfig,
+    install::CompileError,
+    metrics::{self, RouteCounts},
+    protected_headers::ProtectedHeaders,
+};
 use journal::DataDir;
 use model::{
     Config, Name, Revision, Violation, Visibility,
@@ -52,14 +58,8 @@ use upstream::{
 };
 
 use crate::{
-    compiled::{
-        CompiledConfig,
-        install::CompileError,
-        metrics::{self, RouteCounts},
-        protected_headers::ProtectedHeaders,
-    },
     proxy::services::WorkerCounts,
-    server::Server,
+    server::{Server, tcp::explain::explain_tcp},
     settings::Settings,
 };
 
@@ -343,7 +343,7 @@ impl Gateway {
 
     /// Explains which TCP route matches a connection, and why the other routes do not.
     pub fn explain_tcp(&self, request: &TcpExplainRequest) -> TcpExplanation {
-        self.compiled.load().explain_tcp(request)
+        explain_tcp(&self.compiled.load(), request)
     }
 
     /// Returns the state of the targets of this upstream, or of all upstreams, on this node.
@@ -721,16 +721,18 @@ mod tests {
 
     use model::Kind;
     use serde_json::json;
+    use testkit::put;
 
     use super::*;
-    use crate::compiled::testing::put;
 
     #[test]
     fn a_panic_in_one_refresh_is_retried_and_holds_up_no_other_upstream() {
         let spec = json!({"targets": [{"address": "10.0.0.1:80"}]});
         let ops = ["bad", "good"].map(|name| put(Kind::Upstream, name, &spec));
         let config = Config::default().with_ops(&ops);
-        let compiled = CompiledConfig::empty().install(&config).unwrap();
+        let compiled = CompiledConfig::new(policies_standard::standard())
+            .install(&config)
+            .unwrap();
         let [bad, good] = ["bad", "good"].map(|name| Name::new(name).unwrap());
         let upstream = compiled.upstream(&good).unwrap().clone();
         let mut resolved = pin!(upstream.state.resolved.notified());

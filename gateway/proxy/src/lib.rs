@@ -2,21 +2,18 @@
 //! cluster.
 //!
 //! [`Gateway::start`] takes settings and a stream of configs, and starts a worker thread for each
-//! core. The modules are layers, from top to bottom: `server` accepts connections, `proxy` handles
-//! a request, and `compiled` compiles configs and finds routes. `check` finds the errors and
-//! warnings of a change. Policy types come from a [`Catalog`].
+//! core. The modules are layers, from top to bottom: `server` accepts connections, and `proxy`
+//! handles a request. The crate `gateway-routes` compiles configs and finds routes. Policy types
+//! come from a [`Catalog`].
 
 #![warn(clippy::too_many_lines)]
 
-mod check;
-mod compiled;
 #[doc(hidden)]
 pub mod fuzzing;
 mod gateway;
 mod proxy;
 mod server;
 mod settings;
-mod test_faults;
 
 pub use gateway_core::{
     client::proxy_protocol::ProxyProtocol,
@@ -48,6 +45,7 @@ pub use gateway_core::{
         ReadCertificateError, client::describe_crls,
     },
 };
+pub use gateway_routes::{CompiledConfig, sinks::Webhook};
 pub use policy::Catalog;
 pub use upstream::{
     health::{
@@ -58,11 +56,6 @@ pub use upstream::{
     sources::{LookupFailure, NoInstance, Resolution, Source, SourceAnswers, Sources},
 };
 
-pub use check::{
-    Input, certificates::certificate_warnings, check, check_applied, effects::Effects,
-    lost_hosts::UncoveredHost, takeovers::is_takeover,
-};
-pub use compiled::{CompiledConfig, sinks::Webhook};
 pub use gateway::{ConnectionCounts, Gateway, Installed, trial};
 pub use proxy::sinks::webhook::{WEBHOOK_TIMEOUT, WebhookFailure};
 pub use settings::{AuditLog, AuditPositions, Handovers, Options, Settings};

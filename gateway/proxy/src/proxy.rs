@@ -50,6 +50,7 @@ use gateway_core::{
     },
     observe::metrics::CountedResponse,
 };
+use gateway_routes::Matched;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, request::Parts};
 use model::{Name, route::Scheme};
 use policy::{
@@ -68,7 +69,6 @@ use self::{
     services::{PinnedConfig, Services},
     upgrade::Tunnel,
 };
-use crate::compiled::Matched;
 
 /// Why the gateway answers a request with an error.
 enum Rejection {
@@ -308,7 +308,7 @@ impl<'a> Flow<'a> {
             query,
         };
         let route = matched.route;
-        crate::test_faults::trigger_while_serving(&route.name);
+        gateway_routes::test_faults::trigger_while_serving(&route.name);
 
         let received = route
             .keeps_received_request()

@@ -73,7 +73,7 @@ impl Server {
     /// counters.
     pub(crate) fn start(
         settings: Arc<Settings>,
-        compiled: Arc<arc_swap::ArcSwap<crate::compiled::CompiledConfig>>,
+        compiled: Arc<arc_swap::ArcSwap<gateway_routes::CompiledConfig>>,
         counts: &[WorkerCounts],
         sink_counts: WorkerCounts,
     ) -> Result<Self, Error> {

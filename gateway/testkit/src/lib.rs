@@ -21,7 +21,7 @@ use gateway_core::{
 use gateway_proxy::CompiledConfig;
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use jsonschema::Validator;
-use model::{Config, Kind, Name};
+use model::{Config, Kind, Name, Op};
 use policy::{
     Catalog, CompiledPolicy, Exchange, ResponseFacts, Verdict,
     caller::Caller,
@@ -131,6 +131,15 @@ fn empty_compiled_config() -> CompiledConfig {
     CompiledConfig::new(Catalog::default())
         .install(&config(&[]))
         .unwrap()
+}
+
+/// Returns the operation that stores an object, without checking it.
+pub fn put(kind: Kind, name: &str, spec: &serde_json::Value) -> Op {
+    Op::Put {
+        kind,
+        name: Name::new(name).unwrap(),
+        doc: model::document::canonical(spec),
+    }
 }
 
 /// Creates a config with these objects, and the route `all` that matches every request.

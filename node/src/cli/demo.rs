@@ -495,8 +495,11 @@ mod tests {
             .unwrap()
             .change(&config);
         config.apply(&change);
-        let warnings = gateway_proxy::CompiledConfig::new(policies_standard::standard())
-            .warnings(&config, &change.ops);
+        let warnings = gateway_check::warnings(
+            &gateway_proxy::CompiledConfig::new(policies_standard::standard()),
+            &config,
+            &change.ops,
+        );
         assert_eq!(warnings, Vec::<String>::new());
     }
 }

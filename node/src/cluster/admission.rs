@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeSet, sync::OnceLock};
 
-use gateway_proxy::{Catalog, Input};
+use gateway_check::Input;
+use gateway_proxy::Catalog;
 use model::{
     Change, Config, Name, Op, PolicyCatalog, Violation,
     check::{NeedsAdmin, VIOLATIONS_MAX},
@@ -76,7 +77,7 @@ impl Admission for Checks {
             }
 
             let mut violations =
-                gateway_proxy::check_applied(&self.catalog, config, after, change, Input::Stored);
+                gateway_check::check_applied(&self.catalog, config, after, change, Input::Stored);
             // An undo may restore objects that a review would refuse as new. But a truncated list
             // is kept unchanged, because it may lack the errors that would prevent the
             // installation.
@@ -260,7 +261,7 @@ fn with_data_plane_violations(
         .map(|violation| (violation.path.clone(), violation.message.clone()))
         .collect();
 
-    for violation in gateway_proxy::check_applied(catalog, config, after, change, input) {
+    for violation in gateway_check::check_applied(catalog, config, after, change, input) {
         if !is_duplicate(&violation, &model_messages) {
             violations.push(violation);
         }
@@ -523,7 +524,7 @@ mod tests {
             }],
         };
         let catalog = policies_standard::standard();
-        assert!(!gateway_proxy::check(&catalog, &Config::default(), &change).is_empty());
+        assert!(!gateway_check::check(&catalog, &Config::default(), &change).is_empty());
 
         let found = violations(&catalog, &Config::default(), &change);
         let paths: Vec<&str> = found

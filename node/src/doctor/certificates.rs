@@ -82,7 +82,7 @@ fn find_lost_hosts(
     now_s: u64,
 ) -> impl Iterator<Item = (&Name, FoundProblem)> {
     let since = Timestamp::from_secs(now_s.saturating_sub(LOST_HOST_S));
-    compiled.lost_hosts(since).map(|host| {
+    gateway_check::lost_hosts(compiled, since).map(|host| {
         let name = host.certificate;
         let next = format!("gwctl certificate set {name} --chain FILE --key FILE");
         let mut problem = FoundProblem::new(

@@ -8,7 +8,8 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use gateway_proxy::{Catalog, CompiledConfig, Gateway, is_takeover};
+use gateway_check::is_takeover;
+use gateway_proxy::{Catalog, CompiledConfig, Gateway};
 use model::{
     Change, Kind, Name, Op, Revision, Violation,
     api::{FoundProblem, ProblemKind},

@@ -35,7 +35,7 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
 }
 
 fn find(compiled: &CompiledConfig) -> Vec<FoundProblem> {
-    let mut losses = compiled.unprotected();
+    let mut losses = gateway_check::unprotected(compiled);
     losses.retain(|loss| loss.kind != LossKind::Unknown);
     let losses = take_in_turns(losses, PAIRS_MAX, compiled.config(), |loss| {
         loss.to.as_str()

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use gateway_proxy::{Catalog, CompiledConfig, is_takeover};
+use gateway_check::is_takeover;
+use gateway_proxy::{Catalog, CompiledConfig};
 use model::{
     Config, Kind, Name, Op, Owner, Violation,
     check::{VIOLATIONS_MAX, outside_references},
@@ -142,7 +143,7 @@ fn find_warnings(
     parse_errors: &[Violation],
 ) -> Vec<String> {
     let compiled = CompiledConfig::new(catalog.clone());
-    let mut warnings = compiled.warnings(config, ops);
+    let mut warnings = gateway_check::warnings(&compiled, config, ops);
 
     let mut complete = Vec::new();
     let mut deletions = Vec::new();
@@ -164,7 +165,8 @@ fn find_warnings(
     }
 
     if !deletions.is_empty() {
-        let independent = compiled.warnings(&config.with_ops(&deletions), &complete);
+        let independent =
+            gateway_check::warnings(&compiled, &config.with_ops(&deletions), &complete);
         warnings.retain(|warning| independent.contains(warning));
     }
     warnings

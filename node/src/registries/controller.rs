@@ -197,7 +197,7 @@ impl Cluster for Leader {
                     .routes
                     .keys()
                     .filter(|name| name.belongs_to_controller());
-                compiled.lost_requests(generated)
+                gateway_check::lost_requests(&compiled, generated)
             });
             finding.await.unwrap_or_default()
         })

@@ -189,7 +189,7 @@ async fn find_ways(
 
     // On a blocking thread, because it reads all routes.
     let comparing = panics::spawn_blocking(move || {
-        let reroutes = compiled.reroutes(&old, &new, &requests);
+        let reroutes = gateway_check::reroutes(&compiled, &old, &new, &requests);
         [
             WayBack::of_change(&old, &new, &reroutes, &catalog),
             WayBack::of_change(&new, &old, &[], &catalog),

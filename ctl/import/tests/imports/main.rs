@@ -39,7 +39,7 @@ fn config(document: &str, references: &[(Kind, &str, &str)]) -> Config {
         []
     );
     assert_eq!(
-        gateway_proxy::check(&policies_standard::standard(), &config, &change),
+        gateway_check::check(&policies_standard::standard(), &config, &change),
         []
     );
     config.apply(&change);

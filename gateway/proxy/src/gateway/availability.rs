@@ -8,6 +8,7 @@ use std::{
 
 use futures::{StreamExt, stream};
 use gateway_core::support::{limits::Limits, timer};
+use gateway_routes::CompiledConfig;
 use model::{Name, Objects, Upstream};
 use tokio::runtime::{Builder, LocalOptions};
 use upstream::{
@@ -17,7 +18,6 @@ use upstream::{
 };
 
 use super::Gateway;
-use crate::compiled::CompiledConfig;
 
 /// The maximum number of upstreams that are checked at the same time.
 const CONCURRENCY: usize = 32;

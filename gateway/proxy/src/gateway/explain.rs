@@ -13,6 +13,9 @@ use gateway_core::{
         timer::{self, Deadlines},
     },
 };
+use gateway_routes::{
+    CompiledConfig, Matched, explain::ParsedRequest, protected_headers::DropReason,
+};
 use http::{HeaderMap, HeaderValue, Request};
 use model::{
     Kind, Name, Visibility,
@@ -31,11 +34,7 @@ use policy::{
 use tokio::{runtime::Handle, time::Instant};
 use traffic::Variant;
 
-use crate::{
-    compiled::{CompiledConfig, Matched, explain::ParsedRequest, protected_headers::DropReason},
-    proxy::authorize::run_policies,
-    settings::Settings,
-};
+use crate::{proxy::authorize::run_policies, settings::Settings};
 
 /// The total timeout for all policies of a route.
 const POLICIES_TIMEOUT: Duration = Duration::from_secs(2);

@@ -3,11 +3,11 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
+use gateway_routes::{CompiledConfig, install::CompileError};
 use model::{Config, Kind, objects::Diff};
 use tokio::{sync::watch, time::timeout};
 
 use super::Installer;
-use crate::compiled::{CompiledConfig, install::CompileError};
 
 /// How often the installer looks for revocations during a compilation.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -96,15 +96,17 @@ mod tests {
     use gateway_core::observe::metrics::Registry;
     use model::{Name, Op};
     use serde_json::json;
+    use testkit::put;
     use upstream::sources::Sources;
 
     use super::*;
-    use crate::compiled::testing::put;
 
     /// Installs `slow` over `first`, and publishes the `later` configs during its compilation.
     /// Returns the served configs at the end of that compilation, and after it.
     async fn overtake(first: &Config, slow: &Config, later: &[Config]) -> [Config; 2] {
-        let compiled = CompiledConfig::empty().install(first).unwrap();
+        let compiled = CompiledConfig::new(policies_standard::standard())
+            .install(first)
+            .unwrap();
         let compiled = Arc::new(ArcSwap::from_pointee(compiled));
         let (sources, _unresolved) = Sources::new();
         let installer = Installer::new(compiled.clone(), sources, &Registry::new()).unwrap();
@@ -170,7 +172,7 @@ mod tests {
 
     #[test]
     fn open_streams_are_checked_again_after_an_overtaken_installation() {
-        let mut active = CompiledConfig::empty();
+        let mut active = CompiledConfig::new(policies_standard::standard());
         active.access_version = 7;
         let next = carry_over(&active, active.clone(), Some(&Config::default()));
         assert_ne!(next.access_version, active.access_version);

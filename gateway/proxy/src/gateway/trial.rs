@@ -22,6 +22,7 @@ use gateway_core::{
     message::{h1, header_map},
     support::{limits::Limits, rate_limits::RateLimits},
 };
+use gateway_routes::{CompiledConfig, explain::ParsedRequest, protected_headers::ProtectedHeaders};
 use http::{HeaderName, Request};
 use http_body_util::Full;
 use model::{
@@ -40,10 +41,7 @@ use self::{
     secrets::SecretValues,
 };
 use super::Gateway;
-use crate::{
-    compiled::{CompiledConfig, explain::ParsedRequest, protected_headers::ProtectedHeaders},
-    settings::Settings,
-};
+use crate::settings::Settings;
 
 /// The time limit for a trial.
 const TIMEOUT: Duration = Duration::from_secs(60);

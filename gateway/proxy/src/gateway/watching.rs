@@ -10,6 +10,7 @@ use gateway_core::{
         tap::{Tap, TapBatch, TapError},
     },
 };
+use gateway_routes::sinks::Webhook;
 use model::{
     Name, Visibility,
     api::{FailedRequest, ListFailedRequests, TapFilter},
@@ -17,10 +18,7 @@ use model::{
 use tokio::{sync::oneshot, task::JoinHandle};
 
 use super::Gateway;
-use crate::{
-    compiled::sinks::Webhook,
-    proxy::sinks::webhook::{Post, WebhookFailure},
-};
+use crate::proxy::sinks::webhook::{Post, WebhookFailure};
 
 impl Gateway {
     /// Begins the tap with this id, or keeps it alive. A tap expires 10 seconds after the last call

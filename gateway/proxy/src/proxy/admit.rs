@@ -16,11 +16,11 @@ use gateway_core::{
     observe::access::LogRule,
     support::limits::Limit,
 };
+use gateway_routes::{CompiledRoute, Matched, paths::Unrouted};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, request::Parts};
 use model::Name;
 
 use super::{Flow, Rejection, client_address};
-use crate::compiled::{CompiledRoute, Matched, paths::Unrouted};
 
 impl<'a> Flow<'a> {
     /// Checks the head of the request, and moves the headers that clients may not send to

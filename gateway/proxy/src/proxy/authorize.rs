@@ -14,6 +14,7 @@ use gateway_core::{
     },
     support::timer::{self, Deadlines},
 };
+use gateway_routes::{Action, CompiledConfig, Matched};
 use http::{Method, Response, request::Parts};
 use model::{Code, Name};
 use policy::{
@@ -29,7 +30,6 @@ use super::{
     Flow, Rejection, RequestTarget, Start, background::RouteChain, client_body::Ending,
     decoded_size, owned_streams::CallerId,
 };
-use crate::compiled::{Action, CompiledConfig, Matched};
 
 /// The timeout for each wait of a policy.
 const POLICY_WAIT_TIMEOUT: Duration = Duration::from_secs(60);

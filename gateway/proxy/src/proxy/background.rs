@@ -6,6 +6,7 @@ use gateway_core::{
     client::connection::Connection,
     message::{matcher::Head, pattern::Address, provenance::Provenance},
 };
+use gateway_routes::{CompiledRoute, Matched, required::RequirementSet};
 use http::{Method, Request, Version};
 use http_body_util::BodyExt;
 use model::Name;
@@ -21,7 +22,6 @@ use super::{
     forward::origin_form,
     services::{PinnedConfig, Services},
 };
-use crate::compiled::{CompiledRoute, Matched, required::RequirementSet};
 
 /// The remaining policies and the action of the matched route.
 pub(super) struct RouteChain<'f> {

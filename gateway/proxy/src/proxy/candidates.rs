@@ -5,10 +5,10 @@ use gateway_core::{
     message::{error::ErrorResponse, reading::Ambiguous},
     support::DIAGNOSTIC,
 };
+use gateway_routes::route::{Candidates, UpstreamConditions};
 use policy::{BodyUse, Exchange, Verdict, host::Resume};
 
 use super::{Rejection, authorize::decide, services::Services};
-use crate::compiled::route::{Candidates, UpstreamConditions};
 
 impl Services {
     /// Returns the upstreams that may get a request. A condition that fails is false.

@@ -41,6 +41,13 @@ use gateway_core::{
     observe::access::{StepLine, StepTrace},
     support::DIAGNOSTIC,
 };
+use gateway_routes::{
+    Matched,
+    compose::{
+        Composition, PlannedStep,
+        counts::{RequestOutcome, StepOutcome},
+    },
+};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header, request::Parts};
 use model::Code;
 use policy::{
@@ -58,13 +65,6 @@ use self::{
     send::Upstreams,
 };
 use super::{Flow, Rejection, RequestTarget, authorize::unreadable, decoded_size};
-use crate::compiled::{
-    Matched,
-    compose::{
-        Composition, PlannedStep,
-        counts::{RequestOutcome, StepOutcome},
-    },
-};
 
 /// The pseudo step name that refers to the response.
 const RESPOND: &str = "respond";

@@ -30,6 +30,11 @@ use gateway_core::{
     },
     support::timer::{self, CoarseInstant},
 };
+use gateway_routes::{
+    CompiledRoute, Matched,
+    new_path::join_queries,
+    route::{NewPath, SplitChanges},
+};
 use http::{
     HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header,
     request::Parts,
@@ -51,14 +56,7 @@ use super::{
     render::NoFacts,
     upgrade,
 };
-use crate::{
-    compiled::{
-        CompiledRoute, Matched,
-        new_path::join_queries,
-        route::{NewPath, SplitChanges},
-    },
-    proxy::owned_streams::{OwnedBody, unless_revoked},
-};
+use crate::proxy::owned_streams::{OwnedBody, unless_revoked};
 
 /// The value in `TE: trailers`.
 const TRAILERS: HeaderValue = HeaderValue::from_static("trailers");

@@ -8,13 +8,12 @@ use gateway_core::message::{
     changed_body::{CDN_DIRECTIVES, make_private},
     vary,
 };
+use gateway_routes::{CompiledConfig, Matched};
 use http::{HeaderMap, HeaderName, Response, header};
 use policy::{
     CONSUMER_HEADER, Declaration, Dependence, credential_source::CredentialSource,
     notes::PersonalChanges,
 };
-
-use crate::compiled::{CompiledConfig, Matched};
 
 /// The clients that may get a stored copy of a response, by the response's headers.
 #[derive(Clone, Copy, PartialEq, Eq)]

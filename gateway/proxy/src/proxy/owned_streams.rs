@@ -20,14 +20,13 @@ use gateway_core::{
     message::body::{BodyError, BodyStream, ResponseBody},
     tls::ClientChain,
 };
+use gateway_routes::CompiledConfig;
 use http_body::{Body, Frame, SizeHint};
 use model::Name;
 use policy::{
     caller::{AccessToken, Caller},
     directory::Directory,
 };
-
-use crate::compiled::CompiledConfig;
 
 /// The credentials with which a caller was accepted, so that an open stream can check them again.
 #[derive(Debug, Clone)]
@@ -235,9 +234,9 @@ mod tests {
     use expression::Value;
     use model::{Config, Kind, Op};
     use serde_json::json;
+    use testkit::put;
 
     use super::*;
-    use crate::compiled::testing::put;
 
     const NOW: Timestamp = Timestamp::from_secs(1_000);
 
@@ -294,7 +293,9 @@ mod tests {
             put_key(1_001),
             put(Kind::RotatingKey, "r", &signing_key),
         ]);
-        let first = CompiledConfig::empty().install(&config).unwrap();
+        let first = CompiledConfig::new(policies_standard::standard())
+            .install(&config)
+            .unwrap();
 
         for (op, is_revoked) in [
             (
@@ -332,7 +333,7 @@ mod tests {
 
     #[test]
     fn a_caller_with_one_credential_loses_access_with_it() {
-        let compiled = CompiledConfig::empty();
+        let compiled = CompiledConfig::new(policies_standard::standard());
         let all = owner().caller.unwrap();
         let nobody = CallerId::from(Caller::default());
         assert!(nobody.has_access(&compiled, NOW));
@@ -357,7 +358,7 @@ mod tests {
 
     #[test]
     fn closed_streams_are_forgotten() {
-        let compiled = CompiledConfig::empty();
+        let compiled = CompiledConfig::new(policies_standard::standard());
         let streams = OwnedStreams::default();
         for _ in 0..100 {
             streams.open(owner(), &compiled, NOW);

@@ -5,12 +5,12 @@
 //! rule with a header filter would have to be closed.
 
 use gateway_core::message::{header_map::AppendLine, headers::remove_spellings};
+use gateway_routes::Matched;
 use http::{HeaderMap, HeaderName};
 use model::Name;
 use policy::notes::PersonalChanges;
 
 use super::Flow;
-use crate::compiled::Matched;
 
 /// The headers that a processor has set or removed.
 pub(super) struct ProcessedHeaders<'f> {

@@ -13,10 +13,10 @@ use gateway_core::{
         trace::Trace,
     },
 };
+use gateway_routes::CompiledConfig;
 use http::{HeaderMap, request::Parts};
 
 use super::{client_address, services::Services};
-use crate::compiled::CompiledConfig;
 
 impl Services {
     /// True if the access log, a sink or a tap may want any request. Routes can also switch the log

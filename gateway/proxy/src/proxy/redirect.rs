@@ -8,10 +8,10 @@ use gateway_core::{
         redirect::{CompiledRedirect, RedirectedRequest},
     },
 };
+use gateway_routes::{Matched, new_path::join_queries};
 use http::{Response, header, request::Parts};
 
 use super::{Rejection, RequestTarget};
-use crate::compiled::{Matched, new_path::join_queries};
 
 /// Builds the response that redirects a request. `rendered` is the new path with its query, if the
 /// route has a template for them.

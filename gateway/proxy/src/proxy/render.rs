@@ -8,12 +8,12 @@ use gateway_core::message::{
     error::ErrorResponse,
     reason::Reason,
 };
+use gateway_routes::{CompiledRoute, Matched, new_path::NewPathTemplate};
 use http::{HeaderMap, Response, StatusCode};
 use model::Code;
 use policy::facts::MessageFacts;
 
 use super::{Flow, Rejection, RequestTarget};
-use crate::compiled::{CompiledRoute, Matched, new_path::NewPathTemplate};
 
 impl Flow<'_> {
     /// Applies the route's configured changes to a response.

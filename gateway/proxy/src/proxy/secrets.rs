@@ -8,11 +8,11 @@ use gateway_core::{
         secrets::{self, AddedSecrets},
     },
 };
+use gateway_routes::CompiledRoute;
 use http::Request;
 use upstream::{compiled::CompiledUpstream, forward::mirror::Copies};
 
 use super::Flow;
-use crate::compiled::CompiledRoute;
 
 impl Flow<'_> {
     /// Returns the secrets that the route and its policies have added to the request.

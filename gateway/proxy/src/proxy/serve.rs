@@ -14,6 +14,10 @@ use gateway_core::{
     observe::traffic::Verdict,
     support::timer,
 };
+use gateway_routes::{
+    Action, CompiledRoute, Matched,
+    route::{Candidates, CompiledResponse, SplitChanges, Weighted},
+};
 use http::{HeaderMap, HeaderValue, Method, Response, header, request::Parts};
 use model::Name;
 use policy::caller::HiddenCredentials;
@@ -23,10 +27,6 @@ use upstream::compiled::CompiledUpstream;
 use super::{
     Flow, Rejection, RequestTarget, Start, UpstreamRef, compose::ComposedRequest,
     forward::Forwarding, redirect::build_redirect,
-};
-use crate::compiled::{
-    Action, CompiledRoute, Matched,
-    route::{Candidates, CompiledResponse, SplitChanges, Weighted},
 };
 
 impl<'a> Flow<'a> {

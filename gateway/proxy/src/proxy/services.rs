@@ -34,6 +34,7 @@ use gateway_core::{
         timer::{self, Deadlines},
     },
 };
+use gateway_routes::CompiledConfig;
 use http::{HeaderValue, Response, header};
 use policy::{ResponseFacts, ResponseHook, host::Environment};
 use upstream::{client::metrics::ClientCounts, compiled::CompiledUpstream};
@@ -42,7 +43,7 @@ use super::{
     owned_streams::{CallerId, OwnedStream, OwnedStreams, Owner},
     sinks::SinkBuffers,
 };
-use crate::{compiled::CompiledConfig, settings::Settings};
+use crate::settings::Settings;
 
 /// The per-worker services that exchanges use.
 pub(crate) struct Services {

@@ -26,8 +26,7 @@ use gateway_core::observe::{
     access::Line,
     queue::{Chunk, Content},
 };
-
-use crate::compiled::sinks::{CompiledSink, Sinks};
+use gateway_routes::sinks::{CompiledSink, Sinks};
 
 /// A worker flushes a buffer at each tick, or when it has this many bytes.
 const CHUNK_BYTES: usize = 32 << 10;

@@ -4,10 +4,10 @@ use std::sync::LazyLock;
 
 use base::log_limit::LogLimit;
 use gateway_core::support::DIAGNOSTIC;
+use gateway_routes::Matched;
 use http::request::Parts;
 
 use super::Flow;
-use crate::compiled::Matched;
 
 const ADVICE: &str = "its name has `_` or other punctuation. Use `-`, or turn on the setting \
                       `underscores_in_headers`";

@@ -28,6 +28,7 @@ use gateway_core::{
     observe::{failures::log_tcp_failure, metrics::End},
     support::{limits::Limit, timer},
 };
+use gateway_routes::tcp::{self, CompiledTcpRoute, ConnectionSlot};
 use model::{Name, tcp_route::PROXY_TLS};
 use rustls::server::Accepted;
 use tokio::{io::AsyncWriteExt, net::TcpStream};
@@ -35,7 +36,6 @@ use tokio_rustls::server::StartHandshake;
 use upstream::forward::stream;
 
 use crate::{
-    compiled::tcp::{self, CompiledTcpRoute, ConnectionSlot},
     proxy::{
         relay::{Preamble, Relay},
         services::Services,

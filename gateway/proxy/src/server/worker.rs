@@ -30,6 +30,7 @@ use gateway_core::{
         socket, task, timer,
     },
 };
+use gateway_routes::CompiledConfig;
 use model::tcp_route::PROXY_TLS;
 use panics::Operation;
 use tokio::{
@@ -41,7 +42,6 @@ use tokio::{
 use upstream::health::active;
 
 use crate::{
-    compiled::CompiledConfig,
     proxy::services::{self, Services, WorkerCounts},
     server::{
         admission::{Connections, OpenConnection},

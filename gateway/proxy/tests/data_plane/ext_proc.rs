@@ -645,7 +645,7 @@ fn the_upstream_of_a_processor_needs_http2() {
         .unwrap()
         .change(&Config::default());
     let violations =
-        gateway_proxy::check(&policies_standard::standard(), &Config::default(), &change);
+        gateway_check::check(&policies_standard::standard(), &Config::default(), &change);
     let paths: Vec<&str> = violations
         .iter()
         .map(|violation| violation.path.as_str())

@@ -178,8 +178,11 @@ sinks:
 "#;
     let config = Config::default();
     let ops = change(&config, yaml).ops;
-    let warnings =
-        CompiledConfig::new(policies_standard::standard()).warnings(&config.with_ops(&ops), &ops);
+    let warnings = gateway_check::warnings(
+        &CompiledConfig::new(policies_standard::standard()),
+        &config.with_ops(&ops),
+        &ops,
+    );
     let paths: Vec<&str> = warnings
         .iter()
         .filter(|warning| warning.contains("never matches"))
@@ -236,7 +239,7 @@ fn similar_fields_that_work_are_accepted() {
 #[test]
 fn only_the_policies_and_overrides_that_a_change_puts_are_reviewed() {
     let refused_paths = |config: &Config, yaml: &str| -> Vec<String> {
-        let violations = gateway_proxy::check(
+        let violations = gateway_check::check(
             &policies_standard::standard(),
             config,
             &change(config, yaml),

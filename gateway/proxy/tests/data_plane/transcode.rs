@@ -523,7 +523,11 @@ fn a_change_warns_of_rules_that_clients_can_bypass() {
             name: Name::new("new").unwrap(),
             doc: model::document::canonical(&route),
         };
-        let warnings = compiled.warnings(&with(&config, &[(Kind::Route, "new", route)]), &[op]);
+        let warnings = gateway_check::warnings(
+            &compiled,
+            &with(&config, &[(Kind::Route, "new", route)]),
+            &[op],
+        );
         assert_eq!(
             warnings.len(),
             usize::from(expected.is_some()),
@@ -557,7 +561,8 @@ fn a_change_warns_of_rules_that_clients_can_bypass() {
             name: Name::new("k").unwrap(),
             doc,
         };
-        let warnings = compiled.warnings(&with(&config, &[(kind, "k", spec)]), &[op]);
+        let warnings =
+            gateway_check::warnings(&compiled, &with(&config, &[(kind, "k", spec)]), &[op]);
         assert_eq!(
             warnings.len(),
             usize::from(expected.is_some()),
@@ -591,7 +596,7 @@ fn a_change_warns_of_rules_that_clients_can_bypass() {
             doc,
         };
         let after = with(&config, &[(kind, "k", spec), (Kind::Route, "calls", calls)]);
-        let warnings = compiled.warnings(&after, &[op]).concat();
+        let warnings = gateway_check::warnings(&compiled, &after, &[op]).concat();
         assert!(warnings.contains(expected), "{warnings}");
     }
 }

@@ -28,7 +28,7 @@ fn apply(config: &mut Config, document: &Value) -> bool {
     let change = document.change(config);
     let catalog = policies_standard::standard();
     let is_valid = model::check::check(config, &change, &catalog).is_empty()
-        && gateway_proxy::check(&catalog, config, &change).is_empty();
+        && gateway_check::check(&catalog, config, &change).is_empty();
     if is_valid {
         config.apply(&change);
     }

@@ -145,7 +145,7 @@ impl Rig {
                 &change,
                 &policies_standard::standard(),
             ));
-            violations.extend(gateway_proxy::check(
+            violations.extend(gateway_check::check(
                 &policies_standard::standard(),
                 &self.base,
                 &change,

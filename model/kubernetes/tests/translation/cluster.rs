@@ -104,7 +104,7 @@ impl Checker for Phalanx {
         };
         let mut violations = model::check::check(&self.config, &change, &catalog);
         if violations.is_empty() {
-            violations = gateway_proxy::check(&catalog, &self.config, &change);
+            violations = gateway_check::check(&catalog, &self.config, &change);
         }
         if violations.is_empty() {
             Ok(())

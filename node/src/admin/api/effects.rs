@@ -2,7 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use gateway_proxy::{CompiledConfig, Effects, Gateway, MatchedNames, RecentRequest};
+use gateway_check::Effects;
+use gateway_proxy::{CompiledConfig, Gateway, MatchedNames, RecentRequest};
 use model::{
     Config, Kind, Op, Revision, Visibility,
     api::{LossKind, Unprotected},
@@ -115,7 +116,7 @@ async fn compute(
     let first_name = ops.first().map(Op::name);
     let unknown = first_name.map(|name| Unprotected::new(name, name, LossKind::Unknown));
     let finding = panics::spawn_blocking(move || {
-        compiled.effects(&visibility, &before, &after, &ops, &requests)
+        gateway_check::effects(&compiled, &visibility, &before, &after, &ops, &requests)
     });
 
     // After a panic, a pipeline must not take an empty list for safety.

@@ -37,7 +37,7 @@ pub(super) fn routing_ops(ops: &[Op]) -> Vec<Op> {
 
 /// Returns the warnings about the certificates that these operations change in the config `before`.
 pub(super) fn certificates(node: &Node, before: &Config, ops: &[Op]) -> Vec<String> {
-    let mut warnings = gateway_proxy::certificate_warnings(&node.catalog, before, ops);
+    let mut warnings = gateway_check::certificate_warnings(&node.catalog, before, ops);
     warnings.truncate(WARNINGS_MAX);
     warnings
 }

@@ -38,7 +38,7 @@ fn violations(ops: Vec<Op>) -> Vec<String> {
         ops: policies,
     });
 
-    let violations = gateway_proxy::check(
+    let violations = gateway_check::check(
         KIT.catalog(),
         &config,
         &Change {

@@ -37,7 +37,7 @@ pub(super) fn fuzz(data: &[u8]) {
     let mut config = Config::default();
     let change = document.change(&config);
     let mut violations = model::check::check(&config, &change, &policies_standard::standard());
-    violations.extend(gateway_proxy::check(
+    violations.extend(gateway_check::check(
         &policies_standard::standard(),
         &config,
         &change,

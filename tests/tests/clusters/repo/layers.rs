@@ -60,11 +60,37 @@ const LAYERS: &[(&str, &[&str])] = &[
         &["base", "expression", "gateway-core", "model", "panics"],
     ),
     (
+        "gateway-routes",
+        &[
+            "base",
+            "expression",
+            "gateway-core",
+            "model",
+            "panics",
+            "policy",
+            "traffic",
+            "upstream",
+        ],
+    ),
+    (
+        "gateway-check",
+        &[
+            "base",
+            "expression",
+            "gateway-core",
+            "gateway-routes",
+            "model",
+            "policy",
+            "upstream",
+        ],
+    ),
+    (
         "gateway-proxy",
         &[
             "base",
             "expression",
             "gateway-core",
+            "gateway-routes",
             "journal",
             "limits",
             "model",
@@ -196,6 +222,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "model-files",
             "discovery",
             "floating",
+            "gateway-check",
             "gateway-proxy",
             "journal",
             "limits",
@@ -228,6 +255,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "expression",
             "floating",
             "formats",
+            "gateway-check",
             "gateway-proxy",
             "gateway-core",
             "import",
@@ -253,6 +281,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "contract",
             "expression",
             "formats",
+            "gateway-check",
             "gateway-proxy",
             "gateway-core",
             "limits",
@@ -407,8 +436,13 @@ fn built_in_policies_may_use_only_the_interface_that_users_have() {
         .filter(|(name, _)| name.starts_with("policies-"))
     {
         assert!(
-            !may.iter()
-                .any(|other| ["gateway-proxy", "gateway-core", "upstream"].contains(other)),
+            !may.iter().any(|other| [
+                "gateway-proxy",
+                "gateway-routes",
+                "gateway-core",
+                "upstream"
+            ]
+            .contains(other)),
             "{krate}"
         );
     }
@@ -531,15 +565,7 @@ fn a_circle_is_found_through_any_kind_of_path() {
 
 /// The layers of the package `gateway-proxy`, from top to bottom. A layer uses only the layers
 /// below it.
-const GATEWAY_LAYERS: &[&str] = &[
-    "gateway",
-    "server",
-    "proxy",
-    "settings",
-    "check",
-    "compiled",
-    "test_faults",
-];
+const GATEWAY_LAYERS: &[&str] = &["gateway", "server", "proxy", "settings"];
 
 /// Returns the imports that do not lead to a lower layer. Fuzzing may use all layers.
 fn upward_imports(imports: &BTreeSet<Import>) -> Vec<String> {
@@ -572,7 +598,7 @@ fn layers_of_the_data_plane_use_only_layers_below_them() {
 #[test]
 fn an_import_from_a_higher_layer_is_found() {
     let imports = imports::find(
-        "mod proxy { use crate::{compiled::CompiledConfig, server::Server}; }",
+        "mod proxy { use crate::{settings::Settings, server::Server}; }",
         Path::new(""),
     );
     assert_eq!(

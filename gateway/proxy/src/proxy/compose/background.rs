@@ -8,6 +8,7 @@ use gateway_core::{
     observe::record::ExchangeRecord,
     support::timer,
 };
+use gateway_routes::{Action, CompiledRoute};
 use http::{HeaderMap, HeaderName, Request};
 use model::Name;
 use policy::{
@@ -20,12 +21,9 @@ use super::{
     policies::Start,
     send::{StepRequestState, Upstreams},
 };
-use crate::{
-    compiled::{Action, CompiledRoute},
-    proxy::{
-        forward::origin_form,
-        services::{PinnedConfig, Services},
-    },
+use crate::proxy::{
+    forward::origin_form,
+    services::{PinnedConfig, Services},
 };
 
 /// The rest of a step: its later policies, and then its upstream.

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use expression::{Name, Program, Template, Value};
 use gateway_core::message::{changes::HeaderText, path};
+use gateway_routes::compose::{PlannedStep, RequestBody, Target};
 use http::{HeaderName, HeaderValue, Method, Uri};
 
 use super::{effort::CpuBudget, facts::StepFacts, failure::StepFailure, large};
-use crate::compiled::compose::{PlannedStep, RequestBody, Target};
 
 /// The step-specific part of a request. Headers common to all steps are added when it is sent.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use expression::Value;
 use futures::{StreamExt, stream::FuturesUnordered};
 use gateway_core::support::timer::CoarseInstant;
+use gateway_routes::compose::Each;
 
 use super::{
     call::Call,
@@ -14,7 +15,6 @@ use super::{
     large,
     run::{Finished, Run, Targets},
 };
-use crate::compiled::compose::Each;
 
 /// The deduplicated requests of a step.
 struct Calls {

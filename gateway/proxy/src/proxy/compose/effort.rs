@@ -8,8 +8,7 @@ use std::{
 
 use expression::{COST_ON_HELPER, COST_ON_WORKER};
 use gateway_core::support::timer;
-
-use crate::compiled::compose::PlannedStep;
+use gateway_routes::compose::PlannedStep;
 
 /// The time slice for one request before it yields to other requests.
 const TIME_SLICE: Duration = Duration::from_millis(1);

@@ -4,6 +4,10 @@ use std::{cell::OnceCell, sync::Arc};
 
 use expression::{EvalError, Facts, Name, Reason, Value};
 use gateway_core::support::memory::Memory;
+use gateway_routes::compose::{
+    Composition,
+    names::{Source, are_client_controlled, source},
+};
 use policy::{
     facts::{RequestView, header},
     host::Fact,
@@ -12,10 +16,6 @@ use policy::{
 use super::{
     failure::{Cause, StepFailure},
     value::StepValue,
-};
-use crate::compiled::compose::{
-    Composition,
-    names::{Source, are_client_controlled, source},
 };
 
 /// The client's request.

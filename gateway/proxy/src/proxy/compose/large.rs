@@ -21,6 +21,7 @@ use gateway_core::{
         helper,
     },
 };
+use gateway_routes::compose::names::{Source, source};
 use http::HeaderMap;
 use policy::facts::{FactSet, MessageFacts, RequestCopy, header};
 
@@ -29,7 +30,6 @@ use super::{
     facts::StepFacts,
     failure::{Cause, StepFailure},
 };
-use crate::compiled::compose::names::{Source, source};
 
 /// A worker thread copies at most this many bytes itself.
 const COPIED_BYTES_MAX: usize = 1 << 20;

@@ -5,6 +5,7 @@ use std::fmt::Write;
 use bytes::Bytes;
 use expression::Value;
 use gateway_core::message::{changed_body::AddedPrivate, header_map::AppendLine, headers};
+use gateway_routes::compose::RespondStatus;
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use policy::CONSUMER_HEADER;
 
@@ -15,7 +16,6 @@ use super::{
     large,
     run::{Run, Targets},
 };
-use crate::compiled::compose::RespondStatus;
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 /// Names the steps that are missing in a response, and why (RFC 9651, section 3.1).

@@ -19,6 +19,7 @@ use gateway_core::{
         timer::{self, CoarseInstant},
     },
 };
+use gateway_routes::compose::{Composition, PlannedStep, counts::StepOutcome};
 use http::{Response, StatusCode};
 use policy::facts::Decision;
 
@@ -32,7 +33,6 @@ use super::{
     schedule::Schedule,
     value::StepValue,
 };
-use crate::compiled::compose::{Composition, PlannedStep, counts::StepOutcome};
 
 /// Sends the requests of steps. The proxy's implementation sends them to upstreams; others fake the
 /// responses, to try out a config or test the step order.

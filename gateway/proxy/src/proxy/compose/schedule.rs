@@ -1,6 +1,6 @@
 //! Decides which steps of a composition can start.
 
-use crate::compiled::compose::graph::StepSet;
+use gateway_routes::compose::graph::StepSet;
 
 /// The progress of the steps of one request.
 #[derive(Debug)]

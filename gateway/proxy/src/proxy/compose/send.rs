@@ -13,6 +13,7 @@ use gateway_core::{
         timer::{self, CoarseInstant},
     },
 };
+use gateway_routes::{CompiledRoute, compose::Composition, new_path::join_queries};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, header};
 use http_body::Body;
 use model::route::RouteTimeout;
@@ -28,13 +29,10 @@ use super::{
     policies::Start,
     run::{Received, Targets},
 };
-use crate::{
-    compiled::{CompiledRoute, compose::Composition, new_path::join_queries},
-    proxy::{
-        UpstreamRef,
-        forward::origin_form,
-        services::{PinnedConfig, Services},
-    },
+use crate::proxy::{
+    UpstreamRef,
+    forward::origin_form,
+    services::{PinnedConfig, Services},
 };
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");

@@ -15,6 +15,7 @@ use gateway_core::{
     message::{pattern::PathPattern, reason::Reason},
     support::{memory::Memory, timer::CoarseInstant, violations::Violations},
 };
+use gateway_routes::compose::Composition;
 use http::{HeaderMap, Method, Response};
 use model::Route;
 use policy::facts::{Params, RequestView};
@@ -27,7 +28,6 @@ use super::{
     failure::{Cause, StepFailure},
     run::{Received, Targets, run},
 };
-use crate::compiled::compose::Composition;
 
 /// The pseudo status of a request that gets no response in time.
 const TIMED_OUT: u16 = 0;
@@ -294,7 +294,7 @@ proptest! {
         let route = config(&steps);
         let mut violations = Violations::default();
         let spec = route.compose.as_ref().unwrap();
-        let kinds = crate::compiled::route::PolicyKinds {
+        let kinds = gateway_routes::route::PolicyKinds {
             catalog: &Default::default(),
             config: &Default::default(),
         };

@@ -6,13 +6,13 @@ use gateway_core::message::{
     changed_body::{ContentKind, is_byte_range},
     decoding::{BodyEncoding, DecodeError},
 };
+use gateway_routes::compose::PlannedStep;
 use http::{HeaderMap, Method, Response, StatusCode};
 
 use super::{
     failure::{Cause, StepFailure, error_headers_for_client},
     large::{Document, Unreadable},
 };
-use crate::compiled::compose::PlannedStep;
 
 /// The value of a step, with the facts about its response that expressions can read.
 #[derive(Debug, Clone)]

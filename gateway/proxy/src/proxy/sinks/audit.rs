@@ -7,13 +7,14 @@ use std::sync::Arc;
 
 use base::clock::Timestamp;
 use gateway_core::observe::queue::{Chunk, Content};
+use gateway_routes::sinks::CompiledSink;
 use model::event::Event;
 
 use super::{
     sender::{BATCH_BYTES, Sender, record_answer},
     transport,
 };
-use crate::{compiled::sinks::CompiledSink, settings::AuditLog};
+use crate::settings::AuditLog;
 
 /// If more records wait, the oldest move to the sink's spool, before the history drops them.
 const WAITING_MAX: usize = 5_000;

@@ -3,11 +3,10 @@
 use std::{cell::Cell, collections::VecDeque, path::Path, sync::Arc};
 
 use gateway_core::observe::queue::Chunk;
+use gateway_routes::sinks::CompiledSink;
 use journal::{DataDir, Error, Spool};
 use model::Name;
 use parking_lot::Mutex;
-
-use crate::compiled::sinks::CompiledSink;
 
 /// The spool of a sink, which is opened when it is first needed.
 pub(super) struct Disk {

@@ -15,6 +15,7 @@ use std::{
 use base::{backoff::Backoff, random};
 use futures::future::join_all;
 use gateway_core::{observe::queue::Chunk, support::timer};
+use gateway_routes::sinks::CompiledSink;
 use journal::DataDir;
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
@@ -24,7 +25,7 @@ use super::{
     disk::Disk,
     transport::{self, Answer},
 };
-use crate::{compiled::sinks::CompiledSink, proxy::services::Services};
+use crate::proxy::services::Services;
 
 /// How long data is buffered to form a batch.
 const BATCH_INTERVAL: Duration = Duration::from_secs(1);

@@ -3,16 +3,14 @@
 use std::{collections::BTreeMap, io, rc::Rc, sync::Arc, time::Duration};
 
 use gateway_core::support::timer;
+use gateway_routes::CompiledConfig;
 use journal::DataDir;
 use model::{Kind, Name, Revision};
 use tokio::{runtime::LocalOptions, sync::mpsc, task::JoinHandle, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::{QUIET_TICK, disk, sender::Sender, webhook::Post};
-use crate::{
-    compiled::CompiledConfig,
-    proxy::services::{Services, Shared, WorkerCounts},
-};
+use crate::proxy::services::{Services, Shared, WorkerCounts};
 
 /// The polling interval while no sink is configured.
 const IDLE_TICK: Duration = Duration::from_secs(1);

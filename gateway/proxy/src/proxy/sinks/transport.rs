@@ -15,6 +15,7 @@ use gateway_core::{
     },
     support::timer,
 };
+use gateway_routes::sinks::CompiledSink;
 use http::{HeaderValue, Method, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Limited};
 use model::sink::SinkType;
@@ -23,7 +24,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use traffic::otlp::Rejected;
 use upstream::forward::stream::open_for_gateway;
 
-use crate::{compiled::sinks::CompiledSink, proxy::services::Services};
+use crate::proxy::services::Services;
 
 /// The time limit for a request to a sink.
 const TIMEOUT: Duration = Duration::from_secs(30);

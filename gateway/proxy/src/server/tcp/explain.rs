@@ -1,113 +1,118 @@
 //! Explains which TCP route matches a connection, and why the other routes do not.
 
+use gateway_routes::{
+    CompiledConfig,
+    tcp::{self, CompiledTcpRoute},
+};
 use model::{
     HostPattern,
     api::{TcpCandidate, TcpExplainRequest, TcpExplanation},
     tcp_route::PROXY_TLS,
 };
 
-use crate::compiled::{
-    CompiledConfig,
-    tcp::{self, CompiledTcpRoute},
-};
-
 /// The maximum number of candidates in a response.
 const CANDIDATES_MAX: usize = 100;
 
-impl CompiledConfig {
-    /// Explains how a connection is routed. It checks every TCP route, so it is too slow for
-    /// traffic.
-    pub fn explain_tcp(&self, request: &TcpExplainRequest) -> TcpExplanation {
-        let listener = request.listener.as_deref().unwrap_or(PROXY_TLS);
-        let host = request.host.as_deref().map(tcp::normalise_host);
-        let routes = self.tcp.for_listener(listener);
-        let is_tls = listener == PROXY_TLS;
-        let route = if is_tls {
-            self.tcp
-                .for_tls(host.as_deref(), &self.certificates, &self.router)
+/// Explains how a connection is routed. It checks every TCP route, so it is too slow for
+/// traffic.
+pub(crate) fn explain_tcp(
+    compiled: &CompiledConfig,
+    request: &TcpExplainRequest,
+) -> TcpExplanation {
+    let listener = request.listener.as_deref().unwrap_or(PROXY_TLS);
+    let host = request.host.as_deref().map(tcp::normalise_host);
+    let routes = compiled.tcp.for_listener(listener);
+    let is_tls = listener == PROXY_TLS;
+    let route = if is_tls {
+        compiled
+            .tcp
+            .for_tls(host.as_deref(), &compiled.certificates, &compiled.router)
+    } else {
+        routes.and_then(|routes| routes.for_host(host.as_deref()))
+    };
+    let action = match route {
+        Some(route) => route.to.describe(),
+        None if !is_tls => "close: no TCP route matches".to_owned(),
+        None if compiled.certificates.has_any_for(host.as_deref()) => {
+            "terminate TLS, and use the HTTP routes for its requests".to_owned()
+        }
+        None => "refuse: no TCP route and no certificate match the host".to_owned(),
+    };
+
+    let (candidates, candidates_left_out) = tcp_candidates(
+        compiled,
+        listener,
+        host.as_deref(),
+        route.map(|route| &**route),
+    );
+    TcpExplanation {
+        revision: compiled.revision(),
+        has_listener: compiled.has_listener(listener),
+        reads_hello: is_tls || routes.is_some_and(|routes| routes.reads_hello()),
+        route: route.map(|route| route.name.clone()),
+        action,
+        candidates,
+        candidates_left_out,
+        listener: listener.to_owned(),
+        host,
+    }
+}
+
+/// Returns the first candidates in order of precedence, and the number of omitted ones.
+fn tcp_candidates(
+    compiled: &CompiledConfig,
+    listener: &str,
+    host: Option<&str>,
+    winner: Option<&CompiledTcpRoute>,
+) -> (Vec<TcpCandidate>, usize) {
+    let mut patterns = Vec::new();
+    for route in compiled.tcp.all() {
+        if route.spec.listener_names().any(|name| name == listener) {
+            patterns.extend(route.spec.host_patterns().map(|pattern| (pattern, route)));
+        }
+    }
+
+    // Matching patterns first: the exact one, then wildcards by length, then `*`.
+    let rank = |pattern: &str| {
+        (
+            !pattern_matches(pattern, host),
+            std::cmp::Reverse(HostPattern::new(pattern).specificity()),
+        )
+    };
+    patterns.sort_by_key(|&(pattern, route)| (rank(pattern), route.rank()));
+
+    let left_out = patterns.len().saturating_sub(CANDIDATES_MAX);
+    patterns.truncate(CANDIDATES_MAX);
+
+    let mut is_winner_listed = false;
+    let mut candidates = Vec::new();
+    for (pattern, route) in patterns {
+        let failed = if !pattern_matches(pattern, host) {
+            let host = host.unwrap_or("none");
+            Some(format!("host: want {pattern}, have {host}"))
+        } else if !route.is_attached(host.unwrap_or_default()) {
+            Some("not attached to a Gateway's listener that owns the host".to_owned())
+        } else if !route.may_take(host.unwrap_or_default(), &compiled.router) {
+            Some("its namespace does not own all requests for the host".to_owned())
+        } else if !is_winner_listed && winner.is_some_and(|winner| winner.name == route.name) {
+            is_winner_listed = true;
+            None
         } else {
-            routes.and_then(|routes| routes.for_host(host.as_deref()))
+            Some(match winner {
+                Some(winner) if is_winner_listed => format!("outranked by {}", winner.name),
+                _ if route.spec.kubernetes.is_some() => {
+                    "a certificate or an HTTP route has the host".to_owned()
+                }
+                _ => "a certificate matches the host more exactly".to_owned(),
+            })
         };
-        let action = match route {
-            Some(route) => route.to.describe(),
-            None if !is_tls => "close: no TCP route matches".to_owned(),
-            None if self.certificates.has_any_for(host.as_deref()) => {
-                "terminate TLS, and use the HTTP routes for its requests".to_owned()
-            }
-            None => "refuse: no TCP route and no certificate match the host".to_owned(),
-        };
-
-        let (candidates, candidates_left_out) =
-            self.tcp_candidates(listener, host.as_deref(), route.map(|route| &**route));
-        TcpExplanation {
-            revision: self.revision(),
-            has_listener: self.has_listener(listener),
-            reads_hello: is_tls || routes.is_some_and(|routes| routes.reads_hello()),
-            route: route.map(|route| route.name.clone()),
-            action,
-            candidates,
-            candidates_left_out,
-            listener: listener.to_owned(),
-            host,
-        }
+        candidates.push(TcpCandidate {
+            route: route.name.clone(),
+            host: pattern.to_owned(),
+            failed,
+        });
     }
-
-    /// Returns the first candidates in order of precedence, and the number of omitted ones.
-    fn tcp_candidates(
-        &self,
-        listener: &str,
-        host: Option<&str>,
-        winner: Option<&CompiledTcpRoute>,
-    ) -> (Vec<TcpCandidate>, usize) {
-        let mut patterns = Vec::new();
-        for route in self.tcp.all() {
-            if route.spec.listener_names().any(|name| name == listener) {
-                patterns.extend(route.spec.host_patterns().map(|pattern| (pattern, route)));
-            }
-        }
-
-        // Matching patterns first: the exact one, then wildcards by length, then `*`.
-        let rank = |pattern: &str| {
-            (
-                !pattern_matches(pattern, host),
-                std::cmp::Reverse(HostPattern::new(pattern).specificity()),
-            )
-        };
-        patterns.sort_by_key(|&(pattern, route)| (rank(pattern), route.rank()));
-
-        let left_out = patterns.len().saturating_sub(CANDIDATES_MAX);
-        patterns.truncate(CANDIDATES_MAX);
-
-        let mut is_winner_listed = false;
-        let mut candidates = Vec::new();
-        for (pattern, route) in patterns {
-            let failed = if !pattern_matches(pattern, host) {
-                let host = host.unwrap_or("none");
-                Some(format!("host: want {pattern}, have {host}"))
-            } else if !route.is_attached(host.unwrap_or_default()) {
-                Some("not attached to a Gateway's listener that owns the host".to_owned())
-            } else if !route.may_take(host.unwrap_or_default(), &self.router) {
-                Some("its namespace does not own all requests for the host".to_owned())
-            } else if !is_winner_listed && winner.is_some_and(|winner| winner.name == route.name) {
-                is_winner_listed = true;
-                None
-            } else {
-                Some(match winner {
-                    Some(winner) if is_winner_listed => format!("outranked by {}", winner.name),
-                    _ if route.spec.kubernetes.is_some() => {
-                        "a certificate or an HTTP route has the host".to_owned()
-                    }
-                    _ => "a certificate matches the host more exactly".to_owned(),
-                })
-            };
-            candidates.push(TcpCandidate {
-                route: route.name.clone(),
-                host: pattern.to_owned(),
-                failed,
-            });
-        }
-        (candidates, left_out)
-    }
+    (candidates, left_out)
 }
 
 /// True if the pattern matches this host.
@@ -154,17 +159,22 @@ mod tests {
             serde_json::json!({"chain": made.cert.pem(), "key": made.signing_key.serialize_pem()});
         put(Kind::Certificate, "c", &certificate.to_string());
         config.revision = Revision(3);
-        CompiledConfig::empty().install(&config).unwrap()
+        CompiledConfig::new(policies_standard::standard())
+            .install(&config)
+            .unwrap()
     }
 
     #[test]
     fn each_rejected_candidate_has_a_reason() {
         let compiled = compiled_config();
         let explain = |listener: Option<&str>, host: Option<&str>| {
-            compiled.explain_tcp(&TcpExplainRequest {
-                listener: listener.map(str::to_owned),
-                host: host.map(str::to_owned),
-            })
+            explain_tcp(
+                &compiled,
+                &TcpExplainRequest {
+                    listener: listener.map(str::to_owned),
+                    host: host.map(str::to_owned),
+                },
+            )
         };
         let route =
             |explanation: &TcpExplanation| explanation.route.as_ref().map(|name| name.to_string());

@@ -3,13 +3,11 @@
 use std::{rc::Rc, sync::Arc, time::Instant};
 
 use gateway_core::{client::connection::Connection, observe::metrics::End};
+use gateway_routes::tcp::{CompiledTcpRoute, TcpRouteCounts};
 use model::Name;
 use upstream::forward::stream::ConnectionRecord;
 
-use crate::{
-    compiled::tcp::{CompiledTcpRoute, TcpRouteCounts},
-    proxy::services::Services,
-};
+use crate::proxy::services::Services;
 
 /// A TCP connection that is being forwarded. Dropping it records the end of the connection.
 pub(crate) struct TcpSession {

@@ -36,7 +36,7 @@ pub(super) fn run(bench: &Bench) {
     };
     bench.measure("check a new route", || {
         assert!(model::check::check(&config, &change, &policies_standard::standard()).is_empty());
-        assert!(gateway_proxy::check(&policies_standard::standard(), &config, &change).is_empty());
+        assert!(gateway_check::check(&policies_standard::standard(), &config, &change).is_empty());
     });
     put(&mut config, Kind::Route, "added", &added);
     bench.measure("install a new route", || {

@@ -29,7 +29,7 @@ pub(super) fn create(backend: SocketAddr, syslog: SocketAddr) -> Config {
             doc: document::canonical(&spec),
         }));
     assert_eq!(
-        gateway_proxy::check(&policies_standard::standard(), &config, &change),
+        gateway_check::check(&policies_standard::standard(), &config, &change),
         []
     );
     config.apply(&change);

@@ -1,0 +1,280 @@
+//! Says what a change would do: which recent requests get another route, which requests lose a
+//! protection, and what else deserves a warning.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gateway_core::{message::matcher::Head, observe::samples::RecentRequest};
+use gateway_routes::{CompiledConfig, teams::visible_name};
+use model::{
+    Config, Kind, Name, Op, Visibility,
+    api::{LossCause, LossKind, Reroute, Unprotected},
+};
+
+use crate::{
+    protection::{
+        losses::{self, PAIRS_MAX, View},
+        moves::Moves,
+    },
+    warnings::{self, restarted_quotas},
+};
+
+/// The maximum number of example requests for each pair.
+const EXAMPLES_MAX: usize = 3;
+
+/// What a change would do. The lists of requests have the most frequent first.
+#[derive(Debug, Default, PartialEq)]
+pub struct Effects {
+    /// The recent requests that would get another route.
+    pub reroutes: Vec<Reroute>,
+    /// The requests that would lose a protection.
+    pub unprotected: Vec<Unprotected>,
+    /// The warnings, the most important first.
+    pub warnings: Vec<String>,
+}
+
+/// Returns the effects of the valid `ops`, which turn `before` into `after`. It counts only the
+/// visible recent `requests`, and hides the names of other objects.
+///
+/// Only the routes and policies that differ from this compiled config are compiled. Nothing is
+/// started.
+pub fn effects(
+    compiled: &CompiledConfig,
+    visibility: &Visibility,
+    before: &Config,
+    after: &Config,
+    ops: &[Op],
+    requests: &[RecentRequest],
+) -> Effects {
+    let [old_compiled, new_compiled] =
+        [before, after].map(|config| compiled.with_routes_of(config));
+    let old = View::new(&old_compiled, ops);
+    let mut new = View::new(&new_compiled, ops);
+    new.affected = new.affected.with_routes_moved_by_teams(before);
+    let moves = Moves::new(&old, &new);
+
+    let mut selection = warnings::select(&new, ops);
+    let mut others = BTreeSet::from_iter(moves.heirs());
+    if new.mtls.is_some() && ops.iter().any(|op| op.kind() == Kind::Certificate) {
+        others.extend(after.routes.keys());
+    }
+    others.retain(|name| selection.insert((Kind::Route, name)));
+    let mut gaps = new.find_gaps(&selection);
+
+    // A gap that the old config had too is no loss by this change, unless it grows.
+    let old_gaps = if gaps.is_empty() {
+        Vec::new()
+    } else {
+        old.find_gaps(&selection)
+    };
+    let known: BTreeSet<_> = old_gaps.iter().flat_map(identities).collect();
+    let is_new = |gap: &Unprotected| {
+        identities(gap).any(|identity| !known.contains(&identity))
+            || (gap.cause == LossCause::Overlap && moves.uncovers(gap))
+    };
+    let is_changed =
+        |name: &Name| selection.contains(&(Kind::Route, name)) && !others.contains(name);
+    gaps.retain(|gap| is_new(gap) || is_changed(&gap.from) || is_changed(&gap.to));
+
+    let mut report = Report::new(visibility, &old, &new, requests);
+    let new_gaps = gaps.iter().filter(|gap| is_new(gap)).cloned();
+    for loss in moves.find_losses().into_iter().chain(new_gaps) {
+        report.add_loss(loss, None);
+    }
+    let restarts = restarted_quotas::warnings(&old.affected, &new.affected, ops, visibility);
+    Effects {
+        warnings: warnings::all_warnings(compiled, &new, ops, gaps, restarts, visibility),
+        ..report.into_effects()
+    }
+}
+
+/// Returns the recent requests that get different routes in two configs.
+pub fn reroutes(
+    compiled: &CompiledConfig,
+    before: &Config,
+    after: &Config,
+    requests: &[RecentRequest],
+) -> Vec<Reroute> {
+    let versions = [before, after].map(|config| compiled.with_routes_of(config));
+    let [old, new] = versions.each_ref().map(|compiled| View::new(compiled, &[]));
+    Report::new(&Visibility::ALL, &old, &new, requests)
+        .into_effects()
+        .reroutes
+}
+
+/// Returns a value for each protection that a gap lacks, which is the same in all configs.
+fn identities(gap: &Unprotected) -> impl Iterator<Item = (LossKind, [Option<Name>; 3])> {
+    // For a bypass, the guarded route is only an example.
+    let from = (gap.cause == LossCause::Overlap).then_some(&gap.from);
+    let policies = gap.policies.iter().cloned().map(Some).chain([None]);
+    policies.map(move |policy| (gap.kind, [from.cloned(), Some(gap.to.clone()), policy]))
+}
+
+/// The differences between two configs, by old and new route.
+struct Report<'s> {
+    visibility: &'s Visibility,
+    /// The weight of all visible requests.
+    sampled_weight: f64,
+    /// `None` stands for no route.
+    rerouted: BTreeMap<(Option<Name>, Option<Name>), Tally>,
+    unprotected: BTreeMap<(Name, Name, LossKind), (Unprotected, Tally)>,
+}
+
+impl<'s> Report<'s> {
+    /// Routes the recent requests by both configs.
+    fn new(
+        visibility: &'s Visibility,
+        old: &View<'_>,
+        new: &View<'_>,
+        requests: &[RecentRequest],
+    ) -> Self {
+        let mut report = Self {
+            visibility,
+            sampled_weight: 0.0,
+            rerouted: BTreeMap::new(),
+            unprotected: BTreeMap::new(),
+        };
+        for request in requests {
+            if visibility.is_all()
+                || request.with_head(|head| old.compiled.is_visible(head, visibility)) == Some(true)
+            {
+                report.sampled_weight += request.weight();
+                request.with_head(|head| report.compare(old, new, head, request));
+            }
+        }
+        report
+    }
+
+    fn compare(
+        &mut self,
+        old: &View<'_>,
+        new: &View<'_>,
+        head: &Head<'_>,
+        request: &RecentRequest,
+    ) {
+        let routes = [old, new].map(|view| view.compiled.matched(head));
+        let names = routes.map(|matched| Some(&matched?.route.name));
+        // A team gets no real requests that the route of another owner may have served.
+        let is_shown = names
+            .iter()
+            .flatten()
+            .all(|name| self.visibility.includes(name.as_str()));
+        let sample = Sample { request, is_shown };
+
+        let [from, to] = names.map(|name| Some(visible_name(name?, self.visibility)));
+        if from != to {
+            self.rerouted.entry((from, to)).or_default().add(sample);
+        }
+        if let [Some(from), Some(to)] = routes
+            && let Some(mut loss) = old
+                .routed(head.host, from)
+                .loss_with_example(new.routed(head.host, to), head)
+        {
+            loss.examples.clear();
+            self.add_loss(loss, Some(sample));
+        }
+    }
+
+    fn add_loss(&mut self, loss: Unprotected, sample: Option<Sample<'_>>) {
+        let Some(loss) = losses::visible(loss, self.visibility) else {
+            return;
+        };
+        let key = (loss.from.clone(), loss.to.clone(), loss.kind);
+        let (merged, tally) = self
+            .unprotected
+            .entry(key)
+            .or_insert_with(|| (loss.clone(), Tally::default()));
+        if merged.cause == loss.cause {
+            merged.policies.extend(loss.policies);
+            merged.policies.sort();
+            merged.policies.dedup();
+            merged.examples.extend(loss.examples);
+            merged.examples.dedup();
+        }
+        if let Some(sample) = sample {
+            tally.add(sample);
+        }
+    }
+
+    fn into_effects(self) -> Effects {
+        let total = self.sampled_weight;
+        let reroutes = self
+            .rerouted
+            .into_iter()
+            .map(|((from, to), tally)| Reroute {
+                samples: tally.samples,
+                share: tally.share(total),
+                examples: tally.into_examples(Vec::new()),
+                from,
+                to,
+            });
+        let unprotected = self
+            .unprotected
+            .into_values()
+            .map(|(loss, tally)| Unprotected {
+                share: tally.share(total),
+                examples: tally.into_examples(loss.examples),
+                ..loss
+            });
+        Effects {
+            reroutes: most_frequent(reroutes.collect(), |pair| pair.share),
+            unprotected: most_frequent(unprotected.collect(), |pair| pair.share),
+            warnings: Vec::new(),
+        }
+    }
+}
+
+/// Returns the [`PAIRS_MAX`] entries with the largest share, in descending order.
+fn most_frequent<T>(mut pairs: Vec<T>, share: fn(&T) -> f64) -> Vec<T> {
+    pairs.sort_by(|a, b| share(b).total_cmp(&share(a)));
+    pairs.truncate(PAIRS_MAX);
+    pairs
+}
+
+#[derive(Clone, Copy)]
+struct Sample<'r> {
+    request: &'r RecentRequest,
+    /// True if the request may serve as an example.
+    is_shown: bool,
+}
+
+/// The recent requests of one pair of routes.
+#[derive(Default)]
+struct Tally {
+    samples: usize,
+    weight: f64,
+    /// The weight of each description of a request.
+    descriptions: BTreeMap<String, f64>,
+}
+
+impl Tally {
+    fn add(&mut self, Sample { request, is_shown }: Sample<'_>) {
+        self.samples += 1;
+        self.weight += request.weight();
+        if is_shown {
+            *self.descriptions.entry(request.describe()).or_default() += request.weight();
+        }
+    }
+
+    /// Returns the fraction of the weight `total` that these requests have.
+    fn share(&self, total: f64) -> f64 {
+        if total > 0.0 {
+            self.weight / total
+        } else {
+            0.0
+        }
+    }
+
+    /// Returns the descriptions of the most frequent requests, and then the invented ones.
+    fn into_examples(self, mut invented: Vec<String>) -> Vec<String> {
+        invented.retain(|example| !self.descriptions.contains_key(example));
+        most_frequent(Vec::from_iter(self.descriptions), |(_, weight)| *weight)
+            .into_iter()
+            .map(|(description, _)| description)
+            .chain(invented)
+            .take(EXAMPLES_MAX)
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,32 @@
+//! Judges a change of the config before it is made. No request runs this code.
+//!
+//! The modules are layers, from top to bottom:
+//!
+//! | module | finds |
+//! |---|---|
+//! | `effects` | all that a valid change does: the result of a plan |
+//! | `warnings` | what is only useless or slow |
+//! | `protection` | the requests that get past a protection |
+//! | `errors` | what makes a change invalid |
+//! | `search` | a request that some matches take, and others don't |
+//! | `affected` | the routes that a change concerns |
+
+#![warn(clippy::too_many_lines)]
+
+mod affected;
+mod effects;
+mod errors;
+mod protection;
+mod search;
+mod warnings;
+
+pub use effects::{Effects, effects, reroutes};
+pub use errors::{
+    Input, certificates::certificate_warnings, check, check_applied, takeovers::is_takeover,
+};
+pub use protection::losses::unprotected;
+pub use warnings::{
+    lost_hosts::{UncoveredHost, lost_hosts},
+    unreachable::lost_requests,
+    warnings,
+};

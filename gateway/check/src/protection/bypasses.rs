@@ -1,0 +1,403 @@
+//! Finds bypasses of requirements: two requests that reach the same path of the same target, of
+//! which only one gets a required policy.
+//!
+//! An [`UpstreamMapping`] is one match of a route, combined with one of its upstreams. For each
+//! target, the search picks the paths at which policies can change, invents a request (a [`Probe`])
+//! for each mapping to such a path, and compares the policies of these requests. A *guarded* probe
+//! gets the policy, and an *open* one does not.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use gateway_core::message::matcher::Head;
+use gateway_routes::{CompiledConfig, Matched};
+use http::Method;
+use model::{
+    Config, HostPattern, Kind, Name, Owner,
+    api::{LossCause, LossKind, Unprotected},
+    cluster::Role,
+    drain::canonical_address,
+};
+
+use super::losses::{Selection, View};
+use crate::{
+    affected::hosts_to_examine,
+    search::{
+        Search,
+        invented::{self, ConditionValues, example_host, meet_conditions},
+        upstream_mapping::{UpstreamMapping, target_paths},
+    },
+};
+
+/// The cost of a mapping or a probe, in the steps of a [`Search`].
+const STEPS_PER_PROBE: usize = 25;
+/// For each path and policy, at most this many requests that need it are compared with the others.
+const GUARDED_MAX: usize = 8;
+/// The methods that are tried for a match without methods, because other routes may take some.
+static METHODS: [Method; 5] = [
+    Method::GET,
+    Method::POST,
+    Method::PUT,
+    Method::PATCH,
+    Method::DELETE,
+];
+
+/// An invented request that uses a mapping.
+struct Probe<'p> {
+    mapping: &'p UpstreamMapping<'p>,
+    matched: Matched<'p>,
+    /// The request for messages, as `GET api.example/admin`.
+    request: String,
+    /// The same with its headers and parameters.
+    example: String,
+    /// An exact name or a wildcard. Empty stands for all other hosts.
+    host: &'p str,
+    path: String,
+}
+
+/// Returns an example for each route that gets around a requirement, if a route or an upstream
+/// is selected.
+pub(crate) fn find(
+    view: &View<'_>,
+    selection: &Selection<'_>,
+    search: &Search<'_>,
+) -> Vec<Unprotected> {
+    let compiled = view.compiled;
+    let config = &compiled.config;
+    if !has_avoidable_requirement(config) {
+        return Vec::new();
+    }
+
+    let is_new = &|kind: Kind, name: &Name| selection.contains(&(kind, name));
+    let all_mappings = UpstreamMapping::by_upstream(compiled, is_new);
+    let tcp_routes = tcp_routes_by_upstream(config);
+    let prefixes = requirement_prefixes(config);
+
+    let mut report = Report {
+        view,
+        is_new,
+        losses: BTreeMap::new(),
+    };
+    for upstreams in upstreams_by_target(config) {
+        let tcp_route = upstreams
+            .iter()
+            .find_map(|name| tcp_routes.get(name).copied());
+        let is_tcp_new = tcp_route.is_some_and(|name| is_new(Kind::TcpRoute, name));
+        let is_touched = |mapping: &UpstreamMapping<'_>| is_tcp_new || mapping.is_new;
+        let mappings_to_target = upstreams
+            .iter()
+            .filter_map(|name| all_mappings.get(name))
+            .flatten();
+        if !mappings_to_target.clone().any(is_touched) {
+            continue;
+        }
+
+        let mut by_start = BTreeMap::<&str, Vec<&UpstreamMapping<'_>>>::new();
+        for mapping in mappings_to_target.clone() {
+            by_start.entry(mapping.start()).or_default().push(mapping);
+        }
+        for path in target_paths(mappings_to_target, &prefixes) {
+            let mut mappings_to_path = segment_prefixes(&path)
+                .filter_map(|start| by_start.get(start))
+                .flatten()
+                .copied();
+            let mut probes = Vec::new();
+            if mappings_to_path.clone().any(is_touched) {
+                probes.extend(
+                    mappings_to_path
+                        .clone()
+                        .flat_map(|mapping| invent_probes(compiled, mapping, &path)),
+                );
+            }
+            // Changed mappings come first, because `compare` looks only at the first guarded
+            // probes.
+            probes.sort_by_key(|probe| !probe.mapping.is_new);
+            report.compare(&probes, &path, tcp_route);
+
+            let steps = STEPS_PER_PROBE * (mappings_to_path.clone().count() + probes.len());
+            if let Some(mapping) = mappings_to_path.next()
+                && !search.spend(mapping.matched.route, steps)
+            {
+                return report.losses.into_values().collect();
+            }
+        }
+    }
+    report.losses.into_values().collect()
+}
+
+/// True if a route could get around a requirement. Only TCP routes get around a requirement that
+/// holds for all requests.
+fn has_avoidable_requirement(config: &Config) -> bool {
+    let has_tcp_routes = !config.tcp_routes.is_empty();
+    config
+        .requirements
+        .values()
+        .any(|entry| has_tcp_routes || entry.spec.listed_host_prefixes().next().is_some())
+}
+
+/// Returns the path prefixes that requirements name, and the empty prefix for the root.
+fn requirement_prefixes(config: &Config) -> BTreeSet<&str> {
+    config
+        .requirements
+        .values()
+        .flat_map(|entry| entry.spec.listed_host_prefixes())
+        .map(|host_prefix| host_prefix.prefix)
+        .chain([""])
+        .collect()
+}
+
+/// Returns the prefixes of a path that end with a whole segment: `""`, `/a` and `/a/b` for
+/// `/a/b`.
+fn segment_prefixes(path: &str) -> impl Iterator<Item = &str> + Clone {
+    path.match_indices('/')
+        .map(move |(end, _)| &path[..end])
+        .chain([path])
+}
+
+/// Returns one TCP route for each upstream that has any.
+fn tcp_routes_by_upstream(config: &Config) -> BTreeMap<&Name, &Name> {
+    let mut routes = BTreeMap::new();
+    for (name, entry) in &config.tcp_routes {
+        for (upstream, _) in entry.spec.weighted_upstreams() {
+            routes.insert(upstream, name);
+        }
+    }
+    routes
+}
+
+/// Returns the distinct groups of upstreams that share a target.
+fn upstreams_by_target(config: &Config) -> BTreeSet<Vec<&Name>> {
+    let mut by_target = BTreeMap::<String, Vec<&Name>>::new();
+    for (name, entry) in &config.upstreams {
+        for target in &entry.spec.targets {
+            let key = match (&target.address, target.service_query()) {
+                (Some(address), _) => canonical_address(address),
+                (None, Some(query)) => query.to_string(),
+                // Hosts register themselves for one upstream.
+                (None, None) => format!("registered for {name}"),
+            };
+            by_target.entry(key).or_default().push(name);
+        }
+    }
+    by_target.into_values().collect()
+}
+
+/// Collects the results of a search.
+struct Report<'r> {
+    view: &'r View<'r>,
+    is_new: &'r dyn Fn(Kind, &Name) -> bool,
+    /// The first loss for each pair of a requirement and a route.
+    losses: BTreeMap<(Name, Name), Unprotected>,
+}
+
+impl Report<'_> {
+    /// Compares the requests that reach one path of a target. `tcp_route` leads to the same target.
+    fn compare(&mut self, probes: &[Probe<'_>], path: &str, tcp_route: Option<&Name>) {
+        let view = self.view;
+        for ((requirement, policy), guarded) in by_required_policy(view.compiled, probes) {
+            let describe = |guarded: &Probe<'_>, subject: &str| {
+                let Probe {
+                    mapping, request, ..
+                } = guarded;
+                format!(
+                    "requirement {requirement}: {subject} reaches {path} of upstream {} without \
+                     policy {policy}, which {request} needs",
+                    mapping.upstream
+                )
+            };
+            let mut add = |guarded: &Probe<'_>,
+                           to: &Name,
+                           message: String,
+                           advice: &str,
+                           examples| {
+                let loss = Unprotected {
+                    policies: vec![policy.clone()],
+                    examples,
+                    ..Unprotected::new(&guarded.mapping.matched.route.name, to, LossKind::Policy)
+                };
+                let entry = self.losses.entry((requirement.clone(), to.clone()));
+                entry.or_insert(loss.explained(LossCause::Bypass, message, advice));
+            };
+
+            // A TCP route runs no policies, so it bypasses every guarded probe.
+            if let Some(route) = tcp_route
+                && ((self.is_new)(Kind::TcpRoute, route) || guarded[0].mapping.is_new)
+            {
+                let message = describe(guarded[0], &format!("TCP route {route}"));
+                add(
+                    guarded[0],
+                    route,
+                    message,
+                    "use an HTTP route instead",
+                    Vec::new(),
+                );
+            }
+
+            for open in probes.iter().filter(|probe| !probe.matched.runs(policy)) {
+                let Probe {
+                    matched,
+                    request,
+                    host,
+                    path: client_path,
+                    ..
+                } = open;
+                let bypassed = guarded
+                    .iter()
+                    .take(GUARDED_MAX)
+                    .filter(|probe| open.mapping.is_new || probe.mapping.is_new)
+                    .find(|probe| !is_deliberate(open.mapping, probe.mapping));
+                if let Some(bypassed) = bypassed
+                    && !view.routed(host, *matched).has_policy(view, policy)
+                {
+                    let route = &matched.route.name;
+                    if is_foreign_path(view.compiled, [bypassed, open], path) {
+                        let message = format!(
+                            "requirement {requirement}: route {route} reaches paths of upstream \
+                             {} without policy {policy}, which they need on route {}",
+                            bypassed.mapping.upstream, bypassed.matched.route.name
+                        );
+                        let advice = "let the requirement cover the route, or narrow the route";
+                        add(bypassed, route, message, advice, Vec::new());
+                        continue;
+                    }
+
+                    let conditions = matched.route.matches[matched.index].describe(Role::Viewer);
+                    let subject = format!("{request} (route {route}, {conditions})");
+                    let advice = format!(
+                        "let the requirement cover {host}{client_path}, or narrow the route"
+                    );
+                    add(
+                        bypassed,
+                        route,
+                        describe(bypassed, &subject),
+                        &advice,
+                        vec![open.example.clone()],
+                    );
+                }
+            }
+        }
+    }
+}
+
+/// True if both probes take routes of one team, and their path at the target comes from neither
+/// these routes nor the team's host prefixes. It is then the path of a route or a requirement that
+/// the team can't read.
+fn is_foreign_path(compiled: &CompiledConfig, probes: [&Probe<'_>; 2], path: &str) -> bool {
+    let [team, other_team] = probes.map(|probe| probe.matched.route.team());
+    if team.is_none() || team != other_team {
+        return false;
+    }
+
+    let mut prefixes = BTreeSet::from([""]);
+    let requirements = compiled.config.requirements.values();
+    for host_prefix in requirements.flat_map(|entry| entry.spec.listed_host_prefixes()) {
+        let is_own = probes.iter().any(|probe| {
+            HostPattern::new(host_prefix.host).contains(probe.host)
+                && compiled.router.owner_of(probe.host, host_prefix.prefix)
+                    == Owner::from_team(team)
+        });
+        if is_own {
+            prefixes.insert(host_prefix.prefix);
+        }
+    }
+    let mappings = probes.iter().map(|probe| probe.mapping);
+    !target_paths(mappings, &prefixes).contains(path)
+}
+
+/// Invents a request for each host on which this mapping leads to a path of the target.
+fn invent_probes<'p>(
+    compiled: &'p CompiledConfig,
+    mapping: &'p UpstreamMapping<'p>,
+    target_path: &str,
+) -> Vec<Probe<'p>> {
+    let Some(path) = mapping.client_path(target_path) else {
+        return Vec::new();
+    };
+    let Matched { route, index, .. } = mapping.matched;
+    let listed_methods = route.matches[index].methods();
+    let methods = if listed_methods.is_empty() {
+        &METHODS[..]
+    } else {
+        listed_methods
+    };
+    let Some(ConditionValues {
+        headers,
+        query,
+        arrival,
+    }) = meet_conditions(mapping.matcher)
+    else {
+        return Vec::new();
+    };
+    let mut hosts = hosts_to_examine(&compiled.config, &route.name, mapping.spec);
+    hosts.retain(|host| {
+        route
+            .hosts()
+            .any(|pattern| HostPattern::new(pattern).contains(host))
+    });
+    hosts.retain(|host| route.serves(compiled.router.owner_of(host, &path)));
+
+    let mut probes = Vec::new();
+    for host in hosts {
+        let name = example_host(host);
+        probes.extend(methods.iter().find_map(|method| {
+            let head = Head {
+                method,
+                host: &name,
+                path: &path,
+                query: Some(&query),
+                headers: &headers,
+                arrival,
+            };
+            let matched = compiled.matched(&head)?;
+            let uses_mapping = Arc::ptr_eq(matched.route, route) && matched.index == index;
+            uses_mapping.then(|| Probe {
+                mapping,
+                matched,
+                request: format!("{method} {name}{path}"),
+                example: invented::describe(&head),
+                host,
+                path: path.clone(),
+            })
+        }));
+    }
+    probes
+}
+
+/// Groups the requests that need a policy by the requirement and the policy.
+fn by_required_policy<'p>(
+    compiled: &CompiledConfig,
+    probes: &'p [Probe<'p>],
+) -> BTreeMap<(Name, &'p Name), Vec<&'p Probe<'p>>> {
+    let mut required = BTreeMap::<_, Vec<_>>::new();
+    for probe in probes.iter().filter(|probe| probe.mapping.is_forwarded) {
+        for policy in compiled
+            .protections(probe.matched)
+            .filter_map(|own| own.policy)
+        {
+            if let Some(name) = compiled.required_by(probe.matched, policy, probe.host, &probe.path)
+            {
+                required.entry((name, policy)).or_default().push(probe);
+            }
+        }
+    }
+    required
+}
+
+/// True if the config shows that `open` is meant to pass without a policy that `guarded` needs:
+/// the target gets different `Host` headers, or the mappings have no method in common.
+fn is_deliberate(open: &UpstreamMapping<'_>, guarded: &UpstreamMapping<'_>) -> bool {
+    let is_other_site = open.host.is_some() && guarded.host.is_some() && open.host != guarded.host;
+    let open_methods = &open.matcher.methods;
+    let guarded_methods = &guarded.matcher.methods;
+    let has_disjoint_methods = !open_methods.is_empty()
+        && !guarded_methods.is_empty()
+        && !open_methods
+            .iter()
+            .any(|method| guarded_methods.contains(method));
+    is_other_site || (has_disjoint_methods && open.is_forwarded)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,261 @@
+//! Decides whether a request loses a protection. The searches only supply pairs of routed requests:
+//! a *guarded* one, and an *open* one that may get past its protections.
+
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use gateway_core::message::matcher::Head;
+use gateway_routes::{CompiledConfig, Matched, route::PolicyKinds, teams::visible_name};
+use model::{
+    HostPattern, Kind, Name, Op, Visibility,
+    api::{LossCause, LossKind, Unprotected},
+    route::Scheme,
+};
+
+use super::{bypasses, operations, outranked, replacements, wider_routes};
+use crate::{
+    affected::Affected,
+    errors::certificates::{has_mtls, hosts::Hosts},
+    search::{Search, host_match::HostMatch, invented},
+};
+
+/// The maximum number of (old route, new route) pairs in each list of a report.
+pub(crate) const PAIRS_MAX: usize = 100;
+
+/// The objects whose problems are reported.
+pub(crate) type Selection<'n> = BTreeSet<(Kind, &'n Name)>;
+
+/// One version of the config.
+pub(crate) struct View<'p> {
+    /// Only its routes and its config belong to this version.
+    pub(crate) compiled: &'p CompiledConfig,
+    pub(crate) affected: Affected<'p>,
+    /// The certificates, if any of them has mTLS.
+    pub(crate) mtls: Option<Hosts<'p>>,
+    /// A cache of the policies to which a policy delegates.
+    pub(crate) members: RefCell<BTreeMap<Name, Vec<Name>>>,
+}
+
+/// A request that one version of the config has routed.
+#[derive(Clone, Copy)]
+pub(crate) struct Routed<'v> {
+    view: &'v View<'v>,
+    host: &'v str,
+    matched: Matched<'v>,
+}
+
+/// Returns the requests that get past a protection which the config states.
+pub fn unprotected(compiled: &CompiledConfig) -> Vec<Unprotected> {
+    let routes = compiled.routes.keys().map(|name| (Kind::Route, name));
+    View::new(compiled, &[]).find_gaps(&routes.collect())
+}
+
+impl<'p> View<'p> {
+    /// The compiled policies of `compiled` are reused, unless `ops` change them.
+    pub(crate) fn new(compiled: &'p CompiledConfig, ops: &[Op]) -> Self {
+        let config = &compiled.config;
+        Self {
+            compiled,
+            affected: Affected::new(
+                PolicyKinds::new(&compiled.catalog, config),
+                ops,
+                Some(compiled),
+            ),
+            mtls: has_mtls(config).then(|| Hosts::new(config)),
+            members: RefCell::default(),
+        }
+    }
+
+    pub(crate) fn routed<'v>(&'v self, host: &'v str, matched: Matched<'v>) -> Routed<'v> {
+        Routed {
+            view: self,
+            host,
+            matched,
+        }
+    }
+
+    /// Returns the host matches of the selected routes.
+    pub(crate) fn host_matches(&self, selection: &Selection<'_>) -> Vec<HostMatch<'p>> {
+        let names = selection.iter().filter(|(kind, _)| *kind == Kind::Route);
+        let routes = names.filter_map(|(_, name)| self.compiled.routes.get(*name));
+        routes
+            .flat_map(|route| HostMatch::list(self.compiled, route))
+            .collect()
+    }
+
+    /// Returns the ways in which the selected objects let requests past a protection that this
+    /// version states.
+    pub(crate) fn find_gaps(&self, selection: &Selection<'_>) -> Vec<Unprotected> {
+        let search = Search::new(&[&self.compiled.config], self.compiled.routes.len());
+        let mut gaps = bypasses::find(self, selection, &search);
+        gaps.extend(outranked::find(self, selection, &search));
+        gaps.extend(wider_routes::find(self, selection, &search));
+        gaps.extend(operations::find(self, selection));
+        gaps.extend(search.unfinished().as_ref().map(unfinished));
+        gaps
+    }
+
+    pub(crate) fn requires_certificate(&self, host: &str) -> bool {
+        self.mtls
+            .as_ref()
+            .is_some_and(|hosts| hosts.requiring(host).is_some())
+    }
+
+    /// True if `host` requires a client certificate here, and `other_host` of `other` lets in more
+    /// clients. New CAs of the same certificate are an edit, like new entries in a policy.
+    pub(crate) fn loses_mtls(&self, host: &str, other: &Self, other_host: &str) -> bool {
+        let Some(own) = self.mtls.as_ref().and_then(|hosts| hosts.requiring(host)) else {
+            return false;
+        };
+        let next = other
+            .mtls
+            .as_ref()
+            .and_then(|hosts| hosts.requiring(other_host));
+        next.is_none_or(|next| {
+            next.name != own.name && !next.authorities.is_subset(&own.authorities)
+        })
+    }
+}
+
+impl Routed<'_> {
+    /// Returns what a client avoids of this request's protections if it is served as `open`.
+    pub(crate) fn loss(self, open: Routed<'_>) -> Option<Unprotected> {
+        let route = open.matched.route;
+        let is_served = route.reaches_target()
+            || route
+                .fixed_status()
+                .is_some_and(|status| status.is_success());
+        if !is_served {
+            return None;
+        }
+
+        let mut is_refusal_lost = false;
+        let mut policies = Vec::new();
+        for protection in self.view.compiled.protections(self.matched) {
+            match protection.policy {
+                _ if !protection.is_certain => {}
+                None => is_refusal_lost = !self.is_fallback_beside(open),
+                Some(policy) if open.has_policy(self.view, policy) => {}
+                Some(policy) => policies.push(policy.clone()),
+            }
+        }
+
+        let kind = if is_refusal_lost {
+            LossKind::Refusal
+        } else if !policies.is_empty() {
+            LossKind::Policy
+        } else if self.view.loses_mtls(self.host, open.view, open.host) {
+            LossKind::Mtls
+        } else {
+            return None;
+        };
+        Some(Unprotected {
+            policies,
+            ..Unprotected::new(&self.matched.route.name, &route.name, kind)
+        })
+    }
+
+    /// True if the request gets this policy of `view`, or one that replaces it.
+    pub(crate) fn has_policy(self, view: &View<'_>, policy: &Name) -> bool {
+        let mut own = self.matched.policies();
+        own.any(|own| replacements::replaces(self.view, own, view, policy))
+    }
+
+    /// Like [`Self::loss`], with the open request as the example.
+    pub(crate) fn loss_with_example(
+        self,
+        open: Routed<'_>,
+        head: &Head<'_>,
+    ) -> Option<Unprotected> {
+        let needs_tls =
+            open.matched.route.https_redirect || open.view.requires_certificate(head.host);
+        if needs_tls && head.arrival.scheme(head.headers) == Scheme::Http {
+            return None;
+        }
+        let mut loss = self.loss(open)?;
+        loss.examples.push(invented::describe(head));
+        Some(loss)
+    }
+
+    /// True if this route is a fallback, also in the config of `open`. It is meant to lose requests.
+    fn is_fallback_beside(self, open: Routed<'_>) -> bool {
+        let Matched { route, index, .. } = self.matched;
+        route.name != open.matched.route.name
+            && HostMatch::list(self.view.compiled, route).any(|host_match| {
+                host_match.index == index
+                    && host_match.is_fallback()
+                    && HostPattern::new(host_match.host).contains(open.host)
+                    && host_match.counterpart(open.view.compiled).is_some()
+            })
+    }
+}
+
+/// Reports that a search has given up. A pipeline must not take that for safety.
+pub(crate) fn unfinished(route: &Name) -> Unprotected {
+    Unprotected::new(route, route, LossKind::Unknown).explained(
+        LossCause::Overlap,
+        format!("the overlaps of route {route} are too complex to find all requests that avoid a protection"),
+        "check important requests with `gwctl route explain`",
+    )
+}
+
+/// Returns `route NAME` for a message, or only the owner of a route that is hidden.
+pub(crate) fn describe_route(name: &Name, visibility: &Visibility) -> String {
+    if visibility.includes(name.as_str()) {
+        format!("route {name}")
+    } else if name.belongs_to_controller() {
+        "a route from Kubernetes".to_owned()
+    } else {
+        "a route of the platform".to_owned()
+    }
+}
+
+/// Returns a loss as a caller with this visibility may see it, or `None` if it concerns only
+/// others.
+pub(crate) fn visible(mut loss: Unprotected, visibility: &Visibility) -> Option<Unprotected> {
+    let [has_from, has_to] = [&loss.from, &loss.to].map(|name| visibility.includes(name.as_str()));
+    if has_from && has_to {
+        return Some(loss);
+    }
+    let from = visible_name(&loss.from, visibility);
+    let to = visible_name(&loss.to, visibility);
+    if loss.kind == LossKind::Unknown {
+        return Some(unfinished(&to));
+    }
+    if !has_from && !has_to {
+        return None;
+    }
+
+    // A team knows all policies of its own routes, also the shared and required ones.
+    if !has_from {
+        loss.policies = Vec::from_iter(
+            loss.policies
+                .first()
+                .map(|name| visible_name(name, visibility)),
+        );
+    }
+    // Such a request can have the host or the path of another owner.
+    if loss.cause == LossCause::Bypass {
+        loss.examples.clear();
+    }
+    if loss.cause != LossCause::Change {
+        let request = loss.examples.first().map_or("a request", String::as_str);
+        let winner = describe_route(&loss.to, visibility);
+        let protector = if has_from || loss.from.belongs_to_controller() {
+            describe_route(&loss.from, visibility)
+        } else {
+            "the platform".to_owned()
+        };
+        loss.message =
+            format!("{request} goes to {winner} and avoids a protection that {protector} has");
+        let advice = if has_to {
+            "narrow your route, or ask the platform"
+        } else {
+            "ask the platform to delete or narrow its route"
+        };
+        loss.advice = advice.to_owned();
+    }
+    Some(Unprotected { from, to, ..loss })
+}

@@ -1,0 +1,351 @@
+//! Finds the requests that had a protection before a change, and are served without it afterwards.
+//!
+//! A loss needs a kept host match with weaker protections, a host match that is *gone*, or a host
+//! match that is *added*. Such a host match can also move the other spellings of its paths between
+//! two further routes, so each request is tried in all its spellings.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gateway_core::message::{matcher::Head, path, pattern::PathPattern};
+use gateway_routes::{CompiledConfig, CompiledRoute};
+use model::{Config, HostPattern, Name, api::Unprotected, objects::Diff, requirement::HostPrefix};
+
+use super::{
+    losses::{self, PAIRS_MAX, View},
+    new_hosts,
+};
+use crate::search::{
+    Attempt, Search, host_match::HostMatch, overlaps::HostMatchIndex, path_search::Spelling,
+};
+
+/// The losses in the other spellings of the requests that a search has tried, by their two routes.
+type NearbyLosses = BTreeMap<[Name; 2], Unprotected>;
+
+/// The host matches that a change touches.
+pub(crate) struct Moves<'p> {
+    old: &'p View<'p>,
+    new: &'p View<'p>,
+    /// The host prefixes that get another team.
+    moved_host_prefixes: Vec<HostPrefix<'p>>,
+    /// Both versions of each kept host match whose protections may differ.
+    kept: Vec<[HostMatch<'p>; 2]>,
+    gone: Vec<HostMatch<'p>>,
+    added: Vec<HostMatch<'p>>,
+    /// The new host matches that may get the requests of `gone`.
+    heirs: HostMatchIndex<'p>,
+    /// The hosts of certificates on which mTLS lets in more clients than before.
+    opened_hosts: BTreeSet<&'p str>,
+    /// True if a requirement is deleted or edited.
+    may_lift_requirement: bool,
+}
+
+impl<'p> Moves<'p> {
+    pub(crate) fn new(old: &'p View<'p>, new: &'p View<'p>) -> Self {
+        let before = &old.compiled.config;
+        let after = &new.compiled.config;
+        let certificates = old.mtls.iter().chain(&new.mtls);
+        let hosts = certificates.flat_map(|hosts| hosts.by_host.keys().map(String::as_str));
+        let mut requirements = before.requirements.diff(&after.requirements);
+        let mut moves = Self {
+            old,
+            new,
+            moved_host_prefixes: moved_host_prefixes(before, after),
+            kept: Vec::new(),
+            gone: Vec::new(),
+            added: Vec::new(),
+            heirs: HostMatchIndex::default(),
+            opened_hosts: hosts
+                .filter(|host| old.loses_mtls(host, new, host))
+                .collect(),
+            may_lift_requirement: requirements.any(|diff| !matches!(diff, Diff::Put(_, None, _))),
+        };
+
+        let mut touched: BTreeSet<&Name> = before
+            .routes
+            .diff(&after.routes)
+            .map(|diff| diff.name())
+            .collect();
+        touched.extend(old.affected.routes.iter().map(|(name, _)| *name));
+        if !moves.opened_hosts.is_empty() || !before.teams.ptr_eq(&after.teams) {
+            touched.extend(before.routes.keys());
+        }
+        for name in touched {
+            let host_matches = |compiled: &'p CompiledConfig| {
+                compiled
+                    .routes
+                    .get(name)
+                    .into_iter()
+                    .flat_map(move |route| HostMatch::list(compiled, route))
+            };
+            for host_match in host_matches(old.compiled) {
+                match moves.counterpart(&host_match, new) {
+                    Some(kept) => moves.kept.push([host_match, kept]),
+                    None => moves.gone.push(host_match),
+                }
+            }
+            for host_match in host_matches(new.compiled) {
+                if moves.counterpart(&host_match, old).is_none() {
+                    moves.added.push(host_match);
+                }
+            }
+        }
+        moves.heirs = HostMatchIndex::near(new.compiled, &moves.gone, |_| true);
+        moves
+    }
+
+    /// Returns the other version of a host match, if the change keeps the host match.
+    fn counterpart(&self, host_match: &HostMatch<'p>, other: &View<'p>) -> Option<HostMatch<'p>> {
+        let is_moved = !host_match.route.belongs_to_platform()
+            && self.moved_host_prefixes.iter().any(|host_prefix| {
+                HostPattern::new(host_prefix.host).overlaps(host_match.host)
+                    && host_match
+                        .path()
+                        .may_overlap(&PathPattern::Prefix(host_prefix.prefix.into()))
+            });
+        host_match.counterpart(other.compiled).filter(|_| !is_moved)
+    }
+
+    /// Returns the routes that may get requests of other routes, although they need not change.
+    pub(crate) fn heirs(&self) -> impl Iterator<Item = &'p Name> {
+        self.heirs
+            .host_matches()
+            .map(|host_match| &host_match.route.name)
+    }
+
+    /// True if a gone redirect or fixed success may have answered the requests of this overlap.
+    pub(crate) fn uncovers(&self, overlap: &Unprotected) -> bool {
+        let compiled = self.new.compiled;
+        let overlaps = |name: &Name, gone: &HostMatch<'_>| {
+            let routes = compiled.routes.get(name).into_iter();
+            let mut host_matches = routes.flat_map(|route| HostMatch::list(compiled, route));
+            host_matches.any(|host_match| host_match.may_overlap(gone))
+        };
+        self.gone.iter().any(|gone| {
+            !gone.route.reaches_target()
+                && gone.route.fixed_error().is_none()
+                && overlaps(&overlap.from, gone)
+                && overlaps(&overlap.to, gone)
+        })
+    }
+
+    /// Returns an invented example for each pair of host matches between which requests lose a
+    /// protection.
+    pub(crate) fn find_losses(&self) -> Vec<Unprotected> {
+        let old = self.old.compiled;
+        let new = self.new.compiled;
+        let search = Search::new(
+            &[&old.config, &new.config],
+            old.routes.len().max(new.routes.len()),
+        );
+        let is_protected = |route: &CompiledRoute| {
+            !route.policies.is_empty() || route.may_protect() || !self.opened_hosts.is_empty()
+        };
+        let mut losses = Vec::new();
+        let mut pairs = BTreeSet::new();
+        let mut nearby = NearbyLosses::new();
+        let mut compare = |from: &HostMatch<'p>, to: &HostMatch<'p>| {
+            if pairs.len() < PAIRS_MAX
+                && let Some(loss) = self.find_loss(from, to, &search, &mut nearby)
+            {
+                pairs.insert([&from.route.name, &to.route.name]);
+                losses.push(loss);
+            }
+        };
+
+        for [from, to] in &self.kept {
+            compare(from, to);
+        }
+        for from in self
+            .gone
+            .iter()
+            .filter(|host_match| is_protected(host_match.route))
+        {
+            let heirs = self.heirs.overlapping(from);
+            if !search.spend(from.route, heirs.len()) {
+                break;
+            }
+            for to in heirs.into_iter().filter(|to| to.may_overlap(from)) {
+                if from.may_take_spelling_from(to)
+                    || to.path().has_capitals()
+                    || self.counterpart(to, self.old).is_none()
+                {
+                    compare(from, to);
+                }
+            }
+        }
+        let changed = [&self.gone[..], &self.added].concat();
+        let protected = HostMatchIndex::near(old, &changed, is_protected);
+        for to in &self.added {
+            let rivals = protected.overlapping(to);
+            if !search.spend(to.route, rivals.len()) {
+                break;
+            }
+            for from in rivals {
+                if to.may_take_spelling_from(from) && self.counterpart(from, self.new).is_some() {
+                    compare(from, to);
+                }
+            }
+        }
+
+        let particular = HostMatchIndex::near(new, &changed, |route| {
+            let mut paths = route.matches.iter().map(|matcher| &matcher.path);
+            paths.any(tells_spellings_apart)
+        });
+        for host_match in &changed {
+            self.try_other_spellings(host_match, &protected, &particular, &search, &mut nearby);
+        }
+
+        nearby.retain(|[from, to], _| !pairs.contains(&[from, to]));
+        losses.extend(nearby.into_values());
+        losses.extend(new_hosts::find([self.old, self.new], &self.added, &search));
+        losses.extend(search.unfinished().as_ref().map(losses::unfinished));
+        losses
+    }
+
+    /// Searches for a request that went to `from`, and loses a protection on `to`.
+    fn find_loss(
+        &self,
+        from: &HostMatch<'p>,
+        to: &HostMatch<'p>,
+        search: &Search<'_>,
+        nearby: &mut NearbyLosses,
+    ) -> Option<Unprotected> {
+        let Self { old, new, .. } = *self;
+        let mut find = |to: &HostMatch<'p>| {
+            let mut attempt = |head: &Head<'_>| {
+                self.compare_spellings(head, [from, to], nearby);
+                from.if_winner(head, |guarded| {
+                    to.if_winner(head, |open| {
+                        old.routed(head.host, guarded)
+                            .loss_with_example(new.routed(head.host, open), head)
+                            .map_or(Attempt::Missed, Attempt::Found)
+                    })
+                })
+            };
+            // A protected route also serves the other spellings of its paths.
+            let found = search.find(from, Spelling::Any, to, &mut attempt);
+            if found.is_none() && to.route.may_protect() {
+                return search.find(to, Spelling::Any, from, attempt);
+            }
+            found
+        };
+
+        // Most pairs lose nothing, whichever of their partial requirements hold for a request.
+        let loses = |guarded, open| {
+            old.routed(from.host, guarded)
+                .loss(new.routed(from.host, open))
+                .is_some()
+        };
+        let may_lose = loses(from.matched().stated(), to.matched().stated())
+            || loses(
+                from.matched(),
+                if self.may_lift_requirement {
+                    to.matched().stated()
+                } else {
+                    to.matched()
+                },
+            );
+        if may_lose && let Some(loss) = find(to) {
+            return Some(loss);
+        }
+        self.opened_hosts
+            .iter()
+            .find_map(|host| find(&to.on_hosts(host)?))
+    }
+
+    /// Tries the requests of a gone or added host match that a protected host match has in another
+    /// spelling. The route that matches a path decides which other spellings count for it.
+    /// `particular` has the routes that tell spellings apart, and so may get just one spelling.
+    fn try_other_spellings(
+        &self,
+        host_match: &HostMatch<'p>,
+        protected: &HostMatchIndex<'p>,
+        particular: &HostMatchIndex<'p>,
+        search: &Search<'_>,
+        nearby: &mut NearbyLosses,
+    ) {
+        let guards = protected.overlapping(host_match);
+        if !search.spend(host_match.route, guards.len()) {
+            return;
+        }
+        for guard in guards {
+            if guard.has_all_paths() || !guard.may_overlap(host_match) {
+                continue;
+            }
+            let has_third_route = || {
+                let routes = particular.overlapping(guard);
+                let is_affected = |third: &&HostMatch<'_>| {
+                    third.may_overlap(guard)
+                        && !(guard.outranks(host_match) && third.outranks(host_match))
+                };
+                search.spend(host_match.route, routes.len()) && routes.iter().any(is_affected)
+            };
+            let may_differ = tells_spellings_apart(host_match.path())
+                || tells_spellings_apart(guard.path())
+                || has_third_route();
+            if !may_differ {
+                continue;
+            }
+            search.find::<()>(guard, Spelling::Any, host_match, |head| {
+                self.compare_spellings(head, [guard, host_match], nearby);
+                guard.if_winner(head, |_| Attempt::Missed)
+            });
+        }
+    }
+
+    /// Routes all spellings of a request by both configs, and adds their losses to `nearby`.
+    fn compare_spellings(
+        &self,
+        head: &Head<'_>,
+        host_matches: [&HostMatch<'_>; 2],
+        nearby: &mut NearbyLosses,
+    ) {
+        let mut paths = BTreeSet::from([head.path.to_owned()]);
+        paths.extend(path::to_lower_case(head.path));
+        paths.extend(
+            host_matches
+                .iter()
+                .filter_map(|host_match| host_match.path().proper_spelling(head.path)),
+        );
+        let toggled = paths
+            .iter()
+            .filter_map(|path| path::toggle_final_slash(path));
+        paths.extend(Vec::from_iter(toggled));
+
+        for path in &paths {
+            let head = &Head { path, ..*head };
+            let [Some(guarded), Some(open)] = [self.old, self.new]
+                .map(|view| Some(view.routed(head.host, view.compiled.matched(head)?)))
+            else {
+                continue;
+            };
+            if let Some(loss) = guarded.loss_with_example(open, head) {
+                let pair = [loss.from.clone(), loss.to.clone()];
+                nearby.entry(pair).or_insert(loss);
+            }
+        }
+    }
+}
+
+/// True if a pattern may match a path with capitals or a final slash, but not the path without them.
+fn tells_spellings_apart(pattern: &PathPattern) -> bool {
+    // The root has no other spelling, and it seems to overlap every pattern.
+    let has_final_slash = pattern.ends_with_slash() && pattern.text() != "/";
+    pattern.has_capitals() || pattern.names_final_slash() || has_final_slash
+}
+
+/// Returns the host prefixes that a team has in only one of two configs.
+fn moved_host_prefixes<'c>(before: &'c Config, after: &'c Config) -> Vec<HostPrefix<'c>> {
+    let mut moved = Vec::new();
+    for diff in before.teams.diff(&after.teams) {
+        let [old, new] = [before, after].map(|config| {
+            let team = config.teams.get(diff.name());
+            BTreeSet::from_iter(
+                team.into_iter()
+                    .flat_map(|entry| entry.spec.host_prefixes()),
+            )
+        });
+        moved.extend(old.symmetric_difference(&new));
+    }
+    moved
+}

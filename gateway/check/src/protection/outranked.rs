@@ -1,0 +1,196 @@
+//! Finds the requests that fit a protected route, but go to a route without its protection.
+//!
+//! A [`HostMatch`] is one match of a route on one of its hosts. Its competitors are the host
+//! matches that may match the same requests.
+
+use std::collections::BTreeMap;
+
+use gateway_core::message::{matcher::Head, path};
+use gateway_routes::Matched;
+use model::{
+    Kind, Name, Owner,
+    api::{LossCause, LossKind, Unprotected},
+};
+
+use super::losses::{Selection, View};
+use crate::search::{
+    Attempt, Search, host_match::HostMatch, overlaps::HostMatchIndex, path_search::Spelling,
+};
+
+/// The cost of comparing the protections and the paths of two host matches, in the steps of a
+/// [`Search`].
+const STEPS_PER_PAIR: usize = 20;
+
+/// Returns one example for each pair of routes of which one is selected.
+pub(crate) fn find(
+    view: &View<'_>,
+    selection: &Selection<'_>,
+    search: &Search<'_>,
+) -> Vec<Unprotected> {
+    let mut losses = BTreeMap::new();
+    let selected = view.host_matches(selection);
+    let is_selected =
+        |host_match: &HostMatch<'_>| selection.contains(&(Kind::Route, &host_match.route.name));
+    let index = HostMatchIndex::near(view.compiled, &selected, |_| true);
+
+    // The host matches of a group have the same competitors, so each group needs only one look-up.
+    let mut groups = BTreeMap::<_, Vec<&HostMatch<'_>>>::new();
+    for host_match in index
+        .host_matches()
+        .filter(|host_match| host_match.route.may_protect())
+    {
+        let route = host_match.route;
+        let key = (
+            host_match.host,
+            host_match.path().start(),
+            &route.spec().policies,
+            route.fixed_error(),
+            route.team(),
+        );
+        groups.entry(key).or_default().push(host_match);
+    }
+
+    for ((_, _, policies, error, team), group) in groups {
+        let mut competitors = index.overlapping(group[0]);
+        if !search.spend(group[0].route, competitors.len()) {
+            break;
+        }
+        competitors.retain(|HostMatch { route, .. }| {
+            (error.is_some() || route.spec().policies != *policies)
+                && (team.is_none() || route.serves(Owner::from_team(team)))
+        });
+        let has_selected_competitor = competitors.iter().copied().any(is_selected);
+
+        for host_match in group {
+            if !(has_selected_competitor || is_selected(host_match))
+                || !search.spend(host_match.route, competitors.len())
+            {
+                continue;
+            }
+            let guarded = view.routed(host_match.host, host_match.matched().stated());
+            let open = competitors.iter().copied().filter(|competitor| {
+                competitor.may_take_from(host_match)
+                    && search.spend(host_match.route, STEPS_PER_PAIR)
+                    && guarded
+                        .loss(view.routed(host_match.host, competitor.matched().stated()))
+                        .is_some()
+            });
+            // An exception, such as `/admin/health` below `/admin`, is taken to be public on purpose.
+            let (exceptions, others): (Vec<_>, Vec<_>) =
+                open.partition(|competitor| competitor.is_exception_to(host_match));
+
+            for competitor in others {
+                let pair = (host_match.route.name.clone(), competitor.route.name.clone());
+                if losses.contains_key(&pair)
+                    || !(is_selected(host_match) || is_selected(competitor))
+                {
+                    continue;
+                }
+                if let Some(loss) = find_example(view, host_match, competitor, &exceptions, search)
+                {
+                    losses
+                        .entry((loss.from.clone(), loss.to.clone()))
+                        .or_insert(loss);
+                }
+            }
+        }
+    }
+    losses.into_values().collect()
+}
+
+/// Searches for a request that `competitor` takes from `host_match`, and that fits no exception.
+fn find_example<'p>(
+    view: &View<'p>,
+    host_match: &HostMatch<'p>,
+    competitor: &HostMatch<'p>,
+    exceptions: &[&HostMatch<'p>],
+    search: &Search<'_>,
+) -> Option<Unprotected> {
+    let spelling = if competitor.route.reaches_target() {
+        Spelling::AnyCase
+    } else {
+        Spelling::Exact
+    };
+    // A third route may serve the competitor's requests as other spellings of its own paths.
+    let mut respelled = None;
+    let found = search.find(host_match, spelling, competitor, |head| {
+        search.spend(host_match.route, exceptions.len());
+        if let Some(exception) = exceptions.iter().find(|exception| exception.fits(head)) {
+            return Attempt::TakenBy(exception.matched());
+        }
+        let attempt = competitor.if_winner(head, |winner| {
+            describe(view, host_match, winner, head).map_or(Attempt::Missed, Attempt::Found)
+        });
+        if let Attempt::TakenBy(third) = attempt
+            && third.is_respelled
+            && respelled.is_none()
+            && !HostMatch::list(view.compiled, third.route)
+                .any(|other| other.is_exception_to(host_match))
+        {
+            respelled = describe(view, host_match, third, head);
+        }
+        // A redirect takes only its own spelling of a page, and may leave the other to the competitor.
+        if let Attempt::TakenBy(third) = attempt
+            && !third.route.reaches_target()
+            && competitor.route.reaches_target()
+            && respelled.is_none()
+            && let Some(path) = &path::toggle_final_slash(head.path)
+            && let toggled = &(Head { path, ..*head })
+            && let Some(winner) = view.compiled.matched(toggled)
+            && competitor.is_winner(winner)
+            && !exceptions.iter().any(|exception| exception.fits(toggled))
+        {
+            respelled = describe(view, host_match, winner, toggled);
+        }
+        attempt
+    });
+    found.or(respelled)
+}
+
+/// Returns the loss if `winner` serves a request of `host_match` without its protection.
+fn describe(
+    view: &View<'_>,
+    host_match: &HostMatch<'_>,
+    winner: Matched<'_>,
+    head: &Head<'_>,
+) -> Option<Unprotected> {
+    let guarded = view.routed(head.host, host_match.matched().stated());
+    let loss = guarded.loss_with_example(view.routed(head.host, winner), head)?;
+    let spelling = describe_spelling(host_match, head)?;
+    let competitor =
+        HostMatch::list(view.compiled, winner.route).find(|other| other.is_winner(winner))?;
+
+    let policies: Vec<&str> = loss.policies.iter().map(Name::as_str).collect();
+    let (lack, advice) = match loss.kind {
+        LossKind::Policy => (
+            format!("lacks policy {}", policies.join(" and policy ")),
+            "add the policy there, or make the protected route more specific. For an \
+                 exception, use an exact path or a longer prefix",
+        ),
+        _ => (
+            "does not refuse it".to_owned(),
+            "make the refusing route more specific, or narrow the other route. To close paths on \
+             all routes, require a policy of type authorize",
+        ),
+    };
+    let request = &loss.examples[0];
+    let message =
+        format!("{request} fits {host_match}{spelling}, but goes to {competitor}, which {lack}");
+    Some(loss.explained(LossCause::Overlap, message, advice))
+}
+
+/// Returns the condition under which a request fits a host match, or `None` if it never does.
+fn describe_spelling(host_match: &HostMatch<'_>, head: &Head<'_>) -> Option<&'static str> {
+    if !host_match.fits(head) {
+        let path = &path::toggle_final_slash(head.path)?;
+        let fits_toggled = host_match.fits(&Head { path, ..*head });
+        return fits_toggled.then_some(" if the target ignores case and a final slash");
+    }
+    if host_match.path().matches(head.path) {
+        return Some("");
+    }
+    Some(" if the target ignores case")
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,141 @@
+//! Decides whether a policy keeps out all callers that another policy keeps out.
+
+use base::cidr::Cidr;
+use model::{AccessList, Kind, Name, PolicyCatalog};
+use policy::Stage;
+use serde_json::Value;
+
+use super::losses::View;
+
+/// True if a request loses nothing with the policy `new` of `new_view`, instead of `old` of
+/// `old_view`.
+pub(crate) fn replaces(new_view: &View<'_>, new: &Name, old_view: &View<'_>, old: &Name) -> bool {
+    if new == old
+        && new_view
+            .compiled
+            .config
+            .policies
+            .ptr_eq(&old_view.compiled.config.policies)
+    {
+        return true;
+    }
+
+    // A policy with members, such as `any-of`, lets in the callers of each member.
+    let old_members = members(old_view, old);
+    let replaces_member = |new: &Name| {
+        old_members
+            .iter()
+            .any(|old| is_as_strict(new_view, new, old_view, old))
+    };
+    replaces_member(new)
+        || (is_as_strict(new_view, new, old_view, old)
+            && members(new_view, new).iter().all(replaces_member))
+}
+
+/// Returns the policies to which a policy leaves the authentication.
+fn members(view: &View<'_>, name: &Name) -> Vec<Name> {
+    let kinds = &view.affected.kinds;
+    let authenticates = |name: &Name| {
+        kinds
+            .get(name)
+            .is_some_and(|kind| kind.stage == Stage::Authenticate)
+    };
+    let find = || {
+        let entry = kinds
+            .config
+            .policies
+            .get(name)
+            .filter(|_| authenticates(name));
+        let references = entry.and_then(|entry| kinds.catalog.references(&entry.spec));
+        let policies = references
+            .into_iter()
+            .flatten()
+            .filter(|used| used.kind == Kind::Policy);
+        policies
+            .map(|used| used.name)
+            .filter(authenticates)
+            .collect()
+    };
+    let mut known = view.members.borrow_mut();
+    known.entry(name.clone()).or_insert_with(find).clone()
+}
+
+/// Another policy must be equal, apart from stricter lists. An edit of the same policy is what its
+/// author means, as long as the policy keeps its lists and still needs a credential.
+fn is_as_strict(
+    new_view: &View<'_>,
+    new_name: &Name,
+    old_view: &View<'_>,
+    old_name: &Name,
+) -> bool {
+    let config = &new_view.compiled.config;
+    let entries = config
+        .policies
+        .get(new_name)
+        .zip(old_view.compiled.config.policies.get(old_name));
+    let Some((new, old)) = entries.map(|(new, old)| (&new.spec, &old.spec)) else {
+        return false;
+    };
+    // A policy accepts only the keys of its owner's consumers.
+    if new.kind != old.kind || config.owner(new_name.as_str()) != config.owner(old_name.as_str()) {
+        return false;
+    }
+    if new == old {
+        return true;
+    }
+    let Some(schema) = new_view.compiled.catalog.schema(&new.kind) else {
+        return false;
+    };
+
+    let is_edit = new_name == old_name;
+    let keeps_fields = old.body.keys().chain(new.body.keys()).all(|field| {
+        let [new_list, old_list] = [new, old].map(|spec| {
+            let value = spec.body.get(field)?;
+            Some((schema.access_list(field, value)?, value))
+        });
+        match (new_list, old_list) {
+            (Some((AccessList::Allow, new)), Some((_, old))) => is_edit || includes(old, new),
+            (Some((AccessList::Deny, new)), Some((_, old))) => is_edit || includes(new, old),
+            (Some(_), None) => true,
+            (None, Some(_)) => false,
+            (None, None) => is_edit || new.body.get(field) == old.body.get(field),
+        }
+    });
+    let becomes_optional =
+        || is_edit && requires_caller(old_view, old_name) && !requires_caller(new_view, new_name);
+    keeps_fields && !new.is_shadow() && !becomes_optional()
+}
+
+fn requires_caller(view: &View<'_>, name: &Name) -> bool {
+    // An invalid policy lets no request pass.
+    view.affected
+        .kinds
+        .enforcing_stage(name)
+        .is_some_and(Stage::controls_access)
+        && view
+            .affected
+            .policy(name)
+            .is_none_or(|policy| policy.declaration().requires_caller())
+}
+
+/// True if a list, or each list in an object, has all entries of `inner`.
+fn includes(outer: &Value, inner: &Value) -> bool {
+    let network = |entry: &Value| entry.as_str()?.parse::<Cidr>().ok();
+    match (outer, inner) {
+        (Value::Object(outer), Value::Object(inner)) => {
+            outer.keys().eq(inner.keys())
+                && outer
+                    .values()
+                    .zip(inner.values())
+                    .all(|(outer, inner)| includes(outer, inner))
+        }
+        (Value::Array(outer), Value::Array(inner)) => {
+            let networks: Vec<Cidr> = outer.iter().filter_map(network).collect();
+            inner.iter().all(|entry| match network(entry) {
+                Some(entry) => networks.iter().any(|network| network.includes(&entry)),
+                None => outer.contains(entry),
+            })
+        }
+        _ => outer == inner,
+    }
+}

@@ -1,0 +1,163 @@
+//! Collects the warnings about a valid change. Other modules find most of them.
+
+mod cancelled_fields;
+mod expressions;
+mod idle_caches;
+mod idle_policies;
+pub(crate) mod lost_hosts;
+mod removed_headers;
+pub(crate) mod restarted_quotas;
+mod shared_keys;
+mod shared_limits;
+mod target_hosts;
+pub(crate) mod unreachable;
+
+use std::collections::BTreeSet;
+
+use base::clock::Timestamp;
+use gateway_core::support::violations::Violations;
+use gateway_routes::CompiledConfig;
+use model::{Config, Kind, Name, Op, Visibility, api::Unprotected, check::foreign_syntax};
+
+use crate::{
+    affected::{HOSTS_MAX, ROUTES_MAX},
+    errors::{combinations, needs, undone_policies},
+    protection::{
+        losses::{self, Selection, View},
+        operations,
+    },
+};
+
+/// The objects that a change puts or deletes.
+type Changed<'c> = BTreeSet<(Kind, &'c Name)>;
+
+/// Returns warning messages for a valid change. `after` is the config with the change applied.
+/// The most important warnings come first, because callers show only the first few.
+pub fn warnings(installed: &CompiledConfig, after: &Config, ops: &[Op]) -> Vec<String> {
+    let compiled = installed.with_routes_of(after);
+    let view = View::new(&compiled, ops);
+    let gaps = view.find_gaps(&select(&view, ops));
+    all_warnings(installed, &view, ops, gaps, Vec::new(), &Visibility::ALL)
+}
+
+/// Returns the warnings about `gaps`, and all others, without the names of hidden objects.
+/// `restarts` are the warnings about quotas that start again, which need the old config.
+pub(crate) fn all_warnings(
+    installed: &CompiledConfig,
+    view: &View<'_>,
+    ops: &[Op],
+    gaps: Vec<Unprotected>,
+    restarts: Vec<String>,
+    visibility: &Visibility,
+) -> Vec<String> {
+    let after = &view.compiled.config;
+    let changed: Changed<'_> = ops.iter().map(Op::target).collect();
+
+    // Not capped: before an upgrade, `gwnode check` must name every lost protection.
+    let mut lost = unreachable::find(view, &select(view, ops), visibility);
+    let reported: BTreeSet<&Name> = gaps.iter().map(|gap| &gap.from).collect();
+    lost.retain(|(route, _)| !reported.contains(route));
+    let visible = gaps
+        .into_iter()
+        .filter_map(|gap| losses::visible(gap, visibility));
+    let mut warnings: Vec<String> = visible.map(|gap| gap.warning()).collect();
+    warnings.extend(lost.into_iter().map(|(_, warning)| warning));
+    warnings.extend(capped(restarts));
+
+    warnings.extend(policy_warnings(installed, view, ops, &changed));
+    if changed.iter().any(|(kind, _)| *kind == Kind::Certificate) {
+        warnings.extend(lost_host_warnings(installed, after));
+    }
+    warnings.extend(foreign_syntax_warnings(after, &changed));
+
+    let cancelled = cancelled_fields::warnings(
+        &view.affected,
+        &changed,
+        visibility,
+        installed.limits.body_bytes_max,
+    );
+    warnings.extend(capped(cancelled));
+    warnings.extend(capped(target_hosts::warnings(after, &changed, visibility)));
+    warnings.extend(unused_host_prefix_warnings(after, &changed));
+    warnings
+}
+
+/// Returns the warnings about policies and their routes.
+fn policy_warnings(
+    installed: &CompiledConfig,
+    view: &View<'_>,
+    ops: &[Op],
+    changed: &Changed<'_>,
+) -> BTreeSet<String> {
+    let affected = &view.affected;
+    let after = affected.kinds.config;
+    let mut warnings = BTreeSet::new();
+    warnings.extend(shared_keys::warnings(&installed.catalog, after, changed));
+    let review = installed.catalog.review(after, ops);
+    warnings.extend(review.warnings.iter().map(ToString::to_string));
+    warnings.extend(expressions::warnings(&installed.catalog, after, ops));
+
+    warnings.extend(capped(combinations::closed_routes(affected, changed)));
+    warnings.extend(capped(undone_policies::warnings(affected, ops)));
+    warnings.extend(capped(idle_caches::warnings(affected)));
+    warnings.extend(capped(needs::missing_facts(affected, installed)));
+    warnings.extend(capped(needs::missing_http2(affected, ops)));
+    warnings.extend(capped(shared_limits::warnings(affected, changed)));
+    warnings.extend(capped(removed_headers::warnings(affected, view.compiled)));
+    warnings.extend(capped(idle_policies::warnings(affected)));
+    warnings.extend(capped(operations::bypassed_policies(affected)));
+    warnings
+}
+
+/// Returns a warning for each host that would lose its certificate.
+fn lost_host_warnings(installed: &CompiledConfig, after: &Config) -> Vec<String> {
+    let mut next = installed.clone();
+    next.install_certificates(after, &mut Violations::default());
+    // With the epoch, hosts are reported even if no client has asked for them.
+    crate::lost_hosts(&next, Timestamp::EPOCH)
+        .take(HOSTS_MAX)
+        .map(|host| host.message)
+        .collect()
+}
+
+/// Limits the results of one check to [`ROUTES_MAX`].
+fn capped<T>(results: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
+    results.into_iter().take(ROUTES_MAX)
+}
+
+/// Returns the objects that `ops` change, and the routes that they affect.
+pub(crate) fn select<'n>(view: &View<'n>, ops: &'n [Op]) -> Selection<'n> {
+    let routes = view
+        .affected
+        .routes
+        .iter()
+        .map(|(name, _)| (Kind::Route, *name));
+    routes.chain(ops.iter().map(Op::target)).collect()
+}
+
+/// Warns about values of changed routes that look like the syntax of another gateway.
+fn foreign_syntax_warnings(after: &Config, changed: &Changed<'_>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (_, name) in changed.iter().filter(|(kind, _)| *kind == Kind::Route) {
+        let Some(entry) = after.routes.get(*name) else {
+            continue;
+        };
+        for sentence in foreign_syntax::value_warnings(&entry.spec) {
+            warnings.push(format!("route {name}: {sentence}"));
+        }
+    }
+    warnings
+}
+
+/// Warns about the hosts and paths of changed requirements that no route serves.
+fn unused_host_prefix_warnings(after: &Config, changed: &Changed<'_>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (name, entry) in &after.requirements {
+        if changed.contains(&(Kind::Requirement, name)) {
+            for sentence in entry.spec.unused_host_prefixes(&after.routes) {
+                warnings.push(format!("requirement {name}: {sentence}"));
+            }
+        }
+    }
+    warnings
+}

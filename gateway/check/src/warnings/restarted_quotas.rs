@@ -1,0 +1,252 @@
+//! Warns if a change makes a quota start again at 0. A quota is any policy that declares
+//! [`StoredCounts`].
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    slice,
+};
+
+use gateway_routes::teams::visible_name;
+use model::{Kind, Name, Op, Route, Visibility};
+use policy::StoredCounts;
+
+use crate::affected::Affected;
+
+/// Returns a warning for each quota that loses its counts, without the names of hidden objects.
+/// `old` and `new` are the config without and with `ops`.
+pub(crate) fn warnings(
+    old: &Affected<'_>,
+    new: &Affected<'_>,
+    ops: &[Op],
+    visibility: &Visibility,
+) -> Vec<String> {
+    let mut warnings = edited_quotas(old, new, ops, visibility);
+    warnings.extend(moved_consumers(old, new, ops, visibility));
+    warnings.extend(replaced_quotas(old, new, visibility));
+    warnings
+}
+
+/// Returns the warnings about quotas that keep their name.
+fn edited_quotas(
+    old: &Affected<'_>,
+    new: &Affected<'_>,
+    ops: &[Op],
+    visibility: &Visibility,
+) -> Vec<String> {
+    let configs = [old.kinds.config, new.kinds.config];
+    let changed = |kind: Kind| ops.iter().filter(move |op| op.kind() == kind).map(Op::name);
+    let mut names: BTreeSet<&Name> = changed(Kind::Policy).collect();
+    for config in configs {
+        let groups = changed(Kind::Group).filter_map(|name| config.groups.get(name));
+        names.extend(groups.flat_map(|group| group.spec.policies.keys()));
+    }
+
+    let mut warnings = Vec::new();
+    for name in names {
+        if new.policy(name).is_none() || stored_counts(old, name, None).is_none() {
+            continue;
+        }
+        let shown = visible_name(name, visibility);
+        if let Some(reason) = restart_reason(old, new, name, None) {
+            warnings.push(format!("quota {shown} starts again at 0, because {reason}"));
+            continue;
+        }
+
+        let groups: BTreeSet<&Name> = configs
+            .into_iter()
+            .flat_map(|config| &config.groups)
+            .filter(|(_, group)| group.spec.policies.contains_key(name))
+            .map(|(group, _)| group)
+            .collect();
+        for group in groups {
+            if let Some(reason) = restart_reason(old, new, name, Some(group)) {
+                let group = visible_name(group, visibility);
+                warnings.push(format!(
+                    "quota {shown} starts again at 0 for group {group}, because {reason}"
+                ));
+            }
+        }
+    }
+    warnings
+}
+
+/// Returns why the members of `group`, or callers without a group, lose their counts of a policy.
+fn restart_reason(
+    old: &Affected<'_>,
+    new: &Affected<'_>,
+    policy: &Name,
+    group: Option<&Name>,
+) -> Option<String> {
+    let before = stored_counts(old, policy, group)?;
+    let Some(after) = stored_counts(new, policy, group) else {
+        return Some("its type changes".to_owned());
+    };
+    difference(&before, &after)
+}
+
+/// Returns why the counts of `before` don't continue in `after`.
+fn difference(before: &StoredCounts, after: &StoredCounts) -> Option<String> {
+    if before.by != after.by {
+        return Some("its `by` changes".to_owned());
+    }
+    if before.group != after.group {
+        return Some("the group gains or loses its own counters".to_owned());
+    }
+
+    // A limit that is only added or only removed leaves the other counts unchanged.
+    let lost = before.limits.difference(&after.limits).next()?;
+    let added = after.limits.difference(&before.limits).next()?;
+    Some(format!("it counts {added} instead of {lost}"))
+}
+
+/// Returns the warnings about consumers whose new groups have other limits in a quota.
+fn moved_consumers(
+    old: &Affected<'_>,
+    new: &Affected<'_>,
+    ops: &[Op],
+    visibility: &Visibility,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for name in ops
+        .iter()
+        .filter(|op| op.kind() == Kind::Consumer)
+        .map(Op::name)
+    {
+        let Some(before) = old.kinds.config.consumers.get(name) else {
+            continue;
+        };
+        let Some(after) = new.kinds.config.consumers.get(name) else {
+            continue;
+        };
+
+        let before = overriding_groups(old, &before.spec.groups);
+        let after = overriding_groups(new, &after.spec.groups);
+        for policy in BTreeSet::from_iter(before.keys().chain(after.keys())) {
+            let groups = [&before, &after].map(|groups| groups.get(policy).copied());
+            if let Some(reason) = move_reason(old, new, policy, groups) {
+                let [policy, name] = [policy, name].map(|name| visible_name(name, visibility));
+                warnings.push(format!(
+                    "quota {policy} starts again at 0 for consumer {name}, because {reason}"
+                ));
+            }
+        }
+    }
+    warnings
+}
+
+/// Returns for each policy the first of these groups that overrides it.
+fn overriding_groups<'c>(
+    affected: &Affected<'c>,
+    groups: &'c [Name],
+) -> BTreeMap<&'c Name, &'c Name> {
+    let mut by_policy = BTreeMap::new();
+    for name in groups {
+        let group = affected.kinds.config.groups.get(name);
+        for policy in group.iter().flat_map(|group| group.spec.policies.keys()) {
+            by_policy.entry(policy).or_insert(name);
+        }
+    }
+    by_policy
+}
+
+/// Returns why a consumer loses its counts of a policy if it moves between these groups.
+fn move_reason(
+    old: &Affected<'_>,
+    new: &Affected<'_>,
+    policy: &Name,
+    [from, to]: [Option<&Name>; 2],
+) -> Option<String> {
+    let before = stored_counts(old, policy, from)?;
+    let after = stored_counts(new, policy, to)?;
+    // Counters that a group shares were never the consumer's.
+    if from == to || before.group != after.group {
+        return None;
+    }
+    difference(&before, &after)
+}
+
+/// Returns the warnings about routes that get another quota, or that are counted by another name.
+fn replaced_quotas(old: &Affected<'_>, new: &Affected<'_>, visibility: &Visibility) -> Vec<String> {
+    let added_routes: Vec<(&Name, &Route)> = new
+        .routes
+        .iter()
+        .filter(|(name, _)| !old.kinds.config.routes.contains_key(*name))
+        .map(|&(name, entry)| (name, &*entry.spec))
+        .collect();
+
+    // One route is enough as an example for each quota.
+    let mut warnings = BTreeMap::new();
+    for &(name, entry) in &old.routes {
+        let route = &*entry.spec;
+        let before = quotas_of_route(old, name, route);
+        if before.is_empty() {
+            continue;
+        }
+
+        // A route counts as renamed if a new route matches the same requests.
+        let successor = match new.kinds.config.routes.get(name) {
+            Some(kept) => Some((name, &*kept.spec)),
+            None => added_routes
+                .iter()
+                .copied()
+                .find(|(_, added)| added.hosts == route.hosts && added.matches == route.matches),
+        };
+        let Some((new_name, new_route)) = successor else {
+            continue;
+        };
+        let after = quotas_of_route(new, new_name, new_route);
+        let replacement = after.keys().find(|quota| !before.contains_key(*quota));
+
+        for (quota, counts) in &before {
+            let is_kept = after.contains_key(quota);
+            let reason = match replacement {
+                Some(other) if !is_kept => {
+                    format!("policy {} replaces it", visible_name(other, visibility))
+                }
+                _ if is_kept && counts.is_per_route && new_name != name => {
+                    "it counts by the name of the route".to_owned()
+                }
+                _ => continue,
+            };
+            let [shown, shown_route] = [quota, new_name].map(|name| visible_name(name, visibility));
+            warnings.entry(quota.clone()).or_insert_with(|| {
+                format!("quota {shown} starts again at 0 on route {shown_route}, because {reason}")
+            });
+        }
+    }
+    warnings.into_values().collect()
+}
+
+fn quotas_of_route(
+    affected: &Affected<'_>,
+    name: &Name,
+    route: &Route,
+) -> BTreeMap<Name, StoredCounts> {
+    let policies = affected.kinds.config.all_policies_of(name, route);
+    policies
+        .filter_map(|policy| Some((policy.clone(), stored_counts(affected, policy, None)?)))
+        .collect()
+}
+
+/// Returns what a policy declares for the members of `group`, or for callers without a group.
+fn stored_counts(
+    affected: &Affected<'_>,
+    policy: &Name,
+    group: Option<&Name>,
+) -> Option<StoredCounts> {
+    // A policy that is reused from the compiled config may have a variant that this config lacks.
+    let overriding = group.filter(|group| {
+        let entry = affected.kinds.config.groups.get(*group);
+        entry.is_some_and(|entry| entry.spec.policies.contains_key(policy))
+    });
+    let groups = overriding.map(slice::from_ref).unwrap_or_default();
+    let compiled = affected.policy(policy)?;
+    compiled
+        .for_groups(groups)
+        .declaration()
+        .stored_counts
+        .clone()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,7 @@
+//! Tests of the checks through their public interface.
+
+#![allow(clippy::unwrap_used, reason = "a test that can not go on has failed")]
+
+mod oracle;
+mod requirements;
+mod teams;

@@ -1,0 +1,237 @@
+//! Installs the HTTP routes and TCP routes of a new config.
+
+use std::sync::Arc;
+
+use gateway_core::support::violations::Violations;
+use http::StatusCode;
+use model::{Config, Entry, Kind, Name, Violation, objects::Diff};
+use policy::Catalog;
+
+use super::closed;
+use crate::compiled::{
+    Action, CompiledConfig, CompiledRoute, required, route::PolicyKinds, tcp::CompiledTcpRoute,
+};
+
+impl CompiledConfig {
+    /// Compiles the changed routes, and the routes that a changed requirement or team concerns.
+    pub(super) fn install_routes(&mut self, config: &Config, violations: &mut Violations) {
+        let old = self.config.routes.clone();
+        for item in old.diff(&config.routes) {
+            match item {
+                Diff::Removed(name, _) => self.remove_route(name),
+                Diff::Put(name, _, entry) => self.put_route(name, entry, config),
+            }
+        }
+
+        if self.config.teams.diff(&config.teams).next().is_some() {
+            self.install_teams(config);
+        }
+
+        let changed_requirements = required::changed(&self.config, config);
+        if changed_requirements.is_empty() {
+            return;
+        }
+        required::check(&PolicyKinds::new(&self.catalog, config), violations);
+        for (name, entry) in &config.routes {
+            // New routes were just compiled.
+            if old.contains_key(name)
+                && changed_requirements
+                    .iter()
+                    .any(|spec| spec.concerns(&entry.spec))
+            {
+                self.put_route(name, entry, config);
+            }
+        }
+    }
+
+    /// Installs the host prefixes, and compiles the routes and TCP routes whose namespace has
+    /// another team, and the routes that gain or lose a requirement.
+    fn install_teams(&mut self, config: &Config) {
+        self.router.set_teams(&config.teams);
+        for (name, entry) in required::routes_moved_by_teams(&self.config, config) {
+            self.put_route(name, entry, config);
+        }
+        for (name, entry) in &config.routes {
+            let team = config.team_of_route(name, entry.spec.kubernetes.as_deref());
+            if self.routes.get(name).is_some_and(|old| old.team() != team) {
+                self.put_route(name, entry, config);
+            }
+        }
+        for (name, entry) in &config.tcp_routes {
+            let team = config.team_of_route(name, entry.spec.kubernetes.as_deref());
+            if self
+                .tcp
+                .get(name)
+                .is_some_and(|old| old.team.as_ref() != team)
+            {
+                self.put_tcp_route(name, entry, config);
+            }
+        }
+    }
+
+    /// Compiles routes again after an upstream or policy that they refer to was deleted, or after a
+    /// policy got a new type or stage.
+    pub(super) fn install_dependents(&mut self, config: &Config, violations: &mut Violations) {
+        required::check(&PolicyKinds::new(&self.catalog, config), violations);
+        for (name, entry) in &config.routes {
+            let Some(route) = self.routes.get(name) else {
+                continue;
+            };
+            let lacks_upstream = route
+                .upstreams()
+                .any(|upstream| !config.upstreams.contains_key(upstream));
+            // A route from Kubernetes that a policy made invalid has a fixed response. It may be
+            // valid again.
+            let may_be_closed =
+                route.kubernetes().is_some() && matches!(route.action, Action::Respond(_));
+            if lacks_upstream || route.has_policies() || may_be_closed {
+                self.put_route(name, entry, config);
+            }
+        }
+    }
+
+    /// Compiles and inserts a route, or records its errors. An invalid route from Kubernetes has
+    /// none. It answers 500 instead, so that an object in Kubernetes can neither block nor avoid a
+    /// requirement.
+    pub(super) fn put_route(&mut self, name: &Name, entry: &Entry<model::Route>, config: &Config) {
+        let mut compiled = compile_route(&self.catalog, name, entry, config);
+        if compiled.is_err() && entry.spec.kubernetes.is_some() {
+            let status = StatusCode::INTERNAL_SERVER_ERROR;
+            compiled = closed::compile_route(&self.catalog, name, entry, config, status);
+        }
+        if let Some(route) = self.unless_closed(Kind::Route, name, compiled) {
+            self.insert_route(name, route);
+        }
+    }
+
+    pub(super) fn insert_route(&mut self, name: &Name, mut route: CompiledRoute) {
+        // A compiled policy may have another stage than its type. The sort is stable, so the order
+        // within a stage stays.
+        route
+            .policies
+            .sort_by_key(|name| self.policies.get(name).map(|policy| policy.stage));
+        if let Some(old) = self.routes.get(name) {
+            // The route keeps its counters.
+            route.counter_index = old.counter_index.clone();
+            if let (Action::Compose(new), Action::Compose(old)) = (&mut route.action, &old.action) {
+                new.keep_counts(old);
+            }
+        }
+
+        let route = Arc::new(route);
+        self.remove_route(name);
+        self.router.insert(&route);
+        self.protected_headers.add_route(&route);
+        if route.raw_path {
+            self.raw_routes += 1;
+        }
+        self.routes.insert(name.clone(), route);
+    }
+
+    fn remove_route(&mut self, name: &Name) {
+        if let Some(route) = self.routes.remove(name) {
+            self.router.remove(&route);
+            self.protected_headers.remove_route(&route);
+            self.routes_version += 1;
+            if route.raw_path {
+                self.raw_routes -= 1;
+            }
+        }
+    }
+
+    /// Updates changed TCP routes. If an upstream was deleted, also checks the unchanged routes. A
+    /// route without its upstream closes the connections.
+    pub(super) fn install_tcp_routes(&mut self, config: &Config, has_removed_upstream: bool) {
+        let old = self.config.tcp_routes.clone();
+        for item in old.diff(&config.tcp_routes) {
+            match item {
+                Diff::Removed(name, _) => self.tcp.remove(name),
+                Diff::Put(name, _, entry) => {
+                    self.check_tcp_route(name, &entry.spec, config);
+                    self.warn_of_missing_listeners(name, &entry.spec);
+                    self.put_tcp_route(name, entry, config);
+                }
+            }
+        }
+
+        if has_removed_upstream {
+            for (name, entry) in &config.tcp_routes {
+                self.check_tcp_route(name, &entry.spec, config);
+            }
+        }
+    }
+
+    pub(super) fn check_tcp_route(&mut self, name: &Name, spec: &model::TcpRoute, config: &Config) {
+        self.record_errors(Kind::TcpRoute, name, missing_upstreams(name, spec, config));
+    }
+
+    fn put_tcp_route(&mut self, name: &Name, entry: &Entry<model::TcpRoute>, config: &Config) {
+        let old = self.tcp.get(name).map(|old| &**old);
+        let mut route = CompiledTcpRoute::compile(name, entry, old);
+        route.team = config
+            .team_of_route(name, entry.spec.kubernetes.as_deref())
+            .cloned();
+        self.tcp.insert(&Arc::new(route));
+    }
+
+    fn warn_of_missing_listeners(&self, name: &Name, spec: &model::TcpRoute) {
+        for listener in spec.listener_names() {
+            if !self.has_listener(listener) {
+                tracing::warn!(
+                    tcp_route = %name,
+                    listener,
+                    "a TCP route uses a listener that this node does not have"
+                );
+            }
+        }
+    }
+}
+
+/// Returns a violation for each missing upstream of a TCP route.
+pub fn missing_upstreams(name: &Name, spec: &model::TcpRoute, config: &Config) -> Vec<Violation> {
+    spec.weighted_upstreams()
+        .filter(|(upstream, _)| !config.upstreams.contains_key(*upstream))
+        .map(|(upstream, _)| Violation {
+            path: format!("tcp_routes.{name}"),
+            message: format!("there is no upstream {upstream}"),
+        })
+        .collect()
+}
+
+/// Compiles a route of `config`.
+///
+/// # Errors
+/// All violations in the route.
+pub fn compile_route(
+    catalog: &Catalog,
+    name: &Name,
+    entry: &Entry<model::Route>,
+    config: &Config,
+) -> Result<CompiledRoute, Vec<Violation>> {
+    crate::test_faults::trigger_while_compiling(name);
+    let kinds = PolicyKinds::new(catalog, config);
+    let mut route = CompiledRoute::compile(name, entry, &config.requirements, &kinds)?;
+
+    let mut violations = Violations::default();
+    let path = format!("routes.{name}.policies");
+    kinds.refuse_endpoint_policies(&entry.spec.policies, &path, &mut violations);
+    violations.into_result()?;
+
+    let missing: Vec<Violation> = route
+        .upstreams()
+        .filter(|upstream| !config.upstreams.contains_key(*upstream))
+        .map(|upstream| Violation {
+            path: format!("routes.{name}"),
+            message: format!("there is no upstream {upstream}"),
+        })
+        .collect();
+    if !missing.is_empty() {
+        return Err(missing);
+    }
+
+    route.share_names(|name| {
+        let (stored, _) = config.upstreams.get_key_value(name)?;
+        Some(stored.clone())
+    });
+    Ok(route)
+}
