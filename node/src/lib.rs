@@ -16,6 +16,7 @@
 //! | `blame` | whether a revision can be the cause of harm |
 //! | `node` | the state of a running node, as the admin API and the doctor see it |
 //! | `backup` | the content of backups, and scheduled backups |
+//! | `acme` | orders and renews certificates |
 //! | `tasks`, `traffic` | background tasks; traffic statistics |
 //! | `cluster` | membership, joining, gossip, and calls between members |
 //! | `settings` | the settings of this process |
@@ -27,6 +28,7 @@
 // The print macros panic if the output can't be written.
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
+mod acme;
 mod admin;
 mod auth_failures;
 mod background;

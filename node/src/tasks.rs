@@ -1,6 +1,5 @@
 //! Background tasks. `run` starts them with the member.
 
-pub(crate) mod acme;
 pub(crate) mod audit_log;
 pub(crate) mod catch_up;
 pub(crate) mod certificates;

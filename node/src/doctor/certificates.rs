@@ -12,7 +12,7 @@ use model::{
 };
 
 use super::{CheckContext, dependents::Dependents};
-use crate::tasks::{acme, certificates::EXPIRY_WARNING_S};
+use crate::{acme, tasks::certificates::EXPIRY_WARNING_S};
 
 const DAY_S: u64 = 86_400;
 /// Warn if the node certificate expires within this many milliseconds. Renewal is due much earlier.

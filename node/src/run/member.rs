@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Runner;
 use crate::{
-    admin,
+    acme, admin,
     auth_failures::PEER_PORT,
     background::{Tasks, restarted},
     backup::schedule::Scheduler,
@@ -38,8 +38,8 @@ use crate::{
     node::{Node, crashes, sources},
     notify, registries, rollout,
     tasks::{
-        acme, audit_log, catch_up, certificates, clocks, drains, expiry, freshness,
-        listing::Listing, quotas, rotation,
+        audit_log, catch_up, certificates, clocks, drains, expiry, freshness, listing::Listing,
+        quotas, rotation,
     },
     traffic,
 };

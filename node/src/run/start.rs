@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 use super::{Process, Runner, bootstrap, data_plane::DataPlane, member::ClusterParts, outage};
 use crate::{
-    admin,
+    acme, admin,
     auth_failures::AuthFailures,
     background::{Tasks, restarted},
     backup::schedule::BackupStatus,
@@ -44,7 +44,7 @@ use crate::{
     os::{data_dir, descriptors::Descriptors},
     registries, rollout,
     settings::Settings,
-    tasks::{self, acme, purges},
+    tasks::{self, purges},
     traffic,
 };
 

@@ -17,10 +17,10 @@ use serde_json::{Value, json};
 
 use super::{cluster, objects};
 use crate::{
+    acme::{self, ManagedCertificate},
     admin::server::{Answer, ApiError, Call, reply},
     cluster::handle::ClusterHandle,
     node::Node,
-    tasks::acme::{self, ManagedCertificate},
 };
 
 endpoints!(renew, renewal);

@@ -15,11 +15,12 @@ use super::{
     write::{self, WriteOptions},
 };
 use crate::{
+    acme,
     admin::server::{Answer, ApiError, Call, reply},
     cluster::handle::ClusterHandle,
     identity,
     node::Node,
-    tasks::{acme, rotation},
+    tasks::rotation,
     tokens,
 };
 

@@ -7,7 +7,7 @@ use http::{HeaderValue, Request, header};
 use serde_json::json;
 
 use super::{Action, TxtRecord};
-use crate::tasks::acme::relay::REQUEST_TIMEOUT;
+use crate::acme::relay::REQUEST_TIMEOUT;
 
 const OPTIONS: RequestOptions<'static> = RequestOptions {
     ca: None,

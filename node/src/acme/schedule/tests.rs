@@ -3,7 +3,7 @@ use model::{Change, Kind, Op, document, orders::OrderChange};
 use serde_json::json;
 
 use super::*;
-use crate::tasks::acme::session::Scope;
+use crate::acme::session::Scope;
 
 const AUTHORITY: &str = "https://ca.example";
 /// A time at which the certificates of [`World::put`] are not due yet.
