@@ -13,7 +13,8 @@ A benchmark is a file in `cases/` with:
   returns a tuple of further arguments for them.
 
 Processes and files that a part creates through the harness are removed when the part ends. A
-benchmark fails if something is broken, but never because of a time or a rate.
+benchmark fails if something is broken, but never because of a time or a rate. A case whose result
+must hold is a check, and `check.py` runs it.
 """
 import argparse
 import ast
@@ -21,23 +22,31 @@ import importlib
 import resource
 import signal
 import sys
+from dataclasses import dataclass
 from pathlib import Path
 
 from harness import processes, sizes
 
-CASES = {path.stem: path for path in sorted(Path(__file__).parent.glob("cases/*.py"))}
+
+@dataclass(frozen=True)
+class Kind:
+    """Benchmarks or checks."""
+    noun: str
+    # The command of `cargo xtask`.
+    command: str
+    folder: str
 
 
-def list_cases():
+def list_cases(cases):
     # Importing a case would need its Python packages.
-    for name, path in CASES.items():
+    for name, path in cases.items():
         docstring = ast.get_docstring(ast.parse(path.read_bytes()))
         print(name, docstring.splitlines()[0], sep="\t")
 
 
-def parse_options(name, case, arguments):
+def parse_options(kind, name, case, arguments):
     parser = argparse.ArgumentParser(
-        f"cargo xtask bench {name}", description=case.__doc__, allow_abbrev=False,
+        f"cargo xtask {kind.command} {name}", description=case.__doc__, allow_abbrev=False,
         formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--smoke", action="store_true", help="use tiny sizes, to check that it works")
     parser.set_defaults(part=None)
@@ -49,11 +58,11 @@ def parse_options(name, case, arguments):
     return parser.parse_args(arguments)
 
 
-def run_case(name, arguments):
+def run_case(kind, name, arguments):
     # Constants and defaults of a case depend on this, so it comes before the import.
     sizes.is_smoke = "--smoke" in arguments
-    case = importlib.import_module(f"cases.{name}")
-    options = parse_options(name, case, arguments)
+    case = importlib.import_module(f"{kind.folder}.{name}")
+    options = parse_options(kind, name, case, arguments)
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     # By default, these signals would end this program without its cleanup.
@@ -67,13 +76,18 @@ def run_case(name, arguments):
                     part(options, *shared)
 
 
-if __name__ == "__main__":
+def main(kind, usage):
+    cases = {path.stem: path for path in sorted(Path(__file__).parent.glob(f"{kind.folder}/*.py"))}
     match sys.argv[1:]:
         case ["--list"]:
-            list_cases()
-        case [name, *arguments] if name in CASES:
-            run_case(name, arguments)
+            list_cases(cases)
+        case [name, *arguments] if name in cases:
+            run_case(kind, name, arguments)
         case [] | ["--help"]:
-            print(__doc__)
+            print(usage)
         case [name, *_]:
-            sys.exit(f"There is no benchmark `{name}`. Choose one of: {', '.join(CASES)}.")
+            sys.exit(f"There is no {kind.noun} `{name}`. Choose one of: {', '.join(cases)}.")
+
+
+if __name__ == "__main__":
+    main(Kind(noun="benchmark", command="bench", folder="cases"), __doc__)

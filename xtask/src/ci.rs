@@ -7,7 +7,7 @@ use clap::ValueEnum;
 use xshell::{Shell, cmd};
 
 use crate::{
-    bench, build, dist, generate, io_uring, test,
+    build, cases, dist, generate, io_uring, test,
     tools::{self, Tool},
 };
 
@@ -42,7 +42,7 @@ enum Check {
     Extended,
     /// `cargo xtask generate --check`
     Generated,
-    /// `cargo xtask bench --smoke`
+    /// `cargo xtask bench --smoke` and `cargo xtask check --smoke`
     Bench,
     /// Security advisories for dependencies; needs the internet
     Advisories,
@@ -107,7 +107,7 @@ fn run_check(sh: &Shell, check: Check) -> Result<()> {
         Check::Test => cmd!(sh, "cargo test --locked --no-fail-fast").run()?,
         Check::Extended => test::run(sh, &test::Args::default())?,
         Check::Generated => generate::check(sh)?,
-        Check::Bench => bench::smoke(sh)?,
+        Check::Bench => cases::smoke(sh)?,
         Check::Advisories => {
             tools::install(sh, &[Tool::Deny])?;
             cmd!(sh, "cargo deny --locked check advisories").run()?;

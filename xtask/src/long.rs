@@ -16,7 +16,7 @@ use clap::ValueEnum;
 use xshell::{Cmd, Shell, cmd};
 
 use crate::{
-    bench, build,
+    build, cases,
     nextest::{Ignored, nextest},
     tools::{self, Tool},
 };
@@ -229,7 +229,7 @@ fn prepare<'a>(sh: &'a Shell, part: Part, seed: &str, folder: &Path) -> Result<V
         Part::Soak => vec![Check {
             name: "soak",
             size: "two hours",
-            command: cmd!(sh, "{xtask} bench soak"),
+            command: cmd!(sh, "{xtask} check soak"),
             summary_marker: Some("largest memory ratio"),
         }],
         Part::Upgrade => {
@@ -238,19 +238,19 @@ fn prepare<'a>(sh: &'a Shell, part: Part, seed: &str, folder: &Path) -> Result<V
                 Check {
                     name: "upgrade",
                     size: "from the previous release, back, and again",
-                    command: cmd!(sh, "{xtask} bench upgrade --old {previous} --plant-faults"),
+                    command: cmd!(sh, "{xtask} check upgrade --old {previous} --plant-faults"),
                     summary_marker: Some("on lasting connections):"),
                 },
                 Check {
                     name: "upgrade_replicas",
                     size: "with a full history, from each feature level",
-                    command: cmd!(sh, "{xtask} bench upgrade_replicas --old {previous}"),
+                    command: cmd!(sh, "{xtask} check upgrade_replicas --old {previous}"),
                     summary_marker: Some("identical replicas at all"),
                 },
                 Check {
                     name: "upgrade_configs",
                     size: "the docs, the scenarios, names in texts, and limits",
-                    command: cmd!(sh, "{xtask} bench upgrade_configs --old {previous}"),
+                    command: cmd!(sh, "{xtask} check upgrade_configs --old {previous}"),
                     summary_marker: Some("the previous release installs"),
                 },
             ]
@@ -262,7 +262,7 @@ fn prepare<'a>(sh: &'a Shell, part: Part, seed: &str, folder: &Path) -> Result<V
 fn prepare_oracles<'a>(sh: &'a Shell, xtask: &Path, seed: &str) -> Result<Vec<Check<'a>>> {
     tools::install(sh, &[Tool::Nextest])?;
     build::debug(sh)?;
-    bench::build_measured_node(sh, &crate::target_dir().join("release"))?;
+    cases::build_measured_node(sh, &crate::target_dir().join("release"))?;
 
     let run_tests =
         |filter: &str| nextest(sh, "run", Ignored::Included, filter).args(["--profile", "long"]);
@@ -291,19 +291,19 @@ fn prepare_oracles<'a>(sh: &'a Shell, xtask: &Path, seed: &str) -> Result<Vec<Ch
         Check {
             name: "parity",
             size: "compared with nginx",
-            command: cmd!(sh, "{xtask} bench parity --seed {seed}"),
+            command: cmd!(sh, "{xtask} check parity --seed {seed}"),
             summary_marker: Some("unlisted differences in"),
         },
         Check {
             name: "busy_targets",
             size: "compared with nginx",
-            command: cmd!(sh, "{xtask} bench busy_targets --first-seed {seed}"),
+            command: cmd!(sh, "{xtask} check busy_targets --first-seed {seed}"),
             summary_marker: Some("Phalanx fails more than nginx"),
         },
         Check {
             name: "import_protections",
             size: "compared with nginx",
-            command: cmd!(sh, "{xtask} bench import_protections --seed {seed}"),
+            command: cmd!(sh, "{xtask} check import_protections --seed {seed}"),
             summary_marker: Some("only the import admits"),
         },
     ])
@@ -333,7 +333,7 @@ fn find_property_names(source: &str) -> impl Iterator<Item = &str> {
 /// Installs the tools for faults, and builds the nodes. Returns the path of `chaos`.
 fn prepare_chaos(sh: &Shell) -> Result<PathBuf> {
     tools::install(sh, &[Tool::Faketime, Tool::Fuse])?;
-    bench::build_measured_node(sh, &crate::target_dir().join("release"))?;
+    cases::build_measured_node(sh, &crate::target_dir().join("release"))?;
     Ok(build::binaries(sh)?.join("chaos"))
 }
 

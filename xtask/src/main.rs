@@ -2,6 +2,8 @@
 
 mod bench;
 mod build;
+mod cases;
+mod check;
 mod ci;
 mod dist;
 mod fuzz;
@@ -30,6 +32,7 @@ enum Command {
     Test(test::Args),
     Ci(ci::Args),
     Long(long::Args),
+    Check(check::Args),
     Generate(generate::Args),
     Bench(bench::Args),
     Fuzz(fuzz::Args),
@@ -58,6 +61,7 @@ fn run(command: &Command) -> anyhow::Result<()> {
         Command::Test(args) => test::run(sh, args),
         Command::Ci(args) => ci::run(sh, args),
         Command::Long(args) => long::run(sh, args),
+        Command::Check(args) => check::run(sh, args),
         Command::Generate(args) => generate::run(sh, args),
         Command::Bench(args) => bench::run(sh, args),
         Command::Fuzz(args) => fuzz::run(sh, args),

@@ -1,9 +1,11 @@
 """The firewall with the OWASP Core Rule Set (CRS): import, memory, the slowest requests."""
 import base64
 import gzip
+import http.client
 import json
 import random
 import re
+import socket
 import statistics
 import time
 from pathlib import Path
@@ -44,6 +46,18 @@ def scaled(count):
 
 def headers(kind):
     return HEADERS | ({"content-type": kind} if kind else {})
+
+
+def send(node, raw):
+    """Returns the status, or 0 if the node waits for more bytes."""
+    with socket.create_connection(("127.0.0.1", node.port), timeout=size(2, 60)) as connection:
+        connection.sendall(raw)
+        response = http.client.HTTPResponse(connection)
+        try:
+            response.begin()
+        except (OSError, http.client.HTTPException):
+            return 0
+        return response.status
 
 
 def long_steps():

@@ -14,8 +14,7 @@ from harness.processes import check
 from harness.report import show
 from harness.sizes import size
 
-from .waf import FORM, JSON, SAMPLE_CRS, add_crs_option, headers, read_rules
-from .waf_rules import send
+from .waf import FORM, JSON, SAMPLE_CRS, add_crs_option, headers, read_rules, send
 
 ATTACKS = {"sqli", "xss"}
 

@@ -1,4 +1,4 @@
-"""The config documents of the benchmark `upgrade_configs`."""
+"""The config documents of the check `upgrade_configs`."""
 import json
 from typing import NamedTuple
 

@@ -1,4 +1,4 @@
-"""A real Kubernetes API server with etcd. It has no controllers, so benchmarks write the EndpointSlices.
+"""A real Kubernetes API server with etcd. It has no controllers, so cases write the EndpointSlices.
 
 Call `enter_namespace` first. Objects are named as in `HTTPRoute shop/orders` or `Namespace shop`.
 """
@@ -47,7 +47,7 @@ KINDS = {
 
 
 def enter_namespace(options):
-    """Runs this benchmark again in a network namespace, in which all ports are free and `POD_NETWORK` is local.
+    """Runs this program again in a network namespace, in which all ports are free and `POD_NETWORK` is local.
 
     Returns only in the namespace. Call it before anything is started.
     """
@@ -56,7 +56,7 @@ def enter_namespace(options):
         run("ip", "route", "add", "local", POD_NETWORK, "dev", "lo")
         return
     if subprocess.run([*UNSHARE, "true"], capture_output=True).returncode != 0:
-        check(options.smoke, "this benchmark needs user and network namespaces")
+        check(options.smoke, "this case needs user and network namespaces")
         print("Skipped all parts: this system has no user namespaces.")
         sys.exit()
     # The process is replaced, so its scope would never remove this empty folder.

@@ -80,7 +80,7 @@ def temporary_file(name, content):
 
 
 def free_port():
-    """Returns a port that is free for TCP and UDP, and that no other benchmark will choose."""
+    """Returns a port that is free for TCP and UDP, and that no other benchmark or check will choose."""
     while True:
         port, lock = random.choice(PORTS), socket.socket(socket.AF_UNIX)
         with socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:

@@ -1,4 +1,4 @@
-"""The programs of the benchmark `programs`: how to start each one, and what its clients do."""
+"""The programs of the check `programs`: how to start each one, and what its clients do."""
 import os
 import socket
 from pathlib import Path

@@ -1,4 +1,4 @@
-# The input of `cargo xtask bench parity`: parts of the messages of real APIs and their SDKs.
+# The input of `cargo xtask check parity`: parts of the messages of real APIs and their SDKs.
 # Items are separated by white space, except in the lists of whole header lines.
 
 request_names:

@@ -1,6 +1,6 @@
 //! An import of nginx translates a protection, or closes the route.
 //!
-//! `cargo xtask bench import_protections` compares generated configs with the real nginx.
+//! `cargo xtask check import_protections` compares generated configs with the real nginx.
 
 use gateway_core::message::headers::{is_credential_header, is_protected};
 use gateway_proxy::CompiledConfig;

@@ -5,23 +5,20 @@ needs the Python package `libmodsecurity`.
 """
 import base64
 import collections
-import http.client
 import json
 import re
-import socket
 from pathlib import Path
 from urllib.parse import quote_plus, unquote_plus
 
 import yaml
 
+from cases.waf import FORM, HEADERS, SAMPLE_CRS, add_crs_option, read_rules, send
 from harness.backends import Backend
 from harness.client import encode_request
 from harness.nodes import route, start_node, upstream
 from harness.processes import check
 from harness.report import show
 from harness.sizes import size
-
-from .waf import FORM, HEADERS, SAMPLE_CRS, add_crs_option, read_rules
 
 # The limits that the tests expect, according to their README.
 LIMITS = ('SecAction "id:900005,phase:1,nolog,pass,setvar:tx.crs_validate_utf8_encoding=1,'
@@ -115,18 +112,6 @@ def read_tests(crs):
             log = stage["output"].get("log") or {}
             yield (f"{file['rule_id']}-{test['test_id']}", encode_stage(stage["input"]),
                    set(log.get("expect_ids") or []), set(log.get("no_expect_ids") or []))
-
-
-def send(node, raw):
-    """Returns the status, or 0 if the node waits for more bytes."""
-    with socket.create_connection(("127.0.0.1", node.port), timeout=size(2, 60)) as connection:
-        connection.sendall(raw)
-        response = http.client.HTTPResponse(connection)
-        try:
-            response.begin()
-        except (OSError, http.client.HTTPException):
-            return 0
-        return response.status
 
 
 def count_findings(node):

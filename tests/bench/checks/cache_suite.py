@@ -9,12 +9,11 @@ import os
 import socket
 from pathlib import Path
 
+from cases.cache import Target, configure
 from harness.nodes import start_node
 from harness.processes import Process, free_port, run, until
 from harness.report import show
 from harness.sizes import size
-
-from .cache import Target, configure
 
 POLICIES = {
     "{type: cache}": {"type": "cache"},

@@ -21,6 +21,9 @@ import subprocess
 import time
 import traceback
 
+from cases.ext_proc import Processor
+from cases.features import ORDER, OTHER_POLICIES, POLICIES, SCHEMA, limit
+from cases.waf import SAMPLE_CRS
 from harness import lan, sizes
 from harness.backends import start_origin
 from harness.client import Client
@@ -28,10 +31,6 @@ from harness.nodes import WAIT, Node, find_leader, form_cluster, route
 from harness.processes import Failure, Process, check, enter, free_port, repeating, until
 from harness.report import print_heading, print_row, show, time_ms
 from harness.sizes import add_size
-
-from .ext_proc import Processor
-from .features import ORDER, OTHER_POLICIES, POLICIES, SCHEMA, limit
-from .waf import SAMPLE_CRS
 
 # For each resource: the summary of a quarter's samples, and the limit that the second quarter sets for the last.
 RESOURCES = {
