@@ -1,7 +1,8 @@
 //! Normalises the path of a request once, so that routes, policies and targets see the same bytes.
 //!
 //! Paths that some servers read differently are rejected. The rules come from known ways to bypass
-//! the policies of other gateways. `gateway/proxy/tests/data_plane/known_paths.rs` lists them.
+//! the policies of other gateways. `gateway/proxy/tests/data_plane/messages/known_paths.rs` lists
+//! them.
 //!
 //! A route with `raw_path` forwards the path as the client sent it. A *reading* is one way in
 //! which a target may interpret a path.

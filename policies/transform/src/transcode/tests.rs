@@ -1,5 +1,5 @@
 //! Tests of the settings. Requests and responses are tested with a real service, in
-//! `gateway/proxy/tests/data_plane/transcode.rs`.
+//! `gateway/proxy/tests/data_plane/policies/transcode.rs`.
 
 use crate::KIT;
 

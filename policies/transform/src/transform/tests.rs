@@ -1,5 +1,5 @@
-//! The mapping of single messages. gateway/proxy/tests/data_plane/transform.rs sends them over
-//! sockets.
+//! The mapping of single messages. gateway/proxy/tests/data_plane/policies/transform.rs sends them
+//! over sockets.
 
 use base::clock::Timestamp;
 use bytes::Bytes;

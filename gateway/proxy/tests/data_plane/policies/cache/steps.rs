@@ -16,7 +16,7 @@ use tokio::{
 
 use super::*;
 use crate::{
-    any_of::{PEPPER, issued_key, key_of},
+    auth::any_of::{PEPPER, issued_key, key_of},
     support::{start_config, unused_address, with, with_timeout},
 };
 

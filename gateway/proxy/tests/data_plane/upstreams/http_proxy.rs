@@ -16,7 +16,7 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 
 use crate::{
-    jwt::{jwk, new_key, send, sign},
+    auth::jwt::{jwk, new_key, send, sign},
     support::{
         Origin, ok, settings, start,
         tls::{self, Ca},

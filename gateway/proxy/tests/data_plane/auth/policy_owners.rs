@@ -6,8 +6,10 @@ use model::{Config, Kind, config::Secrets};
 use serde_json::{Value, json};
 
 use crate::{
-    any_of::{Issuer, PEPPER, issued_key, key_of},
-    jwt::new_key,
+    auth::{
+        any_of::{Issuer, PEPPER, issued_key, key_of},
+        jwt::new_key,
+    },
     support::{Origin, TestGateway, header, settings, start_config, with},
 };
 

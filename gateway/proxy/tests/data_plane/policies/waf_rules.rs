@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    explain::explain,
+    observability::explain::explain,
     support::{Client, Origin, TestGateway, header, settings, start, wait_until, with_timeout},
 };
 use model::{Kind, api::WafOutcome};

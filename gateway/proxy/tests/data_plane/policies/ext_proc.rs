@@ -15,7 +15,7 @@ use self::processor::{
     set_body, set_headers,
 };
 use crate::{
-    any_of::{PEPPER, issued_key, key_of},
+    auth::any_of::{PEPPER, issued_key, key_of},
     support::{
         Client, Origin, TestGateway, header, settings, start, start_config, unused_address, with,
     },

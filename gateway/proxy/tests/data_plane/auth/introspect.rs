@@ -14,8 +14,8 @@ use model::Kind;
 use serde_json::{Value, json};
 
 use crate::{
-    explain::explain,
-    jwt::{new_key, sign},
+    auth::jwt::{new_key, sign},
+    observability::explain::explain,
     support::{Origin, TestGateway, header, ok, settings, start, tcp::put, wait_until},
 };
 

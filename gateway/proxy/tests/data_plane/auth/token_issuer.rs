@@ -222,7 +222,7 @@ async fn a_token_that_does_not_name_its_signing_key_is_refused() {
         (json!({"alg": "ES256", "kid": "r1"}), 200),
         (json!({"alg": "ES256"}), 401),
     ] {
-        let token = crate::jwt::sign_with_head(&stolen, &head, &claims);
+        let token = crate::auth::jwt::sign_with_head(&stolen, &head, &claims);
         assert_eq!(use_token(&gateway, &token.into()).await, status, "{head}");
     }
 }

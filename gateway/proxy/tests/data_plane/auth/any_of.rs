@@ -8,7 +8,7 @@ use model::{Config, Kind, config::Secrets, key};
 use serde_json::{Value, json};
 
 use crate::{
-    jwt::{Provider, jwk, new_key, sign},
+    auth::jwt::{Provider, jwk, new_key, sign},
     support::{Origin, TestGateway, header, settings, start_config, wait_until, with},
 };
 

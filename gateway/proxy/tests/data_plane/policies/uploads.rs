@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use crate::{
-    any_of::{PEPPER, issued_key, key_of},
+    auth::any_of::{PEPPER, issued_key, key_of},
     support::{
         Origin, TestGateway, header, settings, start, start_config, start_with_upstream, status,
         wait_until, with, with_timeout,

@@ -14,13 +14,15 @@ use serde_json::json;
 
 use super::{callers::RESPONSES, counting};
 use crate::{
-    any_of::{Issuer, PEPPER, basic, issued_key, key_of},
+    auth::{
+        any_of::{Issuer, PEPPER, basic, issued_key, key_of},
+        jwt::new_key,
+        login::{self, Browser, Provider},
+    },
     client::{
         Http2, TestCertificate, client_config, client_config_with_certificate, connect,
         read_response, self_signed,
     },
-    jwt::new_key,
-    login::{self, Browser, Provider},
     support::{
         Origin, ReceivedRequest, TestGateway, header, settings, start_config, tls::Ca, with,
         with_timeout,

@@ -5,7 +5,7 @@ use model::{Kind, api::TapFilter};
 use serde_json::json;
 
 use crate::{
-    sinks::Syslog,
+    observability::sinks::Syslog,
     support::{Origin, settings, start, wait_until, with_timeout},
 };
 

@@ -4,7 +4,7 @@ use model::Kind;
 use serde_json::{Value, json};
 
 use crate::{
-    explain::explain,
+    observability::explain::explain,
     support::{Origin, ReceivedRequest, TestGateway, header, settings, start, status},
 };
 

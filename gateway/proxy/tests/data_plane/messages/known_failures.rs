@@ -4,7 +4,7 @@
 //! | vulnerability | tested in |
 //! |---|---|
 //! | APISIX CVE-2020-13945 (default admin key), Kong CVE-2020-11710 (open admin) | `tests/tests/clusters/security/roles.rs` |
-//! | HTTP/2 rapid reset, CVE-2023-44487 | `tls.rs` |
+//! | HTTP/2 rapid reset, CVE-2023-44487 | `listeners/tls.rs` |
 //! | the rules of HTTP/1.1 | `http_rules.rs`, `transfer_encoding.rs` |
 
 use crate::support::{

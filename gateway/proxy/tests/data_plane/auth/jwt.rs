@@ -20,7 +20,7 @@ use model::Kind;
 use serde_json::{Value, json};
 
 use crate::{
-    explain::explain,
+    observability::explain::explain,
     support::{
         Origin, TestGateway, header, ok, settings, start, tls::Ca, unused_address, wait_until,
     },

@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use crate::{
-    any_of::{PEPPER, issued_key, key_of},
+    auth::any_of::{PEPPER, issued_key, key_of},
     support::{
         Origin, TestGateway, settings, start, start_config, status, unused_address, with,
         with_timeout,

@@ -293,7 +293,7 @@ async fn trials_and_explanations_refuse_more_headers_than_the_proxy() {
             .iter()
             .map(|(name, value)| (&**name, &**value))
             .collect();
-        let explanation = crate::explain::explain(&gateway, &lines).await;
+        let explanation = crate::observability::explain::explain(&gateway, &lines).await;
         assert_eq!(explanation.reason.as_deref(), Some("headers_too_large"));
 
         let request = TrialRequest {

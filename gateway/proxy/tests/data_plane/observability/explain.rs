@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use crate::{
-    jwt::{Provider, jwk, new_key, sign},
+    auth::jwt::{Provider, jwk, new_key, sign},
     support::{Origin, TestGateway, settings, start, start_config, wait_until, with},
 };
 

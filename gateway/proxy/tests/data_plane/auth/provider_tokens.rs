@@ -13,7 +13,7 @@ use model::Kind;
 use serde_json::{Value, json};
 
 use crate::{
-    jwt::send,
+    auth::jwt::send,
     support::{Origin, header, ok, settings, start, tcp::put},
 };
 

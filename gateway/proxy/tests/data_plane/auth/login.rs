@@ -27,7 +27,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use crate::{
-    explain::explain,
+    observability::explain::explain,
     support::{
         Origin, ReceivedRequest, ReceivedResponse, TestGateway, header, ok, settings, start,
         tcp::put,

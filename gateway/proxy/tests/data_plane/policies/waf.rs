@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use crate::{
-    explain::explain,
+    observability::explain::explain,
     support::{Client, Origin, ReceivedResponse, TestGateway, settings, start, wait_until},
 };
 use model::{

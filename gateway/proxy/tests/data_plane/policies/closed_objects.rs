@@ -5,8 +5,7 @@ use model::{Config, Kind, Name, api::TrialRequest};
 use serde_json::{Value, json};
 
 use crate::{
-    explain::explain,
-    sinks::Syslog,
+    observability::{explain::explain, sinks::Syslog},
     support::{
         Origin, TestGateway, header, settings, start, start_config, status, wait_until, with,
         with_any,

@@ -1,0 +1,12 @@
+//! Keys, tokens, logins and secrets: who a caller is, and which credentials a target gets.
+
+pub(crate) mod any_of;
+mod introspect;
+pub(crate) mod jwt;
+pub(crate) mod login;
+mod logins;
+mod policy_owners;
+mod protected_headers;
+mod provider_tokens;
+mod secrets;
+mod token_issuer;
