@@ -3,7 +3,8 @@
 //! The limits of single fields come from the schema. For syntax and for rules between fields, there
 //! is one module for each kind of object. In addition, `references` finds dangling references,
 //! `overlap` finds routes that match the same requests, and `alias` finds duplicate aliases.
-//! `ownership` and `boundaries` keep the objects of different owners apart.
+//! `ownership` and `boundaries` keep the objects of different owners apart. `empty_keys` refuses
+//! keys without a value in objects of all kinds.
 
 mod alias;
 mod balance;
@@ -12,6 +13,7 @@ mod canary;
 mod certificate;
 mod compose;
 mod counts;
+mod empty_keys;
 mod floating_ip;
 pub mod foreign_syntax;
 mod health;
@@ -122,12 +124,13 @@ pub fn check(config: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> V
     if !violations.is_empty() {
         return violations;
     }
-    check_applied(&after, change, catalog)
+    check_applied(config, &after, change, catalog)
 }
 
-/// Like [`check`], for the config `after`, in which the change is already applied. The change must
-/// have passed [`boundaries`].
+/// Like [`check`], where `after` is `before` with the change applied. The change must have passed
+/// [`boundaries`].
 pub fn check_applied(
+    before: &Config,
     after: &Config,
     change: &Change,
     catalog: &dyn PolicyCatalog,
@@ -139,6 +142,9 @@ pub fn check_applied(
             continue;
         };
         violations.set_object(*kind, name);
+        let value: serde_json::Value = serde_json::from_slice(doc).unwrap_or_default();
+        empty_keys::check(before, op, &value, catalog, &mut violations);
+
         if let Some(unreadable) = after.unreadable.get(&(*kind, name.clone())) {
             violations.add("", unreadable.error.clone());
             continue;
@@ -152,7 +158,6 @@ pub fn check_applied(
             continue;
         }
 
-        let value: serde_json::Value = serde_json::from_slice(doc).unwrap_or_default();
         for Violation { path, message } in schema::for_kind(*kind).check("", &value) {
             violations.add(path, message);
         }

@@ -121,7 +121,7 @@ pub struct Step {
         deserialize_with = "present",
         skip_serializing_if = "Option::is_none"
     )]
-    #[schemars(with = "Value")]
+    #[schemars(with = "Value", extend("x-nullable" = true))]
     pub default: Option<Value>,
     /// Time limit for the step. The default is the time that the request has left.
     #[serde(

@@ -7,6 +7,7 @@
 //! | `x-minimum`, `x-maximum` | the range of a duration or size, such as `"1h"` or `"16MiB"` |
 //! | `x-text` | the kind of a text, or of all texts in a list or map, such as `"expression"` |
 //! | `x-access` | that a top-level field of a policy is an `"allow"` list or a `"deny"` list |
+//! | `x-nullable` | with `true`, that `null` is a value of this field, and at any depth within it |
 
 mod limits;
 pub(crate) mod walk;

@@ -1,8 +1,7 @@
 //! JSON Schemas (draft 2020-12) for config objects and for the document of `gwctl apply`.
 //!
-//! They are generated from the config types, with the doc comments as descriptions. A schema is
-//! stricter than the parser in one point: a field without a value (`tls:`) is an error, because it
-//! is probably unfinished.
+//! They are generated from the config types, with the doc comments as descriptions. Optional
+//! fields don't allow `null`, because the check of a change refuses a key without a value (`tls:`).
 //!
 //! A schema is the only declaration of the limits of a field, and of the kind of its text.
 //! [`ObjectSchema`] reads both.

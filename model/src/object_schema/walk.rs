@@ -35,6 +35,8 @@ pub(crate) struct FieldSchema<'s> {
     pub(crate) parts: Vec<&'s Value>,
     /// The `x-text` of the value, or else of the list or map that contains it.
     text_mark: Option<&'s Value>,
+    /// True if the field, or a field that contains it, has the mark `x-nullable`.
+    pub(crate) is_nullable: bool,
 }
 
 impl<'s> FieldSchema<'s> {
@@ -44,6 +46,7 @@ impl<'s> FieldSchema<'s> {
             definitions,
             parts: Vec::new(),
             text_mark: None,
+            is_nullable: false,
         };
         empty.narrow(definitions.get(name), value)
     }
@@ -115,6 +118,7 @@ impl<'s> FieldSchema<'s> {
             ..*self
         };
         for schema in schemas {
+            narrowed.is_nullable |= schema["x-nullable"] == true;
             narrowed.add(schema, value);
         }
 

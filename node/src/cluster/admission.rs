@@ -187,7 +187,7 @@ pub(crate) fn stored_violations(
     }
     panics::with_stack("check", panics::STACK_BYTES, || {
         // These objects are already compiled for serving, so their regexes fit into the memory.
-        let violations = model::check::check_applied(config, change, catalog);
+        let violations = model::check::check_applied(&before, config, change, catalog);
         with_data_plane_violations(
             catalog,
             [&before, config],
@@ -201,7 +201,7 @@ pub(crate) fn stored_violations(
 /// Checks a change only by the rules of the model. It compiles nothing.
 pub(crate) fn check_model(catalog: &Catalog, config: &Config, change: &Change) -> CheckResult {
     check_with(catalog, config, change, |after| {
-        model::check::check_applied(after, change, catalog)
+        model::check::check_applied(config, after, change, catalog)
     })
 }
 
@@ -235,7 +235,7 @@ fn find_violations(
     after: &Config,
     change: &Change,
 ) -> Vec<Violation> {
-    let mut violations = model::check::check_applied(after, change, catalog);
+    let mut violations = model::check::check_applied(config, after, change, catalog);
     // The data plane would compile all regular expressions. A full list may lack that violation.
     if violations.len() >= VIOLATIONS_MAX
         || violations.iter().any(model::check::exceeds_regex_budget)

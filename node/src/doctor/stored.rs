@@ -228,6 +228,24 @@ routes:
     }
 
     #[test]
+    fn stored_objects_with_empty_keys_are_served_and_named() {
+        let text = "version: 1
+upstreams:
+  u: {targets: [{address: '10.0.0.1:80'}], tls: ~}
+policies:
+  p: {type: api-key, allow: ~}";
+        let mut config = Config::default();
+        config.apply(&Document::read(text).unwrap().change(&config));
+
+        let problems = advance(&mut Progress::default(), &config);
+        let subjects: BTreeSet<&str> = problems.iter().map(|one| one.subject.as_str()).collect();
+        assert_eq!(
+            subjects,
+            BTreeSet::from(["policies.p.allow", "upstreams.u.tls"])
+        );
+    }
+
+    #[test]
     fn a_team_that_had_requests_before_the_platform_protected_them_is_not_refused() {
         let text = "version: 1
 teams:

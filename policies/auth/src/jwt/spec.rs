@@ -102,7 +102,8 @@ enum KeysSpec {
     /// The URL of a JSON Web Key Set.
     Url(#[schemars(extend("x-text" = "url"))] String),
     /// A JSON Web Key Set with public keys.
-    Set(#[schemars(transform = mark_key_names)] Map<String, Value>),
+    // Providers write these sets, and some publish unused members as `null`.
+    Set(#[schemars(transform = mark_key_names, extend("x-nullable" = true))] Map<String, Value>),
     /// The name of a secret that the provider shares with the gateway, for tokens that are signed
     /// with HMAC. It needs at least 32 bytes.
     Secret(Name),

@@ -1,0 +1,87 @@
+//! Refuses keys without a value, such as `allow:` whose last item is commented out.
+//!
+//! YAML reads such a key as `null`, and serde reads `null` as an absent field. An absent field
+//! often allows more: all addresses, all paths, or no TLS. So each `null` is refused, unless the
+//! schema declares it a value with `x-nullable`. A new field is safe without any mark.
+//!
+//! Why not in the parser: it also reads stored policies, and documents that repeat a stored object.
+//! These must keep working.
+
+use base::clock::Timestamp;
+use serde_json::Value;
+
+use super::Violations;
+use crate::{Config, Kind, Op, Policy, PolicyCatalog, schema};
+
+const EMPTY_KEY: &str =
+    "is empty (null): give it a value, or remove it to get the default, which may allow more";
+
+/// Checks the `object` that `op` puts into the config `before`.
+pub(super) fn check(
+    before: &Config,
+    op: &Op,
+    object: &Value,
+    catalog: &dyn PolicyCatalog,
+    violations: &mut Violations,
+) {
+    let (kind, name) = op.target();
+    // Following the schema is slow, and few objects need it. Nobody can correct the objects that a
+    // controller generates.
+    if !contains_null(object) || name.belongs_to_controller() {
+        return;
+    }
+    // The parser's error is the better one. For example, YAML reads `{request.path}` without quotes
+    // as a map with an empty key.
+    if kind == Kind::Policy && has_parse_error(object, catalog) {
+        return;
+    }
+
+    let mut locations = find(kind, object, catalog);
+    // A revocation is urgent, and a freeze would not allow the correction of the stored object.
+    if before.only_revokes_access(op, catalog, Timestamp::EPOCH)
+        && let Some(stored) = before.get(kind, name)
+    {
+        let stored: Value = serde_json::from_slice(&stored.doc).unwrap_or_default();
+        let stored_locations = find(kind, &stored, catalog);
+        locations.retain(|location| !stored_locations.contains(location));
+    }
+
+    for location in locations {
+        violations.add(location, EMPTY_KEY);
+    }
+}
+
+/// True if a value at any depth within `parent` is `null`.
+fn contains_null(parent: &Value) -> bool {
+    let is_or_contains_null = |value: &Value| value.is_null() || contains_null(value);
+    match parent {
+        Value::Array(items) => items.iter().any(is_or_contains_null),
+        Value::Object(fields) => fields.values().any(is_or_contains_null),
+        _ => false,
+    }
+}
+
+/// True if the type of a policy is unknown, or can't parse its fields. The data plane reports that.
+fn has_parse_error(policy: &Value, catalog: &dyn PolicyCatalog) -> bool {
+    serde_json::from_value::<Policy>(policy.clone())
+        .is_ok_and(|policy| catalog.references(&policy).is_none())
+}
+
+/// Returns the location of each `null` that the schema does not declare a value.
+fn find(kind: Kind, object: &Value, catalog: &dyn PolicyCatalog) -> Vec<String> {
+    let policy_schema = match kind {
+        Kind::Policy => object["type"]
+            .as_str()
+            .and_then(|name| catalog.schema(name)),
+        _ => None,
+    };
+    let root = policy_schema.unwrap_or(schema::for_kind(kind)).root(object);
+
+    let mut locations = Vec::new();
+    root.walk(&mut String::new(), object, &mut |location, field, value| {
+        if value.is_null() && !field.is_nullable {
+            locations.push(location.to_owned());
+        }
+    });
+    locations
+}
