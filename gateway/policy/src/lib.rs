@@ -123,7 +123,7 @@ pub use self::{
         compiled::CompiledPolicy,
         policy_type::{
             BuildResult, Explain, Isolation, OneOrList, PolicySpec, PolicyType, Shadow, Stage,
-            not_null, parse_part,
+            parse_part,
         },
         review::Review,
         route::PolicyRoute,

@@ -66,13 +66,11 @@ pub(crate) struct Spec {
     origins: Vec<OriginSpec>,
     /// The methods that pages may use besides GET, HEAD and POST. `*` allows all. The default is
     /// PUT, PATCH and DELETE for named origins, otherwise none.
-    #[serde(default, deserialize_with = "policy::not_null")]
     #[schemars(length(max = 64), extend("x-text" = "plain"))]
     methods: Option<Vec<String>>,
     /// The headers that pages may send. Simple headers, and headers that the policies of the route
     /// read, are always allowed. `*` allows all. Without `credentials`, name `authorization` as
     /// well. The default is all for named origins, otherwise none.
-    #[serde(default, deserialize_with = "policy::not_null")]
     #[schemars(length(max = 64), extend("x-text" = "plain"))]
     headers: Option<Vec<String>>,
     /// The response headers that pages may read. Simple headers, the headers of policies,

@@ -18,7 +18,6 @@ use crate::reasons;
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
     /// Accept only these addresses and CIDR ranges. The default is all addresses.
-    #[serde(default, deserialize_with = "policy::not_null")]
     #[schemars(extend("x-text" = "plain", "x-access" = "allow"))]
     allow: Option<Vec<String>>,
     /// Refuse these addresses and CIDR ranges, even if `allow` has them.

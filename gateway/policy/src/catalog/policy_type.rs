@@ -249,17 +249,6 @@ pub fn parse_part<T: DeserializeOwned, E: serde::de::Error>(value: &Value) -> Re
     })
 }
 
-/// Parses an optional field that must not be `null`, for `deserialize_with`. Use it for a list that
-/// allows more if it is absent: YAML reads a list without items as `null`.
-///
-/// # Errors
-/// The value is `null`, or no valid `T`.
-pub fn not_null<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<Option<T>, D::Error> {
-    T::deserialize(deserializer).map(Some)
-}
-
 /// A config field with one value, or with a list of values. `MAX` is the maximum length of the
 /// list.
 #[derive(Debug)]

@@ -26,7 +26,6 @@ pub(crate) struct QueryRules {
     #[schemars(length(max = LIST_MAX), extend("x-text" = "plain"))]
     pub(crate) ignore: Vec<String>,
     /// Remove all other parameters.
-    #[serde(default, deserialize_with = "policy::not_null")]
     #[schemars(length(max = LIST_MAX), extend("x-text" = "plain"))]
     pub(crate) only: Option<Vec<String>>,
     /// The order of the parameters has no meaning.
