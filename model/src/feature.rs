@@ -9,14 +9,14 @@ use std::sync::LazyLock;
 use serde::{Deserialize, Serialize};
 
 /// The highest feature level of this build.
-pub const FEATURE_LEVEL: u32 = 3;
+pub const FEATURE_LEVEL: u32 = 4;
 
 /// The level that the previous release supports, and the lowest level of new log entries. A node
 /// that finds its cluster at a lower level has it raised.
 pub const BASE_LEVEL: u32 = 3;
 
 /// The first version of each level, beginning with [`BASE_LEVEL`].
-const FIRST_VERSIONS: [&str; (FEATURE_LEVEL + 1 - BASE_LEVEL) as usize] = ["0.4.0"];
+const FIRST_VERSIONS: [&str; (FEATURE_LEVEL + 1 - BASE_LEVEL) as usize] = ["0.4.0", "0.5.0"];
 /// The version of the later levels that tests simulate.
 const SIMULATED_VERSION: &str = "99.0.0";
 
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn each_mark_has_its_level() {
-        for (mark, level) in [(0, 3), (2, 3), (3, 3), (4, 4)] {
+        for (mark, level) in [(0, 3), (2, 3), (3, 3), (4, 4), (5, 5)] {
             assert_eq!(FeatureLevel::from_number(mark).level, level);
         }
     }

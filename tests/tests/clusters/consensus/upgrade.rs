@@ -10,7 +10,7 @@ use phalanx_tests::{Cluster, Load, Node, Origin, gwnode, until_true};
 use serde_json::{Value, json};
 
 /// The feature level of the real build.
-const FEATURE_LEVEL: u32 = 3;
+const FEATURE_LEVEL: u32 = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Build {

@@ -565,7 +565,7 @@ async fn no_address_belongs_to_both_a_member_and_a_floating_ip() {
 
 #[tokio::test]
 async fn a_new_feature_level_waits_for_all_members_and_for_a_node_that_joins() {
-    const TOO_OLD: &str = "Unavailable: this change needs version 99.0.0";
+    const TOO_OLD: &str = "Unavailable: this change needs version 0.5.0";
     let raise = || ClusterChange::RaiseFeatureLevel { level: 4 };
     let mut leader = Leader::new(&[]);
     leader.assert_alone(raise(), TOO_OLD);
