@@ -74,6 +74,11 @@ pub struct GatewayApi {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-text" = "plain"))]
     pub service: Option<String>,
+    /// The namespaces whose Gateways may listen for the hosts of all teams, besides the namespace
+    /// of `service`. The default is none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 64), extend("x-level" = 4))]
+    pub platform_namespaces: Vec<Name>,
     /// The objects from gwctl that routes may name. The default is none.
     #[serde(skip_serializing_if = "is_default")]
     pub uses: UsableObjects,
@@ -86,8 +91,19 @@ impl Default for GatewayApi {
             ports: GatewayPorts::default(),
             addresses: Vec::new(),
             service: None,
+            platform_namespaces: Vec::new(),
             uses: UsableObjects::default(),
         }
+    }
+}
+
+impl GatewayApi {
+    /// True for the namespace of `service`, and for those in `platform_namespaces`.
+    pub fn is_platform_namespace(&self, namespace: &str) -> bool {
+        let service = self.service.as_deref().unwrap_or_default();
+        let of_service = service.split_once('/').map(|(own, _)| own);
+        let mut listed = self.platform_namespaces.iter();
+        of_service == Some(namespace) || listed.any(|name| name.as_str() == namespace)
     }
 }
 

@@ -33,7 +33,7 @@ pub(super) fn check(name: &Name, registry: &Registry, violations: &mut Violation
                 ("ca", ca.is_some()),
             ];
             violations.refuse_fields("", &fields, "is only for the type consul: remove it");
-            check_namespaces(namespaces, violations);
+            check_namespaces("namespaces", namespaces, violations);
             if let Some(settings) = gateway_api {
                 check_gateway_api(name, registry, settings, violations);
             }
@@ -50,10 +50,10 @@ pub(super) fn check(name: &Name, registry: &Registry, violations: &mut Violation
     }
 }
 
-fn check_namespaces(namespaces: &[Name], violations: &mut Violations) {
+fn check_namespaces(field: &str, namespaces: &[Name], violations: &mut Violations) {
     let mut seen = BTreeSet::new();
     for (index, namespace) in namespaces.iter().enumerate() {
-        let location = format!("namespaces[{index}]");
+        let location = format!("{field}[{index}]");
         if !is_label(namespace.as_str()) {
             violations.add(
                 location,
@@ -99,6 +99,12 @@ fn check_gateway_api(
             violations.add(format!("gateway_api.addresses[{index}]"), message);
         }
     }
+
+    check_namespaces(
+        "gateway_api.platform_namespaces",
+        &settings.platform_namespaces,
+        violations,
+    );
 
     if let Some(service) = &settings.service {
         violations.report(

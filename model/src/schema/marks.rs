@@ -147,6 +147,18 @@ mod tests {
     }
 
     #[test]
+    fn a_registry_needs_level_4_only_with_platform_namespaces() {
+        let marks = Marks::new(&[]);
+        for (controller, expected) in [
+            (json!({"service": "gateway/phalanx"}), 3),
+            (json!({"platform_namespaces": ["infra"]}), 4),
+        ] {
+            let registry = json!({"type": "kubernetes", "gateway_api": controller});
+            assert_eq!(level(&marks, Kind::Registry, &registry), expected);
+        }
+    }
+
+    #[test]
     fn every_operation_on_a_marked_kind_needs_its_level() {
         let marks = later_marks();
         assert_eq!(

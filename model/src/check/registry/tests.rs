@@ -101,6 +101,10 @@ fn the_fields_of_a_registry_must_fit_its_type() {
             "gateway_api.addresses[0]",
         ),
         (
+            controller(json!({"platform_namespaces": ["infra", "a.b"]})),
+            "gateway_api.platform_namespaces[1]",
+        ),
+        (
             controller(json!({"controller": "phalanx"})),
             "gateway_api.controller",
         ),
