@@ -6,7 +6,7 @@ mod gaps;
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
-use model::{Kind, Name, Op, Violation, document, registry::GatewayApi};
+use model::{Kind, Name, Op, Team, Violation, document, registry::GatewayApi};
 use serde_json::Value;
 
 pub use self::gaps::Gaps;
@@ -21,6 +21,9 @@ use crate::{
 pub trait Checker {
     /// True if an object from gwctl exists.
     fn exists(&self, kind: Kind, name: &Name) -> bool;
+
+    /// Returns all teams.
+    fn teams(&self) -> model::Objects<Team>;
 
     /// Checks these [`Op::Put`]s alone, as `apply` would: a route with its upstreams and policies,
     /// an upstream, or a certificate.

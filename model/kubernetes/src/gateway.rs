@@ -14,6 +14,7 @@ use crate::{
     key::{ObjectKey, ResourceKind},
     listener::Listener,
     objects::{Body, Object, Version},
+    ownership,
     spec::{GatewaySpec, has_entries},
     status::{ConditionError, Status, condition},
 };
@@ -133,6 +134,7 @@ impl Gateways {
             gateways.by_key.insert(key.clone(), gateway);
         }
 
+        ownership::refuse_foreign_listeners(context, &mut gateways.listeners);
         gateways.settle_conflicts();
         gateways.certificates = certificate::translate(context, &mut gateways.listeners);
         gateways

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use model::controller::KubernetesOrigin;
 use serde_json::Value;
 
 /// The API group of the Gateway API.
@@ -91,6 +92,14 @@ impl ObjectKey {
             _ => metadata["namespace"].as_str().unwrap_or("default"),
         };
         let name = metadata["name"].as_str().filter(|name| !name.is_empty())?;
+        Some(Self::from_parts(kind, namespace, name))
+    }
+
+    /// Returns the key of the route from which a stored route was generated.
+    pub(crate) fn from_origin(origin: &KubernetesOrigin) -> Option<Self> {
+        let mut route_kinds = ResourceKind::ROUTES.into_iter();
+        let kind = route_kinds.find(|kind| kind.kind() == origin.kind)?;
+        let (namespace, name) = origin.name.split_once('/')?;
         Some(Self::from_parts(kind, namespace, name))
     }
 

@@ -13,6 +13,7 @@
 //! | `permission` | evaluates `allowedRoutes` and ReferenceGrants |
 //! | `backend`, `tls_policy` | resolves Services and objects from gwctl; BackendTLSPolicies |
 //! | `gateway`, `listener`, `certificate` | GatewayClasses and Gateways; listeners; their Secrets |
+//! | `ownership` | refuses listeners for the hosts of other teams |
 //! | `context` | records the inputs of a step, and checks generated objects |
 //! | `status` | conditions, and their merge with the current status |
 //! | `objects`, `spec`, `key` | the stored Kubernetes objects, their fields and their keys |
@@ -30,6 +31,7 @@ mod key;
 mod listener;
 mod names;
 mod objects;
+mod ownership;
 mod permission;
 mod regex_budget;
 mod route;

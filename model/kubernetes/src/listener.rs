@@ -25,6 +25,8 @@ pub(crate) struct Listener {
     pub(crate) node_listener: Option<NodeListener>,
     /// Why the listener is not accepted.
     pub(crate) refusal: Option<ConditionError>,
+    /// The message of the condition `Accepted` if there is no refusal. Usually empty.
+    pub(crate) warning: String,
     /// Set if `allowedRoutes` names a kind that the listener does not support.
     pub(crate) kinds_error: Option<ConditionError>,
     /// Why one of the listener's certificates can't be used.
@@ -34,7 +36,7 @@ pub(crate) struct Listener {
 }
 
 impl Listener {
-    /// Validates a listener alone. It owns its hostname unless a conflict is found later.
+    /// Validates a listener alone. It owns its hostname unless a later step refuses it.
     pub(crate) fn new(
         key: &ObjectKey,
         gateway: &GatewaySpec,
@@ -55,6 +57,7 @@ impl Listener {
             kinds: kinds.collect(),
             node_listener: served_by.as_ref().ok().copied(),
             refusal: served_by.err().or_else(|| unsupported_tls(gateway, spec)),
+            warning: String::new(),
             kinds_error: find_unsupported_kind(requested, supported),
             certificate_error: None,
             has_certificate: false,
@@ -93,6 +96,10 @@ impl Listener {
 
     /// Returns the listener's entry in the status of its Gateway.
     pub(crate) fn status(&self, attached_routes: usize) -> Value {
+        let accepted = match &self.refusal {
+            Some(refusal) => refusal.condition("Accepted", false),
+            None => ConditionError::new("Accepted", &self.warning).condition("Accepted", true),
+        };
         // Unlike the other conditions, `Conflicted` is true for a failure.
         let conflicted = match &self.refusal {
             Some(error) if error.reason == "HostnameConflict" => {
@@ -105,7 +112,7 @@ impl Listener {
             .as_ref()
             .or(self.kinds_error.as_ref());
         let conditions = [
-            condition("Accepted", self.refusal.as_ref()),
+            accepted,
             condition("ResolvedRefs", unresolved),
             conflicted,
             condition("Programmed", self.outage().as_ref()),

@@ -165,7 +165,8 @@ impl Translator {
         let lacks_gateways = gateway_gaps.iter().any(|kind| match kind {
             ResourceKind::GatewayClass | ResourceKind::Gateway => true,
             ResourceKind::Service => self.gateways.result.lacks_address(),
-            _ => false,
+            // Routes show whether a listener for a team's host is already served.
+            kind => ResourceKind::ROUTES.contains(kind),
         });
         let lacks_labels = self
             .routes

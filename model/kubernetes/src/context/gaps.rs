@@ -70,11 +70,7 @@ impl Gaps {
     }
 
     fn add_served(&mut self, origin: &KubernetesOrigin, kind: Kind, name: &Name) {
-        let mut route_kinds = ResourceKind::ROUTES.into_iter();
-        if let Some(route_kind) = route_kinds.find(|kind| kind.kind() == origin.kind)
-            && let Some((namespace, route)) = origin.name.split_once('/')
-        {
-            let source = ObjectKey::from_parts(route_kind, namespace, route);
+        if let Some(source) = ObjectKey::from_origin(origin) {
             self.by_source
                 .entry(source)
                 .or_default()

@@ -6,8 +6,8 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use kubernetes::{Checker, ObjectKey, Objects, ResourceKind, Translation, Translator};
-use model::{Change, Config, Kind, Name, Op, Violation, document};
+use kubernetes::{Checker, Gaps, ObjectKey, Objects, ResourceKind, Translation, Translator};
+use model::{Change, Config, Kind, Name, Op, Team, Violation, document};
 use serde_json::{Value, json};
 
 pub(crate) const CONTROLLER: &str = "phalanx.internal/gateway";
@@ -95,6 +95,10 @@ impl Checker for Phalanx {
         self.config.get(kind, name).is_some()
     }
 
+    fn teams(&self) -> model::Objects<Team> {
+        self.config.teams.clone()
+    }
+
     fn check(&self, ops: &[Op]) -> Result<(), Vec<Violation>> {
         self.checks.set(self.checks.get() + 1);
         let catalog = policies_standard::standard();
@@ -147,6 +151,19 @@ impl Cluster {
         self.translation = self.translator.translate(&self.objects, &self.phalanx);
     }
 
+    /// Like [`Self::apply`], by a new leader that finds the last translation in the config.
+    pub(crate) fn apply_as_new_leader(&mut self, objects: &[Value]) {
+        for object in objects {
+            self.objects.put(key(object), object);
+        }
+        let gaps = Gaps::new(&[], &Name::new("prod").unwrap(), &self.config());
+        self.translator = self.phalanx.translator();
+        self.translation = self
+            .translator
+            .translate_with_gaps(&self.objects, &gaps, &self.phalanx)
+            .unwrap();
+    }
+
     /// Puts an object with gwctl. Like the controller, this then checks all routes again.
     pub(crate) fn put(&mut self, kind: Kind, name: &str, spec: &Value) {
         self.phalanx.config = self.phalanx.config.with_ops(&[Op::Put {
@@ -154,8 +171,7 @@ impl Cluster {
             name: Name::new(name).unwrap(),
             doc: document::canonical(spec),
         }]);
-        self.translator = self.phalanx.translator();
-        self.apply(&[]);
+        self.apply_as_new_leader(&[]);
     }
 
     /// Returns the generated object `k8s.prod.NAME`, or null.

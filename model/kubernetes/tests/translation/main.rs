@@ -5,6 +5,7 @@
 mod cluster;
 mod gaps;
 mod gateways;
+mod ownership;
 mod random;
 mod routes;
 mod status;

@@ -19,7 +19,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use kubernetes::{Checker, Gaps, Translation, Translator};
 use model::{
-    Config, Kind, Name, Objects, Op, Registry, Revision, Violation, owner::CONTROLLER_PREFIX,
+    Config, Kind, Name, Objects, Op, Registry, Revision, Team, Violation, owner::CONTROLLER_PREFIX,
 };
 use tokio::{sync::watch, time::sleep};
 
@@ -62,6 +62,10 @@ impl<'a> Baseline<'a> {
 impl Checker for Baseline<'_> {
     fn exists(&self, kind: Kind, name: &Name) -> bool {
         self.config.get(kind, name).is_some()
+    }
+
+    fn teams(&self) -> Objects<Team> {
+        self.config.teams.clone()
     }
 
     fn check(&self, ops: &[Op]) -> Result<(), Vec<Violation>> {

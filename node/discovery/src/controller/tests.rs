@@ -82,6 +82,10 @@ impl kubernetes::Checker for FakeCluster {
         false
     }
 
+    fn teams(&self) -> model::Objects<model::Team> {
+        self.current().teams.clone()
+    }
+
     fn check(&self, _: &[Op]) -> Result<(), Vec<Violation>> {
         Ok(())
     }
