@@ -33,7 +33,8 @@ pub enum Op {
         kind: Kind,
         /// The name of the object.
         name: Name,
-        /// The JSON document, in the form of [`crate::document::canonical`].
+        /// The JSON document, in the form of [`crate::document::canonical`]. A disabled consumer
+        /// may have the mark of [`crate::block`].
         doc: Arc<[u8]>,
     },
     /// Delete the object if it exists.

@@ -18,7 +18,7 @@ pub use self::{
     text::parse,
 };
 use crate::{
-    Change, Config, Kind, Name, Op, Owner, Violation, credential,
+    Change, Config, Kind, Name, Op, Owner, Violation, block, credential,
     kind::{DOCUMENT_KINDS, DOCUMENT_VERSION, with_type},
     violation::VIOLATIONS_MAX,
 };
@@ -254,13 +254,19 @@ impl Document {
         let mut ops = Vec::new();
         for ((kind, name), doc) in &self.objects {
             let stored = config.get(*kind, name);
-            if stored.is_none_or(|stored| stored.doc != *doc && stored.original() != doc) {
-                ops.push(Op::Put {
-                    kind: *kind,
-                    name: name.clone(),
-                    doc: doc.clone(),
-                });
+            if stored.is_some_and(|stored| stored.doc == *doc || stored.original() == doc) {
+                continue;
             }
+
+            let changed_doc = match kind {
+                Kind::Consumer => block::from_document(config, name, doc),
+                _ => Some(doc.clone()),
+            };
+            ops.extend(changed_doc.map(|doc| Op::Put {
+                kind: *kind,
+                name: name.clone(),
+                doc,
+            }));
         }
 
         Change {

@@ -6,6 +6,7 @@
 
 mod access;
 pub mod api;
+pub mod block;
 mod canonical;
 pub mod certificate;
 pub mod change;

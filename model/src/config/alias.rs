@@ -50,6 +50,21 @@ impl Config {
         Some((name, &entry.spec))
     }
 
+    /// For the name and the aliases of a consumer, returns each one that is in use in this config,
+    /// with the name of the consumer that has it here. Only consumers of the same owner count.
+    pub fn holders_of_names<'a>(
+        &'a self,
+        name: &'a Name,
+        consumer: &'a Consumer,
+    ) -> impl Iterator<Item = (&'a str, &'a Name)> {
+        let owner = self.owner(name.as_str());
+        let aliases = consumer.aliases.iter().map(String::as_str);
+        aliases.chain([name.as_str()]).filter_map(move |text| {
+            let (holder, _) = self.consumer(owner, text)?;
+            Some((text, holder))
+        })
+    }
+
     /// Like [`Self::consumer`], but returns the name of a group.
     pub fn group(&self, owner: Owner<'_>, name_or_alias: &str) -> Option<&Name> {
         self.find_aliased(&self.groups, &self.group_aliases, owner, name_or_alias)
