@@ -8,7 +8,7 @@ use base::clock::Timestamp;
 use serde_json::Value;
 
 use crate::{
-    AccessList, Certificate, Config, Consumer, Kind, Name, Op, Policy, PolicyCatalog,
+    AccessList, Certificate, Config, Consumer, Kind, Name, Op, Policy, PolicyCatalog, block,
     cluster::{AdminToken, Login},
     key::KeyChange,
     objects::Diff,
@@ -93,15 +93,18 @@ impl Config {
         }
     }
 
-    /// Returns the objects that [grant access](Self::grants_access), and whose revocation these
-    /// operations would undo if they came after it.
+    /// Returns the objects whose revocation these operations would undo if they came after it. Each
+    /// must [grant access](Self::grants_access) when the operations are committed.
     pub fn revocable_objects(&self, ops: &[Op]) -> Vec<(Kind, Name)> {
         let mut objects = Vec::new();
         for op in ops {
-            if let Op::Put { kind, name, doc } = op
-                && self.grants_access(*kind, name)
-                && !is_disabled_consumer(*kind, doc)
-            {
+            let Op::Put { kind, name, doc } = op else {
+                continue;
+            };
+            if *kind == Kind::Consumer {
+                let consumers = self.revocable_consumers(name, doc).into_iter();
+                objects.extend(consumers.map(|consumer| (Kind::Consumer, consumer)));
+            } else if self.grants_access(*kind, name) {
                 objects.push((*kind, name.clone()));
             }
         }
@@ -110,6 +113,26 @@ impl Config {
             objects.extend(self.team_of_change(ops).map(|team| (Kind::Team, team)));
         }
         objects
+    }
+
+    /// Returns the consumers whose callers get access by the put of a consumer: it has their name
+    /// or one of their aliases.
+    fn revocable_consumers(&self, name: &Name, doc: &[u8]) -> BTreeSet<Name> {
+        let consumer = match serde_json::from_slice::<Consumer>(doc) {
+            Ok(consumer) if !consumer.disabled => consumer,
+            _ => return BTreeSet::new(),
+        };
+
+        // A plan enables a blocked consumer if the block has ended since. That must not be by a
+        // deletion.
+        let is_revocable = |holder: &Name| {
+            self.grants_access(Kind::Consumer, holder)
+                || (block::is_blocked(self, holder) && !block::asks_to_enable(doc))
+        };
+        self.holders_of_names(name, &consumer)
+            .filter(|(_, holder)| is_revocable(holder))
+            .map(|(_, holder)| holder.clone())
+            .collect()
     }
 
     /// Returns this config without the access that `newer` has revoked. Unlike
@@ -207,10 +230,6 @@ impl Config {
             _ => false,
         }
     }
-}
-
-fn is_disabled_consumer(kind: Kind, doc: &[u8]) -> bool {
-    kind == Kind::Consumer && serde_json::from_slice::<Consumer>(doc).is_ok_and(|new| new.disabled)
 }
 
 /// True if the consumer is disabled, and gains nothing. Leaving a group is not enough, because a
@@ -465,7 +484,7 @@ mod tests {
         let config = Config::default().with_ops(&[
             put(Kind::Team, "pay", "{}"),
             put(Kind::Consumer, "pay.on", "{}"),
-            put(Kind::Consumer, "pay.off", r#"{"disabled":true}"#),
+            put(Kind::Consumer, "pay.off", "{\"disabled\":true}\n"),
         ]);
         let ops = ["pay.on", "pay.off", "pay.new"].map(|name| put(Kind::Consumer, name, "{}"));
         let expected = [(Kind::Consumer, "pay.on"), (Kind::Team, "pay")]
@@ -478,6 +497,27 @@ mod tests {
         let doc = r#"{"disabled":true,"labels":{"plan":"none"}}"#;
         let relabel = put(Kind::Consumer, "pay.on", doc);
         assert_eq!(config.revocable_objects(&[relabel]), expected[1..]);
+    }
+
+    #[test]
+    fn a_change_depends_on_each_consumer_whose_name_or_alias_it_takes() {
+        let config = Config::default().with_ops(&[
+            put(Kind::Consumer, "acme", r#"{"aliases":["id-1"]}"#),
+            put(Kind::Consumer, "blocked", r#"{"disabled":true}"#),
+        ]);
+        for (name, doc, expected) in [
+            ("acme-inc", r#"{"aliases":["acme","id-1"]}"#, Some("acme")),
+            ("acme-inc", r#"{"aliases":["id-1"]}"#, Some("acme")),
+            ("id-1", "{}", Some("acme")),
+            ("acme-inc", r#"{"aliases":["id-2"]}"#, None),
+            ("acme-inc", r#"{"aliases":["acme"],"disabled":true}"#, None),
+            ("blocked", "{}", Some("blocked")),
+            ("blocked", r#"{"disabled":false}"#, None),
+        ] {
+            let objects = config.revocable_objects(&[put(Kind::Consumer, name, doc)]);
+            let names: Vec<&str> = objects.iter().map(|(_, name)| name.as_str()).collect();
+            assert_eq!(names, expected.as_slice(), "{name}: {doc}");
+        }
     }
 
     #[test]
