@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use model::{
-    Change, Config, Kind, Name, Op, Owner, PolicyCatalog, Revision, Violation, check::NeedsAdmin,
-    event::Action, feature::FeatureLevel, policy::NoPolicyTypes, rollout::Guard,
+    Change, Config, Kind, Name, Op, Owner, PolicyCatalog, Revision, Violation, block,
+    check::NeedsAdmin, event::Action, feature::FeatureLevel, policy::NoPolicyTypes, rollout::Guard,
 };
 
 use crate::{Error, state::types::Command};
@@ -126,6 +126,31 @@ impl Edit {
             }
         }
         Ok(())
+    }
+
+    /// Fails if the edit would end the block of a consumer without a request for that. Its node may
+    /// have planned it before the block.
+    pub(crate) fn check_blocks(&self, config: &Config) -> Result<(), Error> {
+        match block::find_ended(config, &self.ops) {
+            Some(name) if !self.may_end_block() => Err(Error::Conflict {
+                what: format!("consumer {name} is blocked, and this change would end the block"),
+                current: config.revision,
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    /// True if the request is for one consumer, and deletes it or has `disabled: false`.
+    fn may_end_block(&self) -> bool {
+        let Some(action) = &self.action else {
+            return false;
+        };
+        match &self.ops[..] {
+            [Op::Put { doc, .. }] => {
+                action.request.starts_with("PUT /v1/consumers/") && block::asks_to_enable(doc)
+            }
+            _ => action.request.starts_with("DELETE /v1/consumers/"),
+        }
     }
 
     /// True for a revert or rollback, whose objects come from the history.

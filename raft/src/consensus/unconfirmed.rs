@@ -7,7 +7,7 @@
 use std::{cell::LazyCell, ops::Deref, time::Duration};
 
 use model::{
-    Code, Config, Consumer, Key, Kind, Name, Op, PolicyCatalog, Revision,
+    Code, Config, Consumer, Key, Kind, Name, Op, PolicyCatalog, Revision, block,
     cluster::{ClusterChange, ClusterOutcome},
     document,
     event::Action,
@@ -40,7 +40,8 @@ const REVERT_REQUEST: &str = "POST /v1/revert";
 
 /// Checks that an edit is allowed while a change is open. Operators can still revoke access, add
 /// consumers and issue keys, if the revert of the open change stays valid. `before` returns the
-/// config without the open change. That can be slow, so it is only called to check a new consumer.
+/// config without the open change. That can be slow, so it is only called to check a new consumer,
+/// or a key for a blocked one.
 pub(crate) fn check_edit(
     waiting: &PendingConfirmation,
     edit: &Edit,
@@ -108,8 +109,8 @@ fn survives_revert(
         Op::Put {
             kind: Kind::Consumer,
             name,
-            ..
-        } if config.consumers.contains_key(name) => is_untouched(name),
+            doc,
+        } if config.consumers.contains_key(name) => is_untouched(name) || block::is_block(doc),
         Op::Put {
             kind: Kind::Consumer,
             name,
@@ -135,14 +136,22 @@ fn survives_revert(
             kind: Kind::Key,
             doc,
             ..
-        } => serde_json::from_slice::<Key>(doc).is_ok_and(|key| is_untouched(&key.consumer)),
+        } => {
+            let Ok(Key { consumer, .. }) = serde_json::from_slice::<Key>(doc) else {
+                return false;
+            };
+            // A later block hides that the open change has created the consumer.
+            let may_be_deleted =
+                block::is_blocked(config, &consumer) && !before.consumers.contains_key(&consumer);
+            is_untouched(&consumer) && !may_be_deleted
+        }
         // Only the kinds in documents have a history, so an open change contains no others.
         _ => !op.kind().is_in_documents(),
     }
 }
 
 /// Edits the operations of a revert, so that they enable no consumer that is disabled in `config`.
-/// Returns true if one would have.
+/// Returns true if one would have. This blocks nobody, so a document can enable them again.
 fn keep_consumers_disabled(config: &Config, ops: &mut [Op]) -> bool {
     let mut has_edited = false;
     for op in ops {
@@ -158,7 +167,7 @@ fn keep_consumers_disabled(config: &Config, ops: &mut [Op]) -> bool {
             && let Ok(Value::Object(mut fields)) = serde_json::from_slice(doc)
             && fields.insert("disabled".to_owned(), Value::Bool(true)) != Some(Value::Bool(true))
         {
-            *doc = document::canonical(&Value::Object(fields));
+            *doc = block::mark(&document::canonical(&Value::Object(fields)));
             has_edited = true;
         }
     }
@@ -231,13 +240,14 @@ impl Consensus {
             .await;
     }
 
-    /// On the leader: commits the revert of the open change.
+    /// On the leader: commits the revert of the open change. It keeps all blocks of consumers.
     async fn revert_open(
         &self,
         revision: Revision,
-        ops: Vec<Op>,
+        mut ops: Vec<Op>,
         action: Action,
     ) -> Result<(), Error> {
+        block::keep(&self.past().config, &mut ops);
         let edit = Edit {
             ops,
             author: AUTHOR.to_owned(),
@@ -334,7 +344,8 @@ async fn end_expired(
     };
     match ended {
         Ok(verb) => tracing::warn!(%revision, message, "{verb} a change"),
-        // Somebody has just confirmed or reverted the change, or the leader is not ready.
+        // Somebody has just confirmed or reverted the change or blocked one of its consumers, or
+        // the leader is not ready.
         Err(
             Error::NoQuorum
             | Error::TimedOut(_)
@@ -391,10 +402,12 @@ mod tests {
         ops.push(consumer("leaked", json!({"aliases": ["old"]})));
         assert!(keep_consumers_disabled(&config, &mut ops));
         assert_eq!(ops[..3], others);
-        assert_eq!(
-            ops[3],
-            consumer("leaked", json!({"aliases": ["old"], "disabled": true}))
-        );
+        let leaked = Op::Put {
+            kind: Kind::Consumer,
+            name: Name::new("leaked").unwrap(),
+            doc: block::mark(br#"{"aliases":["old"],"disabled":true}"#),
+        };
+        assert_eq!(ops[3], leaked);
     }
 
     #[tokio::test]
@@ -521,12 +534,18 @@ mod tests {
         ]));
         assert!(is_possible(vec![
             disable("old"),
+            disable("new"),
             issue("old"),
             certificate("new")
         ]));
 
+        let disable_by_document = Op::Put {
+            kind: Kind::Consumer,
+            name: Name::new("new").unwrap(),
+            doc: block::mark(br#"{"disabled":true}"#),
+        };
         for op in [
-            disable("new"),
+            disable_by_document,
             issue("new"),
             certificate(""),
             put(Kind::Consumer, "old", &json!({"groups": ["admins"]})),

@@ -351,6 +351,22 @@ fn a_first_phase_disables_a_consumer_on_all_nodes_but_enables_none() {
 }
 
 #[test]
+fn a_block_in_a_first_phase_also_covers_the_consumer_that_had_the_alias() {
+    let mut machine = Machine::default();
+    machine.change(put(Kind::Consumer, "acme", &json!({"aliases": ["id-1"]})));
+
+    let mut ops = put(Kind::Consumer, "acme", &json!({}));
+    ops.extend(put(Kind::Consumer, "new", &json!({"aliases": ["id-1"]})));
+    machine.guard(ops, Some(FIRST), None);
+    let blocked = json!({"aliases": ["id-1"], "disabled": true});
+    machine.change(put(Kind::Consumer, "new", &blocked));
+
+    let served = machine.state.past().served_by(None);
+    let (_, consumer) = served.consumer(Owner::Platform, "id-1").unwrap();
+    assert!(consumer.disabled);
+}
+
+#[test]
 fn an_undecided_change_still_waits_for_its_confirmation() {
     let mut machine = Machine::default();
     for (upstream, stays) in [("v2", true), ("v3", false)] {

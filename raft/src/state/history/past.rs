@@ -8,7 +8,7 @@ use std::{
 };
 
 use model::{
-    Code, Config, Kind, Name, Op, Owner, Revision, Visibility,
+    Code, Config, Consumer, Kind, Name, Op, Owner, Revision, Visibility, block,
     config::{Difference, StoredObject},
     event::{Event, Subject, Verb},
     objects::Diff,
@@ -42,6 +42,20 @@ fn restore_object(config: &mut Config, kind: Kind, name: Name, old: Option<Store
         Some(old) => config.insert(kind, name, old),
         None => {
             config.remove(kind, &name);
+        }
+    }
+}
+
+/// Blocks in `config` the other consumers of `old` that have the name or an alias of a blocked
+/// consumer. Otherwise they would still admit its callers.
+fn block_former_holders(config: &mut Config, old: &Config, name: &Name, blocked: &Consumer) {
+    for (_, holder) in old.holders_of_names(name, blocked) {
+        if holder != name
+            && let Some(entry) = old.consumers.get(holder)
+        {
+            let doc = block::blocked_doc(&entry.spec);
+            let stored = StoredObject::new(Kind::Consumer, entry.created, entry.changed, doc);
+            config.insert(Kind::Consumer, holder.clone(), stored);
         }
     }
 }
@@ -124,9 +138,19 @@ impl Past {
         Ok(())
     }
 
+    /// True if this revision is the open change.
+    fn is_open(&self, revision: Revision) -> bool {
+        let open = self.history.unconfirmed();
+        open.is_some_and(|open| open.revision == revision)
+    }
+
     /// Checks that the changes of this revision are known.
     fn check_change(&self, revision: Revision) -> Result<(), Error> {
         if self.history.has_diff(revision) {
+            // Only blocks can have replaced the objects of the open change, and an undo keeps them.
+            if self.is_open(revision) {
+                return Ok(());
+            }
             return self.check_results(revision);
         }
         let event = self.history.event_of(revision);
@@ -231,6 +255,9 @@ impl Past {
                 && let Some(stored) = self.config.get(Kind::Consumer, name)
             {
                 config.insert(Kind::Consumer, name.clone(), stored);
+                if block::is_blocked(&self.config, name) {
+                    block_former_holders(&mut config, old, name, &after.spec);
+                }
             }
         }
         config
@@ -335,7 +362,8 @@ impl Past {
         self.restore(owner, versions)
     }
 
-    /// Returns the operations that undo the changes of this revision.
+    /// Returns the operations that undo the changes of this revision. The later block of a consumer
+    /// is no conflict, because the caller [keeps](block::keep) it.
     ///
     /// # Errors
     /// The history does not have these changes, they are already undone, or an object has a later
@@ -378,28 +406,46 @@ impl Past {
             let before = changes[0].old;
             let source = changes[source_index].revision;
             if source != revision {
-                if !has_same_doc(before, current.as_ref()) {
+                if has_same_doc(before, current.as_ref()) {
+                    undone_by = undone_by.max(Some(source));
+                } else if kind != Kind::Consumer || !self.is_only_blocked_since(&name, &changes) {
                     return Err(conflict(format!(
                         "{kind} {name} was changed again in revision {source}, so nothing was \
                          reverted. Revert revision {source} first, or see `{}`",
                         self.config.owner(name.as_str()).diff_command(revision)
                     )));
                 }
-                undone_by = undone_by.max(Some(source));
             }
             versions.insert((kind, name), before.cloned());
         }
 
         let owner = event.map_or(Owner::Platform, |event| event.owner());
         let ops = self.restore(owner, versions)?;
+        // The open change needs its revert to end, even if a new block has already undone it.
         if let Some(later) = undone_by
             && ops.is_empty()
+            && !self.is_open(revision)
         {
             return Err(conflict(format!(
                 "revision {revision} is already undone, by revision {later}"
             )));
         }
         Ok(ops)
+    }
+
+    /// True if a consumer differs only by a block from the result of the first of its `changes`.
+    fn is_only_blocked_since(&self, name: &Name, changes: &[ObjectChange<'_>]) -> bool {
+        let [first, second, ..] = changes else {
+            return false;
+        };
+        let Some(current) = self.config.consumers.get(name) else {
+            return false;
+        };
+        let is_same_but_blocked = second
+            .old
+            .is_some_and(|result| block::only_blocks(&result.doc, &current.doc));
+        // A block may also drop groups and aliases, which must not keep the open change in place.
+        is_same_but_blocked || self.is_open(first.revision)
     }
 
     /// True if all objects that this revision has changed are again as they were before it.

@@ -44,6 +44,7 @@ impl ProjectedState<'_> {
         }
         edit.check_unrevoked(&self.config)?;
         self.check_expectations(edit)?;
+        edit.check_blocks(&self.config)?;
 
         let change = Change {
             base: self.config.revision,

@@ -24,6 +24,23 @@ fn no_query_accepts_a_future_revision() {
 }
 
 #[test]
+fn a_later_block_is_no_conflict_for_a_revert_but_another_change_is() {
+    let acme = |spec: serde_json::Value| Op::Put {
+        kind: Kind::Consumer,
+        name: name("acme"),
+        doc: document::canonical(&spec),
+    };
+    let mut log = Log::default();
+    log.change(vec![acme(json!({}))]);
+    let wrong = log.change(vec![acme(json!({"groups": ["gold"]}))]);
+    log.change(vec![acme(json!({"groups": ["gold"], "disabled": true}))]);
+    assert_eq!(log.past().revert(wrong).unwrap(), [acme(json!({}))]);
+
+    log.change(vec![acme(json!({"groups": ["beta"], "disabled": true}))]);
+    assert!(reason(log.past().revert(wrong)).contains("was changed again"));
+}
+
+#[test]
 fn a_revert_completes_a_change_that_is_partly_undone() {
     let mut log = Log::default();
     let both = |value| {

@@ -355,6 +355,59 @@ async fn an_edit_undoes_no_revocation_that_came_after_its_request() {
 }
 
 #[tokio::test]
+async fn only_a_request_for_the_consumer_ends_its_block() {
+    const BLOCKED: &str = "is blocked, and this change would end the block";
+    let enable = || put(Kind::Consumer, "a", r#"{"disabled":false}"#);
+    let take_over = put(Kind::Consumer, "a", "{\"disabled\":true}\n");
+    let heir = put(Kind::Consumer, "b", r#"{"aliases":["a"]}"#);
+    let leader = Leader::new(&[disable("a")]);
+    for (request, op, expected) in [
+        ("PUT /v1/consumers/a", enable(), ADMITTED),
+        ("PUT /v1/consumers/a", disable("a"), ADMITTED),
+        ("PUT /v1/consumers/a", consumer("a"), BLOCKED),
+        (
+            "DELETE /v1/consumers/a",
+            delete(Kind::Consumer, "a"),
+            ADMITTED,
+        ),
+        ("POST /v1/apply", enable(), BLOCKED),
+        ("POST /v1/apply", take_over, BLOCKED),
+        ("POST /v1/apply", heir, BLOCKED),
+        ("POST /v1/rollback", delete(Kind::Consumer, "a"), BLOCKED),
+    ] {
+        let action = Action::of_cluster(request, String::new());
+        leader.assert_alone(edit_by(&action, op), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_consumer_of_the_open_change_can_be_blocked_and_its_revert_keeps_the_block() {
+    let digest = "0".repeat(64);
+    let key = format!(r#"{{"consumer":"a","digest":"{digest}","hint":"","issued_at_s":1}}"#);
+    let mut leader = Leader::new(&[]);
+    leader.commit(vec![tentative(edit(consumer("a"))).into()]);
+    leader.commit(vec![disable("a").into()]);
+    leader.assert_alone(put(Kind::Key, "k", &key), WAITS);
+
+    let past = leader.state.past();
+    let mut ops = past.revert(Revision(1)).unwrap();
+    leader.assert_alone(reverting(1, with_ops(ops.clone())), "a is blocked");
+
+    model::block::keep(&past.config, &mut ops);
+    leader.commit(vec![reverting(1, with_ops(ops)).into()]);
+    assert_eq!(leader.state.history.unconfirmed(), None);
+    assert!(model::block::is_blocked(&leader.state.config, &name("a")));
+
+    // A new block leaves nothing to undo of an open change that has ended a block.
+    let action = Action::of_cluster("PUT /v1/consumers/a", String::new());
+    let unblock = edit_by(&action, put(Kind::Consumer, "a", r#"{"disabled":false}"#));
+    leader.commit(vec![tentative(unblock).into()]);
+    let open = leader.state.config.revision;
+    leader.commit(vec![disable("a").into()]);
+    assert!(leader.state.past().revert(open).unwrap().is_empty());
+}
+
+#[tokio::test]
 async fn an_overtaken_batch_is_not_compiled_and_ends_at_its_first_refusal() {
     let digest = "0".repeat(64);
     let key = format!(r#"{{"consumer":"gone","digest":"{digest}","hint":"","issued_at_s":1}}"#);
