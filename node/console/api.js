@@ -223,6 +223,9 @@ export const rollouts = () => get("rollouts");
 export const steerCanary = (verb, route, message) =>
   request("POST", `rollouts/${segment(route)}/${verb}`, { query: { message } });
 
+/** @param {string} kind @param {string} name @param {object} spec @param {WriteOptions} options */
+export const put = (kind, name, spec, options) => write("PUT", `${kind}/${segment(name)}`, spec, options);
+
 /** A consumer loses its keys. Without options, nothing is changed. @param {string} kind @param {string} name @param {WriteOptions} [options] */
 export function remove(kind, name, options) {
   const query = { ...options, with_keys: kind === "consumers", dry_run: !options };

@@ -312,6 +312,22 @@ export async function editRoute(item) {
   });
 }
 
+/**
+ * Blocks a consumer, or ends its block. A document can do neither.
+ * @param {Api.Item<Api.Consumer>} item
+ * @param {Api.Consumer} after
+ * @param {string} command
+ * @returns {import("./change.js").Plan}
+ */
+function planBlock({ name, spec, changed }, after, command) {
+  return {
+    steps: [{ verb: "update", kind: "consumer", name, before: spec, after }],
+    base: changed,
+    command,
+    make: (options) => api.put("consumers", name, after, options),
+  };
+}
+
 /** Adds a consumer, or changes one. @param {Api.Item<Api.Consumer>} [item] */
 export async function editConsumer(item) {
   const old = item?.spec ?? {};
@@ -332,13 +348,11 @@ export async function editConsumer(item) {
     const { labels, label, remove } = parseLabels(textOf(data, "labels"), old.labels);
     const consumer = { ...old, groups: orNothing(group), labels, disabled: disabled || undefined };
     if (old.groups && !consumer.groups) remove.push("groups");
-    const words = [
-      "consumer",
-      item ? "set" : "add",
-      name,
-      ...(disabled === Boolean(old.disabled) ? [] : [`--disabled=${disabled}`]),
-    ];
+    const changesBlock = disabled !== Boolean(old.disabled);
+    const words = ["consumer", item ? "set" : "add", name];
+    if (changesBlock) words.push(`--disabled=${disabled}`);
     const command = gwctl(words, { group, label, remove });
+    if (item && changesBlock) return planBlock(item, { ...consumer, disabled }, command);
     const document = JSON.stringify({ version: 1, consumers: { [name]: consumer } });
     const plan = await planDocument(document, command, item, teamOf(name));
     return { ...plan, next: item ? undefined : address("consumer", name) };
