@@ -154,7 +154,7 @@ async fn apply(
     let objects: Objects = document.objects.keys().cloned().collect();
 
     let last_save = LastSave::load(data);
-    let mut effect = block_in_place(|| SaveEffect::new(config, document, &owned, &last_save));
+    let mut effect = block_in_place(|| SaveEffect::new(config, document, &owned));
     let ops = std::mem::take(&mut effect.ops);
     let summary = summarize(config, &ops);
 
@@ -170,7 +170,6 @@ async fn apply(
         return Err(Failure::invalid(vec![error], config));
     }
 
-    let mut revision = config.revision;
     if ops.is_empty() {
         store_ownership(node, &objects)?;
     } else {
@@ -186,7 +185,7 @@ async fn apply(
             Err(error) => Failure::transient(error),
         })?;
 
-        revision = written.revision;
+        let revision = written.revision;
         tracing::info!(target: LOG_TARGET, "Revision {revision}: {summary}");
         for loss in &written.unprotected {
             tracing::warn!(target: LOG_TARGET, "route {loss}");
@@ -196,14 +195,8 @@ async fn apply(
         }
     }
 
-    node.served.lock().disabled.clone_from(&effect.disabled);
     warn_of_consumers(files, &effect);
-    let save = LastSave {
-        digest,
-        revision,
-        disabled: effect.disabled,
-    };
-    save.store(data).map_err(Failure::transient)
+    LastSave { digest }.store(data).map_err(Failure::transient)
 }
 
 /// Records which objects come from the files, in memory and on disk.
@@ -226,8 +219,8 @@ fn warn_of_consumers(files: &Files, effect: &SaveEffect) {
     for name in &effect.blocked {
         tracing::warn!(
             target: LOG_TARGET,
-            "consumer {name} stays blocked, although {files} does not disable it. To end the \
-             block: gwctl consumer set {name} --disabled=false"
+            "consumer {name} stays blocked. To end the block: gwctl consumer set {name} \
+             --disabled=false"
         );
     }
 }

@@ -1,19 +1,15 @@
 //! Tracks which objects came from the served files. Only these are deleted when they are removed
 //! from the files.
 //!
-//! Likewise, the files enable only the consumers that they have disabled themselves. A consumer
-//! that an operator has disabled is *blocked*, and stays disabled across saves.
-//!
 //! `served.json` in the data directory lists the objects. The list is not in the Raft log, because
-//! it ends when a second node joins. `served-save.json` lists the consumers that the files have
-//! disabled, so its loss ends no block. It also has the digest of the last save, so that a restart
-//! does not apply the same files again.
+//! it ends when a second node joins. `served-save.json` has the digest of the last save, so that a
+//! restart does not apply the same files again.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{cell::LazyCell, collections::BTreeSet};
 
 use journal::DataDir;
 use model::{
-    Config, Consumer, Kind, Name, Op, Owner, Revision,
+    Config, Consumer, Kind, Name, Op, Owner, block,
     document::{self, Document},
 };
 use serde::{Deserialize, Serialize};
@@ -44,14 +40,10 @@ pub(super) fn store(data: &DataDir, objects: &Objects) -> Result<(), identity::E
 pub(super) struct LastSave {
     /// The SHA-256 of the merged document.
     pub(super) digest: String,
-    /// The revision of the config after the save.
-    pub(super) revision: Revision,
-    /// The consumers that the files have disabled. An operator has blocked all other disabled ones.
-    pub(super) disabled: BTreeSet<Name>,
 }
 
 impl LastSave {
-    /// Returns the stored record. If it is missing or damaged, the default keeps all blocks.
+    /// Returns the stored record, or an empty one if it is missing or damaged.
     pub(super) fn load(data: &DataDir) -> Self {
         identity::read_file(data, LAST_SAVE_FILE)
             .ok()
@@ -62,33 +54,12 @@ impl LastSave {
     pub(super) fn store(&self, data: &DataDir) -> Result<(), identity::Error> {
         identity::write_file(data, LAST_SAVE_FILE, self)
     }
-
-    /// True if the files have disabled this consumer, and nobody has changed it since.
-    fn has_disabled(&self, config: &Config, name: &Name) -> bool {
-        self.disabled.contains(name)
-            && config
-                .consumers
-                .get(name)
-                .is_some_and(|entry| entry.changed <= self.revision)
-    }
-
-    /// True if an operator has disabled this consumer.
-    fn is_blocked(&self, config: &Config, name: &Name) -> bool {
-        config
-            .consumers
-            .get(name)
-            .is_some_and(|entry| entry.spec.disabled)
-            && !self.has_disabled(config, name)
-    }
 }
 
 /// The effect of a save on the config.
-#[derive(Default)]
 pub(super) struct SaveEffect {
     pub(super) ops: Vec<Op>,
-    /// The next value of [`LastSave::disabled`].
-    pub(super) disabled: BTreeSet<Name>,
-    /// The consumers that stay blocked, although the files don't disable them.
+    /// The consumers that stay blocked, whatever the files say.
     pub(super) blocked: Vec<Name>,
     /// The consumers that were removed from the files, but are disabled instead of deleted.
     pub(super) retained: Vec<Name>,
@@ -96,102 +67,58 @@ pub(super) struct SaveEffect {
 
 impl SaveEffect {
     /// Plans to apply `document`, and to remove the `owned` objects that it lacks.
-    pub(super) fn new(
-        config: &Config,
-        mut document: Document,
-        owned: &Objects,
-        last: &LastSave,
-    ) -> Self {
-        let disabled = last
-            .disabled
-            .iter()
-            .filter(|name| last.has_disabled(config, name))
-            .cloned()
-            .collect();
-        let mut effect = Self {
-            disabled,
-            ..Self::default()
-        };
-        effect.keep_blocks(config, &mut document, last);
-
+    pub(super) fn new(config: &Config, document: Document, owned: &Objects) -> Self {
+        let mut ops = document.change(config).ops;
         let mut deletions = document.prune(config, Owner::Platform, &[]);
         deletions.retain(|op| owned.contains(&(op.kind(), op.name().clone())));
-        effect.ops = document.change(config).ops;
-        effect.ops.extend(deletions);
-        effect.keep_consumers(config, last);
-        effect
-    }
 
-    /// Disables each consumer of `document` that an operator has blocked.
-    fn keep_blocks(&mut self, config: &Config, document: &mut Document, last: &LastSave) {
-        let consumers = document
-            .objects
-            .iter_mut()
-            .filter(|((kind, _), _)| *kind == Kind::Consumer);
-        for ((_, name), doc) in consumers {
-            let Ok(mut consumer) = serde_json::from_slice::<Consumer>(doc) else {
-                continue;
-            };
-            if consumer.disabled {
-                self.disabled.insert(name.clone());
-            } else if last.is_blocked(config, name) {
-                self.blocked.push(name.clone());
-                consumer.disabled = true;
-                *doc = to_doc(&consumer);
-            } else {
-                self.disabled.remove(name);
-            }
-
-            // Keep the stored text of an equal consumer. Unblocking leaves an explicit
-            // `disabled: false` there, which would otherwise count as a change.
-            if let Some(old) = config.consumers.get(name)
-                && *old.spec == consumer
-            {
-                *doc = Arc::clone(&old.doc);
-            }
-        }
-    }
-
-    /// Disables consumers with keys or with a block instead of deleting them, so that a typo
-    /// destroys no credentials and ends no block.
-    fn keep_consumers(&mut self, config: &Config, last: &LastSave) {
-        let with_keys: BTreeSet<&Name> = config.keys.iter().map(|key| &key.consumer).collect();
-        for op in &mut self.ops {
-            let Op::Delete {
-                kind: Kind::Consumer,
-                name,
-            } = &*op
-            else {
-                continue;
-            };
-            let Some(old) = config.consumers.get(name) else {
-                continue;
-            };
-
-            // Drop the groups, which this save may delete. Also free the aliases for other
-            // consumers, unless the block must still cover them.
-            let mut consumer = Consumer {
-                disabled: true,
-                labels: old.spec.labels.clone(),
-                ..Consumer::default()
-            };
-            if last.is_blocked(config, name) {
-                consumer.aliases.clone_from(&old.spec.aliases);
-            } else if with_keys.contains(name) {
-                self.disabled.insert(name.clone());
-            } else {
-                continue;
-            }
-            self.retained.push(name.clone());
-            *op = Op::Put {
-                kind: Kind::Consumer,
-                name: name.clone(),
-                doc: to_doc(&consumer),
-            };
+        let retained = retain_consumers(config, &ops, &mut deletions);
+        ops.extend(deletions);
+        let blocked = block::keep(config, &mut ops);
+        Self {
+            ops,
+            blocked,
+            retained,
         }
     }
 }
 
-fn to_doc(consumer: &Consumer) -> Arc<[u8]> {
-    document::canonical(&serde_json::json!(consumer))
+/// Disables consumers with keys instead of deleting them, so that a typo destroys no credentials.
+/// Returns their names, and those of blocked consumers that stay because `puts` don't rename them.
+fn retain_consumers(config: &Config, puts: &[Op], deletions: &mut [Op]) -> Vec<Name> {
+    let with_keys: BTreeSet<&Name> = config.keys.iter().map(|key| &key.consumer).collect();
+    let all_deletions = deletions.to_vec();
+    let planned = LazyCell::new(|| config.with_ops(puts).with_ops(&all_deletions));
+    let is_renamed = |name: &Name| planned.consumer(Owner::Platform, name.as_str()).is_some();
+
+    let mut retained = Vec::new();
+    for op in deletions {
+        let name = op.name().clone();
+        if op.kind() != Kind::Consumer {
+            continue;
+        }
+        let Some(old) = config.consumers.get(&name) else {
+            continue;
+        };
+        let must_stay =
+            with_keys.contains(&name) || (block::is_blocked(config, &name) && !is_renamed(&name));
+        if !must_stay {
+            continue;
+        }
+
+        // Drop the groups, which this save or a later one may delete. Also free the aliases for
+        // other consumers. A block gets them back.
+        let consumer = Consumer {
+            disabled: true,
+            labels: old.spec.labels.clone(),
+            ..Consumer::default()
+        };
+        retained.push(name.clone());
+        *op = Op::Put {
+            kind: Kind::Consumer,
+            name,
+            doc: block::mark(&document::canonical(&serde_json::json!(consumer))),
+        };
+    }
+    retained
 }

@@ -15,11 +15,7 @@ use model::{
     document::Document,
 };
 
-use super::{
-    Files,
-    follow::follow,
-    ownership::{self, LastSave},
-};
+use super::{Files, follow::follow, ownership};
 use crate::{
     cluster::handle::ClusterHandle,
     identity::NodeIdentity,
@@ -122,7 +118,6 @@ impl Files {
             is_starting: true,
             name: self.name(),
             objects: ownership::load(data).unwrap_or_default(),
-            disabled: LastSave::load(data).disabled,
             errors: Vec::new(),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use model::{Config, Consumer, Kind, Name, Op, Violation};
+use model::{Config, Consumer, Kind, Name, Op, Violation, block};
 
 /// The files that the node follows. The default is for a node that follows none, because it was
 /// started with `run`, or its cluster has grown.
@@ -14,8 +14,6 @@ pub(crate) struct Served {
     pub(crate) name: String,
     /// The objects that came from the files.
     pub(crate) objects: BTreeSet<(Kind, Name)>,
-    /// The consumers that the files have disabled.
-    pub(crate) disabled: BTreeSet<Name>,
     /// Why the last save is not applied. Empty if it is.
     pub(crate) errors: Vec<String>,
 }
@@ -29,7 +27,7 @@ impl Served {
             "comes from {}, whose next save would undo this change. Make the change there",
             self.name
         );
-        if kind == Kind::Consumer && !self.disabled.contains(name) {
+        if kind == Kind::Consumer && config.grants_access(kind, name) {
             message +=
                 &format!(". To block the consumer now: gwctl consumer set {name} --disabled");
         }
@@ -46,15 +44,15 @@ impl Served {
         }
         let Op::Put { doc, .. } = op else { return true };
 
-        // A save does not enable a consumer that an operator has disabled. So a change of only
-        // `disabled` is allowed.
+        // A save ends no block, so setting or ending one is allowed. But only the files decide
+        // whether a document disables the consumer.
         if kind == Kind::Consumer
-            && !self.disabled.contains(name)
             && let Some(old) = config.consumers.get(name)
             && let Ok(mut new) = serde_json::from_slice::<Consumer>(doc)
         {
+            let changes_mark = block::is_marked(&old.doc) != block::is_marked(doc);
             new.disabled = old.spec.disabled;
-            return new != *old.spec;
+            return new != *old.spec || (changes_mark && !block::is_block(doc));
         }
         config.get(kind, name).is_none_or(|old| old.doc != *doc)
     }

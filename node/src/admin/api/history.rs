@@ -374,6 +374,26 @@ impl Undo {
     }
 }
 
+/// Makes the differences of consumers match the operations, which keep blocks and so can differ
+/// from the history.
+fn align_consumers(differences: &mut Vec<Difference>, config: &Config, ops: &[Op]) {
+    let consumer_ops: Vec<Op> = ops
+        .iter()
+        .filter(|op| op.kind() == Kind::Consumer)
+        .cloned()
+        .collect();
+    let after = config.with_ops(&consumer_ops);
+
+    differences.retain_mut(|difference| {
+        if difference.kind != Kind::Consumer {
+            return true;
+        }
+        difference.before = config.get(Kind::Consumer, &difference.name);
+        difference.after = after.get(Kind::Consumer, &difference.name);
+        difference.before != difference.after
+    });
+}
+
 async fn revert(node: Arc<Node>, call: Call<Revert>) -> Answer<WriteResult> {
     if !call.body.keep.is_empty() {
         return Err(ApiError::invalid(
@@ -414,8 +434,10 @@ async fn undo(
         if undo == Undo::Revert {
             check_visible(&past, &call.caller.visibility, revision)?;
         }
-        let (mut ops, differences) =
+        let (mut ops, mut differences) =
             undo.plan(&past, call.caller.visibility.owner(), revision, &keep)?;
+        let block_warnings = warnings::keep_blocks(&past.config, &mut ops);
+        align_consumers(&mut differences, &past.config, &ops);
         keys::delete_expired(&past.config, &mut ops);
         undo.check_keys(&past.config, &ops, revision)?;
 
@@ -428,7 +450,8 @@ async fn undo(
             ApiError::unless_empty(model::check::boundaries(&after, &change, &node.catalog))?;
             let ops = change.ops;
 
-            let mut warnings = warnings::losses_of_owners(&past.config, &ops);
+            let mut warnings = block_warnings;
+            warnings.extend(warnings::losses_of_owners(&past.config, &ops));
             // The preview fails while only one other node serves a guarded change. Ignore that,
             // because every node must be able to revert such a change.
             let effects = super::effects::find(node, &call.caller.visibility, &past.config, &ops)
@@ -460,6 +483,7 @@ async fn undo(
             Ok(mut applied) => {
                 applied.counts = counts;
                 applied.steps = steps;
+                applied.warnings.extend(block_warnings);
                 return reply::tagged(&applied, applied.revision, applied.revision);
             }
             Err(error) if error.is_conflict() && retries < RETRIES_MAX => retries += 1,

@@ -13,6 +13,7 @@ use model::{
         ListObjects, Object, ObjectSpec, Objects, PutObject, TcpExplanation, TrafficPeriod,
         WriteResult,
     },
+    block,
     config::StoredObject,
     credential,
     document::{self, Document},
@@ -314,12 +315,22 @@ async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
     };
 
     let before = config.get(kind, &name);
-    let op = Op::Put {
+    let may_keep_block = kind == Kind::Consumer && !block::asks_to_enable(&doc);
+    let mut ops = vec![Op::Put {
         kind,
         name: name.clone(),
         doc,
-    };
-    let mut applied = write::change(&node, &call, vec![op], expect, None).await?;
+    }];
+    let mut block_warnings = Vec::new();
+    if may_keep_block {
+        block_warnings = warnings::keep_blocks(&config, &mut ops);
+        // The step shows the consumer as it is stored.
+        if let [Op::Put { doc, .. }] = &ops[..] {
+            value = serde_json::from_slice(doc).unwrap_or_default();
+        }
+    }
+    let mut applied = write::change(&node, &call, ops, expect, None).await?;
+    applied.warnings.extend(block_warnings);
 
     hide_secrets(kind, &mut value);
     let view = View::new(&node, &call.caller, &config);
@@ -405,7 +416,7 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
 
     if dry_run == Some(true) {
         let base = config.revision;
-        return preview(&node, &call, &config, Change { base, ops }).await;
+        return preview(&node, &call, &config, Change { base, ops }, Vec::new()).await;
     }
 
     let mut applied = write::change(&node, &call, ops, expect, None).await?;
@@ -414,12 +425,13 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
     reply::tagged(&applied, applied.revision, applied.revision)
 }
 
-/// Checks a change and returns its effects, without making it.
+/// Checks a change and returns its effects, without making it. `warnings` are those of its plan.
 async fn preview(
     node: &Node,
     call: &Context,
     config: &Config,
     change: Change,
+    mut warnings: Vec<String>,
 ) -> Answer<WriteResult> {
     let mut violations =
         model::check::ownership(config, &change.ops, call.caller.visibility.owner());
@@ -437,7 +449,7 @@ async fn preview(
     ApiError::unless_empty(violations)?;
 
     let (counts, steps) = steps::describe(View::new(node, &call.caller, config), &change.ops);
-    let mut warnings = warnings::losses_of_owners(config, &change.ops);
+    warnings.extend(warnings::losses_of_owners(config, &change.ops));
     // Only a warning, so that users can plan an edited copy of the config file that this node
     // serves before they save it.
     let overwritten = node.served.lock().find_overwritten(config, &change.ops);
@@ -492,6 +504,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
                 .ops
                 .extend(document.prune(&config, owner, &request.keep));
         }
+        let block_warnings = warnings::keep_blocks(&config, &mut change.ops);
         keys::delete_expired(&config, &mut change.ops);
         if request.dry_run {
             let cluster = &*node.cluster()?;
@@ -504,7 +517,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
                 };
                 check_base(cluster, &call, &condition).await?;
             }
-            return preview(&node, &call, &config, change).await;
+            return preview(&node, &call, &config, change, block_warnings).await;
         }
 
         let (counts, steps) = steps::describe(View::new(&node, &call.caller, &config), &change.ops);
@@ -521,6 +534,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
             Ok(mut applied) => {
                 applied.counts = counts;
                 applied.steps = steps;
+                applied.warnings.extend(block_warnings);
                 return reply::tagged(&applied, applied.revision, applied.revision);
             }
             Err(error) if error.is_conflict() && retries < APPLY_RETRIES_MAX => retries += 1,

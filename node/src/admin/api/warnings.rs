@@ -1,9 +1,10 @@
 //! Warnings about changes that are accepted: objects that have no effect because of the settings of
-//! this node, routes and requests that other owners lose, and members that were not waited for.
+//! this node, routes and requests that other owners lose, consumers that stay blocked, and members
+//! that were not waited for.
 
 use model::{
-    Config, Kind, Name, Op, Registry, Route, TcpRoute, cluster::Cluster, requirement::HostPrefix,
-    tcp_route::PROXY_TLS, team::HostPrefixes,
+    Config, Kind, Name, Op, Registry, Route, TcpRoute, block, cluster::Cluster,
+    requirement::HostPrefix, tcp_route::PROXY_TLS, team::HostPrefixes,
 };
 
 use crate::{node::Node, settings::Settings};
@@ -40,6 +41,20 @@ pub(super) fn certificates(node: &Node, before: &Config, ops: &[Op]) -> Vec<Stri
     let mut warnings = gateway_check::certificate_warnings(&node.catalog, before, ops);
     warnings.truncate(WARNINGS_MAX);
     warnings
+}
+
+/// Rewrites planned operations so that they end no block of a consumer. Returns a warning for each
+/// consumer that is blocked against the plan.
+pub(super) fn keep_blocks(config: &Config, ops: &mut Vec<Op>) -> Vec<String> {
+    let blocked = block::keep(config, ops).into_iter().take(WARNINGS_MAX);
+    blocked
+        .map(|name| {
+            format!(
+                "consumer {name} stays blocked. To end the block: gwctl consumer set {name} \
+                 --disabled=false"
+            )
+        })
+        .collect()
 }
 
 /// Returns the warnings about the routes and requests that these operations take from other owners.

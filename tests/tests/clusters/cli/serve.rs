@@ -277,7 +277,10 @@ fn a_block_outlasts_saves_and_restarts_until_somebody_ends_it() {
     let mut served = Served::started(&text(200, "acme: {disabled: true}"));
     served.refuses("consumer set acme --disabled=false");
     save(&served, 201, "acme: {}");
-    assert!(!is_blocked(&served), "the file ends its own block");
+    assert!(
+        !is_blocked(&served),
+        "the file enables what it has disabled"
+    );
 
     fs::write(&served.file, "{").unwrap();
     served.wait_for_log("is not applied");

@@ -280,7 +280,7 @@ fn a_session_is_refreshed_once_for_all_nodes_and_ends_on_all_nodes() {
     admin.must("PUT", "/v1/consumers/acme", &json!({"disabled": true}));
     assert_eq!(
         admin
-            .ask("PUT", "/v1/consumers/acme", &json!({}))
+            .ask("PUT", "/v1/consumers/acme", &json!({"disabled": false}))
             .unwrap()
             .status,
         503

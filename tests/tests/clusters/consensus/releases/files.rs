@@ -119,8 +119,8 @@ fn a_node_knows_which_objects_came_from_the_served_file_of_each_release() {
         let exported = recorded.gwctl.json(&recorded.on_socket("export"));
         assert_eq!(
             exported["consumers"]["paused"],
-            json!({}),
-            "the file enables the consumer that it has disabled"
+            json!({"disabled": true}),
+            "a consumer that 0.4.0 has disabled counts as blocked"
         );
     }
 }
