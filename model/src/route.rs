@@ -4,6 +4,7 @@ mod canary;
 mod changes;
 mod redirect;
 mod regex_prefix;
+mod regex_segments;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -29,6 +30,7 @@ pub use changes::{
 };
 pub use redirect::Redirect;
 pub use regex_prefix::{class_contains, regex_prefix};
+pub use regex_segments::{RegexSegment, regex_segments};
 
 pub(crate) const HOSTS_MAX: usize = 64;
 pub(crate) const MATCHES_MAX: usize = 64;

@@ -55,7 +55,7 @@ fn append_beginning(expression: &Hir, prefix: &mut String) -> bool {
 }
 
 /// Returns `a` for a class such as `[Aa]`. Paths have only ASCII characters, so others don't count.
-fn only_character(class: &Class) -> Option<char> {
+pub(super) fn only_character(class: &Class) -> Option<char> {
     let mut members = (0..=127)
         .filter(|byte| class_contains(class, *byte))
         .map(|byte| char::from(byte).to_ascii_lowercase());

@@ -5,15 +5,22 @@
 //! for each shape, instead of trying every pattern.
 
 mod coverage;
+mod regex_shape;
 mod spelling;
 
 use std::{borrow::Cow, cmp::Reverse, fmt};
 
 use base::regex::Regex;
 use compact_str::CompactString;
-use model::{route::PathMatch, template};
+use model::{
+    route::{PathMatch, RegexSegment},
+    template,
+};
 
-pub use self::coverage::{Address, Coverage};
+pub use self::{
+    coverage::{Address, Coverage},
+    regex_shape::RegexShape,
+};
 use super::matcher;
 use crate::{
     message::path::{self, RawPath},
@@ -46,6 +53,8 @@ pub struct PathRegex {
     any_case: Option<Regex>,
     /// The literal beginning, as returned by [`model::route::regex_prefix`].
     prefix: Box<str>,
+    /// The first segments, as returned by [`model::route::regex_segments`].
+    segments: Box<[RegexSegment]>,
 }
 
 /// The segments of a template.
@@ -83,8 +92,8 @@ pub enum Shape {
     /// [`SEGMENTS_MAX`] minus the number of segments in the prefix, so that longer prefixes come
     /// first.
     Prefix(u8),
-    /// The length of the literal beginning of a regular expression, in bytes.
-    Regex(Reverse<u16>),
+    /// The positions of the literals in a regular expression.
+    Regex(RegexShape),
 }
 
 impl Shape {
@@ -98,11 +107,6 @@ impl Shape {
     /// Returns the shape of a prefix with this many segments.
     pub(crate) fn prefix(depth: usize) -> Self {
         Self::Prefix(u8::try_from(SEGMENTS_MAX.saturating_sub(depth)).unwrap_or(0))
-    }
-
-    /// Returns the shape of a regular expression with this literal beginning.
-    pub fn regex(prefix: &str) -> Self {
-        Self::Regex(Reverse(u16::try_from(prefix.len()).unwrap_or(u16::MAX)))
     }
 
     /// Returns the kind of each segment in a template's shape.
@@ -175,7 +179,7 @@ impl PathPattern {
             Self::Exact(_) => Shape::Exact,
             Self::Template(template) => Shape::Template(template.code()),
             Self::Prefix(prefix) => Shape::prefix(depth(prefix)),
-            Self::Regex(regex) => Shape::regex(&regex.prefix),
+            Self::Regex(regex) => Shape::Regex(RegexShape::new(regex)),
         }
     }
 
@@ -206,7 +210,7 @@ impl PathPattern {
                 .iter()
                 .filter_map(Segment::literal)
                 .collect(),
-            Self::Regex(regex) => vec![&regex.prefix],
+            Self::Regex(regex) => RegexShape::literals(regex),
         }
     }
 

@@ -1,10 +1,10 @@
 //! Finds the route of a request by host, path and other conditions, for any number of routes.
 //!
 //! Each host has a list of the shapes of its path patterns (exact paths, prefixes by length,
-//! templates by the positions of their wildcards, regular expressions by the length of their
-//! literal beginning). For each shape, one look-up in a hash map finds the patterns that match the
-//! path. So the time depends on the number of shapes, not on the number of routes. Only regular
-//! expressions with the same beginning must be tried one after another.
+//! templates and regular expressions by the positions of their literals). For each shape, one
+//! look-up in a hash map finds the patterns that match the path. So the time depends on the number
+//! of shapes, not on the number of routes. Only regular expressions with the same literals must be
+//! tried one after another.
 //!
 //! For example, `/users/{id}` and `/orders/{id}` have the same [`Shape`]: a literal, then a
 //! wildcard. Each is stored under the hash of its host, that shape and its literal. For the path
@@ -14,8 +14,8 @@
 //! shortest, and then the routes for any host.
 
 use std::{
-    cmp::{Ordering, Reverse},
-    hash::{BuildHasher, Hasher},
+    cmp::Ordering,
+    hash::{BuildHasher, Hash, Hasher},
     sync::Arc,
 };
 
@@ -95,11 +95,21 @@ struct Candidate {
 }
 
 /// Candidates with the same hash, in the order of precedence. Nearly always, they have the same
-/// host, and the same pattern or beginning of a regular expression.
+/// host, and the same pattern or literals of a regular expression.
 #[derive(Clone)]
 enum Bucket {
     One(Candidate),
     Several(Arc<Vec<Candidate>>),
+}
+
+impl ShapeCount {
+    /// Returns the length of the literal beginning of a regular expression, or else 0.
+    fn beginning_len(&self) -> usize {
+        match self.shape {
+            Shape::Regex(shape) => shape.beginning_len(),
+            _ => 0,
+        }
+    }
 }
 
 impl Host {
@@ -345,21 +355,26 @@ impl Router {
             .shapes
             .partition_point(|entry| !matches!(entry.shape, Shape::Regex(_)));
         let (non_regexes, regexes) = host.shapes.split_at(first_regex);
-        let Some(best) = non_regexes.iter().find_map(look_up) else {
-            return regexes.iter().find_map(look_up);
-        };
+        let best = non_regexes.iter().find_map(look_up);
+        if regexes.is_empty() {
+            return best;
+        }
 
         // A regular expression wins against a prefix that is no longer than its literal beginning.
-        let Some(prefix) = best.matcher().path.prefix() else {
-            return Some(best);
+        let beginning_min = match best.map(|best| best.matcher().path.prefix()) {
+            None => 0,
+            Some(Some(prefix)) => prefix.len(),
+            Some(None) => return best,
         };
-        // Longer beginnings sort first.
-        let last_winning_shape = Shape::regex(prefix);
+        // Longer beginnings sort first. Regexes with equally long ones can have several shapes.
         regexes
-            .iter()
-            .take_while(|entry| entry.shape <= last_winning_shape)
-            .find_map(look_up)
-            .or(Some(best))
+            .chunk_by(|a, b| a.beginning_len() == b.beginning_len())
+            .take_while(|shapes| shapes[0].beginning_len() >= beginning_min)
+            .find_map(|shapes| {
+                let hits = shapes.iter().filter_map(look_up);
+                hits.min_by(|a, b| a.cmp_precedence(b))
+            })
+            .or(best)
     }
 
     /// Returns the hash that a matching pattern of this shape would have, or `None` if no pattern
@@ -373,9 +388,11 @@ impl Router {
                 let depth = SEGMENTS_MAX - usize::from(inverted_depth);
                 hash_literal(&mut hasher, segments.prefix(depth)?);
             }
-            Shape::Regex(Reverse(len)) => {
-                hash_literal(&mut hasher, segments.path.get(..usize::from(len))?)
-            }
+            Shape::Regex(shape) => shape.read_literals(
+                segments.path,
+                |position| segments.get(position),
+                |literal| hash_literal(&mut hasher, literal),
+            )?,
             Shape::Template(code) => {
                 // `code` encodes the kind of each segment of the template.
                 let mut position = 0;
@@ -503,7 +520,7 @@ fn shape_hasher(builder: &RandomState, host_id: u32, shape: Shape) -> ahash::AHa
         Shape::Exact => hasher.write_u8(0),
         Shape::Prefix(inverted_depth) => hasher.write_u8(1 + inverted_depth),
         Shape::Template(code) => hasher.write(&code),
-        Shape::Regex(_) => hasher.write_u8(u8::MAX),
+        Shape::Regex(shape) => shape.hash(&mut hasher),
     }
     hasher
 }

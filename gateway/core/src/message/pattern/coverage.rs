@@ -43,20 +43,39 @@ impl PathPattern {
             (Self::Prefix(left), Self::Prefix(right)) => {
                 self.matches_any_case(right) || other.matches_any_case(left)
             }
-            (Self::Template(left), Self::Template(right)) => {
-                let mut pairs = left.segments.iter().zip(&right.segments);
-                pairs.all(|(a, b)| {
-                    a.literal()
-                        .zip(b.literal())
-                        .is_none_or(|(a, b)| a.eq_ignore_ascii_case(b))
-                })
+            (Self::Template(_), Self::Template(_)) => self.segments_may_agree(other),
+            _ => {
+                let mut pairs = self.start().bytes().zip(other.start().bytes());
+                pairs.all(|(a, b)| a.eq_ignore_ascii_case(&b)) && self.segments_may_agree(other)
             }
-            _ => self
-                .start()
-                .bytes()
-                .zip(other.start().bytes())
-                .all(|(a, b)| a.eq_ignore_ascii_case(&b)),
         }
+    }
+
+    /// False if the patterns need different texts in a segment that both have.
+    fn segments_may_agree(&self, other: &Self) -> bool {
+        let mut pairs =
+            (0..).map_while(|position| self.outline(position).zip(other.outline(position)));
+        pairs.all(|(ours, theirs)| ours.may_equal(theirs))
+    }
+
+    /// Returns what the pattern needs in the segment at this position.
+    fn outline(&self, position: usize) -> Option<Outline<'_>> {
+        Some(match self {
+            Self::Exact(text) | Self::Prefix(text) => {
+                Outline::Whole(text.split('/').nth(position + 1)?)
+            }
+            Self::Template(template) => match template.segments.get(position)?.literal() {
+                Some(text) => Outline::Whole(text),
+                None => Outline::Ends("", ""),
+            },
+            Self::Regex(regex) => {
+                let segment = regex.segments.get(position)?;
+                match &segment.tail {
+                    Some(tail) => Outline::Ends(&segment.head, tail),
+                    None => Outline::Whole(&segment.head),
+                }
+            }
+        })
     }
 
     /// Returns whether none, some or all of `paths` match. They have the form of
@@ -70,6 +89,36 @@ impl PathPattern {
             Self::Regex(regex) if regex.compiled.is_match(paths) => Coverage::All,
             Self::Regex(regex) if may_begin_with(paths, &regex.prefix) => Coverage::Part,
             Self::Regex(_) => Coverage::None,
+        }
+    }
+}
+
+/// The literal parts of a segment.
+#[derive(Clone, Copy)]
+enum Outline<'p> {
+    Whole(&'p str),
+    /// The texts before and after a variable part.
+    Ends(&'p str, &'p str),
+}
+
+impl<'p> Outline<'p> {
+    /// False if no segment fits both outlines, in any case.
+    fn may_equal(self, other: Self) -> bool {
+        if let (Self::Whole(ours), Self::Whole(theirs)) = (self, other) {
+            return ours.eq_ignore_ascii_case(theirs);
+        }
+        let [our_head, our_tail] = self.ends();
+        let [their_head, their_tail] = other.ends();
+        let mut heads = our_head.iter().zip(their_head);
+        let mut tails = our_tail.iter().rev().zip(their_tail.iter().rev());
+        heads.all(|(a, b)| a.eq_ignore_ascii_case(b))
+            && tails.all(|(a, b)| a.eq_ignore_ascii_case(b))
+    }
+
+    fn ends(self) -> [&'p [u8]; 2] {
+        match self {
+            Self::Whole(text) => [text.as_bytes(); 2],
+            Self::Ends(head, tail) => [head.as_bytes(), tail.as_bytes()],
         }
     }
 }

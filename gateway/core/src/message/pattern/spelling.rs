@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use base::regex::{Extent, Regex};
-use model::route::regex_prefix;
+use model::route::{regex_prefix, regex_segments};
 
 use super::{PathPattern, PathRegex};
 use crate::message::path;
@@ -126,6 +126,7 @@ impl PathRegex {
         };
         Self {
             prefix: regex_prefix(text).into(),
+            segments: regex_segments(text).into(),
             compiled,
             any_case,
         }
@@ -136,7 +137,8 @@ impl PathRegex {
         let capture = |regex: &Regex, path: &str| regex.capture(path, number);
         let range = self
             .try_cases(path, capture)
-            .or_else(|| self.try_cases(&path::toggle_final_slash(path)?, capture))?;
+            .or_else(|| self.try_cases(&path::toggle_final_slash(path)?, capture))
+            .or_else(|| path::stems(path).find_map(|stem| self.try_cases(stem, capture)))?;
         Some(range.start.min(path.len())..range.end.min(path.len()))
     }
 

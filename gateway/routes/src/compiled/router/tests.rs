@@ -1,6 +1,8 @@
 //! Tests the router against a simple implementation that tries every route, and tests the
 //! precedence rules of the Gateway API.
 
+use std::cmp::Reverse;
+
 use gateway_core::message::matcher::Arrival;
 use http::{HeaderMap, HeaderValue, Method};
 use model::{
@@ -9,6 +11,7 @@ use model::{
     route::{Listener, Match, PathMatch, Scheme, ValueMatch},
 };
 use proptest::prelude::*;
+use serde_json::json;
 
 use super::*;
 use crate::compiled::CompiledConfig;
@@ -425,5 +428,51 @@ proptest! {
             .min_by_key(|(_, pattern)| Reverse(HostPattern::new(pattern).specificity()))
             .map(|(created, _)| format!("r{created}"));
         prop_assert_eq!(route_for(&compiled, "GET", &host, "/", &[]), expected);
+    }
+}
+
+#[test]
+fn a_request_tries_only_the_regexes_that_have_its_literals() {
+    let forms = [
+        "/repos/[^/]+/(?<repo>[^/]+)/resN",
+        "(?i)/repos/[^/]+/resN-[^/]+(/.*)?",
+    ];
+    let mut config = Config::default();
+    for (form, regex) in forms.into_iter().enumerate() {
+        for number in 100..200 {
+            let path = json!({"regex": regex.replace('N', &number.to_string())});
+            let spec = json!({"match": [{"path": path}], "respond": {"status": 200}});
+            put(
+                &mut config,
+                &format!("r{form}-{number}"),
+                1,
+                &spec.to_string(),
+            );
+        }
+    }
+    let compiled = CompiledConfig::empty().install(&config).unwrap();
+
+    for (path, expected) in [
+        ("/repos/a/b/res199", Some("r0-199")),
+        ("/repos/a/RES150-x/y", Some("r1-150")),
+        ("/repos/a/b/res200", None),
+    ] {
+        let head = Head {
+            method: &Method::GET,
+            host: "a",
+            path,
+            query: None,
+            headers: &HeaderMap::new(),
+            arrival: Arrival::PLAIN,
+        };
+        let tries = std::cell::Cell::new(0);
+        let found = compiled
+            .router
+            .route_by(&head, &Reading::default(), |_, pattern| {
+                tries.set(tries.get() + 1);
+                pattern.matches(path)
+            });
+        assert_eq!(found.map(|(route, _)| route.name.as_str()), expected);
+        assert_eq!(tries.get(), usize::from(expected.is_some()), "{path}");
     }
 }
