@@ -2,15 +2,15 @@
 //! names in the setting `pass_headers`. Admission keeps them.
 //!
 //! If the config sets such a header, targets may trust its value. So it is dropped after routing,
-//! also on other routes, which may lead to the same targets. A header that a team sets is dropped
-//! only on that team's routes, so that no team can break the APIs of others.
+//! also on other routes, which may lead to the same targets. A header that a team or a namespace
+//! of Kubernetes sets is dropped only on its own routes, so that it can't break the APIs of others.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use gateway_core::message::headers::{self, HopInfo, Trust};
 use http::{HeaderMap, HeaderName};
 use imbl::OrdMap;
-use model::{Config, Name, Owner, Visibility};
+use model::{Config, Name, Owner};
 use policy::Declaration;
 
 use crate::compiled::{Action, CompiledConfig, CompiledRoute, Matched};
@@ -35,28 +35,64 @@ pub struct ProtectedHeaders {
 /// A protected header that the config sets in requests.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct SetHeader {
-    /// The routes on which the header is dropped: those of the team that sets it, or else all.
-    visibility: Visibility,
+    scope: Scope,
     /// In lower case, and with `-` for all punctuation.
     name: String,
 }
 
+/// The routes on which a header is dropped.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Scope {
+    All,
+    Team(String),
+    /// The routes of a controller from one namespace of no team.
+    Namespace {
+        registry: String,
+        name: String,
+    },
+}
+
+impl Scope {
+    /// Returns the routes that an object of this owner affects. A controller's policies set no
+    /// headers, and its closed routes name no namespace, so they affect none.
+    fn for_owner(owner: Owner<'_>) -> Self {
+        match owner {
+            Owner::Platform => Self::All,
+            Owner::Team(team) => Self::Team(team.to_owned()),
+            Owner::Controller(registry) => Self::Namespace {
+                registry: registry.to_owned(),
+                name: String::new(),
+            },
+        }
+    }
+
+    fn for_route(route: &CompiledRoute) -> Self {
+        match route.namespace() {
+            Some((registry, name)) if route.team().is_none() => Self::Namespace {
+                registry: registry.to_owned(),
+                name: name.to_owned(),
+            },
+            _ => Self::for_owner(Owner::from_team(route.team())),
+        }
+    }
+}
+
 impl SetHeader {
     /// Returns `None` for a header that is not protected.
-    fn new(owner: Owner<'_>, name: &str) -> Option<Self> {
+    fn new(scope: &Scope, name: &str) -> Option<Self> {
         let name = name
             .to_ascii_lowercase()
             .replace(|char: char| !char.is_ascii_alphanumeric(), "-");
         if !headers::is_protected(&name) || headers::describes_address(&name) {
             return None;
         }
-        let visibility = owner.visibility();
-        Some(Self { visibility, name })
+        let scope = scope.clone();
+        Some(Self { scope, name })
     }
 
-    fn any(owner: Owner<'_>) -> Self {
+    fn any(scope: &Scope) -> Self {
         Self {
-            visibility: owner.visibility(),
+            scope: scope.clone(),
             name: ANY_NAME.to_owned(),
         }
     }
@@ -152,12 +188,12 @@ impl ProtectedHeaders {
     ) {
         let mut set = BTreeSet::new();
         for (name, policy) in policies {
-            let owner = config.owner(name.as_str());
+            let scope = &Scope::for_owner(config.owner(name.as_str()));
             for header in policy.set_headers() {
-                set.extend(SetHeader::new(owner, header.as_str()));
+                set.extend(SetHeader::new(scope, header.as_str()));
             }
             if policy.changes_any_request_header {
-                set.insert(SetHeader::any(owner));
+                set.insert(SetHeader::any(scope));
             }
         }
         self.set_by_policies = Arc::new(set);
@@ -168,7 +204,8 @@ impl ProtectedHeaders {
         &mut self,
         headers: impl Iterator<Item = (Owner<'o>, HeaderName)>,
     ) {
-        let set = headers.filter_map(|(owner, name)| SetHeader::new(owner, name.as_str()));
+        let set = headers
+            .filter_map(|(owner, name)| SetHeader::new(&Scope::for_owner(owner), name.as_str()));
         self.set_by_closed = Arc::new(set.collect());
     }
 
@@ -207,16 +244,16 @@ impl ProtectedHeaders {
             return false;
         }
 
-        let is_set_by = |owner: Owner<'_>| {
-            let is_named = SetHeader::new(owner, name.as_str()).is_some_and(|header| {
+        let is_set_in = |scope: &Scope| {
+            let is_named = SetHeader::new(scope, name.as_str()).is_some_and(|header| {
                 self.set_by_policies.contains(&header)
                     || self.set_by_closed.contains(&header)
                     || self.set_by_routes.contains_key(&header)
             });
-            is_named || (is_credential && self.set_by_policies.contains(&SetHeader::any(owner)))
+            is_named || (is_credential && self.set_by_policies.contains(&SetHeader::any(scope)))
         };
-        let owner = Owner::from_team(route.team());
-        let is_set = is_set_by(Owner::Platform) || (owner != Owner::Platform && is_set_by(owner));
+        let own = Scope::for_route(route);
+        let is_set = is_set_in(&Scope::All) || (own != Scope::All && is_set_in(&own));
         is_set && !is_consumed(name, route, policies)
     }
 }
@@ -233,14 +270,14 @@ fn set_by_route(route: &CompiledRoute) -> BTreeSet<SetHeader> {
         .flat_map(|compose| compose.steps.values())
         .flat_map(|step| &step.headers);
 
-    let owner = Owner::from_team(route.team());
+    let scope = &Scope::for_route(route);
     std::iter::once(&spec.request.headers)
         .chain(splits)
         .chain(mirrors)
         .flat_map(|changes| changes.set.iter().chain(&changes.add))
         .chain(in_steps)
         .filter(|(_, value)| value.secret().is_none())
-        .filter_map(|(name, _)| SetHeader::new(owner, name))
+        .filter_map(|(name, _)| SetHeader::new(scope, name))
         .collect()
 }
 

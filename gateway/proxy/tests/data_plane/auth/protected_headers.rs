@@ -127,3 +127,34 @@ async fn a_trailer_can_not_replace_a_header_that_the_upstream_sets() {
         .await;
     assert_eq!(origin.last().body, "0\r\nx-sum: 1\r\n\r\n");
 }
+
+#[tokio::test]
+async fn a_header_that_a_namespace_sets_is_dropped_only_on_its_own_routes() {
+    let origin = Origin::with_body("").await;
+    let rule = |namespace: &str, host: &str| {
+        let listeners = json!([{"listener": "proxy", "attached": true}]);
+        json!({"hosts": [host], "upstream": "u", "kubernetes": {
+            "kind": "HTTPRoute", "name": format!("{namespace}/a"), "created_s": 1, "rule": 0,
+            "listeners": listeners,
+        }})
+    };
+    let mut setter = rule("shop", "b");
+    setter["request"] = json!({"headers": {"set": {"x-auth-token": "a"}}});
+
+    for (name, route, expected) in [
+        ("r", json!({"upstream": "u"}), "x-auth-token"),
+        ("k8s.prod.blog.r", rule("blog", "a"), "x-auth-token"),
+        ("k8s.prod.shop.r", rule("shop", "a"), ""),
+    ] {
+        let objects = [
+            (Kind::Route, "k8s.prod.shop.a", setter.clone()),
+            (Kind::Route, name, route),
+        ];
+        let gateway = start_with(&origin, &[], &objects);
+        assert_eq!(
+            forwarded(&gateway, &origin, &["x-auth-token"]).await,
+            expected,
+            "{name}"
+        );
+    }
+}

@@ -17,6 +17,12 @@ impl CompiledRoute {
         }
     }
 
+    /// Returns the registry and the namespace from which the route was generated.
+    pub fn namespace(&self) -> Option<(&str, &str)> {
+        let (namespace, _) = self.kubernetes()?.name.split_once('/')?;
+        Some((self.name.controller()?, namespace))
+    }
+
     /// False if the request belongs to a listener of a Gateway to which the route is not attached.
     #[inline]
     pub fn is_attached(&self, head: &Head<'_>) -> bool {
