@@ -100,6 +100,8 @@ pub struct Registration {
     pub routes: fn(&Name, &model::Policy, &Config) -> Vec<PolicyRoute>,
     build: fn(&model::Policy, &ObjectSchema, BuildContext<'_>) -> BuildResult,
     review: fn(&model::Policy, &mut Review),
+    /// Parses both versions, and calls [`PolicyType::is_weakened`]. An invalid one lets nobody in.
+    pub is_weakened: fn(&model::Policy, &model::Policy) -> bool,
     /// See [`PolicyType::check_object`].
     pub check_object: fn(Kind, &Name, &Config, &mut Violations),
     /// See [`PolicyType::start`].
@@ -139,6 +141,10 @@ impl Registration {
                 if let Ok(spec) = spec::parse::<T>(UNUSED_ERROR_PATH, policy) {
                     T::review(&spec, review);
                 }
+            },
+            is_weakened: |old, new| {
+                let specs = [old, new].map(|policy| spec::parse::<T>(UNUSED_ERROR_PATH, policy));
+                matches!(specs, [Ok(old), Ok(new)] if T::is_weakened(&old, &new))
             },
             check_object: T::check_object,
             start: T::start,

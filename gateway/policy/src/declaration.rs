@@ -95,6 +95,9 @@ pub struct Declaration {
     pub replaces_request_body: bool,
     /// True if the policy can set, move or remove members of response bodies.
     pub changes_response_body: bool,
+    /// True if the policy keeps members of a body from the client or the target. That makes it a
+    /// protection, which ends only with `--unprotect`.
+    pub removes_members: bool,
     /// True if the headers or the status that the policy writes can depend on the response body.
     pub reveals_response_body: bool,
     /// True if the policy can change the status of the target's response.

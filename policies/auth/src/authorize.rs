@@ -4,6 +4,7 @@
 //! example because of a method override, so the rules must allow each of these methods.
 
 mod decide;
+mod edits;
 mod explain;
 
 use std::{collections::BTreeSet, str, sync::Arc};
@@ -122,6 +123,10 @@ impl PolicyType for Authorize {
             allow,
             reads_method,
         }))
+    }
+
+    fn is_weakened(old: &Spec, new: &Spec) -> bool {
+        edits::denies_less(old, new) || edits::admits_everybody_anew(old, new)
     }
 
     fn review(spec: &Spec, review: &mut Review) {

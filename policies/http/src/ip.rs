@@ -55,6 +55,16 @@ impl PolicyType for Ip {
         }))
     }
 
+    fn is_weakened(old: &Spec, new: &Spec) -> bool {
+        let allows_all = |spec: &Spec, all: Cidr| {
+            let allow = spec.allow.as_deref().unwrap_or_default();
+            allow.is_empty() || Cidr::are_covered(&[all], &Cidr::parse_valid(allow))
+        };
+        let mut families = Cidr::ALL.into_iter();
+        families.any(|all| allows_all(new, all) && !allows_all(old, all))
+            || !Cidr::are_covered(&Cidr::parse_valid(&old.deny), &Cidr::parse_valid(&new.deny))
+    }
+
     fn review(spec: &Spec, review: &mut Review) {
         let Some(allow) = &spec.allow else { return };
         if allow.is_empty() {
@@ -67,15 +77,8 @@ impl PolicyType for Ip {
 
         // Only a strictly wider `deny` range is an error. Denying exactly an allowed range, or a
         // part of it, is a normal way to block a client.
-        let deny: Vec<Cidr> = spec
-            .deny
-            .iter()
-            .filter_map(|range| range.parse().ok())
-            .collect();
-        let allow: Vec<Cidr> = allow
-            .iter()
-            .filter_map(|range| range.parse().ok())
-            .collect();
+        let deny = Cidr::parse_valid(&spec.deny);
+        let allow = Cidr::parse_valid(allow);
         for allowed in &allow {
             if let Some(denied) = deny.iter().find(|denied| denied.is_wider_than(allowed)) {
                 let message = format!(

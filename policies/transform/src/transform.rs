@@ -47,6 +47,7 @@ pub(crate) struct Transform {
     /// Set if requests become SOAP envelopes.
     soap: Option<Arc<SoapRequest>>,
     is_shadow: bool,
+    removes_members: bool,
     stats: Arc<PolicyStats>,
 }
 
@@ -95,6 +96,11 @@ impl PolicyType for Transform {
         compile(spec, None, context)
     }
 
+    fn is_weakened(old: &Spec, new: &Spec) -> bool {
+        let mut pairs = old.removals().into_iter().zip(new.removals());
+        pairs.any(|(old, new)| !old.is_kept_by(&new))
+    }
+
     fn review(spec: &Spec, review: &mut Review) {
         if let Some(request) = &spec.request {
             request.review(review);
@@ -127,6 +133,7 @@ pub(super) fn compile(
         violations.add("", "needs request, response or both".to_owned());
     }
 
+    let removes_members = spec.removals().iter().any(|removal| !removal.is_empty());
     let secrets = context
         .config
         .map(|config| config.secrets.clone())
@@ -161,6 +168,7 @@ pub(super) fn compile(
         versions: Versions::new(&context.fields_json()),
         soap: soap.map(Arc::new),
         is_shadow: context.is_shadow,
+        removes_members,
         stats: context.stats.clone(),
     }))
 }
@@ -226,6 +234,7 @@ impl Policy for Transform {
                 .map(|mapping| mapping.dependence)
                 .max()
                 .unwrap_or_default(),
+            removes_members: self.removes_members,
             ..Declaration::complete()
         };
         if let Some(request) = &self.request {

@@ -98,6 +98,13 @@ pub trait PolicyType: 'static {
     /// from being served. `spec` may have errors that [`build`](Self::build) reports.
     fn review(_spec: &Self::Spec, _review: &mut Review) {}
 
+    /// True if this edit ends a protection: it removes an entry of a deny list, admits everybody,
+    /// or shows members that the policy has removed. Such an edit needs `--unprotect`. Shadow mode,
+    /// a removed list and an optional credential count for all types.
+    fn is_weakened(_old: &Self::Spec, _new: &Self::Spec) -> bool {
+        false
+    }
+
     /// Returns the objects that a policy references. They must exist, and can't be deleted while
     /// referenced. If a referenced secret, policy, schema or rule set changes, the policy is
     /// recompiled. The catalog adds the secrets that expressions name.
@@ -224,6 +231,11 @@ impl Stage {
     /// True if policies of this stage decide which clients may send requests.
     pub fn controls_access(self) -> bool {
         matches!(self, Self::Filter | Self::Authenticate | Self::Authorize)
+    }
+
+    /// Like [`Self::controls_access`], but also true if another service may decide that.
+    pub fn decides_access(self) -> bool {
+        self.controls_access() || self == Self::Process
     }
 }
 

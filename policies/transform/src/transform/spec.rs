@@ -25,6 +25,54 @@ pub(crate) struct Spec {
     pub(crate) response: Option<MappingSpec>,
 }
 
+/// The members that a policy removes from requests, or from responses.
+#[derive(Default)]
+pub(super) struct Removal<'s> {
+    when: Option<&'s str>,
+    members: &'s [String],
+    /// True if an expression builds the body, which leaves out all members that it does not name.
+    selects_members: bool,
+}
+
+impl Spec {
+    /// Returns what the policy removes from requests and from responses.
+    pub(super) fn removals(&self) -> [Removal<'_>; 2] {
+        let request = self.request.as_ref().map(|request| Removal {
+            when: request.when.as_deref(),
+            members: request.edit.as_ref().map_or(&[], |edit| &edit.remove),
+            selects_members: false,
+        });
+        let response = self.response.as_ref().map(|response| Removal {
+            when: response.when.as_deref(),
+            members: response.edit.as_ref().map_or(&[], |edit| &edit.remove),
+            selects_members: response.body.is_some(),
+        });
+        [request, response].map(Option::unwrap_or_default)
+    }
+}
+
+impl Removal<'_> {
+    pub(super) fn is_empty(&self) -> bool {
+        self.members.is_empty() && !self.selects_members
+    }
+
+    /// True if `new` removes all of this too. The author of a new expression for the body has named
+    /// each member that it shows.
+    pub(super) fn is_kept_by(&self, new: &Self) -> bool {
+        let is_removed = |member: &String| {
+            let mut rests = new
+                .members
+                .iter()
+                .filter_map(|parent| member.strip_prefix(parent));
+            rests.any(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
+        };
+        let keeps_members =
+            new.selects_members || (!self.selects_members && self.members.iter().all(is_removed));
+        let keeps_messages = new.when.is_none_or(|when| when == "true") || new.when == self.when;
+        self.is_empty() || (keeps_members && keeps_messages)
+    }
+}
+
 /// Changes to requests.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
