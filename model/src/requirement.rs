@@ -59,9 +59,14 @@ impl Requirement {
     /// Some targets ignore the case of a path and others don't. So `for` ignores case, and `except`
     /// does not.
     pub fn holds(&self, host: &str, readings: &[&str]) -> bool {
-        let regions = || readings.iter().map(|path| Region::exact(host, path));
-        regions().any(|region| self.includes(region))
-            && !regions().all(|region| self.exempts(region))
+        let mut regions = readings.iter().map(|path| Region::exact(host, path));
+        regions.any(|region| self.includes(region)) && !self.exempts_all(host, readings)
+    }
+
+    /// True if all readings of a request's path fit `except`.
+    pub fn exempts_all(&self, host: &str, readings: &[&str]) -> bool {
+        let mut regions = readings.iter().map(|path| Region::exact(host, path));
+        regions.all(|region| self.exempts(region))
     }
 
     /// True if the requirement may hold for a path of this pattern, in which `*` stands for any
@@ -121,11 +126,15 @@ impl Requirement {
         }
 
         for text in &self.except {
-            let region = HostPrefix::parse(text).region();
-            if !self
-                .for_host_prefixes()
-                .any(|host_prefix| host_prefix.overlaps(region))
-            {
+            let excepted = HostPrefix::parse(text);
+            // `/app` in `for` also holds for `/app.js`.
+            let has_suffix = |host_prefix: HostPrefix<'_>| {
+                let rest = excepted.prefix.strip_prefix(host_prefix.prefix);
+                rest.is_some_and(|rest| rest.starts_with('.'))
+            };
+            if !self.for_host_prefixes().any(|host_prefix| {
+                host_prefix.overlaps(excepted.region()) || has_suffix(host_prefix)
+            }) {
                 warnings.push(format!(
                     "{text} in `except` lies outside `for`, so it exempts nothing"
                 ));

@@ -17,6 +17,7 @@ pub mod route;
 pub mod router;
 pub mod sinks;
 mod spellings;
+mod suffixes;
 pub mod tcp;
 pub mod teams;
 mod underscores;

@@ -324,6 +324,22 @@ pub fn toggle_final_slash(path: &str) -> Option<String> {
     }
 }
 
+/// Returns the paths that remain without a suffix of the last segment: `/a/b` and `/a/b.tar` for
+/// `/a/b.tar.gz`. Rails, Django REST framework and Spring take such a suffix for the name of a
+/// format.
+#[inline]
+pub fn stems(path: &str) -> impl Iterator<Item = &str> {
+    /// The name of a page has fewer dots.
+    const DOTS_MAX: usize = 8;
+
+    let page = path.strip_suffix('/').unwrap_or(path);
+    let start = page.rfind('/').map_or(0, |slash| slash + 1);
+    let dots = page[start..].match_indices('.').take(DOTS_MAX);
+    // `/.well-known` is no form of `/`.
+    dots.map(move |(dot, _)| &path[..start + dot])
+        .filter(|stem| stem.len() > 1)
+}
+
 /// Returns a segment without its parameters, for example `a` for `a;v=1` (RFC 3986, section 3.3).
 /// An encoded `;` counts too, because a proxy in front of the target may decode it.
 fn remove_parameter(segment: &str) -> &str {

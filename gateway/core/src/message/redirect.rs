@@ -69,7 +69,10 @@ impl CompiledRewrite {
         match self {
             Self::Full(full) => Cow::Borrowed(full),
             Self::Prefix(prefix) => {
-                let rest = matched.map_or(path, |matched| strip_matched_segments(path, matched));
+                let rest = matched.map_or(path, |matched| {
+                    let keeps_name = prefix.rsplit('/').next() == matched.rsplit('/').next();
+                    strip_matched_segments(path, matched, keeps_name)
+                });
                 match (&**prefix, rest) {
                     ("", "") => Cow::Borrowed("/"),
                     ("", rest) => Cow::Borrowed(rest),
@@ -83,8 +86,13 @@ impl CompiledRewrite {
 
 /// Returns the path without as many leading segments as `matched` has. Segments are counted,
 /// because a raw path can encode them differently.
-fn strip_matched_segments<'p>(path: &'p str, matched: &str) -> &'p str {
-    if let Some(rest) = path.strip_prefix(matched) {
+///
+/// A suffix such as `.json` stays only if the new prefix `keeps_name` of the last matched segment.
+/// After another name, it could lead to a page that the route does not publish.
+fn strip_matched_segments<'p>(path: &'p str, matched: &str, keeps_name: bool) -> &'p str {
+    if let Some(rest) = path.strip_prefix(matched)
+        && (keeps_name || !rest.starts_with('.'))
+    {
         return rest;
     }
     let segments = matched.matches('/').count();

@@ -14,5 +14,6 @@ mod lingering;
 mod proxy;
 mod responses;
 mod spellings;
+mod suffixes;
 mod transfer_encoding;
 mod upgrades;

@@ -217,6 +217,10 @@ impl CompiledConfig {
         let config = closed::with_stand_ins(config, ignored);
         next.install_routes(&config, ignored);
         next.install_closed_routes(&config, ignored);
+        // The checks reuse the compiled policies, so none may be of another version.
+        for diff in self.config.policies.diff(&config.policies) {
+            next.policies.remove(diff.name());
+        }
         next.config = config;
         next
     }

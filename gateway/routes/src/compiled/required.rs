@@ -30,6 +30,7 @@ use model::{
     objects::Diff,
     requirement::{REQUIREMENTS_MAX, RoutePolicies},
 };
+use policy::Stage;
 use siphasher::sip::SipHasher13;
 
 use crate::compiled::{CompiledConfig, Matched, paths::Unrouted, route::PolicyKinds};
@@ -53,6 +54,8 @@ fn policy_runs(required_by: RequirementSet, exempt: RequirementSet) -> bool {
 pub(crate) struct PartialRequirements {
     /// The requirements, each with its bit.
     requirements: Vec<(Arc<Requirement>, RequirementSet)>,
+    /// The requirements that also hold for their paths with a suffix.
+    covering_suffixes: RequirementSet,
     /// The conditional policies, each with the requirements that make it run.
     policies: Vec<(Name, RequirementSet)>,
     /// The requirements of two policies that must not run together.
@@ -74,6 +77,7 @@ impl PartialRequirements {
     ) -> Option<Self> {
         let mut compiled = Self {
             requirements: Vec::new(),
+            covering_suffixes: 0,
             policies: Vec::new(),
             conflicts: Vec::new(),
         };
@@ -85,6 +89,9 @@ impl PartialRequirements {
             compiled
                 .requirements
                 .push((Arc::clone(required.spec), 1 << position));
+            if covers_suffixes(kinds, required.spec) {
+                compiled.covering_suffixes |= 1 << position;
+            }
         }
 
         let names = policies.names();
@@ -129,7 +136,9 @@ impl PartialRequirements {
         let exempt: RequirementSet = with_readings(path, |readings| {
             self.requirements
                 .iter()
-                .filter(|(spec, _)| !spec.holds(host, readings))
+                .filter(|(spec, bit)| {
+                    !holds(spec, host, readings, self.covering_suffixes & bit != 0)
+                })
                 .map(|(_, bit)| *bit)
                 .sum::<RequirementSet>()
         })?;
@@ -143,6 +152,26 @@ impl PartialRequirements {
         }
         Ok(exempt)
     }
+}
+
+/// True if a policy of the requirement may keep clients from data. Then `/users.json` needs it like
+/// `/users`: see `suffixes.rs`.
+fn covers_suffixes(kinds: &PolicyKinds<'_>, requirement: &Requirement) -> bool {
+    let mut types = requirement
+        .policies
+        .iter()
+        .filter_map(|name| kinds.get(name));
+    types.any(|kind| kind.stage.decides_access() || kind.stage == Stage::Transform)
+}
+
+fn holds(requirement: &Requirement, host: &str, readings: &[&str], covers_suffixes: bool) -> bool {
+    if requirement.holds(host, readings) {
+        return true;
+    }
+    let mut stems = readings.iter().flat_map(|path| path::stems(path));
+    covers_suffixes
+        && stems.any(|stem| requirement.holds(host, &[stem]))
+        && !requirement.exempts_all(host, readings)
 }
 
 /// Calls `decide` with all readings of a path. Allocates nothing if the path has only one.
@@ -287,8 +316,11 @@ impl CompiledConfig {
         }
 
         let requirement = with_readings(path, |readings| {
+            let kinds = PolicyKinds::new(&self.catalog, &self.config);
             self.config.requirements.iter().find(|(_, entry)| {
-                entry.spec.policies.contains(policy) && entry.spec.holds(host, readings)
+                let spec = &entry.spec;
+                spec.policies.contains(policy)
+                    && holds(spec, host, readings, covers_suffixes(&kinds, spec))
             })
         });
         let (name, _) = requirement.ok().flatten()?;

@@ -56,6 +56,8 @@ pub struct Router {
     capitals_count: u32,
     /// The number of patterns that may protect a path with a slash at its end.
     final_slash_count: u32,
+    /// The number of routes that may state a protection.
+    protected_count: u32,
     /// The candidates by the hash of their host, shape and literals.
     buckets: Table<Bucket>,
     hash_builder: RandomState,
@@ -248,6 +250,7 @@ impl Router {
             wildcard_count: 0,
             capitals_count: 0,
             final_slash_count: 0,
+            protected_count: 0,
             buckets: Table::new(),
             hash_builder,
             next_host_id: 0,

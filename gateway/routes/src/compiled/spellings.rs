@@ -1,6 +1,6 @@
 //! Gives a protected route the other spellings of its paths: in another case, and with or without a
 //! slash at the end. Many targets serve the same page for all of them. See
-//! docs/design/http.md#equivalent-paths.
+//! docs/design/http.md#equivalent-paths. `suffixes.rs` adds paths such as `/users.json`.
 //!
 //! - The whole route serves the request. Its policies may read its path variables, and only its
 //!   target should get the credential.
@@ -30,11 +30,17 @@ impl Matched<'_> {
     #[inline]
     pub fn path_for_policies(self, path: &str) -> Cow<'_, str> {
         if self.is_respelled
-            && let Some(proper) = self.pattern().proper_spelling(path)
+            && let Some(proper) = self.proper_spelling(path)
         {
             return proper.into();
         }
         path.into()
+    }
+
+    /// Returns a path in the route's spelling, and without a suffix that the route does not match.
+    fn proper_spelling(self, path: &str) -> Option<String> {
+        let mut paths = [path].into_iter().chain(path::stems(path));
+        paths.find_map(|path| self.pattern().proper_spelling(path))
     }
 }
 
@@ -98,10 +104,10 @@ impl CompiledConfig {
             || (guard.route.reaches_target() && matched.policies().any(decides_by_path))
     }
 
-    fn decides_access(&self, policy: &Name) -> bool {
+    pub(super) fn decides_access(&self, policy: &Name) -> bool {
         PolicyKinds::new(&self.catalog, &self.config)
             .enforcing_stage(policy)
-            .is_some_and(|stage| stage.controls_access() || stage == Stage::Process)
+            .is_some_and(Stage::decides_access)
     }
 
     /// True if a policy neither refuses nor hides anything.
@@ -154,7 +160,7 @@ impl CompiledConfig {
     /// # Errors
     /// If the route's spelling is unknown, and a policy could decide differently without it.
     pub(super) fn proper_path(&self, served: Matched<'_>, path: &str) -> Result<String, Unrouted> {
-        if let Some(proper) = served.pattern().proper_spelling(path) {
+        if let Some(proper) = served.proper_spelling(path) {
             return Ok(proper);
         }
         let mut policies = served.route.spec().policies.iter();
@@ -169,7 +175,7 @@ impl CompiledConfig {
         other.route.may_protect() && self.avoided(other.stated(), served).next().is_some()
     }
 
-    /// Returns the [`Self::other_spellings`] whose protections count for a request.
+    /// Returns the routes of other spellings whose protections count for a request.
     #[inline]
     pub(super) fn competing_spellings(
         &self,
@@ -178,6 +184,7 @@ impl CompiledConfig {
         reading: &Reading,
     ) -> Vec<Matched<'_>> {
         let mut others = self.other_spellings(head, matched, reading);
+        others.append(&mut self.guards_of_stems(head, matched, reading));
         others.retain(|other| !self.is_separate_page_of_team(*other, matched));
         others
     }
@@ -409,7 +416,7 @@ impl CompiledConfig {
     }
 
     /// Returns the best match that is no redirect: `/docs` often redirects to `/docs/`.
-    fn route_spelling(
+    pub(super) fn route_spelling(
         &self,
         head: &Head<'_>,
         matched: Matched<'_>,

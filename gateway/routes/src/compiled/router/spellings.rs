@@ -17,8 +17,17 @@ impl Router {
         self.final_slash_count > 0
     }
 
+    /// False if no route states a protection.
+    #[inline]
+    pub fn protects_paths(&self) -> bool {
+        self.protected_count > 0
+    }
+
     /// Counts the patterns of an added (1) or removed (-1) route.
     pub(super) fn update_spelling_counts(&mut self, route: &CompiledRoute, change: i32) {
+        if route.may_protect() {
+            self.protected_count = self.protected_count.saturating_add_signed(change);
+        }
         for matcher in &route.matches {
             if matcher.path.has_capitals() {
                 self.capitals_count = self.capitals_count.saturating_add_signed(change);

@@ -1,0 +1,89 @@
+//! Gives `/users.json` the protection of `/users`. Many frameworks serve the same data for both.
+//! See docs/design/http.md#equivalent-paths.
+//!
+//! A suffix is weaker evidence than another case: `/app.js` is often a public file beside a
+//! protected `/app`. So only protections of access count, only for the same target, and a match
+//! that names the suffix keeps its path.
+
+use gateway_core::message::{matcher::Head, path, pattern::PathPattern, reading::Reading};
+use model::route::PathRewrite;
+
+use crate::compiled::{CompiledConfig, Matched};
+
+impl CompiledConfig {
+    /// Returns the routes that protect the path of a request without its suffix.
+    #[inline]
+    pub(super) fn guards_of_stems(
+        &self,
+        head: &Head<'_>,
+        matched: Matched<'_>,
+        reading: &Reading,
+    ) -> Vec<Matched<'_>> {
+        let mut guards = Vec::new();
+        if !self.router.protects_paths() || !matched.route.reaches_target() {
+            return guards;
+        }
+
+        for stem in path::stems(head.path) {
+            if names_suffix(matched.pattern(), stem) {
+                continue;
+            }
+            let without_suffix = Head {
+                path: stem,
+                ..*head
+            };
+            let winner =
+                self.route_spelling(&without_suffix, matched, reading, |own| own.matches(stem));
+            let mut candidates =
+                self.other_spellings(&without_suffix, winner.unwrap_or(matched), reading);
+            candidates.extend(winner);
+            // A route that matches the suffix too has lost this path by its priority.
+            candidates.retain(|guard| {
+                !guard.pattern().matches(head.path) && self.guards_page(*guard, matched, head, stem)
+            });
+            guards.append(&mut candidates);
+        }
+        guards
+    }
+
+    /// True if `guard` keeps clients from the page that `matched` would let them reach.
+    fn guards_page(
+        &self,
+        guard: Matched<'_>,
+        matched: Matched<'_>,
+        head: &Head<'_>,
+        stem: &str,
+    ) -> bool {
+        let route = guard.route;
+        if let Some(status) = route.fixed_error() {
+            return status.is_client_error()
+                && !guard.has_all_paths()
+                && route.serves(self.router.owner_of(head.host, head.path));
+        }
+
+        let mut policies = route.spec().policies.iter();
+        let hides_data = policies.any(|name| {
+            let removes_members = || {
+                let policy = self.policies.get(name);
+                policy.is_some_and(|policy| policy.declaration().removes_members)
+            };
+            !matched.runs(name) && (self.decides_access(name) || removes_members())
+        });
+        let name = stem.rsplit('/').next();
+        let keeps_name = match &route.spec().request.path {
+            Some(PathRewrite::Full(new) | PathRewrite::Prefix(new)) => {
+                new.trim_end_matches('/').rsplit('/').next() == name
+            }
+            None => true,
+        };
+        hides_data && keeps_name && self.share_target(route, matched.route)
+    }
+}
+
+/// True if a pattern spells out the suffix after `stem`, as `/app.js` does, and `.*\.js` does not.
+fn names_suffix(pattern: &PathPattern, stem: &str) -> bool {
+    match pattern {
+        PathPattern::Regex(_) => pattern.start().len() > stem.len(),
+        _ => !pattern.matches(stem),
+    }
+}
