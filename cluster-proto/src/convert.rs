@@ -175,6 +175,14 @@ pub fn parse_guard(json: &[u8]) -> Result<Option<Guard>, Error> {
     parse_optional("guard", json)
 }
 
+/// Parses what the sender of a forwarded change has confirmed. Empty bytes stand for nothing.
+///
+/// # Errors
+/// [`Error::Unknown`] if this version can't parse it.
+pub fn parse_intent(json: &[u8]) -> Result<Option<model::gate::Intent>, Error> {
+    parse_optional("intent", json)
+}
+
 fn parse_optional<T: serde::de::DeserializeOwned>(
     what: &'static str,
     json: &[u8],

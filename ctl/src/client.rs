@@ -14,7 +14,7 @@ pub(crate) mod members;
 mod node_names;
 mod progress;
 
-use std::{fmt::Display, net::IpAddr, sync::Arc, time::Duration};
+use std::{cell::Cell, fmt::Display, net::IpAddr, sync::Arc, time::Duration};
 
 use base::{contexts::LocalSocket, secret::Form};
 use bytes::Bytes;
@@ -24,7 +24,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use model::{
     Name, Visibility,
-    api::{CommonParameters, GetSession, NoBody, Operation, TEAM_PARAMETER},
+    api::{CommonParameters, GetSession, NoBody, Operation, Problem, TEAM_PARAMETER},
 };
 use resolver::Resolver;
 use rustls_pki_types::{CertificateDer, ServerName, pem::PemObject};
@@ -36,7 +36,10 @@ pub(crate) use self::{
     call::{Call, RawCall},
     node_names::NodeNames,
 };
-use crate::{error::CommandError, input::clean_secret};
+use crate::{
+    error::CommandError,
+    input::{ask_to_unprotect, clean_secret},
+};
 
 /// The connect timeout for one node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -65,6 +68,8 @@ pub(crate) struct Client {
     watches_status: bool,
     /// The team that each request names. The token of a team needs none.
     team: Option<Name>,
+    /// True if a person can answer whether a change may end a protection.
+    may_ask: bool,
 }
 
 enum Transport {
@@ -129,6 +134,7 @@ impl Client {
             timeout,
             watches_status: true,
             team: None,
+            may_ask: false,
         }
     }
 
@@ -184,6 +190,7 @@ impl Client {
             timeout,
             watches_status,
             team: None,
+            may_ask: false,
         })
     }
 
@@ -195,6 +202,11 @@ impl Client {
     /// Makes all requests act as this team.
     pub(crate) fn with_team(self, team: Option<Name>) -> Self {
         Self { team, ..self }
+    }
+
+    /// Makes the client ask, instead of fail, if a change ends a protection.
+    pub(crate) fn with_questions(self, may_ask: bool) -> Self {
+        Self { may_ask, ..self }
     }
 
     /// True if `--team` or the token limits this client to a team. Check this before an optional
@@ -303,24 +315,40 @@ impl Client {
         self.request(call, read).await
     }
 
-    /// Sends the request like [`Client::send`], and passes a successful response to `read`.
+    /// Sends the request like [`Client::send`], and passes a successful response to `read`. If the
+    /// change ends a protection, and the user agrees, it sends the request again.
     async fn exchange<T>(
         &self,
-        call: RawCall,
+        mut call: RawCall,
         read: impl AsyncFn(Response<Incoming>) -> Result<T, String>,
     ) -> Result<T, CommandError> {
         let method = call.method.clone();
         let path = call.path.clone();
+        let unprotect = Cell::new(Vec::new());
         let read_or_refuse = async |response: Response<Incoming>| {
             let status = response.status();
             if status.is_success() {
                 return read(response).await.map(Ok);
             }
             let problem = read_body(response).await?;
+            if let Ok(problem) = serde_json::from_slice::<Problem>(&problem) {
+                unprotect.set(problem.unprotect);
+            }
             let error = CommandError::from_response(status.as_u16(), &problem);
             Ok(Err(hint::refused(error, &method, &path, self.is_local())))
         };
-        self.request(call, read_or_refuse).await
+
+        loop {
+            let result = self.request(call.clone(), &read_or_refuse).await;
+            let names = unprotect.take();
+            match result {
+                Err(error) if self.may_ask && !names.is_empty() => {
+                    ask_to_unprotect(&error, &names)?;
+                    call.set_parameter("unprotect", &names.join(","));
+                }
+                result => return result,
+            }
+        }
     }
 
     /// Sends the request to the first member that accepts a connection. `read` consumes the
@@ -335,7 +363,7 @@ impl Client {
         }
         // Operations that are closed to teams also get the parameter, so that they fail.
         if let Some(team) = &self.team {
-            call.add_parameter(TEAM_PARAMETER, team.as_str());
+            call.set_parameter(TEAM_PARAMETER, team.as_str());
         }
         if call.is_write() {
             self.prepare_write(&mut call)?;
@@ -385,7 +413,7 @@ impl Client {
 
         if self.timeout < NODE_TIMEOUT && !call.path.contains("timeout=") {
             let timeout = model::duration::format(node_timeout(self.timeout));
-            call.add_parameter("timeout", &timeout);
+            call.set_parameter("timeout", &timeout);
         }
         Ok(())
     }

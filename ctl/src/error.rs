@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use model::{NodeId, Violation, api::Problem};
+use model::{NodeId, Violation, api::Problem, gate};
 
 use crate::text::sanitize;
 
@@ -111,6 +111,11 @@ impl CommandError {
         self.exit == CONFLICT && self.code != "unconfirmed"
     }
 
+    /// True if the change ends a protection.
+    pub(crate) fn is_unprotected(&self) -> bool {
+        self.code == "unprotected"
+    }
+
     /// Adds a hint about what to do next.
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
@@ -165,6 +170,7 @@ impl CommandError {
             request_id,
             violations,
             code,
+            unprotect,
             ..
         }) = problem
         else {
@@ -174,8 +180,16 @@ impl CommandError {
             );
         };
 
-        // The title only repeats the status.
-        let mut text = if detail.is_empty() { title } else { detail };
+        let hint = gate::flag(&unprotect).map(|flag| format!("if you mean that, add {flag}"));
+        let mut text = if hint.is_some() {
+            // The detail has advice for clients of the API.
+            "this change ends a protection; nothing was changed".to_owned()
+        } else if detail.is_empty() {
+            // The title only repeats the status.
+            title
+        } else {
+            detail
+        };
         // `gwctl request ID` looks up request ids, so a second id in its "not found" would confuse.
         if !request_id.is_empty() && exit != NOT_FOUND {
             text = format!("{text} (request {request_id})");
@@ -183,6 +197,7 @@ impl CommandError {
         Self {
             lines: violations.iter().map(Violation::to_string).collect(),
             code,
+            hint,
             ..Self::new(exit, text)
         }
     }

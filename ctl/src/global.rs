@@ -1,6 +1,11 @@
 //! The global options, and the client that they select.
 
-use std::{path::PathBuf, sync::OnceLock, time::Duration};
+use std::{
+    io::{self, IsTerminal},
+    path::PathBuf,
+    sync::OnceLock,
+    time::Duration,
+};
 
 use base::secret::Form;
 use clap::Args;
@@ -83,7 +88,10 @@ impl Global {
     /// Returns a client for the node or cluster that the options, environment variables and context
     /// select. If they select none, it uses the node on this machine.
     pub(crate) fn client(&self) -> Result<Client, CommandError> {
-        Ok(self.client_without_team()?.with_team(self.team.clone()))
+        let may_ask =
+            self.output == Format::Table && io::stdin().is_terminal() && io::stderr().is_terminal();
+        let client = self.client_without_team()?.with_team(self.team.clone());
+        Ok(client.with_questions(may_ask))
     }
 
     /// Like [`Global::client`], but ignores `--team`.

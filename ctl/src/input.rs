@@ -4,7 +4,7 @@ pub(crate) mod field;
 pub(crate) mod shape;
 
 use std::{
-    io::{self, BufRead, Read},
+    io::{self, BufRead, Read, Write},
     path::Path,
 };
 
@@ -15,7 +15,7 @@ pub(crate) use model_files::{
     Origins, Source, ValueOptions, document, folder, is_stdin_read, parse_text,
 };
 
-use crate::error::CommandError;
+use crate::{error::CommandError, text::sanitize};
 
 /// Reads a file, or standard input for `-`.
 pub(crate) fn read(path: &str) -> Result<String, CommandError> {
@@ -65,6 +65,25 @@ pub(crate) fn read_confirmation() -> Result<bool, CommandError> {
         .read_line(&mut answer)
         .map_err(|error| CommandError::usage(format!("the answer can't be read: {error}")))?;
     Ok(is_yes(&answer))
+}
+
+/// Shows the losses of a refused change, and asks whether to confirm them. Fails after a no.
+pub(crate) fn ask_to_unprotect(
+    refusal: &CommandError,
+    names: &[String],
+) -> Result<(), CommandError> {
+    let mut question = "This change ends a protection:\n".to_owned();
+    for line in &refusal.lines {
+        question += &format!("  - {}\n", sanitize(line));
+    }
+    question += &format!("Unprotect {}? [y/N] ", sanitize(&names.join(", ")));
+    // Without the question, the user gives no answer, which counts as a no.
+    let _ = io::stderr().write_all(question.as_bytes());
+
+    if !read_confirmation()? {
+        return Err(CommandError::refused("nothing was changed"));
+    }
+    Ok(())
 }
 
 fn is_yes(answer: &str) -> bool {

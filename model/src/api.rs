@@ -143,6 +143,9 @@ pub struct WriteResult {
     /// Requests that lose a protection by this change, the most frequent first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unprotected: Vec<Unprotected>,
+    /// In a dry run: the value of `unprotect` that the change needs, if the request lacks it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unprotect: Vec<String>,
     /// True if the change has a guard. `GET /v1/history/{revision}` has the verdict when it has
     /// ended.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -296,6 +299,10 @@ pub struct Problem {
     /// All errors in the content of the request.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub violations: Vec<Violation>,
+    /// For the code `unprotected`: the value of `unprotect` that confirms the change. Missing if
+    /// the caller may not confirm it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unprotect: Vec<String>,
     /// The id of the request in the logs.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub request_id: String,

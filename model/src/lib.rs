@@ -29,6 +29,7 @@ pub mod expressions;
 pub mod feature;
 pub mod file_set;
 pub mod floating_ip;
+pub mod gate;
 mod hexadecimal;
 mod host_matches;
 mod host_pattern;

@@ -288,7 +288,12 @@ impl<'c> RoutePolicies<'c> {
 
     /// True if the policy runs for some request of the route.
     pub fn contains(&self, policy: &Name) -> bool {
-        self.listed.contains(policy) || self.required_by(policy).next().is_some()
+        self.listed.contains(policy) || self.is_required(policy)
+    }
+
+    /// True if a requirement names the policy for some request of the route.
+    pub fn is_required(&self, policy: &Name) -> bool {
+        self.required_by(policy).next().is_some()
     }
 
     /// True if the policy runs for every request of the route.

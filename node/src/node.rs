@@ -1,6 +1,7 @@
 //! The state of a running node, as the admin API and the doctor see it.
 
 pub(crate) mod crashes;
+mod gate;
 pub(crate) mod logins;
 mod policy_cluster;
 pub(crate) mod queries;

@@ -2,7 +2,7 @@
 
 use std::{io, path::PathBuf, time::Duration};
 
-use model::{Code, Revision, Violation, feature::TooOld};
+use model::{Code, Revision, Violation, feature::TooOld, gate::Losses};
 
 /// An error of Raft or its storage.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -47,6 +47,9 @@ pub enum Error {
     /// The change violates rules. Nothing was proposed.
     #[error("{}", describe_violations(.0))]
     Invalid(Vec<Violation>),
+    /// The change ends a protection, and its sender has not confirmed that. Nothing was proposed.
+    #[error(transparent)]
+    Unprotected(Losses),
     /// An object or the config is not at the expected revision. Nothing was changed.
     #[error("{what}; the config is at revision {current}")]
     Conflict {
@@ -82,7 +85,7 @@ impl Error {
             | Self::Busy
             | Self::Fatal(_) => Code::Unavailable,
             Self::TimedOut(_) => Code::Timeout,
-            Self::Invalid(_) => Code::Invalid,
+            Self::Invalid(_) | Self::Unprotected(_) => Code::Invalid,
             Self::Conflict { .. } | Self::Unconfirmed(_) => Code::Conflict,
             Self::Refused { code, .. } => *code,
         }

@@ -21,10 +21,16 @@ impl RawCall {
         self.method != Method::GET
     }
 
-    /// Appends a parameter to the query. The value must need no percent-encoding.
-    pub(super) fn add_parameter(&mut self, name: &str, value: &str) {
-        let separator = if self.path.contains('?') { '&' } else { '?' };
-        self.path.push_str(&format!("{separator}{name}={value}"));
+    /// Adds or replaces a parameter of the query. The value must need no percent-encoding.
+    pub(super) fn set_parameter(&mut self, name: &str, value: &str) {
+        let (path, query) = self.path.split_once('?').unwrap_or((&self.path, ""));
+        let start = format!("{name}=");
+        let added = format!("{start}{value}");
+        let others = query
+            .split_terminator('&')
+            .filter(|pair| !pair.starts_with(&start));
+        let pairs: Vec<&str> = others.chain([added.as_str()]).collect();
+        self.path = format!("{path}?{}", pairs.join("&"));
     }
 }
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::Path};
 use clap::Args;
 use model::{
     Kind,
-    api::{FilesRequest, Object, PutRuleSet, PutSchema},
+    api::{CommonParameters, FilesRequest, Object, PutRuleSet, PutSchema},
     file_set::UNPACKED_BYTES_MAX,
 };
 use serde_json::Value;
@@ -14,7 +14,7 @@ use crate::{
     client::Call,
     command::{
         object::{delete, list},
-        write::{WriteOptions, report},
+        write::{Unprotect, WriteOptions, report},
     },
     error::CommandError,
     global::Global,
@@ -40,6 +40,8 @@ pub(crate) struct Set {
     pub(crate) files: Vec<String>,
     #[command(flatten)]
     pub(crate) write_options: WriteOptions,
+    #[command(flatten)]
+    unprotect: Unprotect,
 }
 
 /// The options of `delete`.
@@ -75,6 +77,7 @@ pub(crate) async fn store(
     Set {
         name,
         write_options,
+        unprotect,
         ..
     }: &Set,
     files: BTreeMap<String, String>,
@@ -91,7 +94,10 @@ pub(crate) async fn store(
 
     let name = parse_name(name)?;
     let request = FilesRequest { files };
-    let common = write_options.parameters(global);
+    let common = CommonParameters {
+        unprotect: unprotect.parameter(),
+        ..write_options.parameters(global)
+    };
     let call = if kind == Kind::RuleSet {
         Call::new(&PutRuleSet { name }, &request, &common)
     } else {

@@ -3,7 +3,10 @@
 use clap::Args;
 use model::{
     Kind, Revision,
-    api::{self, ConfirmRequest, Operation, Revert, Rollback, UndoRequest, WriteResult},
+    api::{
+        self, CommonParameters, ConfirmRequest, Operation, Revert, Rollback, UndoRequest,
+        WriteResult,
+    },
 };
 
 use crate::{
@@ -108,6 +111,15 @@ impl RollBack {
 pub(crate) struct ConfirmChange {
     /// Revision to keep. By default, the open change.
     revision: Option<u64>,
+    /// Apply the save that `gwnode serve` has refused, although it ends the protection of these
+    /// routes. The node's log has the names.
+    #[arg(
+        long,
+        value_name = "ROUTE|POLICY",
+        value_delimiter = ',',
+        conflicts_with = "revision"
+    )]
+    unprotect: Vec<String>,
 }
 
 impl ConfirmChange {
@@ -116,12 +128,18 @@ impl ConfirmChange {
         let request = ConfirmRequest {
             revision: self.revision.map(Revision),
         };
-        let confirmed = global
-            .client()?
-            .call_with(&api::ConfirmChange {}, &request)
-            .await?;
+        let common = CommonParameters {
+            unprotect: (!self.unprotect.is_empty()).then(|| self.unprotect.join(",")),
+            ..CommonParameters::default()
+        };
+        let call = Call::new(&api::ConfirmChange {}, &request, &common);
+        let confirmed = global.client()?.send(call).await?;
         output::print(global.output, &confirmed, |confirmed| {
-            format!("Revision {} stays\n", confirmed.revision)
+            if self.unprotect.is_empty() {
+                format!("Revision {} stays\n", confirmed.revision)
+            } else {
+                format!("Done at revision {}\n", confirmed.revision)
+            }
         })
     }
 }

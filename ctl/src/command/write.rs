@@ -50,9 +50,27 @@ impl WriteOptions {
     }
 }
 
+/// The option that confirms the end of a protection.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct Unprotect {
+    /// Confirm that this change ends the protection of a route, or that routes lose a policy.
+    /// Without it, such a change is refused, and the error has the names.
+    #[arg(long, value_name = "ROUTE|POLICY", value_delimiter = ',')]
+    unprotect: Vec<String>,
+}
+
+impl Unprotect {
+    /// Returns the value of the parameter `unprotect`.
+    pub(crate) fn parameter(&self) -> Option<String> {
+        (!self.unprotect.is_empty()).then(|| self.unprotect.join(","))
+    }
+}
+
 /// The options for changes that the cluster may revert.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct GuardOptions {
+    #[command(flatten)]
+    unprotect: Unprotect,
     /// Revert the change unless `gwctl confirm` is run within this time, such as `5m`.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     confirm_within: Option<Duration>,
@@ -77,11 +95,6 @@ pub(crate) struct GuardOptions {
 }
 
 impl GuardOptions {
-    /// True if the change goes to one node before the others.
-    pub(crate) fn is_one_node_first(&self) -> bool {
-        self.one_node_first.is_some()
-    }
-
     /// Returns the request parameters for both sets of options.
     pub(crate) fn parameters(
         &self,
@@ -92,6 +105,7 @@ impl GuardOptions {
             confirm_within: self.confirm_within,
             guard: self.guard,
             one_node_first: self.one_node_first.clone(),
+            unprotect: self.unprotect.parameter(),
             ..write_options.parameters(global)
         }
     }

@@ -5,6 +5,7 @@ use std::io::IsTerminal;
 use model::{
     Name,
     api::{Counts, Reroute, Step, Unprotected, Verb, WriteResult},
+    gate,
 };
 
 use crate::{
@@ -39,7 +40,9 @@ pub(crate) fn ask_for_confirmation(
             "can't ask for confirmation without a terminal; nothing was changed",
         );
         let lines = planned.unprotected.iter().map(describe_loss).collect();
-        return Err(error.with_lines(lines).hint("add --yes"));
+        let flag = gate::flag(&planned.unprotect).map(|flag| format!(" {flag}"));
+        let hint = format!("add --yes{}", flag.unwrap_or_default());
+        return Err(error.with_lines(lines).hint(hint));
     }
 
     report_plan(format, planned)?;
@@ -80,7 +83,16 @@ fn format_plan(planned: &WriteResult) -> String {
     let unprotected = format_unprotected("would lose", &planned.unprotected);
     let reroutes = format_reroutes(&planned.reroutes);
     let counts = format_counts(planned.counts, Tense::Future);
-    format!("{steps}{unprotected}{reroutes}{total} to change at revision {revision}: {counts}\n")
+    let mut text = format!(
+        "{steps}{unprotected}{reroutes}{total} to change at revision {revision}: {counts}\n"
+    );
+    if let Some(flag) = gate::flag(&planned.unprotect) {
+        text += &format!(
+            "This change ends a protection, and needs {}\n",
+            sanitize(&flag)
+        );
+    }
+    text
 }
 
 /// Lists the requests that lose their protection. `verb` is the verb of the heading.

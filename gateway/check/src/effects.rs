@@ -1,21 +1,22 @@
 //! Says what a change would do: which recent requests get another route, which requests lose a
 //! protection, and what else deserves a warning.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use gateway_core::{message::matcher::Head, observe::samples::RecentRequest};
 use gateway_routes::{CompiledConfig, teams::visible_name};
 use model::{
-    Config, Kind, Name, Op, Visibility,
-    api::{LossCause, LossKind, Reroute, Unprotected},
+    Config, Name, Op, Visibility,
+    api::{LossKind, Reroute, Unprotected},
 };
 
 use crate::{
+    gate::only_revokes_access,
     protection::{
+        self, Comparison,
         losses::{self, PAIRS_MAX, View},
-        moves::Moves,
     },
-    warnings::{self, restarted_quotas},
+    warnings,
 };
 
 /// The maximum number of example requests for each pair.
@@ -47,42 +48,23 @@ pub fn effects(
 ) -> Effects {
     let [old_compiled, new_compiled] =
         [before, after].map(|config| compiled.with_routes_of(config));
-    let old = View::new(&old_compiled, ops);
-    let mut new = View::new(&new_compiled, ops);
-    new.affected = new.affected.with_routes_moved_by_teams(before);
-    let moves = Moves::new(&old, &new);
-
-    let mut selection = warnings::select(&new, ops);
-    let mut others = BTreeSet::from_iter(moves.heirs());
-    if new.mtls.is_some() && ops.iter().any(|op| op.kind() == Kind::Certificate) {
-        others.extend(after.routes.keys());
-    }
-    others.retain(|name| selection.insert((Kind::Route, name)));
-    let mut gaps = new.find_gaps(&selection);
-
-    // A gap that the old config had too is no loss by this change, unless it grows.
-    let old_gaps = if gaps.is_empty() {
-        Vec::new()
+    // A revocation opens nothing, and may be urgent. So it selects no route for the searches.
+    let searched = if only_revokes_access(compiled, before, ops) {
+        &[]
     } else {
-        old.find_gaps(&selection)
+        ops
     };
-    let known: BTreeSet<_> = old_gaps.iter().flat_map(identities).collect();
-    let is_new = |gap: &Unprotected| {
-        identities(gap).any(|identity| !known.contains(&identity))
-            || (gap.cause == LossCause::Overlap && moves.uncovers(gap))
-    };
-    let is_changed =
-        |name: &Name| selection.contains(&(Kind::Route, name)) && !others.contains(name);
-    gaps.retain(|gap| is_new(gap) || is_changed(&gap.from) || is_changed(&gap.to));
+    let old = View::new(&old_compiled, searched);
+    let mut new = View::new(&new_compiled, searched);
+    new.affected = new.affected.with_routes_moved_by_teams(before);
+    let Comparison { losses, gaps } = protection::compare(&old, &new, searched);
 
     let mut report = Report::new(visibility, &old, &new, requests);
-    let new_gaps = gaps.iter().filter(|gap| is_new(gap)).cloned();
-    for loss in moves.find_losses().into_iter().chain(new_gaps) {
+    for loss in losses {
         report.add_loss(loss, None);
     }
-    let restarts = restarted_quotas::warnings(&old.affected, &new.affected, ops, visibility);
     Effects {
-        warnings: warnings::all_warnings(compiled, &new, ops, gaps, restarts, visibility),
+        warnings: warnings::all_warnings(compiled, &new, ops, gaps, visibility),
         ..report.into_effects()
     }
 }
@@ -99,14 +81,6 @@ pub fn reroutes(
     Report::new(&Visibility::ALL, &old, &new, requests)
         .into_effects()
         .reroutes
-}
-
-/// Returns a value for each protection that a gap lacks, which is the same in all configs.
-fn identities(gap: &Unprotected) -> impl Iterator<Item = (LossKind, [Option<Name>; 3])> {
-    // For a bypass, the guarded route is only an example.
-    let from = (gap.cause == LossCause::Overlap).then_some(&gap.from);
-    let policies = gap.policies.iter().cloned().map(Some).chain([None]);
-    policies.map(move |policy| (gap.kind, [from.cloned(), Some(gap.to.clone()), policy]))
 }
 
 /// The differences between two configs, by old and new route.
@@ -207,7 +181,7 @@ impl<'s> Report<'s> {
                 from,
                 to,
             });
-        let unprotected = self
+        let all = self
             .unprotected
             .into_values()
             .map(|(loss, tally)| Unprotected {
@@ -215,9 +189,13 @@ impl<'s> Report<'s> {
                 examples: tally.into_examples(loss.examples),
                 ..loss
             });
+        // No limit may hide that a search is incomplete.
+        let (unknown, found): (Vec<_>, _) = all.partition(|loss| loss.kind == LossKind::Unknown);
+        let mut unprotected = most_frequent(found, |pair| pair.share);
+        unprotected.extend(unknown.into_iter().take(PAIRS_MAX));
         Effects {
             reroutes: most_frequent(reroutes.collect(), |pair| pair.share),
-            unprotected: most_frequent(unprotected.collect(), |pair| pair.share),
+            unprotected,
             warnings: Vec::new(),
         }
     }

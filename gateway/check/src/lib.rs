@@ -5,6 +5,7 @@
 //! | module | finds |
 //! |---|---|
 //! | `effects` | all that a valid change does: the result of a plan |
+//! | `gate` | the losses that the sender of a change has not confirmed |
 //! | `warnings` | what is only useless or slow |
 //! | `protection` | the requests that get past a protection |
 //! | `errors` | what makes a change invalid |
@@ -16,6 +17,7 @@
 mod affected;
 mod effects;
 mod errors;
+mod gate;
 mod protection;
 mod search;
 mod warnings;
@@ -24,6 +26,7 @@ pub use effects::{Effects, effects, reroutes};
 pub use errors::{
     Input, certificates::certificate_warnings, check, check_applied, takeovers::is_takeover,
 };
+pub use gate::{Write, gate};
 pub use protection::losses::unprotected;
 pub use warnings::{
     lost_hosts::{UncoveredHost, lost_hosts},

@@ -1,11 +1,155 @@
-//! Finds the requests that get past a protection: by a change (`moves`), or within one config
-//! (`losses` lists these searches).
+//! Finds the requests that get past a protection. `moves` compares the routes of a request in two
+//! configs. The other searches find the *gaps* of one config: requests that avoid a protection
+//! which it states.
 
 mod bypasses;
+pub(crate) mod gate_rules;
 pub(crate) mod losses;
-pub(crate) mod moves;
+mod moves;
 mod new_hosts;
 pub(crate) mod operations;
 mod outranked;
-mod replacements;
+pub(crate) mod replacements;
 mod wider_routes;
+
+use std::collections::BTreeSet;
+
+use model::{
+    Kind, Name, Op,
+    api::{LossCause, LossKind, Unprotected},
+};
+
+use self::{gate_rules::GateRules, losses::View, moves::Moves};
+
+/// The result of comparing two versions of a config.
+pub(crate) struct Comparison {
+    /// The requests that lose a protection, and the new gaps.
+    pub(crate) losses: Vec<Unprotected>,
+    /// The gaps that are new, or that involve a changed route.
+    pub(crate) gaps: Vec<Unprotected>,
+}
+
+/// Compares the configs before and after `ops`.
+pub(crate) fn compare<'p>(old: &'p View<'p>, new: &'p View<'p>, ops: &'p [Op]) -> Comparison {
+    let moves = Moves::new(old, new);
+    let mut selection = new.select(ops);
+    let mut others = BTreeSet::from_iter(moves.heirs());
+    if new.mtls.is_some() && ops.iter().any(|op| op.kind() == Kind::Certificate) {
+        others.extend(new.compiled.config.routes.keys());
+    }
+    others.retain(|name| selection.insert((Kind::Route, name)));
+    let mut gaps = new.find_gaps(&selection);
+
+    // A gap that the old config had too is no loss by this change, unless it grows. A search that
+    // gives up says nothing about that, however often it has given up before.
+    let old_gaps = if gaps.iter().all(|gap| gap.kind == LossKind::Unknown) {
+        Vec::new()
+    } else {
+        // A confirmed name must not hide an old gap, which would then seem new under another name.
+        let rules = old.rules.map(GateRules::without_names);
+        let unconfirmed = View {
+            rules: rules.as_ref(),
+            ..View::new(old.compiled, &[])
+        };
+        unconfirmed.find_gaps(&selection)
+    };
+    let known: BTreeSet<_> = old_gaps.iter().flat_map(identities).flatten().collect();
+    let is_new = |gap: &Unprotected| {
+        gap.kind == LossKind::Unknown
+            || identities(gap).any(|aliases| aliases.iter().all(|alias| !known.contains(alias)))
+            || (gap.cause == LossCause::Overlap && moves.uncovers(gap))
+    };
+    let is_changed =
+        |name: &Name| selection.contains(&(Kind::Route, name)) && !others.contains(name);
+    gaps.retain(|gap| is_new(gap) || is_changed(&gap.from) || is_changed(&gap.to));
+
+    let mut losses = moves.find_losses();
+    losses.extend(find_losses_beneath_answers(old, new, ops));
+    losses.extend(gaps.iter().filter(|gap| is_new(gap)).cloned());
+    if new.rules.is_some() {
+        losses.retain(|loss| {
+            let mut routes = [old, new]
+                .into_iter()
+                .filter_map(|view| view.compiled.routes.get(&loss.from));
+            loss.kind != LossKind::Unknown || routes.any(|route| moves.touches_hosts_of(route))
+        });
+    }
+    Comparison { losses, gaps }
+}
+
+/// Finds the requests that a redirect or a fixed response has answered, and that now reach a target
+/// without the protection of the route beneath it. Otherwise an open `/admin/users` could be added
+/// in two steps: first with a fixed response, and then with an upstream.
+fn find_losses_beneath_answers(old: &View<'_>, new: &View<'_>, ops: &[Op]) -> Vec<Unprotected> {
+    let mut config = old.compiled.config.clone();
+    let mut has_answers = false;
+    for name in ops
+        .iter()
+        .filter(|op| op.kind() == Kind::Route)
+        .map(Op::name)
+    {
+        if let Some(route) = old.compiled.routes.get(name)
+            && !route.reaches_target()
+            && route
+                .fixed_error()
+                .is_none_or(|status| status.is_server_error())
+        {
+            config.remove(Kind::Route, name);
+            has_answers = true;
+        }
+    }
+    if !has_answers {
+        return Vec::new();
+    }
+
+    let compiled = old.compiled.with_routes_of(&config);
+    let beneath = View {
+        rules: old.rules,
+        ..View::new(&compiled, ops)
+    };
+    let mut losses = Moves::new(&beneath, new).find_losses();
+    losses.retain(|loss| {
+        let route = new.compiled.routes.get(&loss.to);
+        loss.kind == LossKind::Unknown || route.is_some_and(|route| route.reaches_target())
+    });
+    losses
+}
+
+/// Identifies the lack of one protection in all configs.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct GapIdentity<'g> {
+    kind: LossKind,
+    policy: Option<&'g Name>,
+    place: GapPlace<'g>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum GapPlace<'g> {
+    Routes {
+        from: Option<&'g Name>,
+        to: &'g Name,
+    },
+    /// An example request stays the same if a route is renamed.
+    Example(&'g str),
+}
+
+/// Returns the identities of each protection that a gap lacks. One of them is enough to know it.
+fn identities(gap: &Unprotected) -> impl Iterator<Item = Vec<GapIdentity<'_>>> {
+    let policies = gap.policies.iter().map(Some).chain([None]);
+    policies.map(|policy| {
+        // For a bypass, the guarded route is only an example.
+        let from = (gap.cause == LossCause::Overlap).then_some(&gap.from);
+        let examples = gap
+            .examples
+            .iter()
+            .map(|example| GapPlace::Example(example));
+        let places = examples.chain([GapPlace::Routes { from, to: &gap.to }]);
+        places
+            .map(|place| GapIdentity {
+                kind: gap.kind,
+                policy,
+                place,
+            })
+            .collect()
+    })
+}

@@ -35,8 +35,9 @@ use crate::search::{
     path_search::{PathSet, Spelling, TooComplex, find_path},
 };
 
-/// The number of pairs can be quadratic, so a search has a budget. One step is the comparison of two
-/// patterns, or a transition of an automaton. The maximum takes about two seconds.
+/// The number of pairs can be quadratic, so each host has a budget. One step is the comparison of
+/// two patterns, or a transition of an automaton. The maximum takes about two seconds. All hosts
+/// together get that much more than one host.
 const STEPS_MIN: usize = 16_000_000;
 const STEPS_PER_ROUTE: usize = 20_000;
 const STEPS_MAX: usize = 100_000_000;
@@ -67,10 +68,14 @@ pub(crate) struct Search<'c> {
     /// The host prefixes of all requirements and teams, by their host.
     host_prefixes: BTreeMap<&'c str, BTreeSet<Prefix<'c>>>,
     regexes: RefCell<BTreeMap<(String, Spelling), Rc<PathSet>>>,
-    steps: Cell<usize>,
-    steps_max: usize,
-    /// The first route for which the search has given up.
-    unfinished: RefCell<Option<Name>>,
+    /// The steps by the first host of their route, so that one host can't use up those of others.
+    steps_by_host: RefCell<BTreeMap<String, usize>>,
+    total_steps: Cell<usize>,
+    /// The steps that the next call of [`Self::spend`] adds.
+    pending_steps: Cell<usize>,
+    host_steps_max: usize,
+    /// The first route for which the search has given up, by the hosts of that route.
+    unfinished: RefCell<BTreeMap<Vec<String>, Name>>,
 }
 
 /// What all requests of a search must meet, besides the paths and hosts of its two host matches.
@@ -124,29 +129,53 @@ impl<'c> Search<'c> {
         Self {
             host_prefixes,
             regexes: RefCell::default(),
-            steps: Cell::new(0),
-            steps_max: STEPS_MAX.min(STEPS_MIN + routes * STEPS_PER_ROUTE),
+            steps_by_host: RefCell::default(),
+            total_steps: Cell::new(0),
+            pending_steps: Cell::new(0),
+            host_steps_max: STEPS_MAX.min(STEPS_MIN + routes * STEPS_PER_ROUTE),
             unfinished: RefCell::default(),
         }
     }
 
-    /// Returns a route for which the search has given up, so that its results are incomplete.
-    pub(crate) fn unfinished(&self) -> Option<Name> {
-        self.unfinished.borrow().clone()
+    /// Returns a route for each set of hosts on which the search has given up, so that its results
+    /// are incomplete.
+    pub(crate) fn unfinished(&self) -> Vec<Name> {
+        self.unfinished.borrow().values().cloned().collect()
     }
 
-    /// Charges work for a route. Returns `false` if the budget is used up.
+    /// Charges work for a route. Returns `false` if the budget of its host is used up.
     pub(crate) fn spend(&self, route: &CompiledRoute, steps: usize) -> bool {
-        self.steps.set(self.steps.get() + steps);
-        if self.steps.get() > self.steps_max {
+        let steps = steps + self.pending_steps.take();
+        let host = route.hosts().next().unwrap_or_default();
+        let mut by_host = self.steps_by_host.borrow_mut();
+        let spent = match by_host.get_mut(host) {
+            Some(spent) => spent,
+            None => by_host.entry(host.to_owned()).or_default(),
+        };
+        // The work that a host is refused costs the others nothing.
+        let charged = steps.min((self.host_steps_max + 1).saturating_sub(*spent));
+        *spent += charged;
+        self.total_steps.set(self.total_steps.get() + charged);
+
+        let has_budget = *spent <= self.host_steps_max
+            && self.total_steps.get() <= self.host_steps_max + STEPS_MAX;
+        if !has_budget {
             self.give_up(route);
         }
-        self.steps.get() <= self.steps_max
+        has_budget
+    }
+
+    /// Notes work whose route the caller does not know.
+    fn spend_later(&self, steps: usize) {
+        self.pending_steps.set(self.pending_steps.get() + steps);
     }
 
     fn give_up(&self, route: &CompiledRoute) {
+        let hosts = &route.spec().hosts;
         let mut unfinished = self.unfinished.borrow_mut();
-        unfinished.get_or_insert_with(|| route.name.clone());
+        if !unfinished.contains_key(hosts) {
+            unfinished.insert(hosts.clone(), route.name.clone());
+        }
     }
 
     /// Proposes requests that `exact` matches, and that `loose` matches in this spelling, until
@@ -286,7 +315,7 @@ impl<'c> Search<'c> {
         let mut prefixes = BTreeSet::from([("", Spelling::Exact)]);
         for (pattern, host_prefixes) in &self.host_prefixes {
             if HostPattern::new(pattern).contains(host) {
-                self.steps.set(self.steps.get() + host_prefixes.len());
+                self.spend_later(host_prefixes.len());
                 prefixes.extend(host_prefixes.iter().filter(|(prefix, _)| {
                     let prefix = PathPattern::Prefix((*prefix).into());
                     host_matches
@@ -295,7 +324,7 @@ impl<'c> Search<'c> {
                 }));
             }
         }
-        self.steps.set(self.steps.get() + self.host_prefixes.len());
+        self.spend_later(self.host_prefixes.len());
         prefixes
     }
 
@@ -426,6 +455,11 @@ impl<'c> Search<'c> {
                 Attempt::TakenBy(other) if !is_other_spelling(other, path) => {
                     (other.pattern(), Spelling::Exact)
                 }
+                Attempt::TakenBy(other)
+                    if avoided.len() < RESPELLINGS_MAX && is_by_suffix(other, path) =>
+                {
+                    (other.pattern(), Spelling::WithSuffix)
+                }
                 Attempt::TakenBy(other) if avoided.len() < RESPELLINGS_MAX => {
                     (other.pattern(), Spelling::Any)
                 }
@@ -517,8 +551,7 @@ impl<'c> Search<'c> {
         if regexes.len() == CACHED_REGEXES_MAX {
             regexes.clear();
         }
-        self.steps
-            .set(self.steps.get() + STEPS_PER_REQUEST * text.len());
+        self.spend_later(STEPS_PER_REQUEST * text.len());
         let set = Rc::new(PathSet::from_regex(text, spelling)?);
         regexes.insert(key, set.clone());
         Ok(set)
@@ -528,4 +561,11 @@ impl<'c> Search<'c> {
 /// True if a route gets or disputes this path as another spelling of its own.
 fn is_other_spelling(matched: Matched<'_>, path: &str) -> bool {
     matched.is_respelled || !matched.pattern().matches(path)
+}
+
+/// True if a route gets or disputes this path only because it matches without a suffix.
+fn is_by_suffix(matched: Matched<'_>, path: &str) -> bool {
+    let pattern = matched.pattern();
+    let toggled = path::toggle_final_slash(path);
+    !pattern.matches_any_case(path) && !toggled.is_some_and(|path| pattern.matches_any_case(&path))
 }

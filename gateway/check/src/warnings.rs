@@ -6,7 +6,6 @@ mod idle_caches;
 mod idle_policies;
 pub(crate) mod lost_hosts;
 mod removed_headers;
-pub(crate) mod restarted_quotas;
 mod shared_keys;
 mod shared_limits;
 mod target_hosts;
@@ -23,7 +22,7 @@ use crate::{
     affected::{HOSTS_MAX, ROUTES_MAX},
     errors::{combinations, needs, undone_policies},
     protection::{
-        losses::{self, Selection, View},
+        losses::{self, View},
         operations,
     },
 };
@@ -36,25 +35,23 @@ type Changed<'c> = BTreeSet<(Kind, &'c Name)>;
 pub fn warnings(installed: &CompiledConfig, after: &Config, ops: &[Op]) -> Vec<String> {
     let compiled = installed.with_routes_of(after);
     let view = View::new(&compiled, ops);
-    let gaps = view.find_gaps(&select(&view, ops));
-    all_warnings(installed, &view, ops, gaps, Vec::new(), &Visibility::ALL)
+    let gaps = view.find_gaps(&view.select(ops));
+    all_warnings(installed, &view, ops, gaps, &Visibility::ALL)
 }
 
 /// Returns the warnings about `gaps`, and all others, without the names of hidden objects.
-/// `restarts` are the warnings about quotas that start again, which need the old config.
 pub(crate) fn all_warnings(
     installed: &CompiledConfig,
     view: &View<'_>,
     ops: &[Op],
     gaps: Vec<Unprotected>,
-    restarts: Vec<String>,
     visibility: &Visibility,
 ) -> Vec<String> {
     let after = &view.compiled.config;
     let changed: Changed<'_> = ops.iter().map(Op::target).collect();
 
     // Not capped: before an upgrade, `gwnode check` must name every lost protection.
-    let mut lost = unreachable::find(view, &select(view, ops), visibility);
+    let mut lost = unreachable::find(view, &view.select(ops), visibility);
     let reported: BTreeSet<&Name> = gaps.iter().map(|gap| &gap.from).collect();
     lost.retain(|(route, _)| !reported.contains(route));
     let visible = gaps
@@ -62,7 +59,6 @@ pub(crate) fn all_warnings(
         .filter_map(|gap| losses::visible(gap, visibility));
     let mut warnings: Vec<String> = visible.map(|gap| gap.warning()).collect();
     warnings.extend(lost.into_iter().map(|(_, warning)| warning));
-    warnings.extend(capped(restarts));
 
     warnings.extend(policy_warnings(installed, view, ops, &changed));
     if changed.iter().any(|(kind, _)| *kind == Kind::Certificate) {
@@ -123,16 +119,6 @@ fn lost_host_warnings(installed: &CompiledConfig, after: &Config) -> Vec<String>
 /// Limits the results of one check to [`ROUTES_MAX`].
 fn capped<T>(results: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
     results.into_iter().take(ROUTES_MAX)
-}
-
-/// Returns the objects that `ops` change, and the routes that they affect.
-pub(crate) fn select<'n>(view: &View<'n>, ops: &'n [Op]) -> Selection<'n> {
-    let routes = view
-        .affected
-        .routes
-        .iter()
-        .map(|(name, _)| (Kind::Route, *name));
-    routes.chain(ops.iter().map(Op::target)).collect()
 }
 
 /// Warns about values of changed routes that look like the syntax of another gateway.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{CLUSTER_WRITE, CONFIG_READ, CONFIG_WRITE, Counts, Step, WriteResult};
+use super::{CONFIG_READ, CONFIG_WRITE, Counts, Step, WriteResult};
 use crate::{
     Kind, Name, NodeId, Revision,
     duration::OptionalText,
@@ -64,9 +64,10 @@ crate::operations! {
     /// Restore the config of a revision, for the platform or one team.
     Rollback: POST "/v1/rollback", Operator, UndoRequest => 200 WriteResult,
         common = CONFIG_WRITE, takes_if_match = true, admits_teams = true;
-    /// Keep a change that would otherwise be reverted.
+    /// Keep a change that would otherwise be reverted. With `unprotect`, apply the save that
+    /// `gwnode serve` has refused.
     ConfirmChange: POST "/v1/confirm", Operator, ConfirmRequest => 200 Confirmed,
-        common = CLUSTER_WRITE;
+        common = &["timeout", "message", "unprotect"];
 
     /// List the actions of admins, the newest first.
     ListAuditEvents {

@@ -29,6 +29,7 @@ pub const CONFIG_WRITE: &[&str] = &[
     "confirm_within",
     "guard",
     "one_node_first",
+    "unprotect",
 ];
 /// The common parameters of an operation that changes the cluster or its tokens.
 pub const CLUSTER_WRITE: &[&str] = &["timeout", "message"];
@@ -61,6 +62,9 @@ pub struct CommonParameters {
     /// Serve a guarded change on one node first: `true` for the healthy node with the most
     /// requests, the name or id of a node, or `false`.
     pub one_node_first: Option<String>,
+    /// Confirm that this change ends the protection of these routes, or these policies. Separate
+    /// the names by commas. The error `unprotected` and a dry run list them.
+    pub unprotect: Option<String>,
     /// Act as this team: see and change only its objects. The default is the team of the token.
     pub team: Option<Name>,
 }

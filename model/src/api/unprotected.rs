@@ -21,6 +21,9 @@ pub struct Unprotected {
     pub cause: LossCause,
     /// The policies that the requests lose.
     pub policies: Vec<Name>,
+    /// For `mtls`: the certificate that requires a client certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<Name>,
     /// Their share of all requests of the last one to two hours, from 0 to 1. It is 0 for paths
     /// that nobody has called.
     pub share: f64,
@@ -71,6 +74,7 @@ impl Unprotected {
             kind,
             cause: LossCause::Change,
             policies: Vec::new(),
+            certificate: None,
             share: 0.0,
             examples: Vec::new(),
             message: String::new(),

@@ -1,14 +1,18 @@
 //! The checks that a change must pass before the leader proposes it.
 
-use std::{collections::BTreeSet, sync::OnceLock};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, OnceLock},
+};
 
-use gateway_check::Input;
-use gateway_proxy::Catalog;
+use gateway_check::{Input, Write};
+use gateway_proxy::{Catalog, CompiledConfig};
 use model::{
-    Change, Config, Name, Op, PolicyCatalog, Violation,
+    Change, Config, Name, Op, Owner, PolicyCatalog, Violation,
     check::{NeedsAdmin, VIOLATIONS_MAX},
     cluster::ClusterChange,
     feature::{FEATURE_LEVEL, FeatureLevel, supported_level},
+    gate::{Intent, Losses},
     schema::Marks,
 };
 use raft::{Admission, Command};
@@ -17,6 +21,9 @@ use super::handle::Membership;
 
 /// The changed config, or the violations of the change.
 type CheckResult = Result<Config, Vec<Violation>>;
+
+/// Returns the compiled config that the node serves, unless it stops.
+pub(crate) type Installed = Box<dyn Fn() -> Option<Arc<CompiledConfig>> + Send + Sync>;
 
 /// Checks changes on the leader by the rules of the model and the data plane.
 pub(crate) struct Checks {
@@ -27,6 +34,7 @@ pub(crate) struct Checks {
     cluster: Membership,
     /// The setting of this node.
     admin_certificate: Option<Name>,
+    installed: Installed,
 }
 
 impl Checks {
@@ -34,12 +42,14 @@ impl Checks {
         catalog: Catalog,
         cluster: Membership,
         admin_certificate: Option<Name>,
+        installed: Installed,
     ) -> Self {
         Self {
             catalog,
             marks: OnceLock::new(),
             cluster,
             admin_certificate,
+            installed,
         }
     }
 
@@ -87,6 +97,28 @@ impl Admission for Checks {
             }
             violations
         })
+    }
+
+    fn gate(
+        &self,
+        before: &Config,
+        after: &Config,
+        ops: &[Op],
+        sender: Owner<'_>,
+        intent: &Intent,
+    ) -> Result<(), Losses> {
+        let installed = (self.installed)()
+            .unwrap_or_else(|| Arc::new(CompiledConfig::new(self.catalog.clone())));
+        gateway_check::gate(
+            &installed,
+            Write {
+                before,
+                after,
+                ops,
+                sender,
+                intent,
+            },
+        )
     }
 
     fn catalog(&self) -> &dyn PolicyCatalog {
@@ -449,7 +481,12 @@ mod tests {
 
     #[test]
     fn an_undo_restores_an_object_that_is_now_refused_unless_it_can_not_be_served() {
-        let checks = Checks::new(policies_standard::standard(), Membership::default(), None);
+        let checks = Checks::new(
+            policies_standard::standard(),
+            Membership::default(),
+            None,
+            Box::new(|| None),
+        );
         let wildcard = json!([{"path": {"prefix": "/admin/*"}}]);
         for (kind, spec, is_restored) in [
             (
@@ -497,7 +534,12 @@ mod tests {
         };
         let team = put(Kind::Team, "pay", json!({"targets": ["10.2.0.0/16"]}));
         let config = Config::default().with_ops(&[team]);
-        let checks = Checks::new(policies_standard::standard(), Membership::default(), None);
+        let checks = Checks::new(
+            policies_standard::standard(),
+            Membership::default(),
+            None,
+            Box::new(|| None),
+        );
         for (address, is_inside) in [("10.2.0.1:80", true), ("10.3.0.1:80", false)] {
             let upstream = json!({"targets": [{"address": address}]});
             let change = Change {

@@ -2,7 +2,7 @@
 
 use std::{
     cmp::{Ordering, Reverse},
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
@@ -11,7 +11,9 @@ use model::{
     Name, NodeId, Revision, Visibility,
     api::{FoundProblem, ProblemKind, ProblemReport},
     feature::supported_level,
+    gate::{self, Intent},
 };
+use raft::Past;
 
 use super::{
     CheckReport, Examine,
@@ -62,6 +64,7 @@ pub(crate) async fn report(
     for problem in &mut problems {
         withdraw_revert(problem, |revision| past.is_undone(revision));
     }
+    complete_reverts(node, &past, visibility, &mut problems).await;
 
     let mut notes = Vec::from_iter(note_pending_check(&answers));
     if visibility.is_all() {
@@ -106,6 +109,41 @@ fn withdraw_revert(problem: &mut FoundProblem, is_undone: impl Fn(Revision) -> b
             &format!("gwctl revert {revision}"),
             &format!("revision {revision} is already undone"),
         );
+    }
+}
+
+/// Adds `--unprotect` to each advice to revert a revision that has added a protection.
+async fn complete_reverts(
+    node: &Node,
+    past: &Past,
+    visibility: &Visibility,
+    problems: &mut [FoundProblem],
+) {
+    let mut revisions: BTreeSet<Revision> = problems
+        .iter()
+        .filter_map(|problem| problem.revision)
+        .collect();
+    // The revert of the open change needs no confirmation.
+    let open = past.history.unconfirmed().map(|change| change.revision);
+    revisions.retain(|revision| Some(*revision) != open);
+
+    for revision in revisions {
+        let Ok(ops) = past.revert(revision) else {
+            continue;
+        };
+        let losses = node
+            .preview_gate(visibility, &past.config, &ops, Intent::default())
+            .await;
+        let Some(flag) = losses.and_then(|losses| gate::flag(&losses.unprotect)) else {
+            continue;
+        };
+        let command = format!("gwctl revert {revision}");
+        for problem in problems
+            .iter_mut()
+            .filter(|problem| problem.revision == Some(revision))
+        {
+            problem.next = problem.next.replace(&command, &format!("{command} {flag}"));
+        }
     }
 }
 

@@ -36,14 +36,22 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
 
 fn find(compiled: &CompiledConfig) -> Vec<FoundProblem> {
     let mut losses = gateway_check::unprotected(compiled);
-    losses.retain(|loss| loss.kind != LossKind::Unknown);
+    // No limit may hide that the search is incomplete.
+    losses.sort_by_key(|loss| loss.kind != LossKind::Unknown);
     let losses = take_in_turns(losses, PAIRS_MAX, compiled.config(), |loss| {
         loss.to.as_str()
     });
 
     let mut problems = Vec::new();
     for loss in losses {
-        let clients = format!("can avoid the protection of route {}", loss.from);
+        let clients = if loss.kind == LossKind::Unknown {
+            format!(
+                "may be able to avoid a protection on the hosts of route {}",
+                loss.from
+            )
+        } else {
+            format!("can avoid the protection of route {}", loss.from)
+        };
         let mut problem = FoundProblem::new(
             ProblemKind::RouteBypassed,
             &loss.to,

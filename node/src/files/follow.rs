@@ -29,6 +29,8 @@ struct Failure {
     /// The revision of the config with which the files are invalid. Another revision may cure that,
     /// such as one with a missing secret. `None` if the cause is transient.
     invalid_at: Option<Revision>,
+    /// The option that confirms a valid save which ends a protection.
+    flag: Option<String>,
 }
 
 impl Failure {
@@ -37,6 +39,7 @@ impl Failure {
         Self {
             errors,
             invalid_at: Some(config.revision),
+            flag: None,
         }
     }
 
@@ -45,6 +48,7 @@ impl Failure {
         Self {
             errors: vec![error.to_string()],
             invalid_at: None,
+            flag: None,
         }
     }
 }
@@ -71,7 +75,15 @@ pub(super) async fn follow(node: &Arc<Node>, cluster: &ClusterHandle, files: &Fi
             .as_ref()
             .is_some_and(|failure| failure.invalid_at != Some(config.revision));
 
-        if watcher.is_quiet() && (is_new_save || should_retry) {
+        // A confirmation is only for the save that its sender has seen in the log.
+        let confirmation = node
+            .served
+            .lock()
+            .confirmation
+            .take()
+            .filter(|_| !is_new_save);
+
+        if watcher.is_quiet() && (is_new_save || should_retry || confirmation.is_some()) {
             let contents = block_in_place(|| files.read());
             block_in_place(|| watcher.poll());
             // Check again: if another save began during the read, the text may be incomplete.
@@ -85,11 +97,20 @@ pub(super) async fn follow(node: &Arc<Node>, cluster: &ClusterHandle, files: &Fi
                     trigger = Trigger::Save;
                 }
 
-                failure = Box::pin(apply(node, &config, files, contents, trigger))
+                let unprotect = confirmation
+                    .as_ref()
+                    .map(|confirmed| confirmed.unprotect.clone());
+                failure = Box::pin(apply(node, &config, files, contents, trigger, unprotect))
                     .await
                     .err();
                 report(node, files, failure.as_ref(), previous_errors.as_deref());
                 tried_stamps = Some(watcher.stamps.clone());
+                if let Some(confirmation) = confirmation {
+                    let revision = cluster.consensus.config().borrow().revision;
+                    let errors = failure.as_ref().map(|failure| failure.errors.clone());
+                    // The sender may have given up.
+                    let _ = confirmation.result.send(errors.map_or(Ok(revision), Err));
+                }
             }
         }
 
@@ -108,6 +129,8 @@ fn report(
     let errors = failure
         .map(|failure| failure.errors.clone())
         .unwrap_or_default();
+    // The command in the log must work as soon as it is there.
+    node.served.lock().needs_confirmation = failure.is_some_and(|failure| failure.flag.is_some());
     if !errors.is_empty() && previous_errors != Some(&errors) {
         for error in &errors {
             tracing::error!(target: LOG_TARGET, "{error}");
@@ -137,6 +160,7 @@ async fn apply(
     files: &Files,
     contents: Result<(String, model_files::Origins), Vec<String>>,
     trigger: Trigger,
+    unprotect: Option<String>,
 ) -> Result<(), Failure> {
     let (text, origins) = contents.map_err(|errors| Failure::invalid(errors, config))?;
     let invalid = |violations: Vec<Violation>| {
@@ -176,13 +200,19 @@ async fn apply(
         // Own the old and the new objects during the write: after a crash, the config may have
         // either set.
         store_ownership(node, &(&owned | &objects))?;
-        let written = admin::write_served(node, ops, config.revision).await;
+        let written = admin::write_served(node, ops, config.revision, unprotect).await;
         let now_owned = if written.is_ok() { &objects } else { &owned };
         store_ownership(node, now_owned)?;
 
-        let written = written.map_err(|error| match error.into_violations() {
-            Ok(violations) => invalid(violations),
-            Err(error) => Failure::transient(error),
+        let written = written.map_err(|error| {
+            let flag = error.confirming_flag();
+            let mut failure = error
+                .into_violations()
+                .map_or_else(Failure::transient, invalid);
+            failure.errors.extend(flag.iter().map(|flag| {
+                format!("this save ends a protection. To confirm it, run: gwctl confirm {flag}")
+            }));
+            Failure { flag, ..failure }
         })?;
 
         let revision = written.revision;

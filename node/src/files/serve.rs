@@ -118,7 +118,7 @@ impl Files {
             is_starting: true,
             name: self.name(),
             objects: ownership::load(data).unwrap_or_default(),
-            errors: Vec::new(),
+            ..Served::default()
         }
     }
 

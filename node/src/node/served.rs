@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use model::{Config, Consumer, Kind, Name, Op, Violation, block};
+use model::{Config, Consumer, Kind, Name, Op, Revision, Violation, block};
+use tokio::sync::oneshot;
 
 /// The files that the node follows. The default is for a node that follows none, because it was
 /// started with `run`, or its cluster has grown.
@@ -16,9 +17,35 @@ pub(crate) struct Served {
     pub(crate) objects: BTreeSet<(Kind, Name)>,
     /// Why the last save is not applied. Empty if it is.
     pub(crate) errors: Vec<String>,
+    /// True if the last save is valid, but ends a protection.
+    pub(crate) needs_confirmation: bool,
+    /// Set from `gwctl confirm --unprotect` until the save is tried again.
+    pub(crate) confirmation: Option<SaveConfirmation>,
 }
 
+/// Confirms the save that the gate has refused, for one attempt.
+#[derive(Debug)]
+pub(crate) struct SaveConfirmation {
+    /// The value of the parameter `unprotect`.
+    pub(crate) unprotect: String,
+    pub(crate) result: oneshot::Sender<SaveResult>,
+}
+
+/// The revision of an applied save, or its errors.
+pub(crate) type SaveResult = Result<Revision, Vec<String>>;
+
 impl Served {
+    /// Asks for another attempt of the refused save. Returns `None` if no save needs that.
+    pub(crate) fn confirm(&mut self, unprotect: &str) -> Option<oneshot::Receiver<SaveResult>> {
+        if !self.needs_confirmation {
+            return None;
+        }
+        let (result, receiver) = oneshot::channel();
+        let unprotect = unprotect.to_owned();
+        self.confirmation = Some(SaveConfirmation { unprotect, result });
+        Some(receiver)
+    }
+
     /// Returns a violation for the first of these operations that the next save would undo.
     pub(crate) fn find_overwritten(&self, config: &Config, ops: &[Op]) -> Option<Violation> {
         let (kind, name) = ops.iter().find(|op| self.overwrites(config, op))?.target();

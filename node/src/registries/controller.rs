@@ -166,6 +166,15 @@ impl Cluster for Leader {
                 Ok(Outcome::Conflict(_)) | Err(raft::Error::Conflict { .. }) => {
                     Err(Rejection::Outdated)
                 }
+                Err(raft::Error::Unprotected(losses)) => {
+                    let paths = losses.violations.iter().map(|loss| loss.path.as_str());
+                    let routes =
+                        paths.filter_map(|path| Name::new(path.strip_prefix("routes.")?).ok());
+                    Err(Rejection::Takeover {
+                        routes: routes.collect(),
+                        reason: losses.to_string(),
+                    })
+                }
                 Err(error) if is_transient(error.code()) => {
                     tracing::debug!(author, %error, "the controller's change is repeated later");
                     Err(Rejection::Unavailable)

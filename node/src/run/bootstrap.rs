@@ -202,8 +202,14 @@ impl Runner {
             let Err(error) = admin::write_initial(node, ops).await else {
                 break;
             };
+            let advice = error.confirming_flag().map(|flag| Violation {
+                path: String::new(),
+                message: format!(
+                    "to confirm that, remove the setting, and run `gwctl apply` with {flag}"
+                ),
+            });
             match error.into_violations() {
-                Ok(violations) => return Err(violations),
+                Ok(violations) => return Err(violations.into_iter().chain(advice).collect()),
                 Err(error) => tracing::info!(%error, "initial_config is not applied yet"),
             }
             tokio::time::sleep(INIT_RETRY_INTERVAL).await;

@@ -6,6 +6,7 @@ use std::{
 };
 
 use anyhow::Context;
+use gateway_proxy::Gateway;
 use model::{
     Kind, Visibility,
     cluster::{Cluster, ClusterChange},
@@ -270,7 +271,7 @@ pub(super) fn listed_address(cluster: &Cluster, identity: &NodeIdentity) -> Opti
 
 /// Starts consensus, the peer port and gossip.
 async fn start_member(
-    node: &Node,
+    node: &Arc<Node>,
     parts: ClusterParts,
     identity: NodeIdentity,
     first_change: Option<ClusterChange>,
@@ -349,7 +350,7 @@ async fn start_member(
 
 /// Starts this node's part of the Raft group.
 async fn start_consensus(
-    node: &Node,
+    node: &Arc<Node>,
     storage: Storage,
     identity: &NodeIdentity,
     tls: &raft::PeerTls,
@@ -361,10 +362,19 @@ async fn start_consensus(
     };
     let raft_identity = identity.raft_identity(node.advertised());
     let members = (*identity.members).clone();
+    // The node owns the consensus, which must not keep the node alive.
+    let weak_node = Arc::downgrade(node);
+    let installed = move || {
+        weak_node
+            .upgrade()?
+            .with_gateway(Gateway::compiled_config)
+            .ok()
+    };
     let checks = Arc::new(Checks::new(
         node.catalog.clone(),
         node.cluster.clone(),
         node.settings.admin_certificate.clone(),
+        Box::new(installed),
     ));
 
     let consensus =

@@ -68,8 +68,10 @@ impl Consensus {
             self.check_feature_level_for(leader, |admission| edit.feature_level(admission))?;
 
             let config = self.config().borrow().clone();
+            // During a rolling upgrade, the leader may be of a release without the gate.
+            let is_gate = self.inner.levels.get(leader) < Some(self.inner.levels.own());
             let is_valid = *prechecked
-                .get_or_try_init(|| self.proposer().precheck(config, edit))
+                .get_or_try_init(|| self.proposer().precheck(config, edit, is_gate))
                 .await?;
 
             let client = self.forward_to(leader, time_left)?;

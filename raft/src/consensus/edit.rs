@@ -4,7 +4,12 @@ use std::time::Duration;
 
 use model::{
     Change, Config, Kind, Name, Op, Owner, PolicyCatalog, Revision, Violation, block,
-    check::NeedsAdmin, event::Action, feature::FeatureLevel, policy::NoPolicyTypes, rollout::Guard,
+    check::NeedsAdmin,
+    event::Action,
+    feature::FeatureLevel,
+    gate::{Intent, Losses},
+    policy::NoPolicyTypes,
+    rollout::Guard,
 };
 
 use crate::{Error, state::types::Command};
@@ -34,6 +39,21 @@ pub trait Admission: Send + Sync + 'static {
     /// See [`Self::check`].
     fn check_undo(&self, config: &Config, change: &Change) -> Result<Config, Vec<Violation>> {
         self.check(config, change)
+    }
+
+    /// Judges a valid change that leads from `before` to `after`, and that `sender` makes.
+    ///
+    /// # Errors
+    /// Fails if the change ends a protection, and `intent` does not confirm that.
+    fn gate(
+        &self,
+        _before: &Config,
+        _after: &Config,
+        _ops: &[Op],
+        _sender: Owner<'_>,
+        _intent: &Intent,
+    ) -> Result<(), Losses> {
+        Ok(())
     }
 
     /// Returns the policy types of this node.
@@ -91,6 +111,8 @@ pub struct Edit {
     /// The unconfirmed revision that the edit reverts. The edit fails if that revision is no longer
     /// awaiting confirmation.
     pub reverts_unconfirmed: Option<Revision>,
+    /// The protections whose end the sender confirms.
+    pub intent: Intent,
 }
 
 impl Edit {
@@ -157,6 +179,23 @@ impl Edit {
     fn is_undo(&self) -> bool {
         let request = self.action.as_ref().map(|action| action.request.as_str());
         matches!(request, Some("POST /v1/revert" | "POST /v1/rollback"))
+    }
+
+    /// Judges the valid edit. See [`Admission::gate`].
+    pub(crate) fn pass_gate(
+        &self,
+        admission: &dyn Admission,
+        before: &Config,
+        after: &Config,
+    ) -> Result<(), Error> {
+        // The revert of the open change restores what was served a moment ago. Without an action,
+        // the cluster renews a certificate or a key, and nobody could confirm that.
+        if self.reverts_unconfirmed.is_some() || self.action.is_none() {
+            return Ok(());
+        }
+        admission
+            .gate(before, after, &self.ops, self.sender(), &self.intent)
+            .map_err(Error::Unprotected)
     }
 
     /// Checks the edit as `change`. See [`Admission::check`].

@@ -13,7 +13,7 @@ use cluster_proto::{
     forward::{forward_client::ForwardClient, forward_reply::Result as Answer},
     raft::UploadKind,
 };
-use model::{Code, NodeId, Revision, Violation, usage::QuotaUsage};
+use model::{Code, NodeId, Revision, Violation, gate::Losses, usage::QuotaUsage};
 use prost::Message;
 use tonic::Status;
 
@@ -53,6 +53,8 @@ pub(crate) enum ForwardError {
 const NOT_READY: &str = "not_ready";
 /// The reason with which [`NOT_READY`] means [`ForwardError::Busy`].
 const BUSY: &str = "busy";
+/// The reason of an `invalid` failure whose violations are lost protections.
+const UNPROTECTED: &str = "unprotected";
 /// The failure code for an outcome that the leader does not know.
 const LOST: &str = "lost";
 /// The failure code of a leader without a majority.
@@ -191,6 +193,7 @@ impl LeaderClient {
             confirm_within_ms: edit.confirm_within.map_or(0, millis),
             guard: convert::optional_bytes(edit.guard.as_ref()),
             reverts_unconfirmed: edit.reverts_unconfirmed.unwrap_or_default().0,
+            intent: convert::optional_bytes(Some(&edit.intent)),
             ..content
         };
         let answer = await_answer(self.timeout, self.client.change(request)).await?;
@@ -315,6 +318,7 @@ pub(crate) fn read_change(request: proto::ChangeRequest) -> Result<Edit, convert
         confirm_within,
         guard: convert::parse_guard(&request.guard)?,
         reverts_unconfirmed,
+        intent: convert::parse_intent(&request.intent)?.unwrap_or_default(),
     })
 }
 
@@ -333,6 +337,13 @@ pub(crate) fn encode_failure(error: &ForwardError) -> proto::Failure {
         reason,
         ..Default::default()
     };
+    let invalid = |violations: &[Violation], reason: &str| {
+        let encode = |Violation { path, message }| proto::Violation { path, message };
+        proto::Failure {
+            violations: violations.iter().cloned().map(encode).collect(),
+            ..with_code(Code::Invalid.as_str(), reason.to_owned())
+        }
+    };
     match error {
         ForwardError::NotReady => with_code(NOT_READY, String::new()),
         ForwardError::Busy => with_code(NOT_READY, BUSY.to_owned()),
@@ -340,14 +351,11 @@ pub(crate) fn encode_failure(error: &ForwardError) -> proto::Failure {
             with_code(LOST, String::new())
         }
         ForwardError::Failed(Error::NoQuorum) => with_code(NO_QUORUM, String::new()),
-        ForwardError::Failed(Error::Invalid(violations)) => {
-            let encode = |Violation { path, message }| proto::Violation { path, message };
-            let violations = violations.iter().cloned().map(encode).collect();
-            proto::Failure {
-                violations,
-                ..with_code(Code::Invalid.as_str(), String::new())
-            }
-        }
+        ForwardError::Failed(Error::Invalid(violations)) => invalid(violations, ""),
+        ForwardError::Failed(Error::Unprotected(losses)) => proto::Failure {
+            unprotect: losses.unprotect.clone(),
+            ..invalid(&losses.violations, UNPROTECTED)
+        },
         ForwardError::Failed(Error::Conflict { what, current }) => proto::Failure {
             current: current.0,
             ..with_code(Code::Conflict.as_str(), what.clone())
@@ -368,6 +376,7 @@ fn read_failure(failure: proto::Failure) -> ForwardError {
         reason,
         violations,
         current,
+        unprotect,
     } = failure;
     if let Some(code) = code.strip_prefix(REFUSED_PREFIX).and_then(Code::parse) {
         return ForwardError::Failed(Error::Refused { code, reason });
@@ -382,7 +391,15 @@ fn read_failure(failure: proto::Failure) -> ForwardError {
         // The next two codes are the names of `Code::Invalid` and `Code::Conflict`.
         "invalid" => {
             let decode = |proto::Violation { path, message }| Violation { path, message };
-            Error::Invalid(violations.into_iter().map(decode).collect())
+            let violations = violations.into_iter().map(decode).collect();
+            if reason == UNPROTECTED {
+                Error::Unprotected(Losses {
+                    violations,
+                    unprotect,
+                })
+            } else {
+                Error::Invalid(violations)
+            }
         }
         "conflict" => Error::Conflict {
             what: reason,

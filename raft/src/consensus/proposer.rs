@@ -215,15 +215,26 @@ impl Proposer {
     }
 
     /// Runs the leader's check of an edit on this node. Returns `true` if the edit is valid.
-    pub(crate) async fn precheck(&self, config: Arc<Config>, edit: &Edit) -> Result<bool, Error> {
+    ///
+    /// # Errors
+    /// With `is_gate`, fails if the edit does not pass the gate.
+    pub(crate) async fn precheck(
+        &self,
+        config: Arc<Config>,
+        edit: &Edit,
+        is_gate: bool,
+    ) -> Result<bool, Error> {
         let change = Change {
             base: config.revision,
             ops: edit.ops.clone(),
         };
         let admission = self.admission.clone();
         let edit = edit.clone();
-        let checking = move || catch_panic(|| edit.check(&*admission, &config, &change).is_ok());
-        blocking::run(checking).await?
+        let check = move || match edit.check(&*admission, &config, &change) {
+            Ok(after) if is_gate => edit.pass_gate(&*admission, &config, &after).map(|()| true),
+            checked => Ok(checked.is_ok()),
+        };
+        blocking::run(move || catch_panic(check)?).await?
     }
 
     /// Checks, proposes and commits an edit, if this node is the leader.

@@ -12,8 +12,8 @@ use clap::Args;
 use model::{
     Kind, Name,
     api::{
-        Apply, ApplyRequest, CommonParameters, ListObjects, LossCause, LossKind, NoBody, Object,
-        ObjectSpec, PutObject, WriteResult,
+        Apply, ApplyRequest, CommonParameters, ListObjects, NoBody, Object, ObjectSpec, PutObject,
+        WriteResult,
     },
     owner::team_prefix,
 };
@@ -23,10 +23,10 @@ use super::{Spec, fetch_existing, fetch_latest, linearizable};
 use crate::{
     client::{Call, Client},
     command::write::{GuardOptions, WriteOptions},
-    error::{CONFLICT, CommandError, REFUSED},
+    error::CommandError,
     global::Global,
     input::{self, Source, field, parse_name, shape::Shape},
-    output::{self, changes::ask_for_confirmation, command_name, guide},
+    output::{command_name, guide},
 };
 
 /// The maximum number of attempts when concurrent changes conflict.
@@ -59,9 +59,9 @@ pub(crate) struct Put<S: Spec> {
     /// Change the object only if this revision was the last to change it.
     #[arg(long, value_name = "REVISION", help_heading = "Writing")]
     if_match: Option<u64>,
-    /// Do not ask if requests lose a protection.
-    #[arg(short, long, help_heading = "Writing")]
-    yes: bool,
+    /// Has no effect: the end of a protection needs `--unprotect`.
+    #[arg(short = 'y', long = "yes", hide = true)]
+    _yes: bool,
     #[command(flatten, next_help_heading = "Writing")]
     write_options: WriteOptions,
     #[command(flatten, next_help_heading = "Writing")]
@@ -116,18 +116,6 @@ impl Fields {
             coerce_to_schema(S::KIND, spec);
         }
         Ok(())
-    }
-
-    /// True if the options say that this policy should no longer apply: they remove it from a list,
-    /// or turn on shadow mode, in which a policy rejects nothing.
-    fn disables(&self, policy: &Name) -> bool {
-        let is_removed = self
-            .remove
-            .iter()
-            .filter_map(|text| text.split_once('='))
-            .any(|(_, value)| value == policy.as_str());
-        let is_shadowed = self.set.iter().any(|text| text == "shadow=true");
-        is_removed || is_shadowed
     }
 
     /// Adds a hint if a field was refused because it has the name of a file instead of its content.
@@ -317,13 +305,6 @@ impl<S: Spec> Writer<'_, S> {
                 self.prepare_object().await?
             };
 
-            if self.needs_protection_check() {
-                let is_accepted = Box::pin(self.confirm_lost_protection(&document)).await?;
-                if !is_accepted {
-                    return output::write("Nothing was changed.\n");
-                }
-            }
-
             match self.client.send(call).await {
                 Ok(applied) => {
                     let guard = &self.options.guard_options;
@@ -501,66 +482,6 @@ impl<S: Spec> Writer<'_, S> {
         guard_options.parameters(write_options, self.global)
     }
 
-    /// True if a dry run must first show whether requests lose a protection, such as
-    /// authentication.
-    fn needs_protection_check(&self) -> bool {
-        // A new route without a policy, such as for `/health`, is usual in scripts.
-        if self.mode == Mode::Add || self.options.yes || self.file.is_some() {
-            return false;
-        }
-        // With `--one-node-first`, only the chosen node may compile the change, but a dry run would
-        // compile it on the responding node.
-        if self.options.guard_options.is_one_node_first() {
-            return false;
-        }
-        matches!(S::KIND, Kind::Route | Kind::Policy | Kind::Requirement)
-    }
-
-    /// Asks the user if requests lose a protection that the options don't name. Returns false if
-    /// the user declines.
-    async fn confirm_lost_protection(&self, document: &Value) -> Result<bool, CommandError> {
-        let request = ApplyRequest {
-            document: document.to_string(),
-            prune: false,
-            keep: Vec::new(),
-            dry_run: true,
-        };
-        let parameters = CommonParameters {
-            team: self.fetch_team().await,
-            ..self.options.write_options.parameters(self.global)
-        };
-        let call = Call::new(&Apply {}, &request, &parameters);
-        let planned = match self.client.send(call).await {
-            Ok(planned) => planned,
-            // The write itself reports an invalid object or an open change.
-            Err(error) if matches!(error.exit, REFUSED | CONFLICT) => return Ok(true),
-            Err(error) => return Err(error),
-        };
-
-        // An overlap or a bypass removes nothing, and the write warns of it.
-        let is_intended = planned
-            .unprotected
-            .iter()
-            .filter(|loss| loss.cause == LossCause::Change)
-            .all(|loss| match loss.kind {
-                LossKind::Policy => {
-                    let mut policies = loss.policies.iter();
-                    policies.all(|policy| self.options.fields.disables(policy))
-                }
-                // The options have replaced the response of this route.
-                LossKind::Refusal => loss.from == loss.to,
-                LossKind::Mtls | LossKind::Unknown => false,
-            });
-        if is_intended {
-            return Ok(true);
-        }
-
-        let hint = "to keep the values of a list, use --add FIELD=VALUE, as in --add \
-                    policies=NAME; otherwise add --yes";
-        ask_for_confirmation(self.global.output, &planned, "Remove this protection")
-            .map_err(|error| error.hint(hint))
-    }
-
     /// True if the write collided with a concurrent change, and the options can be applied again.
     fn may_retry(&self, error: &CommandError) -> bool {
         if !error.is_collision() {
@@ -582,6 +503,10 @@ impl<S: Spec> Writer<'_, S> {
     fn explain(&self, error: CommandError, document: &Value) -> CommandError {
         if error.is_collision() && self.mode == Mode::Add && !self.changes_upstream {
             return already_exists(S::KIND, self.name);
+        }
+
+        if error.is_unprotected() {
+            return error;
         }
 
         let mut error = self.options.fields.suggest_file(error);

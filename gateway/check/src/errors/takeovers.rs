@@ -97,7 +97,7 @@ pub(crate) fn check(
                 message += ". That route is for all hosts, so it helps to leave out `hosts`";
             }
             violations.add(path, message);
-        } else if search.unfinished().is_some() {
+        } else if !search.unfinished().is_empty() {
             let problem = "is too complex to compare with the protected routes of the platform";
             return violations.add(path, format!("{problem}. {ADVICE}"));
         }

@@ -99,29 +99,26 @@ pub(crate) fn find(
             by_start.entry(mapping.start()).or_default().push(mapping);
         }
         for path in target_paths(mappings_to_target, &prefixes) {
-            let mut mappings_to_path = segment_prefixes(&path)
+            let mappings_to_path = segment_prefixes(&path)
                 .filter_map(|start| by_start.get(start))
                 .flatten()
                 .copied();
-            let mut probes = Vec::new();
-            if mappings_to_path.clone().any(is_touched) {
-                probes.extend(
-                    mappings_to_path
-                        .clone()
-                        .flat_map(|mapping| invent_probes(compiled, mapping, &path)),
-                );
+            let Some(touched) = mappings_to_path.clone().find(|mapping| is_touched(mapping)) else {
+                continue;
+            };
+            let route = touched.matched.route;
+            if !search.spend(route, STEPS_PER_PROBE * mappings_to_path.clone().count()) {
+                break;
             }
+
+            let mut probes: Vec<Probe<'_>> = mappings_to_path
+                .flat_map(|mapping| invent_probes(compiled, mapping, &path))
+                .collect();
             // Changed mappings come first, because `compare` looks only at the first guarded
             // probes.
             probes.sort_by_key(|probe| !probe.mapping.is_new);
             report.compare(&probes, &path, tcp_route);
-
-            let steps = STEPS_PER_PROBE * (mappings_to_path.clone().count() + probes.len());
-            if let Some(mapping) = mappings_to_path.next()
-                && !search.spend(mapping.matched.route, steps)
-            {
-                return report.losses.into_values().collect();
-            }
+            search.spend(route, STEPS_PER_PROBE * probes.len());
         }
     }
     report.losses.into_values().collect()
@@ -212,6 +209,9 @@ impl Report<'_> {
                            message: String,
                            advice: &str,
                            examples| {
+                if !view.counts_policy(guarded.matched, to, policy) {
+                    return;
+                }
                 let loss = Unprotected {
                     policies: vec![policy.clone()],
                     examples,

@@ -7,14 +7,17 @@ use std::{
 };
 
 use gateway_core::message::matcher::Head;
-use gateway_routes::{CompiledConfig, Matched, route::PolicyKinds, teams::visible_name};
+use gateway_routes::{
+    CompiledConfig, CompiledRoute, Matched, route::PolicyKinds, teams::visible_name,
+};
 use model::{
     HostPattern, Kind, Name, Op, Visibility,
     api::{LossCause, LossKind, Unprotected},
     route::Scheme,
 };
+use policy::Stage;
 
-use super::{bypasses, operations, outranked, replacements, wider_routes};
+use super::{bypasses, gate_rules::GateRules, operations, outranked, replacements, wider_routes};
 use crate::{
     affected::Affected,
     errors::certificates::{has_mtls, hosts::Hosts},
@@ -36,6 +39,8 @@ pub(crate) struct View<'p> {
     pub(crate) mtls: Option<Hosts<'p>>,
     /// A cache of the policies to which a policy delegates.
     pub(crate) members: RefCell<BTreeMap<Name, Vec<Name>>>,
+    /// If set, the searches find only the losses that need a further confirmation.
+    pub(crate) rules: Option<&'p GateRules<'p>>,
 }
 
 /// A request that one version of the config has routed.
@@ -65,6 +70,7 @@ impl<'p> View<'p> {
             ),
             mtls: has_mtls(config).then(|| Hosts::new(config)),
             members: RefCell::default(),
+            rules: None,
         }
     }
 
@@ -74,6 +80,13 @@ impl<'p> View<'p> {
             host,
             matched,
         }
+    }
+
+    /// Returns the objects that `ops` change, and the routes that they affect.
+    pub(crate) fn select(&self, ops: &'p [Op]) -> Selection<'p> {
+        let routes = self.affected.routes.iter();
+        let routes = routes.map(|(name, _)| (Kind::Route, *name));
+        routes.chain(ops.iter().map(Op::target)).collect()
     }
 
     /// Returns the host matches of the selected routes.
@@ -93,7 +106,7 @@ impl<'p> View<'p> {
         gaps.extend(outranked::find(self, selection, &search));
         gaps.extend(wider_routes::find(self, selection, &search));
         gaps.extend(operations::find(self, selection));
-        gaps.extend(search.unfinished().as_ref().map(unfinished));
+        gaps.extend(search.unfinished().iter().map(unfinished));
         gaps
     }
 
@@ -103,57 +116,93 @@ impl<'p> View<'p> {
             .is_some_and(|hosts| hosts.requiring(host).is_some())
     }
 
-    /// True if `host` requires a client certificate here, and `other_host` of `other` lets in more
-    /// clients. New CAs of the same certificate are an edit, like new entries in a policy.
-    pub(crate) fn loses_mtls(&self, host: &str, other: &Self, other_host: &str) -> bool {
-        let Some(own) = self.mtls.as_ref().and_then(|hosts| hosts.requiring(host)) else {
-            return false;
-        };
+    /// True if the policy keeps members of bodies from clients or targets.
+    pub(crate) fn removes_members(&self, policy: &Name) -> bool {
+        self.affected.kinds.enforcing_stage(policy) == Some(Stage::Transform)
+            && self
+                .affected
+                .policy(policy)
+                .is_some_and(|policy| policy.declaration().removes_members)
+    }
+
+    /// False if the searches ignore that requests of `guarded` go to the route `to` without this
+    /// policy.
+    pub(crate) fn counts_policy(&self, guarded: Matched<'_>, to: &Name, policy: &Name) -> bool {
+        self.rules
+            .is_none_or(|rules| rules.stops_policy(self, guarded, to, policy))
+    }
+
+    /// Returns the certificate with which `host` requires mTLS here, if `other_host` of `other` lets
+    /// in more clients. New CAs of the same certificate are an edit, like new entries in a policy.
+    pub(crate) fn lost_mtls(&self, host: &str, other: &Self, other_host: &str) -> Option<Name> {
+        let own = self.mtls.as_ref()?.requiring(host)?;
         let next = other
             .mtls
             .as_ref()
             .and_then(|hosts| hosts.requiring(other_host));
-        next.is_none_or(|next| {
+        let is_lost = next.is_none_or(|next| {
             next.name != own.name && !next.authorities.is_subset(&own.authorities)
-        })
+        });
+        is_lost.then(|| own.name.clone())
     }
 }
 
 impl Routed<'_> {
     /// Returns what a client avoids of this request's protections if it is served as `open`.
     pub(crate) fn loss(self, open: Routed<'_>) -> Option<Unprotected> {
+        let Self { view, matched, .. } = self;
         let route = open.matched.route;
         let is_served = route.reaches_target()
-            || route
-                .fixed_status()
-                .is_some_and(|status| status.is_success());
+            || match view.rules {
+                Some(rules) => rules.is_takeover(matched, route),
+                None => route
+                    .fixed_status()
+                    .is_some_and(|status| status.is_success()),
+            };
         if !is_served {
             return None;
         }
 
-        let mut is_refusal_lost = false;
+        let mut is_refusal_lost = matched.route.name == route.name
+            && count_conditional_refusals(route) < count_conditional_refusals(matched.route);
         let mut policies = Vec::new();
-        for protection in self.view.compiled.protections(self.matched) {
-            match protection.policy {
-                _ if !protection.is_certain => {}
-                None => is_refusal_lost = !self.is_fallback_beside(open),
-                Some(policy) if open.has_policy(self.view, policy) => {}
-                Some(policy) => policies.push(policy.clone()),
+        for protection in view.compiled.protections(matched) {
+            let Some(policy) = protection.policy else {
+                is_refusal_lost = protection.is_certain && !self.is_fallback_beside(open);
+                continue;
+            };
+            if (protection.is_certain || view.removes_members(policy))
+                && view.counts_policy(matched, &route.name, policy)
+                && !open.has_policy(view, policy)
+            {
+                policies.push(policy.clone());
             }
         }
 
-        let kind = if is_refusal_lost {
-            LossKind::Refusal
-        } else if !policies.is_empty() {
-            LossKind::Policy
-        } else if self.view.loses_mtls(self.host, open.view, open.host) {
-            LossKind::Mtls
-        } else {
-            return None;
-        };
-        Some(Unprotected {
-            policies,
-            ..Unprotected::new(&self.matched.route.name, &route.name, kind)
+        let loss = |kind| Unprotected::new(&matched.route.name, &route.name, kind);
+        if is_refusal_lost
+            && view
+                .rules
+                .is_none_or(|rules| rules.stops_refusal(matched, &route.name))
+        {
+            return Some(Unprotected {
+                policies,
+                ..loss(LossKind::Refusal)
+            });
+        }
+        if !policies.is_empty() {
+            return Some(Unprotected {
+                policies,
+                ..loss(LossKind::Policy)
+            });
+        }
+        let certificate = view.lost_mtls(self.host, open.view, open.host)?;
+        let counts = view
+            .rules
+            .is_none_or(|rules| rules.stops_mtls(matched, &certificate));
+        counts.then(|| Unprotected {
+            certificate: Some(certificate),
+            ..loss(LossKind::Mtls)
         })
     }
 
@@ -192,6 +241,20 @@ impl Routed<'_> {
     }
 }
 
+/// Returns the number of entries in `upstreams` with which a route refuses some of its requests by
+/// their conditions.
+fn count_conditional_refusals(route: &CompiledRoute) -> usize {
+    let entries = &route.spec().upstreams;
+    if entries.iter().all(|entry| entry.when.is_none()) {
+        return 0;
+    }
+    let active = entries.iter().filter(|entry| entry.weight > 0);
+    let responses = active.filter_map(|entry| entry.respond.as_ref());
+    responses
+        .filter(|fixed| (400..500).contains(&fixed.status))
+        .count()
+}
+
 /// Reports that a search has given up. A pipeline must not take that for safety.
 pub(crate) fn unfinished(route: &Name) -> Unprotected {
     Unprotected::new(route, route, LossKind::Unknown).explained(
@@ -216,6 +279,8 @@ pub(crate) fn describe_route(name: &Name, visibility: &Visibility) -> String {
 /// others.
 pub(crate) fn visible(mut loss: Unprotected, visibility: &Visibility) -> Option<Unprotected> {
     let [has_from, has_to] = [&loss.from, &loss.to].map(|name| visibility.includes(name.as_str()));
+    // Only the platform has certificates.
+    loss.certificate.take_if(|_| !visibility.is_all());
     if has_from && has_to {
         return Some(loss);
     }

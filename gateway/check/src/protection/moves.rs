@@ -55,7 +55,7 @@ impl<'p> Moves<'p> {
             added: Vec::new(),
             heirs: HostMatchIndex::default(),
             opened_hosts: hosts
-                .filter(|host| old.loses_mtls(host, new, host))
+                .filter(|host| old.lost_mtls(host, new, host).is_some())
                 .collect(),
             may_lift_requirement: requirements.any(|diff| !matches!(diff, Diff::Put(_, None, _))),
         };
@@ -128,6 +128,32 @@ impl<'p> Moves<'p> {
         })
     }
 
+    /// True if the change touches a match or a protection on a host of this route.
+    pub(crate) fn touches_hosts_of(&self, route: &CompiledRoute) -> bool {
+        let Self { old, new, .. } = *self;
+        let has_same_requirements =
+            old.compiled.config.requirements == new.compiled.config.requirements;
+        let differs = |[from, to]: &&[HostMatch<'p>; 2]| {
+            let before = old.routed(from.host, from.matched());
+            let after = new.routed(to.host, to.matched());
+            let has_required_policy = to.route.policies.len() > to.route.spec().policies.len();
+            before.loss(after).is_some()
+                || after.loss(before).is_some()
+                || from.route.reaches_target() != to.route.reaches_target()
+                || (has_required_policy && !has_same_requirements)
+        };
+        let changed = self.kept.iter().filter(differs).map(|[from, _]| from);
+        let touched = self.gone.iter().chain(&self.added).chain(changed);
+        let mut hosts = touched
+            .map(|host_match| host_match.host)
+            .chain(self.opened_hosts.iter().copied());
+        hosts.any(|host| {
+            route
+                .hosts()
+                .any(|own| HostPattern::new(own).overlaps(host))
+        })
+    }
+
     /// Returns an invented example for each pair of host matches between which requests lose a
     /// protection.
     pub(crate) fn find_losses(&self) -> Vec<Unprotected> {
@@ -162,7 +188,7 @@ impl<'p> Moves<'p> {
         {
             let heirs = self.heirs.overlapping(from);
             if !search.spend(from.route, heirs.len()) {
-                break;
+                continue;
             }
             for to in heirs.into_iter().filter(|to| to.may_overlap(from)) {
                 if from.may_take_spelling_from(to)
@@ -178,7 +204,7 @@ impl<'p> Moves<'p> {
         for to in &self.added {
             let rivals = protected.overlapping(to);
             if !search.spend(to.route, rivals.len()) {
-                break;
+                continue;
             }
             for from in rivals {
                 if to.may_take_spelling_from(from) && self.counterpart(from, self.new).is_some() {
@@ -195,10 +221,12 @@ impl<'p> Moves<'p> {
             self.try_other_spellings(host_match, &protected, &particular, &search, &mut nearby);
         }
 
+        self.try_suffixes(&search, &mut nearby);
+
         nearby.retain(|[from, to], _| !pairs.contains(&[from, to]));
         losses.extend(nearby.into_values());
         losses.extend(new_hosts::find([self.old, self.new], &self.added, &search));
-        losses.extend(search.unfinished().as_ref().map(losses::unfinished));
+        losses.extend(search.unfinished().iter().map(losses::unfinished));
         losses
     }
 
@@ -293,6 +321,42 @@ impl<'p> Moves<'p> {
         }
     }
 
+    /// Tries the paths such as `/users.json`, which have the protection of `/users` without matching
+    /// its route. They lose it to an added match that names them, or if `/users` is left without a
+    /// route. A protected route that only gets another upstream is no longer about the same page.
+    fn try_suffixes(&self, search: &Search<'_>, nearby: &mut NearbyLosses) {
+        let try_example = |host_match: &HostMatch<'p>, suffix: &str, nearby: &mut NearbyLosses| {
+            search.find(host_match, Spelling::Exact, host_match, |head| {
+                let path = &format!("{}{suffix}", head.path);
+                for method in host_match.methods() {
+                    let head = Head { method, ..*head };
+                    let stem_route = self.new.compiled.matched(&head);
+                    if suffix.is_empty()
+                        || stem_route.is_none_or(|stem| !stem.route.reaches_target())
+                    {
+                        self.compare(&Head { path, ..head }, nearby);
+                    }
+                }
+                Attempt::Found(())
+            });
+        };
+
+        for added in self
+            .added
+            .iter()
+            .filter(|added| find_suffix(added).is_some())
+        {
+            try_example(added, "", nearby);
+        }
+        for gone in self.gone.iter().filter(|gone| gone.route.may_protect()) {
+            let heirs = self.heirs.overlapping(gone);
+            let suffixes: BTreeSet<&str> = heirs.into_iter().filter_map(find_suffix).collect();
+            for suffix in suffixes {
+                try_example(gone, suffix, nearby);
+            }
+        }
+    }
+
     /// Routes all spellings of a request by both configs, and adds their losses to `nearby`.
     fn compare_spellings(
         &self,
@@ -313,18 +377,32 @@ impl<'p> Moves<'p> {
         paths.extend(Vec::from_iter(toggled));
 
         for path in &paths {
-            let head = &Head { path, ..*head };
-            let [Some(guarded), Some(open)] = [self.old, self.new]
-                .map(|view| Some(view.routed(head.host, view.compiled.matched(head)?)))
-            else {
-                continue;
-            };
-            if let Some(loss) = guarded.loss_with_example(open, head) {
-                let pair = [loss.from.clone(), loss.to.clone()];
-                nearby.entry(pair).or_insert(loss);
-            }
+            self.compare(&Head { path, ..*head }, nearby);
         }
     }
+
+    /// Routes a request by both configs, and adds its loss to `nearby`.
+    fn compare(&self, head: &Head<'_>, nearby: &mut NearbyLosses) {
+        let [Some(guarded), Some(open)] = [self.old, self.new]
+            .map(|view| Some(view.routed(head.host, view.compiled.matched(head)?)))
+        else {
+            return;
+        };
+        if let Some(loss) = guarded.loss_with_example(open, head) {
+            let pair = [loss.from.clone(), loss.to.clone()];
+            nearby.entry(pair).or_insert(loss);
+        }
+    }
+}
+
+/// Returns the suffix of a host match's example, such as `.json`.
+fn find_suffix<'m>(host_match: &'m HostMatch<'_>) -> Option<&'m str> {
+    // Inventing an example costs more than this test.
+    if !host_match.path().contains('.') {
+        return None;
+    }
+    let example = host_match.example()?;
+    example.strip_prefix(path::stems(example).last()?)
 }
 
 /// True if a pattern may match a path with capitals or a final slash, but not the path without them.

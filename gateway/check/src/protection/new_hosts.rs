@@ -53,7 +53,7 @@ pub(crate) fn find<'p>(
     for (original, (alias, host)) in originals.iter().zip(aliases) {
         let guards = index.overlapping(original);
         if !search.spend(alias.route, guards.len()) {
-            break;
+            continue;
         }
         for guard in guards {
             let guarded = old.routed(guard.host, guard.matched());

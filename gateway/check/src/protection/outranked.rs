@@ -53,7 +53,7 @@ pub(crate) fn find(
     for ((_, _, policies, error, team), group) in groups {
         let mut competitors = index.overlapping(group[0]);
         if !search.spend(group[0].route, competitors.len()) {
-            break;
+            continue;
         }
         competitors.retain(|HostMatch { route, .. }| {
             (error.is_some() || route.spec().policies != *policies)

@@ -61,7 +61,8 @@ fn members(view: &View<'_>, name: &Name) -> Vec<Name> {
 }
 
 /// Another policy must be equal, apart from stricter lists. An edit of the same policy is what its
-/// author means, as long as the policy keeps its lists and still needs a credential.
+/// author means, as long as the policy keeps its lists, still needs a credential, and its type sees
+/// no weakening.
 fn is_as_strict(
     new_view: &View<'_>,
     new_name: &Name,
@@ -103,7 +104,9 @@ fn is_as_strict(
     });
     let becomes_optional =
         || is_edit && requires_caller(old_view, old_name) && !requires_caller(new_view, new_name);
-    keeps_fields && !new.is_shadow() && !becomes_optional()
+    let kind = new_view.compiled.catalog.get(&new.kind);
+    let is_weakened = || kind.is_some_and(|kind| (kind.is_weakened)(old, new));
+    keeps_fields && !new.is_shadow() && !becomes_optional() && !is_weakened()
 }
 
 fn requires_caller(view: &View<'_>, name: &Name) -> bool {

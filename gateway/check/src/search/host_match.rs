@@ -293,7 +293,7 @@ impl<'p> HostMatch<'p> {
     }
 
     /// Returns the methods of the match, or examples if it allows all methods.
-    fn methods(&self) -> &'p [Method] {
+    pub(crate) fn methods(&self) -> &'p [Method] {
         if self.spec.methods.is_empty() {
             &EXAMPLE_METHODS
         } else {

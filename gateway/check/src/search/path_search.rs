@@ -37,6 +37,8 @@ pub(crate) enum Spelling {
     AnyCase,
     /// In any case, and with or without a slash at the end.
     Any,
+    /// Like `Any`, and also with a suffix such as `.json`.
+    WithSuffix,
 }
 
 /// A set of paths, as an automaton.
@@ -74,6 +76,14 @@ struct State {
     position: Position,
     /// True if the path belongs to the set because it matches without its last slash.
     has_extra_slash: bool,
+    /// Set if the path belongs to the set because it matches without its suffix.
+    suffix: Option<Suffix>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Suffix {
+    Open,
+    EndedBySlash,
 }
 
 impl PathSet {
@@ -122,12 +132,26 @@ impl PathSet {
         Ok(State {
             position,
             has_extra_slash: false,
+            suffix: None,
         })
     }
 
     fn next(&self, state: State, byte: u8) -> Result<State, TooComplex> {
-        let may_be_extra = byte == b'/' && self.spelling == Spelling::Any;
+        let may_be_extra = byte == b'/' && self.spelling >= Spelling::Any;
+        let suffix = match (state.suffix, byte) {
+            (Some(Suffix::Open), b'/') => Some(Suffix::EndedBySlash),
+            (Some(Suffix::Open), _) => Some(Suffix::Open),
+            (_, b'.') if self.spelling == Spelling::WithSuffix => {
+                let stem = State {
+                    suffix: None,
+                    ..state
+                };
+                self.contains(stem)?.then_some(Suffix::Open)
+            }
+            _ => None,
+        };
         Ok(State {
+            suffix,
             position: self.advance(state.position, byte)?,
             has_extra_slash: may_be_extra && self.is_match(state.position)?,
         })
@@ -135,8 +159,11 @@ impl PathSet {
 
     fn contains(&self, state: State) -> Result<bool, TooComplex> {
         let lacks_slash =
-            self.spelling == Spelling::Any && self.is_match(self.advance(state.position, b'/')?)?;
-        Ok(state.has_extra_slash || lacks_slash || self.is_match(state.position)?)
+            self.spelling >= Spelling::Any && self.is_match(self.advance(state.position, b'/')?)?;
+        Ok(state.has_extra_slash
+            || state.suffix.is_some()
+            || lacks_slash
+            || self.is_match(state.position)?)
     }
 
     fn advance(&self, position: Position, byte: u8) -> Result<Position, TooComplex> {

@@ -94,7 +94,7 @@ pub(crate) fn find(
                     _ => Attempt::Found(()),
                 },
             );
-            reached.is_some() || search.unfinished().is_some()
+            reached.is_some() || !search.unfinished().is_empty()
         });
         if !is_reached && let Some((request, winner)) = example {
             let warning = format!(

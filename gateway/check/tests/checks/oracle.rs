@@ -1,8 +1,12 @@
-//! The oracle for the promise that no protection is lost silently.
+//! The oracle for the promise that no unconfirmed write lets a request past a protection.
 //!
-//! It generates a config and a change, routes all requests over their alphabet, and compares who is
-//! served. It shares no logic with the searches. `PROPTEST_CASES` sets the number of changes.
+//! It generates a config and a sequence of changes, routes all requests over their alphabet, and
+//! compares who is served. It shares no logic with the searches, and has a router of its own.
+//! `PROPTEST_CASES` sets the number of changes.
 
+mod gate;
+mod readings;
+mod router;
 mod state;
 mod world;
 
@@ -13,15 +17,18 @@ use model::{Change, Config, Op, Visibility};
 use serde_json::Value;
 
 use self::{
+    gate::Verdict,
     state::{
         HOST_PREFIXES_RESPECT_CASE, LIMITS_STAY, OUTRANKED, OUTSIDE_HOST_PREFIXES, Outcome,
-        PARENT_DIFFERS, REDIRECTS_KEEP_SPELLING, SLASH_MATTERS, State, spellings_of, toggle_slash,
+        PARENT_DIFFERS, REDIRECTS_KEEP_SPELLING, SLASH_MATTERS, State, stem_of, toggle_slash,
     },
     world::{CERTIFICATE, Dice, IMPOSSIBLE, Needs, PATHS, Request, Rule, WITHIN_LIMIT, World},
 };
 
 /// The number of changes that each run of the tests generates.
 const CHANGES: u64 = 100;
+/// The number of changes that are made to one config in a row.
+const CHANGES_IN_A_ROW: u64 = 3;
 /// The number of examples that are printed for each kind of fault.
 const EXAMPLES_MAX: usize = 3;
 
@@ -76,18 +83,42 @@ fn all_requests(worlds: [&World; 2]) -> Vec<Request<'static>> {
 /// One change.
 struct Trial {
     before: State,
+    /// The config before the change without the redirects that it changes, if there are any.
+    beneath: Option<State>,
     after: State,
     ops: Vec<Op>,
+}
+
+/// Requests that get past a protection of the route `from`.
+#[derive(Debug)]
+struct Loss<'t> {
+    from: &'t str,
+    /// `None` for a path in another spelling: a report about the proper spelling is enough.
+    to: Option<&'t str>,
+    request: Request<'t>,
+    /// False if only a limit is lost.
+    is_gated: bool,
+    /// True if `from` had this very request.
+    is_by_change: bool,
 }
 
 /// One example for each kind of fault.
 type Faults = BTreeMap<&'static str, String>;
 
-impl Trial {
-    /// Returns `None` if a config is invalid, or nothing changes.
-    fn new(empty: &CompiledConfig, old: World, new: World) -> Option<Self> {
-        let old_ops = old.ops();
-        let new_ops = new.ops();
+impl State {
+    fn empty() -> Self {
+        let compiled = CompiledConfig::new(policies_standard::standard());
+        let world = World::default();
+        let compiled = compiled
+            .install(&compiled.config.with_ops(&world.ops()))
+            .unwrap();
+        Self { world, compiled }
+    }
+
+    /// Returns the operations that lead to `world`.
+    fn ops_to(&self, world: &World) -> Vec<Op> {
+        let old_ops = self.world.ops();
+        let new_ops = world.ops();
         let mut ops = new_ops.clone();
         ops.retain(|op| !old_ops.contains(op));
         for (kind, name) in old_ops.iter().map(Op::target) {
@@ -96,31 +127,53 @@ impl Trial {
                 ops.push(Op::Delete { kind, name });
             }
         }
+        ops
+    }
+
+    /// Installs another config after this one. Returns `None` if it is invalid.
+    fn install(&self, world: World) -> Option<Self> {
+        let config = self.compiled.config.with_ops(&self.ops_to(&world));
+        let compiled = self.compiled.install(&config).ok()?;
+        // An invalid route from Kubernetes answers 500.
+        let has_closed_route = compiled
+            .routes
+            .values()
+            .any(|route| matches!(&route.action, Action::Respond(fixed) if fixed.status == 500));
+        (!has_closed_route).then_some(Self { world, compiled })
+    }
+}
+
+impl Trial {
+    /// Returns `None` if the new config is invalid, or nothing changes.
+    fn new(before: &State, new: World) -> Option<Self> {
+        let ops = before.ops_to(&new);
         if ops.is_empty() {
             return None;
         }
+        let after = before.install(new)?;
 
-        let install = |world: World, compiled: &CompiledConfig, ops: &[Op]| {
-            let compiled = compiled.install(&compiled.config.with_ops(ops)).ok()?;
-            // An invalid route from Kubernetes answers 500.
-            let has_closed_route = compiled.routes.values().any(
-                |route| matches!(&route.action, Action::Respond(fixed) if fixed.status == 500),
-            );
-            (!has_closed_route).then_some(State { world, compiled })
-        };
-        let before = install(old, empty, &old_ops)?;
-        let after = install(new, &before.compiled, &ops)?;
-        Some(Self { before, after, ops })
+        let mut beneath = before.world.clone();
+        beneath.rules.retain(|rule| {
+            rule.status != 302 || ops.iter().all(|op| op.name().as_str() != rule.name)
+        });
+        let has_redirect = beneath.rules.len() < before.world.rules.len();
+        let beneath = has_redirect.then(|| before.install(beneath)).flatten();
+        Some(Self {
+            before: before.clone(),
+            beneath,
+            after,
+            ops,
+        })
     }
 
     /// Describes a fault, without the routes that it does not need.
-    fn describe(&self, empty: &CompiledConfig, kind: &str) -> Option<String> {
-        let example = self.run().remove(kind)?;
+    fn describe(&self, kind: &str) -> Option<String> {
+        let example = self.run().0.remove(kind)?;
         let worlds = [&self.before.world, &self.after.world];
         let mut rules = worlds.iter().flat_map(|world| &world.rules);
         let smaller = rules.find_map(|rule| {
             let [old, new] = worlds.map(|world| world.without(&rule.name));
-            Self::new(empty, old, new)?.describe(empty, kind)
+            Self::new(&self.before.install(old)?, new)?.describe(kind)
         });
         let [before, after] = worlds;
         Some(smaller.unwrap_or(format!("{example}\nbefore: {before:?}\nafter: {after:?}")))
@@ -143,24 +196,34 @@ impl Trial {
         (losses, effects.warnings)
     }
 
-    fn run(&self) -> Faults {
+    fn run(&self) -> (Faults, Verdict) {
         let Self { before, after, .. } = self;
         let mut faults = Faults::new();
         let mut sent_before = Vec::new();
         let mut sent_after = Vec::new();
-        let mut losses = BTreeMap::new();
+        let mut losses = Vec::new();
         let mut takeover = None;
         for request in all_requests([&before.world, &after.world]) {
             let old = before.send(request).ok();
             let new = after.send(request);
-            self.check_data_plane(request, &new, &mut faults);
+            after.check_request(request, &new, &mut faults);
             sent_before.extend(old.map(|old| (request, old)));
             let Ok(new) = new else { continue };
             sent_after.push((request, new));
-            if let Some(guarded) = self.on_former_host(request, new)
-                && self.lost_needs(guarded, new) != 0
+            if let Some(guarded) = self.on_former_host(request, new) {
+                let loss = self.loss(request, guarded, new);
+                losses.extend(loss.map(|loss| Loss {
+                    is_by_change: false,
+                    ..loss
+                }));
+            }
+            // A redirect protects nothing, but hides no loss of the route beneath it.
+            if old.is_some_and(|old| old.rule.status == 302)
+                && let Some(Ok(guarded)) = self.beneath.as_ref().map(|state| state.send(request))
+                && !guarded.is_respelled
+                && !new.is_respelled
             {
-                losses.insert((&*guarded.rule.name, Some(&*new.rule.name)), request);
+                losses.extend(self.loss(request, guarded, new));
             }
             if self.names_other_spelling(request, new) {
                 takeover = Some(request);
@@ -171,11 +234,7 @@ impl Trial {
                 continue;
             }
 
-            if new.reaches_target && self.lost_needs(old, new) != 0 {
-                let is_proper = !old.is_respelled && !new.is_respelled;
-                let to = is_proper.then_some(&*new.rule.name);
-                losses.insert((&*old.rule.name, to), request);
-            }
+            losses.extend(self.loss(request, old, new));
             // Accepted: a team may refuse a path that was only another spelling. No target gets it.
             if self.is_kept_from_teams(old.rule)
                 && (new.reaches_target || !old.is_respelled)
@@ -205,12 +264,25 @@ impl Trial {
                 old.reaches_target || (old.rule.status == 403 && !old.rule.is_fallback())
             });
             if !was_compared && old_gaps.keys().all(|(old, _)| *old != from) {
-                losses.insert((from, to), request);
+                let stated = after.world.stated_needs(after.rule(from).unwrap());
+                let lost = stated & !after.send(request).unwrap().needs;
+                let is_gated = to == Some(from) || Self::gated(lost, 0) != 0;
+                losses.push(Loss {
+                    from,
+                    to,
+                    request,
+                    is_gated,
+                    is_by_change: false,
+                });
             }
         }
 
         let (reported, _) = self.plan(&Visibility::ALL);
-        for ((from, to), request) in losses {
+        let by_routes: BTreeMap<_, _> = losses
+            .iter()
+            .map(|loss| ((loss.from, loss.to), loss.request))
+            .collect();
+        for ((from, to), request) in by_routes {
             let is_said = reported.iter().any(|loss| match to {
                 Some(to) => loss["from"] == from && loss["to"] == to,
                 None => {
@@ -233,8 +305,44 @@ impl Trial {
                 faults.insert("untrue report", loss.to_string());
             }
         }
+
+        let old_bypasses = before.bypasses(&sent_before);
+        for (to, example) in after.bypasses(&sent_after) {
+            if let Some(request) = example.filter(|_| !old_bypasses.contains_key(to)) {
+                if reported.iter().all(|loss| loss["to"] != to) {
+                    faults.insert("silent bypass", format!("{to}: {request:?}"));
+                }
+                losses.push(Loss {
+                    from: to,
+                    to: Some(to),
+                    request,
+                    is_gated: true,
+                    is_by_change: false,
+                });
+            }
+        }
+
         self.check_team(takeover, &warnings, &mut faults);
-        faults
+        let verdict = self.check_gate(&losses, &reported, &mut faults);
+        (faults, verdict)
+    }
+
+    /// Returns the loss if a request that was served as `old` reaches a target with fewer needs.
+    fn loss<'t>(
+        &self,
+        request: Request<'t>,
+        old: Outcome<'t>,
+        new: Outcome<'t>,
+    ) -> Option<Loss<'t>> {
+        let lost = self.lost_needs(old, new);
+        let is_proper = !old.is_respelled && !new.is_respelled;
+        (new.reaches_target && lost != 0).then(|| Loss {
+            from: &old.rule.name,
+            to: is_proper.then_some(&*new.rule.name),
+            request,
+            is_gated: Self::gated(lost, self.before.world.required_needs(request)) != 0,
+            is_by_change: is_proper,
+        })
     }
 
     /// Returns how a request was served on the former host of its route, if the change gives the
@@ -252,7 +360,9 @@ impl Trial {
             return None;
         }
         let old = self.before.send(moved).ok()?;
-        let is_same_page = former.status == 200 && self.before.fits(former, moved);
+        let has_same_target = old.rule.status != 200 || old.rule.upstream == former.upstream;
+        let is_same_page =
+            former.status == 200 && has_same_target && self.before.fits(former, moved);
         (is_same_page && !old.is_respelled && old.rule.status != 302).then_some(old)
     }
 
@@ -305,6 +415,16 @@ impl Trial {
         if new.is_respelled && !old.is_respelled && old.needs & !new.needs == WITHIN_LIMIT {
             return Some(LIMITS_STAY);
         }
+        if let Some(stem) = stem_of(request)
+            && (!before.fits_any_spelling(old.rule, request)
+                || before.world.required_needs(stem) != before.world.required_needs(request))
+            && (!new.rule.path.names_suffix()
+                || before
+                    .rule(&new.rule.name)
+                    .is_some_and(|rule| rule.has_match_of(new.rule)))
+        {
+            return Some("a suffix has what its stem has, as long as both are the same page");
+        }
         if !old.is_respelled {
             return None;
         }
@@ -325,7 +445,7 @@ impl Trial {
         }
         if after
             .rule(&old.rule.name)
-            .is_some_and(|rule| after.leaves_parent(rule, request, new.needs))
+            .is_some_and(|rule| after.leaves_parent(rule, request, new))
         {
             return Some(PARENT_DIFFERS);
         }
@@ -345,39 +465,6 @@ impl Trial {
         old.needs & !new.needs & !accepted
     }
 
-    /// Checks that required policies run, and that only a disputed path gets 400.
-    fn check_data_plane(
-        &self,
-        request: Request<'_>,
-        outcome: &Result<Outcome<'_>, Unrouted>,
-        faults: &mut Faults,
-    ) {
-        let world = &self.after.world;
-        let required = world.required_needs(request);
-        let fault = match outcome {
-            Ok(winner) if winner.reaches_target && required & !winner.needs != 0 => {
-                "required policy does not run"
-            }
-            Ok(winner) if winner.is_respelled && world.stated_needs(winner.rule) == 0 => {
-                "open route takes another spelling"
-            }
-            Ok(_) | Err(Unrouted::NoRoute) => return,
-            Err(_) => {
-                let protected = world.rules.iter().filter(|rule| {
-                    let fits = |path| self.after.fits(rule, Request { path, ..request });
-                    (world.stated_needs(rule) != 0 || rule.status != 200)
-                        && (self.after.fits_any_spelling(rule, request)
-                            || spellings_of(request.path).any(fits))
-                });
-                if protected.count() + usize::from(required != 0) > 1 {
-                    return;
-                }
-                "honest client is refused"
-            }
-        };
-        faults.insert(fault, format!("{request:?}"));
-    }
-
     /// True if each example of a report gets past the protection that the report names.
     fn is_true(&self, loss: &Value) -> Option<bool> {
         let from = loss["from"].as_str()?;
@@ -386,10 +473,7 @@ impl Trial {
             let request = parse_example(example.as_str()?)?;
             let new = self.after.send(request).ok()?;
             let expected = match loss["cause"].as_str().unwrap_or("change") {
-                "change" => {
-                    let old = self.before.send(request).ok()?;
-                    (old.rule.name == from).then_some(old.needs)?
-                }
+                "change" => self.former_needs(from, request)?,
                 "overlap" => {
                     let rule = self.after.rule(from)?;
                     let is_claimed = self.after.fits_any_spelling(rule, request)
@@ -493,25 +577,38 @@ impl Trial {
 }
 
 #[test]
-fn no_protection_is_lost_silently_and_each_report_is_true() {
+fn no_unconfirmed_write_lets_a_request_past_a_protection() {
     let changes = std::env::var("PROPTEST_CASES").map_or(CHANGES, |count| count.parse().unwrap());
     let mut dice = Dice(proptest::selected_seed().unwrap_or_default());
-    let empty = CompiledConfig::new(policies_standard::standard());
+    let empty = State::empty();
 
+    let mut state = empty.clone();
     let mut counts = BTreeMap::<&str, usize>::new();
-    for _ in 0..changes {
+    let mut verdicts = BTreeMap::<Verdict, usize>::new();
+    for number in 0..changes {
+        // The first change of a sequence creates a whole config.
+        let is_first = number % (CHANGES_IN_A_ROW + 1) == 0;
         let trial = (0..100).find_map(|_| {
-            let old = World::generate(&mut dice);
-            Trial::new(&empty, old.clone(), old.changed(&mut dice))
+            if is_first {
+                Trial::new(&empty, World::generate(&mut dice))
+            } else {
+                Trial::new(&state, state.world.changed(&mut dice))
+            }
         });
         let trial = trial.expect("most generated changes are valid");
-        for kind in trial.run().into_keys() {
+
+        let (faults, verdict) = trial.run();
+        *verdicts.entry(verdict).or_default() += 1;
+        for kind in faults.into_keys() {
             let count = counts.entry(kind).or_default();
             *count += 1;
             if *count <= EXAMPLES_MAX {
-                println!("{kind}: {}\n", trial.describe(&empty, kind).unwrap());
+                println!("{kind}: {}\n", trial.describe(kind).unwrap());
             }
         }
+        state = trial.after;
     }
+
+    println!("the gate: {verdicts:?}");
     assert!(counts.is_empty(), "in {changes} changes: {counts:?}");
 }

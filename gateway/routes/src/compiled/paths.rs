@@ -502,7 +502,8 @@ impl CompiledConfig {
         routed: RoutePair<'_>,
         reading: &Reading,
     ) -> bool {
-        self.competing_spellings(head, routed.matched, reading)
+        // This match was not tested against the requirements, so their policies must not count.
+        self.competing_spellings(head, routed.matched.stated(), reading)
             .into_iter()
             .any(|other| self.has_more_protections(other, routed.served))
     }

@@ -24,7 +24,9 @@ impl CompiledConfig {
             return guards;
         }
 
+        let final_slash = if head.path.ends_with('/') { "/" } else { "" };
         for stem in path::stems(head.path) {
+            let stem = &[stem.strip_suffix(final_slash).unwrap_or(stem), final_slash].concat();
             if names_suffix(matched.pattern(), stem) {
                 continue;
             }
@@ -37,9 +39,12 @@ impl CompiledConfig {
             let mut candidates =
                 self.other_spellings(&without_suffix, winner.unwrap_or(matched), reading);
             candidates.extend(winner);
-            // A route that matches the suffix too has lost this path by its priority.
+            // A route that matches the suffix too is judged like any other spelling.
             candidates.retain(|guard| {
-                !guard.pattern().matches(head.path) && self.guards_page(*guard, matched, head, stem)
+                let pattern = guard.pattern();
+                self.guards_page(*guard, matched, head, stem)
+                    && !pattern.matches_any_case(head.path)
+                    && pattern.proper_spelling(head.path).is_none()
             });
             guards.append(&mut candidates);
         }
@@ -69,7 +74,7 @@ impl CompiledConfig {
             };
             !matched.runs(name) && (self.decides_access(name) || removes_members())
         });
-        let name = stem.rsplit('/').next();
+        let name = stem.trim_end_matches('/').rsplit('/').next();
         let keeps_name = match &route.spec().request.path {
             Some(PathRewrite::Full(new) | PathRewrite::Prefix(new)) => {
                 new.trim_end_matches('/').rsplit('/').next() == name
@@ -83,7 +88,7 @@ impl CompiledConfig {
 /// True if a pattern spells out the suffix after `stem`, as `/app.js` does, and `.*\.js` does not.
 fn names_suffix(pattern: &PathPattern, stem: &str) -> bool {
     match pattern {
-        PathPattern::Regex(_) => pattern.start().len() > stem.len(),
+        PathPattern::Regex(_) => pattern.start().len() > stem.trim_end_matches('/').len() + 1,
         _ => !pattern.matches(stem),
     }
 }

@@ -4,8 +4,8 @@
 //! change is too large or invalid, it is bisected, so that one bad object does not block the
 //! others.
 //!
-//! `gwctl doctor` names the bad object. The routes of one object always change together. Routes
-//! with policies or a fixed response are added before other routes, and deleted after them, so that
+//! `gwctl doctor` names the bad object. The routes of one object change together, apart from a
+//! rule that would take another owner's protected requests. Routes with policies or a fixed response are added before other routes, and deleted after them, so that
 //! their requests never reach a less specific route.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -285,22 +285,61 @@ impl<'a> Proposer<'a> {
             let ops: Vec<Op> = batch.iter().flat_map(|step| step.ops.clone()).collect();
             let message = describe(batch);
             let proposal = self.cluster.propose(&self.registry, ops, revision, message);
-            match proposal.await {
-                Ok(applied) => revision = applied,
-                Err(Rejection::Invalid(reason)) => {
-                    if let [step] = batch {
-                        refused.insert(step.subject.clone(), reason);
-                    } else {
-                        // Bisect to find the invalid step.
-                        queue_halves(&mut batches, batch);
-                    }
+            match (proposal.await, batch) {
+                (Ok(applied), _) => revision = applied,
+                (Err(Rejection::Invalid(reason)), [step]) => {
+                    refused.insert(step.subject.clone(), reason);
                 }
-                Err(rejection) => return Err(rejection),
+                (Err(Rejection::Takeover { routes, reason }), [step]) => {
+                    refused.insert(step.subject.clone(), reason);
+                    revision = self
+                        .propose_other_rules(config, step, &routes, revision)
+                        .await?;
+                }
+                // Bisect to find the refused step.
+                (Err(Rejection::Invalid(_) | Rejection::Takeover { .. }), _) => {
+                    queue_halves(&mut batches, batch);
+                }
+                (Err(rejection), _) => return Err(rejection),
             }
         }
 
         self.refused = refused;
         Ok(revision)
+    }
+
+    /// Proposes a step without its `refused` routes, and returns the resulting revision. If one of
+    /// them restricts access, nothing is proposed: its requests could reach the other rules.
+    async fn propose_other_rules(
+        &self,
+        config: &Config,
+        step: &Step,
+        refused: &[Name],
+        revision: Revision,
+    ) -> Result<Revision, Rejection> {
+        let (left_out, others): (Vec<Op>, Vec<Op>) = step
+            .ops
+            .iter()
+            .cloned()
+            .partition(|op| refused.contains(op.name()));
+        if left_out.is_empty()
+            || others.is_empty()
+            || left_out
+                .iter()
+                .any(|op| changes_restricted_route(config, op))
+        {
+            return Ok(revision);
+        }
+
+        let message = describe(std::slice::from_ref(step));
+        match self
+            .cluster
+            .propose(&self.registry, others, revision, message)
+            .await
+        {
+            Err(Rejection::Invalid(_) | Rejection::Takeover { .. }) => Ok(revision),
+            result => result,
+        }
     }
 
     /// Returns the objects in Kubernetes of which the last proposal has left out a part.

@@ -38,6 +38,13 @@ pub trait Cluster: Send + Sync {
 pub enum Rejection {
     /// The operations are invalid. The text says why.
     Invalid(String),
+    /// Rules would take requests that another owner protects.
+    Takeover {
+        /// The routes of these rules.
+        routes: Vec<Name>,
+        /// Says which requests they take.
+        reason: String,
+    },
     /// The config has a newer revision.
     Outdated,
     /// The cluster accepts no change now, because of a freeze, an unconfirmed change or a failure.

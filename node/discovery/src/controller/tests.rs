@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::{changes::WantedObjects, watcher::WatchState, *};
 use crate::api_server::Event;
 
-/// Refuses each change with an object whose name contains `bad`.
+/// Refuses each change with an object whose name contains `bad` or `taker`.
 struct FakeCluster {
     config: watch::Sender<Arc<Config>>,
     messages: Mutex<Vec<String>>,
@@ -60,6 +60,12 @@ impl Cluster for FakeCluster {
             }
             if ops.iter().any(|op| op.name().as_str().contains("bad")) {
                 return Err(Rejection::Invalid("it is bad".to_owned()));
+            }
+            let mut routes: Vec<Name> = ops.iter().map(Op::name).cloned().collect();
+            routes.retain(|name| name.as_str().contains("taker"));
+            if !routes.is_empty() {
+                let reason = "it takes /admin".to_owned();
+                return Err(Rejection::Takeover { routes, reason });
             }
             self.config
                 .send_replace(Arc::new(self.current().with_ops(&ops)));
@@ -178,6 +184,31 @@ async fn one_revision_has_all_differences_and_touches_no_other_object() {
         *cluster.messages.lock(),
         ["HTTPRoute shop/a, HTTPRoute shop/b, HTTPRoute shop/old"]
     );
+}
+
+#[tokio::test]
+async fn a_rule_that_takes_protected_requests_holds_back_the_other_rules_only_if_it_restricts() {
+    for (policies, served) in [
+        (json!([]), &["k8s.prod.a", "k8s.prod.b"][..]),
+        (json!(["keys"]), &["k8s.prod.b"]),
+    ] {
+        let mut objects = wanted(&["a", "b"]);
+        let mut taker = objects[&(Kind::Route, name("k8s.prod.a"))].clone();
+        let mut spec = route("a");
+        spec["policies"] = policies;
+        taker.doc = canonical(&spec);
+        objects.insert((Kind::Route, name("k8s.prod.a-taker")), taker);
+
+        let cluster = FakeCluster::new(&[]);
+        let mut proposer = Proposer::new(&cluster, name("prod"));
+        proposer
+            .propose(&cluster.current(), &objects)
+            .await
+            .unwrap();
+        assert_eq!(cluster.routes(), served);
+        let reasons = proposer.refused_routes(&objects);
+        assert!(reasons[&name("k8s.prod.a-taker")].contains("it takes /admin"));
+    }
 }
 
 #[tokio::test]

@@ -6,12 +6,15 @@ use gateway_check::Effects;
 use gateway_proxy::{CompiledConfig, Gateway, MatchedNames, RecentRequest};
 use model::{
     Config, Kind, Op, Revision, Visibility,
-    api::{LossKind, Unprotected},
+    api::{LossKind, Unprotected, WriteResult},
 };
 
-use super::warnings::{WARNINGS_MAX, routing_ops};
+use super::{
+    warnings::{WARNINGS_MAX, routing_ops},
+    write::read_intent,
+};
 use crate::{
-    admin::server::ApiError,
+    admin::server::{ApiError, Context},
     node::{Node, queries::GetRecentRequests},
 };
 
@@ -104,7 +107,39 @@ pub(super) async fn find_applied(
     )
 }
 
-/// Runs [`CompiledConfig::effects`] on a thread of its own.
+/// Adds to the result of a dry run what the write would have to confirm.
+pub(super) async fn add_confirmation(
+    node: &Node,
+    call: &Context,
+    config: &Config,
+    ops: &[Op],
+    prunes_all: bool,
+    planned: &mut WriteResult,
+) {
+    let intent = read_intent(call, prunes_all);
+    let Some(losses) = node
+        .preview_gate(&call.caller.visibility, config, ops, intent)
+        .await
+    else {
+        return;
+    };
+
+    // `unprotected` already describes the losses of routes.
+    let others = losses
+        .violations
+        .iter()
+        .filter(|loss| !loss.path.starts_with("routes."));
+    let mut warnings: Vec<String> = others.map(ToString::to_string).collect();
+    if losses.unprotect.is_empty() {
+        warnings.push(format!(
+            "only the platform can confirm this change: {losses}"
+        ));
+    }
+    planned.warnings.splice(..0, warnings);
+    planned.unprotect = losses.unprotect;
+}
+
+/// Runs [`gateway_check::effects`] on a thread of its own.
 async fn compute(
     compiled: Arc<CompiledConfig>,
     visibility: &Visibility,

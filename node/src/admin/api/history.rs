@@ -10,7 +10,7 @@ use model::{
         GuardChoice, HistoryReport, ListChanges, Revert, Rollback, UnconfirmedChange, UndoRequest,
         WaitFor, WriteResult,
     },
-    cluster::ClusterChange,
+    cluster::{ClusterChange, Role},
     config::Difference,
     event::{Event, Tool},
 };
@@ -443,6 +443,8 @@ async fn undo(
 
         let (counts, steps) =
             steps::compare(View::new(node, &call.caller, &past.config), &differences);
+        let unconfirmed = past.history.unconfirmed().map(|change| change.revision);
+        let reverts_unconfirmed = undo == Undo::Revert && unconfirmed == Some(revision);
         if dry_run {
             // The bounds of a team may have become narrower, and the preview must stay within them.
             let change = Change { base: current, ops };
@@ -451,14 +453,14 @@ async fn undo(
             let ops = change.ops;
 
             let mut warnings = block_warnings;
-            warnings.extend(warnings::losses_of_owners(&past.config, &ops));
+            warnings.extend(warnings::inherited_host_prefixes(&past.config, &ops));
             // The preview fails while only one other node serves a guarded change. Ignore that,
             // because every node must be able to revert such a change.
             let effects = super::effects::find(node, &call.caller.visibility, &past.config, &ops)
                 .await
                 .unwrap_or_default();
             warnings.extend(effects.warnings);
-            let planned = WriteResult {
+            let mut planned = WriteResult {
                 revision: current,
                 counts,
                 steps,
@@ -467,11 +469,20 @@ async fn undo(
                 unprotected: effects.unprotected,
                 ..WriteResult::default()
             };
+            if !reverts_unconfirmed {
+                super::effects::add_confirmation(
+                    node,
+                    &call,
+                    &past.config,
+                    &ops,
+                    false,
+                    &mut planned,
+                )
+                .await;
+            }
             return reply::json(&planned);
         }
 
-        let unconfirmed = past.history.unconfirmed().map(|change| change.revision);
-        let reverts_unconfirmed = undo == Undo::Revert && unconfirmed == Some(revision);
         let edit = Edit {
             ops,
             base: Some(requested_base.unwrap_or(current)),
@@ -492,7 +503,35 @@ async fn undo(
     }
 }
 
+/// Has `gwnode serve` apply the save that the gate has refused, and waits for the result.
+async fn confirm_save(node: &Node, call: &Context, unprotect: &str) -> Answer<Confirmed> {
+    if call.caller.role < Role::Admin {
+        return Err(ApiError::denied(
+            "a save has the rights of an admin, so only an admin can confirm it",
+        ));
+    }
+    let result = node.served.lock().confirm(unprotect);
+    let Some(result) = result else {
+        return Err(ApiError::from_code(
+            Code::Conflict,
+            "no save of `gwnode serve` waits for a confirmation. For other changes, add --unprotect \
+             to their command",
+        ));
+    };
+    match result.await {
+        Ok(Ok(revision)) => reply::json(&Confirmed { revision }),
+        Ok(Err(errors)) => Err(ApiError::invalid(errors.join("; "))),
+        Err(_) => Err(ApiError::from_code(
+            Code::Conflict,
+            "the files were saved again, so nothing was confirmed: read the node's log",
+        )),
+    }
+}
+
 async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed> {
+    if let Some(unprotect) = &call.common.unprotect {
+        return confirm_save(&node, &call, unprotect).await;
+    }
     objects::fetch_newest_config(&node, &call).await?;
     let cluster = &*node.cluster()?;
     let open = cluster.consensus.unconfirmed().map(|open| open.change);

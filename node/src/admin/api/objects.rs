@@ -416,7 +416,15 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
 
     if dry_run == Some(true) {
         let base = config.revision;
-        return preview(&node, &call, &config, Change { base, ops }, Vec::new()).await;
+        return preview(
+            &node,
+            &call,
+            &config,
+            Change { base, ops },
+            Vec::new(),
+            false,
+        )
+        .await;
     }
 
     let mut applied = write::change(&node, &call, ops, expect, None).await?;
@@ -432,6 +440,7 @@ async fn preview(
     config: &Config,
     change: Change,
     mut warnings: Vec<String>,
+    prunes_all: bool,
 ) -> Answer<WriteResult> {
     let mut violations =
         model::check::ownership(config, &change.ops, call.caller.visibility.owner());
@@ -449,7 +458,7 @@ async fn preview(
     ApiError::unless_empty(violations)?;
 
     let (counts, steps) = steps::describe(View::new(node, &call.caller, config), &change.ops);
-    warnings.extend(warnings::losses_of_owners(config, &change.ops));
+    warnings.extend(warnings::inherited_host_prefixes(config, &change.ops));
     // Only a warning, so that users can plan an edited copy of the config file that this node
     // serves before they save it.
     let overwritten = node.served.lock().find_overwritten(config, &change.ops);
@@ -459,7 +468,7 @@ async fn preview(
     let effects = effects::find(node, &call.caller.visibility, config, &change.ops).await?;
     warnings.extend(effects.warnings);
 
-    reply::json(&WriteResult {
+    let mut planned = WriteResult {
         revision: config.revision,
         counts,
         steps,
@@ -467,7 +476,9 @@ async fn preview(
         reroutes: effects.reroutes,
         unprotected: effects.unprotected,
         ..WriteResult::default()
-    })
+    };
+    effects::add_confirmation(node, call, config, &change.ops, prunes_all, &mut planned).await;
+    reply::json(&planned)
 }
 
 async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
@@ -494,6 +505,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
 
     let requested_base = write::if_match(&call.headers)?;
     let owner = call.caller.visibility.owner();
+    let prunes_all = request.prune && document.objects.is_empty();
     let mut retries = 0;
     loop {
         let config = config_to_plan(&node, &call, requested_base, request.dry_run).await?;
@@ -517,7 +529,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
                 };
                 check_base(cluster, &call, &condition).await?;
             }
-            return preview(&node, &call, &config, change, block_warnings).await;
+            return preview(&node, &call, &config, change, block_warnings, prunes_all).await;
         }
 
         let (counts, steps) = steps::describe(View::new(&node, &call.caller, &config), &change.ops);
@@ -528,6 +540,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
             ops: change.ops,
             base,
             keep: request.keep.clone(),
+            intent: write::read_intent(&call, prunes_all),
             ..Edit::default()
         };
         match write::submit(&node, &call, edit).await {

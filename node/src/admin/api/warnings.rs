@@ -1,10 +1,10 @@
 //! Warnings about changes that are accepted: objects that have no effect because of the settings of
-//! this node, routes and requests that other owners lose, consumers that stay blocked, and members
+//! this node, requests that other teams lose, consumers that stay blocked, and members
 //! that were not waited for.
 
 use model::{
-    Config, Kind, Name, Op, Registry, Route, TcpRoute, block, cluster::Cluster,
-    requirement::HostPrefix, tcp_route::PROXY_TLS, team::HostPrefixes,
+    Config, Kind, Op, Route, TcpRoute, block, cluster::Cluster, requirement::HostPrefix,
+    tcp_route::PROXY_TLS, team::HostPrefixes,
 };
 
 use crate::{node::Node, settings::Settings};
@@ -57,16 +57,9 @@ pub(super) fn keep_blocks(config: &Config, ops: &mut Vec<Op>) -> Vec<String> {
         .collect()
 }
 
-/// Returns the warnings about the routes and requests that these operations take from other owners.
-/// `before` is the config without the operations.
-pub(super) fn losses_of_owners(before: &Config, ops: &[Op]) -> Vec<String> {
-    let mut warnings = deleted_routes(before, ops);
-    warnings.extend(inherited_host_prefixes(before, ops));
-    warnings
-}
-
-/// Returns a warning for each host prefix of a team that another team gets.
-fn inherited_host_prefixes(before: &Config, ops: &[Op]) -> Vec<String> {
+/// Returns a warning for each host prefix of a team that another team gets. `before` is the config
+/// without the operations.
+pub(super) fn inherited_host_prefixes(before: &Config, ops: &[Op]) -> Vec<String> {
     let team_ops: Vec<Op> = ops
         .iter()
         .filter(|op| op.kind() == Kind::Team)
@@ -92,43 +85,6 @@ fn inherited_host_prefixes(before: &Config, ops: &[Op]) -> Vec<String> {
     }
     warnings.truncate(WARNINGS_MAX);
     warnings
-}
-
-/// Returns a warning for each Kubernetes controller that these operations turn off, if that deletes
-/// routes.
-fn deleted_routes(before: &Config, ops: &[Op]) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for name in ops.iter().filter_map(disabled_controller) {
-        let route_names = before.routes.keys().chain(before.tcp_routes.keys());
-        let count = route_names
-            .filter(|route| route.controller() == Some(name.as_str()))
-            .count();
-        let routes = match count {
-            0 => continue,
-            1 => "route".to_owned(),
-            _ => format!("{count} routes"),
-        };
-        warnings.push(format!(
-            "registry {name} loses gateway_api: this deletes the {routes} from Kubernetes. To keep \
-             the controller on, put gateway_api into the file that you apply"
-        ));
-    }
-    warnings
-}
-
-/// Returns the name of the registry that has no controller after this operation.
-fn disabled_controller(op: &Op) -> Option<&Name> {
-    if op.kind() != Kind::Registry {
-        return None;
-    }
-    match op {
-        Op::Put { name, doc, .. } => {
-            let registry: Registry = serde_json::from_slice(doc).ok()?;
-            registry.gateway_api.is_none().then_some(name)
-        }
-        Op::Delete { name, .. } => Some(name),
-        Op::SetCreated { .. } => None,
-    }
 }
 
 /// Returns a warning for each stopped member, even if it was stopped to scale the cluster in. It
@@ -281,50 +237,8 @@ mod tests {
         let teams = [team("pay", &["a.example/pay"]), team("web", &["a.example"])];
         let before = Config::default().with_ops(&teams);
 
-        let warnings = losses_of_owners(&before, &[team("pay", &[])]).concat();
+        let warnings = inherited_host_prefixes(&before, &[team("pay", &[])]).concat();
         assert!(warnings.contains("a.example/pay pass from team pay to team web"));
-        assert!(losses_of_owners(&before, &[team("web", &[])]).is_empty());
-    }
-
-    #[test]
-    fn turning_a_controller_off_is_warned_of() {
-        let name = |text: &str| Name::new(text).unwrap();
-        let put = |kind, text: &str, spec| Op::Put {
-            kind,
-            name: name(text),
-            doc: document::canonical(&spec),
-        };
-        let route = |text: &str| put(Kind::Route, text, json!({"respond": {"status": 200}}));
-        let on = put(
-            Kind::Registry,
-            "prod",
-            json!({"type": "kubernetes", "gateway_api": {}}),
-        );
-        let off = |text: &str| put(Kind::Registry, text, json!({"type": "kubernetes"}));
-        let existing = [
-            on.clone(),
-            route("k8s.prod.a"),
-            route("k8s.prod.b"),
-            route("k8s.east.a"),
-            route("a"),
-        ];
-        let before = Config::default().with_ops(&existing);
-        for op in [
-            off("prod"),
-            Op::Delete {
-                kind: Kind::Registry,
-                name: name("prod"),
-            },
-        ] {
-            let warnings = deleted_routes(&before, &[op]).concat();
-            assert!(
-                warnings.contains("this deletes the 2 routes from Kubernetes"),
-                "{warnings}"
-            );
-        }
-        assert_eq!(
-            deleted_routes(&before, &[on, off("west")]),
-            Vec::<String>::new()
-        );
+        assert!(inherited_host_prefixes(&before, &[team("web", &[])]).is_empty());
     }
 }

@@ -15,6 +15,7 @@ use model::{
     api::{CommonParameters, GuardChoice, WaitFor, WriteResult},
     cluster::Role,
     event::{self, Action},
+    gate::Intent,
     revocation::REVOCATION_WAIT,
 };
 use raft::{Edit, Error, Expect};
@@ -136,6 +137,25 @@ fn read_idempotency_key(call: &Context) -> Result<Option<String>, ApiError> {
     }))
 }
 
+/// Reads what the request confirms.
+pub(super) fn read_intent(call: &Context, prunes_all: bool) -> Intent {
+    let names = call
+        .common
+        .unprotect
+        .as_deref()
+        .unwrap_or_default()
+        .split(',');
+    Intent {
+        unprotect: names
+            .map(str::trim)
+            .filter(|name| !name.is_empty())
+            .map(str::to_owned)
+            .collect(),
+        has_team_token: call.caller.has_team_token,
+        prunes_all,
+    }
+}
+
 /// Reads the conditions of `If-Match` and `If-None-Match` (RFC 9110, section 13.1) for this object.
 pub(crate) fn read_preconditions(
     headers: &HeaderMap,
@@ -206,13 +226,22 @@ pub(crate) async fn write_served(
     node: &Arc<Node>,
     ops: Vec<Op>,
     base: Revision,
+    unprotect: Option<String>,
 ) -> Result<WriteResult, ApiError> {
-    write_as(node, "serve", SERVE_REQUEST, ops, base).await
+    write_as(node, "serve", SERVE_REQUEST, ops, base, unprotect).await
 }
 
 /// Makes the first revision of the config, and waits until it is installed.
 pub(crate) async fn write_initial(node: &Arc<Node>, ops: Vec<Op>) -> Result<WriteResult, ApiError> {
-    write_as(node, "init", "initial_config", ops, Revision::default()).await
+    write_as(
+        node,
+        "init",
+        "initial_config",
+        ops,
+        Revision::default(),
+        None,
+    )
+    .await
 }
 
 /// Makes a change for the node itself. The history shows `author` and `request`.
@@ -222,11 +251,13 @@ async fn write_as(
     request: &str,
     ops: Vec<Op>,
     base: Revision,
+    unprotect: Option<String>,
 ) -> Result<WriteResult, ApiError> {
     let call = Context {
         caller: Caller::new(author, Role::Admin),
         common: CommonParameters {
             wait: Some(WaitFor::All),
+            unprotect,
             ..CommonParameters::default()
         },
         headers: HeaderMap::new(),
@@ -327,6 +358,7 @@ async fn commit_and_wait(
         action: options.action(),
         confirm_within: options.confirm_within,
         guard: prepared.guard,
+        intent: read_intent(call, edit.intent.prunes_all),
         ..edit
     };
     let timeout = allowance.extend(options.timeout);
@@ -394,6 +426,7 @@ async fn commit(
     let what = name_objects(&edit.ops);
     let is_conditional = call.headers.contains_key(header::IF_MATCH) || !edit.expect.is_empty();
     let base = edit.base;
+    let unprotect = call.common.unprotect.as_deref();
 
     let (revision, changed) = match cluster.consensus.change(edit, timeout).await {
         Ok(Outcome::Applied(revision)) => (revision, true),
@@ -418,7 +451,7 @@ async fn commit(
         }
     };
 
-    tracing::info!(target: "audit", author, token_id, ?what, %revision, changed, "changed");
+    tracing::info!(target: "audit", author, token_id, ?what, unprotect, %revision, changed, "changed");
     Ok(Committed { revision, changed })
 }
 
@@ -451,7 +484,7 @@ fn name_objects(ops: &[Op]) -> Vec<String> {
 fn find_early_warnings(node: &Node, cluster: &ClusterHandle, ops: &[Op]) -> Vec<String> {
     let mut warnings = warnings::missing_listeners(&node.settings, ops);
     let before = cluster.consensus.config().borrow().clone();
-    warnings.extend(warnings::losses_of_owners(&before, ops));
+    warnings.extend(warnings::inherited_host_prefixes(&before, ops));
     warnings.extend(warnings::certificates(node, &before, ops));
     warnings
 }

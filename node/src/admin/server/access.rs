@@ -46,6 +46,7 @@ impl Credential {
             label: token.label.clone(),
             role: token.role,
             visibility: Visibility::new(token.team.clone()),
+            has_team_token: token.team.is_some(),
             token_id: id.to_owned(),
             upstream: token.upstream.clone(),
             credential: Some(self.clone()),
@@ -62,6 +63,8 @@ pub(crate) struct Caller {
     pub(crate) role: Role,
     /// The objects that the caller may see and change, by its token or the parameter `team`.
     pub(crate) visibility: Visibility,
+    /// True if the token itself is limited to a team.
+    pub(crate) has_team_token: bool,
     /// Empty if the caller has no credential.
     pub(crate) token_id: String,
     /// For the role registrar: the only upstream whose targets the caller may register.
@@ -77,6 +80,7 @@ impl Caller {
             label: label.to_owned(),
             role,
             visibility: Visibility::ALL,
+            has_team_token: false,
             token_id: String::new(),
             upstream: None,
             credential: None,

@@ -13,6 +13,7 @@ use model::{
     api::{Declaration, Problem},
     cluster::REJOIN_ADVICE,
     config::StoredObject,
+    gate::{self, Losses},
     suggest,
 };
 use policy::admin::Failure;
@@ -32,6 +33,8 @@ pub(crate) struct ApiError {
     code: String,
     detail: String,
     violations: Vec<Violation>,
+    /// The names that confirm a change which ends a protection.
+    unprotect: Vec<String>,
 }
 
 impl ApiError {
@@ -41,6 +44,7 @@ impl ApiError {
             code: code.to_owned(),
             detail: detail.into(),
             violations: Vec::new(),
+            unprotect: Vec::new(),
         }
     }
 
@@ -76,6 +80,34 @@ impl ApiError {
             violations,
             ..Self::new(StatusCode::UNPROCESSABLE_ENTITY, "invalid", detail)
         }
+    }
+
+    fn unprotected(
+        Losses {
+            violations,
+            unprotect,
+        }: Losses,
+    ) -> Self {
+        let advice = match gate::flag(&unprotect) {
+            Some(flag) => format!(
+                "To confirm it, add the query parameter unprotect={} or the option {flag}",
+                unprotect.join(",")
+            ),
+            None => {
+                "A team confirms only the loss of its own protections: ask the platform".to_owned()
+            }
+        };
+        let detail = format!("this change ends a protection, so nothing was changed. {advice}");
+        Self {
+            violations,
+            unprotect,
+            ..Self::new(StatusCode::UNPROCESSABLE_ENTITY, "unprotected", detail)
+        }
+    }
+
+    /// Returns the option of `gwctl` that confirms the refused change, if there is one.
+    pub(crate) fn confirming_flag(&self) -> Option<String> {
+        gate::flag(&self.unprotect)
     }
 
     /// Returns the violations, or the reason if the request was refused for something else.
@@ -168,6 +200,7 @@ impl ApiError {
             detail: self.detail,
             code: self.code,
             violations: self.violations,
+            unprotect: self.unprotect,
             request_id: request_id.to_owned(),
             more: Default::default(),
         };
@@ -194,6 +227,7 @@ impl From<raft::Error> for ApiError {
         let detail = error.to_string();
         match error {
             raft::Error::Invalid(violations) => Self::violations(violations),
+            raft::Error::Unprotected(losses) => Self::unprotected(losses),
             raft::Error::NoQuorum => {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, "no_quorum", detail)
             }

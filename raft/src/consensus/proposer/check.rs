@@ -208,6 +208,12 @@ impl ProjectedState<'_> {
 
         let (feature_level, config_after) = self.check_proposal(&job.proposal, levels)?;
         self.check_role(&job.proposal, &config_after)?;
+        // An overtaken edit has passed the gate, and revocations open nothing.
+        if let Proposal::Edit(edit) = &job.proposal
+            && !self.is_overtaken
+        {
+            catch_panic(|| edit.pass_gate(self.admission, &self.config, &config_after))??;
+        }
 
         if self.admits_node && feature_level.level > self.cluster.feature_level.level {
             // It is not known yet whether the new node supports a higher level.

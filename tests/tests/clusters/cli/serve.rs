@@ -382,3 +382,34 @@ fn a_folder_with_the_data_directory_is_refused() {
     assert_eq!(served.node.run_until_exit().code(), Some(1));
     served.wait_for_log("contains the data directory");
 }
+
+#[test]
+fn a_save_that_ends_a_protection_waits_for_one_confirmation() {
+    let protected = "version: 1
+upstreams: {u: {targets: [{address: '127.0.0.1:1'}]}}
+policies: {keys: {type: api-key}}
+routes: {admin: {policies: [keys], upstream: u}}
+";
+    let open = protected.replace("policies: [keys], ", "");
+    let served = Served::started(protected);
+    served
+        .gwctl
+        .fails("confirm --unprotect admin", 4, "no save");
+
+    for refusals in 1..=2 {
+        fs::write(&served.file, &open).unwrap();
+        until_true("the save is refused", || {
+            let log = served.node.log_text();
+            log.matches("run: gwctl confirm --unprotect admin").count() == refusals
+        });
+        served
+            .gwctl
+            .fails("confirm --unprotect keys2", 1, "--unprotect admin");
+        assert_eq!(served.status("/"), 401);
+
+        served.gwctl.must("confirm --unprotect admin");
+        assert_ne!(served.status("/"), 401);
+        fs::write(&served.file, protected).unwrap();
+        served.wait_for("/", 401);
+    }
+}

@@ -42,7 +42,8 @@ fn a_customer_changes_tiers_without_losing_access() {
     };
     let is_limited = || (0..20).map(|_| status()).find(|status| *status != 200) == Some(429);
 
-    let mut commands = example("gwctl consumer set").lines();
+    let blocking = example("gwctl consumer set small-shop --disabled").lines();
+    let mut commands = example("gwctl consumer set").lines().chain(blocking);
     let mut run_next = || {
         let command = commands.next().unwrap().split('#').next().unwrap();
         gwctl.must(&format!(

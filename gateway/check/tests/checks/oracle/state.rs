@@ -10,6 +10,7 @@ use gateway_routes::{CompiledConfig, paths::Unrouted};
 use http::{HeaderMap, HeaderValue};
 use model::route::Listener;
 
+use super::router;
 use super::world::{
     CERTIFICATE, CREDENTIAL, IMPOSSIBLE, Needs, PATHS, Request, Rule, WITHIN_LIMIT, World,
 };
@@ -17,8 +18,7 @@ use super::world::{
 pub(super) const HOST_PREFIXES_RESPECT_CASE: &str = "the host prefixes of teams respect case";
 pub(super) const SLASH_MATTERS: &str =
     "a route for just this spelling says that the last slash matters";
-pub(super) const PARENT_DIFFERS: &str =
-    "a limit for /a/.* leaves /a alone, and closing all directories closes no file";
+pub(super) const PARENT_DIFFERS: &str = "/a/.* leaves /a to another upstream, and so does a limit. Closing all directories closes no file";
 pub(super) const OUTRANKED: &str =
     "a route that loses its own spelling of a path has no claim to the others";
 pub(super) const OUTSIDE_HOST_PREFIXES: &str =
@@ -29,6 +29,7 @@ pub(super) const REDIRECTS_KEEP_SPELLING: &str =
     "a redirect often leads to another spelling of its own path";
 
 /// A config, and its compiled form.
+#[derive(Clone)]
 pub(super) struct State {
     pub(super) world: World,
     pub(super) compiled: CompiledConfig,
@@ -88,6 +89,12 @@ impl State {
         is_admitted && (matches(path) || matches(&toggle_slash(path)))
     }
 
+    /// Like [`Self::fits_any_spelling`], for a target that also ignores a suffix.
+    pub(super) fn fits_any_page(&self, rule: &Rule, request: Request<'_>) -> bool {
+        self.fits_any_spelling(rule, request)
+            || stem_of(request).is_some_and(|stem| self.fits_any_spelling(rule, stem))
+    }
+
     /// True if a path differs from the paths of `rule` by its last slash, and a route tells them apart.
     pub(super) fn has_route_for_slash(&self, rule: &Rule, request: Request<'_>) -> bool {
         let tells_apart = |other: &Rule| {
@@ -100,14 +107,21 @@ impl State {
             && others.any(|other| self.fits(other, request) && tells_apart(other))
     }
 
-    /// True if `rule` needs a further slash, and is not meant for a request that has `needs`.
-    pub(super) fn leaves_parent(&self, rule: &Rule, request: Request<'_>, needs: Needs) -> bool {
-        let only_limits = self.world.stated_needs(rule) & !needs == WITHIN_LIMIT
+    /// True if `rule` needs a further slash, and is not meant for a request that `winner` serves.
+    pub(super) fn leaves_parent(
+        &self,
+        rule: &Rule,
+        request: Request<'_>,
+        winner: Outcome<'_>,
+    ) -> bool {
+        let has_other_target = rule.status == 200 && rule.upstream != winner.rule.upstream;
+        let is_other_page = (self.world.stated_needs(rule) & !winner.needs == WITHIN_LIMIT
+            || has_other_target)
             && !rule.path.text.ends_with('/');
         let closes_directories = rule.status == 403 && rule.path.text.ends_with("{p}/");
         !request.path.ends_with('/')
             && !rule.path.any_case.is_match(request.path)
-            && (only_limits || closes_directories)
+            && (is_other_page || closes_directories)
     }
 
     /// True if the host prefixes of the teams give `rule` no path in its own spelling.
@@ -124,12 +138,9 @@ impl State {
         own.peek().is_some()
             && own.all(|path| {
                 let request = Request { path, ..request };
-                match self.send(request) {
-                    Ok(winner) => winner.rule.name != rule.name,
-                    // Two other routes dispute the path.
-                    Err(_) => with_head(request, |head| self.compiled.route(head))
-                        .is_some_and(|winner| winner.route.name.as_str() != rule.name),
-                }
+                let winner = router::route(&self.world, request, |_| true);
+                winner.is_some_and(|winner| winner.name != rule.name)
+                    || self.send(request).is_ok_and(|other| other.is_respelled)
             })
     }
 
@@ -159,7 +170,7 @@ impl State {
         if self.has_route_for_slash(rule, request) {
             return Some(SLASH_MATTERS);
         }
-        if self.leaves_parent(rule, request, winner.needs) {
+        if self.leaves_parent(rule, request, winner) {
             return Some(PARENT_DIFFERS);
         }
         if winner.is_respelled
@@ -221,6 +232,58 @@ impl State {
         }
         gaps
     }
+
+    /// Returns the routes that reach a page of a target without the required policy that another
+    /// request for this page needs. An example is given only if a rewrite is involved.
+    pub(super) fn bypasses<'s, 'r>(
+        &self,
+        sent: &[(Request<'r>, Outcome<'s>)],
+    ) -> BTreeMap<&'s str, Option<Request<'r>>> {
+        let mut by_page = BTreeMap::<_, Vec<_>>::new();
+        for &(request, outcome) in sent {
+            if outcome.reaches_target && !outcome.is_respelled && self.world.requirement.is_some() {
+                let page = (
+                    outcome.rule.upstream,
+                    outcome.rule.target_path(request.path),
+                );
+                by_page.entry(page).or_default().push((request, outcome));
+            }
+        }
+
+        let mut bypasses = BTreeMap::new();
+        for requests in by_page.values() {
+            for &(guarded_request, guarded) in requests {
+                let required = self.world.required_needs(guarded_request);
+                for &(request, open) in requests
+                    .iter()
+                    .filter(|(_, open)| required & !open.needs != 0)
+                {
+                    // Accepted: the docs name these as what the check leaves out.
+                    let rules = [guarded.rule, open.rule];
+                    let is_checked = rules.iter().any(|rule| rule.strips_prefix())
+                        && rules.iter().all(|rule| rule.path.kind != "regex")
+                        && request.method == guarded_request.method
+                        && [request, guarded_request]
+                            .iter()
+                            .all(|request| !request.path.contains('A'));
+                    let example: &mut Option<_> = bypasses.entry(&*open.rule.name).or_default();
+                    *example = example.or(is_checked.then_some(request));
+                }
+            }
+        }
+        bypasses
+    }
+}
+
+/// Returns the request without the suffix of its path, if it has one.
+pub(super) fn stem_of(request: Request<'_>) -> Option<Request<'_>> {
+    let last = request.path.trim_end_matches('/').strip_suffix(".css")?;
+    let stem = format!(
+        "{last}{}",
+        if request.path.ends_with('/') { "/" } else { "" }
+    );
+    let path = PATHS.iter().find(|path| **path == stem)?;
+    Some(Request { path, ..request })
 }
 
 fn with_head<T>(request: Request<'_>, action: impl FnOnce(&Head<'_>) -> T) -> T {

@@ -17,14 +17,19 @@ const STAFF: Needs = 8;
 const OFFICE: Needs = 16;
 pub(super) const WITHIN_LIMIT: Needs = 32;
 pub(super) const CERTIFICATE: Needs = 64;
+/// An IPv4 address.
+const IPV4: Needs = 256;
 /// No caller has this.
 pub(super) const IMPOSSIBLE: Needs = 128;
 
 /// Begins the names of the routes from the namespace of the team `pay`.
 const PAY_NAMESPACE: &str = "k8s.prod.pay.";
 
+/// Each change has this many numbers for the names of its new routes.
+const NUMBERS_PER_CHANGE: usize = 10;
+
 /// The kind and text of a path pattern, its simplest path, and the number of words that it names.
-const PATTERN_TEXTS: [(&str, &str, &str, usize); 27] = [
+const PATTERN_TEXTS: [(&str, &str, &str, usize); 30] = [
     ("prefix", "/", "/", 0),
     ("prefix", "/a", "/a", 1),
     ("prefix", "/b", "/b", 1),
@@ -36,6 +41,7 @@ const PATTERN_TEXTS: [(&str, &str, &str, usize); 27] = [
     ("exact", "/a/", "/a/", 1),
     ("exact", "/a/b", "/a/b", 2),
     ("exact", "/A/b", "/A/b", 2),
+    ("exact", "/a.css", "/a.css", 1),
     ("template", "/{p}", "/1", 0),
     ("template", "/{p...}", "/1", 0),
     ("template", "/a/{p}", "/a/x", 1),
@@ -52,6 +58,8 @@ const PATTERN_TEXTS: [(&str, &str, &str, usize); 27] = [
     ("regex", ".*/b/.*", "/x/b/x", 1),
     ("regex", "(?i)/b/a$", "/b/a", 2),
     ("regex", "/[a-z]+", "/x", 0),
+    ("regex", "/a/[^/]+/b", "/a/x/b", 2),
+    ("regex", "/([^/]+)/b", "/x/b", 1),
 ];
 
 static PATTERNS: LazyLock<Vec<Pattern>> =
@@ -60,7 +68,7 @@ static PATTERNS: LazyLock<Vec<Pattern>> =
 /// All paths over the alphabet.
 pub(super) static PATHS: LazyLock<Vec<String>> = LazyLock::new(|| {
     let segments = ["a", "b", "A", "x", "x.css"];
-    let mut paths = vec!["/".to_owned()];
+    let mut paths = Vec::from(["/", "/a.css", "/a/b.css"].map(str::to_owned));
     for first in segments {
         paths.extend(["", "/"].map(|end| format!("/{first}{end}")));
     }
@@ -114,6 +122,10 @@ impl Pattern {
         self.text.contains('A')
     }
 
+    pub(super) fn names_suffix(&self) -> bool {
+        self.kind == "exact" && self.text.contains('.')
+    }
+
     pub(super) fn has_all_paths(&self) -> bool {
         matches!((self.kind, self.text), ("prefix", "/") | (_, "/{p...}"))
     }
@@ -163,6 +175,11 @@ pub(super) struct Rule {
     policies: Vec<&'static str>,
     /// 200 if the route forwards.
     pub(super) status: u16,
+    pub(super) upstream: &'static str,
+    /// True if the route strips its prefix, in case it has one.
+    is_rewritten: bool,
+    /// The number of changes before the one that has added the route.
+    pub(super) born: usize,
 }
 
 impl Rule {
@@ -186,13 +203,16 @@ impl Rule {
             dice.maybe(&["office", "limit", "zip", "watch"]),
         ];
         Self {
-            name: format!("{owner}r{number}"),
+            name: format!("{owner}r{number:02}"),
             host: dice.maybe(&["a.t", "a.t", "b.t", "*.t"]),
             path: &PATTERNS[dice.below(patterns)],
             method: dice.maybe(&[None, Some("GET"), Some("POST")]).flatten(),
             needs_header: dice.below(12) == 0,
             policies: policies.into_iter().flatten().collect(),
             status: dice.pick(&[200, 200, 200, 200, 200, 200, 200, 403, 403, 302]),
+            upstream: dice.pick(&["u", "u", "u", "v"]),
+            is_rewritten: dice.below(6) == 0,
+            born: number / NUMBERS_PER_CHANGE,
         }
     }
 
@@ -206,12 +226,15 @@ impl Rule {
             "policies": self.policies,
         });
         match self.status {
-            200 => spec["upstream"] = json!("u"),
+            200 => spec["upstream"] = json!(self.upstream),
             302 => spec["redirect"] = json!({"host": "elsewhere"}),
             status if self.name.ends_with('1') => {
                 spec["upstreams"] = json!([{"respond": {"status": status}}]);
             }
             status => spec["respond"] = json!({"status": status}),
+        }
+        if self.strips_prefix() {
+            spec["request"] = json!({"path": {"prefix": "/"}});
         }
         if self.needs_header {
             spec["match"][0]["headers"] = json!({"x-h": {"present": true}});
@@ -228,6 +251,21 @@ impl Rule {
             });
         }
         spec
+    }
+
+    pub(super) fn strips_prefix(&self) -> bool {
+        self.is_rewritten && self.status == 200 && self.path.kind == "prefix"
+    }
+
+    /// Returns the path that the target gets.
+    pub(super) fn target_path<'p>(&self, path: &'p str) -> &'p str {
+        if !self.strips_prefix() {
+            return path;
+        }
+        match &path[self.path.text.trim_end_matches('/').len()..] {
+            "" => "/",
+            rest => rest,
+        }
     }
 
     /// Returns a team, `k8s`, or nothing for the platform.
@@ -320,6 +358,10 @@ pub(super) struct World {
     pub(super) pay_host_prefix: Option<&'static str>,
     /// True if the policy `staff` has no `allow`.
     is_staff_open: bool,
+    /// True if the policy `office` allows all addresses.
+    is_office_open: bool,
+    /// The number of changes that have led to this config.
+    changes: usize,
 }
 
 impl World {
@@ -340,11 +382,16 @@ impl World {
     /// Returns the config after one or two edits.
     pub(super) fn changed(&self, dice: &mut Dice) -> Self {
         let mut next = self.clone();
-        for number in 8..dice.pick(&[9, 9, 10]) {
+        next.changes += 1;
+        for number in (next.changes * NUMBERS_PER_CHANGE..).take(dice.pick(&[1, 1, 2])) {
             let new = Rule::generate(number, next.pay_host_prefix.is_some(), dice);
+            if next.rules.is_empty() {
+                next.rules.push(new);
+                continue;
+            }
             let index = dice.below(next.rules.len());
             let rule = &mut next.rules[index];
-            match dice.below(16) {
+            match dice.below(19) {
                 0 | 1 => rule.policies = new.policies,
                 2 => rule.path = new.path,
                 3 => rule.host = new.host,
@@ -359,6 +406,9 @@ impl World {
                 10 | 11 => {
                     next.rules.remove(index);
                 }
+                12 => next.is_office_open = true,
+                13 => rule.upstream = new.upstream,
+                14 => rule.is_rewritten = !rule.is_rewritten,
                 _ => next.rules.push(new),
             }
         }
@@ -387,11 +437,15 @@ impl World {
         if self.is_staff_open {
             policies["staff"] = policies["keys"].clone();
         }
+        if self.is_office_open {
+            policies["office"]["allow"] = json!(["0.0.0.0/0"]);
+        }
         let policies = policies.as_object().unwrap();
 
-        let upstream = json!({"targets": [{"address": "10.0.0.1:80"}]});
+        let upstream = |address| json!({"targets": [{"address": address}]});
         let mut ops = vec![
-            put(Kind::Upstream, "u", &upstream),
+            put(Kind::Upstream, "u", &upstream("10.0.0.1:80")),
+            put(Kind::Upstream, "v", &upstream("10.0.0.2:80")),
             put(Kind::Group, "staff", &json!({})),
         ];
         for (name, spec) in policies {
@@ -411,7 +465,8 @@ impl World {
             ops.push(put(Kind::Certificate, "partners", &spec));
         }
         if let Some(host_prefix) = self.pay_host_prefix {
-            let uses = json!({"policies": Vec::from_iter(policies.keys()), "upstreams": ["u"]});
+            let uses =
+                json!({"policies": Vec::from_iter(policies.keys()), "upstreams": ["u", "v"]});
             for (team, host_prefix) in [("web", "a.t"), ("pay", host_prefix)] {
                 let namespace = format!("prod/{team}");
                 let spec = json!({"owns": [host_prefix], "namespaces": [namespace], "uses": uses});
@@ -427,7 +482,8 @@ impl World {
             "keys" | "twin" | "staff" => KEY,
             "basic" => PASSWORD,
             "either" => CREDENTIAL,
-            "office" => OFFICE,
+            "office" if !self.is_office_open => OFFICE | IPV4,
+            "office" => IPV4,
             "limit" => WITHIN_LIMIT,
             _ => 0,
         }

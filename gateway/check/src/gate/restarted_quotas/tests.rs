@@ -1,12 +1,13 @@
-//! Tests of the warnings about quotas that start again.
+//! Tests of the refusals of quotas that start again.
 
 use gateway_routes::CompiledConfig;
-use model::{Config, Owner, document::Document};
+use model::{Config, Owner, document::Document, gate::Intent};
 use serde_json::{Value, json};
 
 use super::*;
+use crate::{Write, gate};
 
-/// Returns the warnings about quotas if the document `after` replaces `before`.
+/// Returns the losses if the document `after` replaces `before`.
 fn restarts(before: &Value, after: &Value, visibility: &Visibility) -> String {
     let apply = |config: &Config, document: &Value| {
         let document = Document::read(&document.to_string()).unwrap();
@@ -26,10 +27,19 @@ fn restarts(before: &Value, after: &Value, visibility: &Visibility) -> String {
         let compiled = CompiledConfig::new(policies_standard::standard())
             .install(served)
             .unwrap();
-        let mut warnings =
-            crate::effects(&compiled, visibility, &before, &after, &ops, &[]).warnings;
-        warnings.retain(|warning| warning.contains("starts again at 0"));
-        warnings.join("\n")
+        let write = Write {
+            before: &before,
+            after: &after,
+            ops: &ops,
+            sender: visibility.owner(),
+            intent: &Intent::default(),
+        };
+        let losses = gate(&compiled, write).err().unwrap_or_default();
+        let messages = losses
+            .violations
+            .into_iter()
+            .map(|violation| violation.message);
+        messages.collect::<Vec<_>>().join("\n")
     });
     assert_eq!(planned, applied);
     planned
@@ -53,7 +63,7 @@ fn document(route: &str, policy: &str, fields: &Value) -> Value {
 
 /// `expected` is the end of the only warning, or empty for no warning.
 #[track_caller]
-fn assert_warning(before: &Value, after: &Value, expected: &str) {
+fn assert_loss(before: &Value, after: &Value, expected: &str) {
     let found = restarts(before, after, &Visibility::ALL);
     let count = usize::from(!expected.is_empty());
     assert!(
@@ -63,7 +73,7 @@ fn assert_warning(before: &Value, after: &Value, expected: &str) {
 }
 
 #[test]
-fn an_edit_causes_a_warning_only_if_it_changes_the_counters() {
+fn an_edit_is_a_loss_only_if_it_changes_the_counters() {
     let month = json!({"requests": 5, "per": "month"});
     let day = json!({"requests": 5, "per": "day"});
     let zone = |zone: &str| json!({"limit": {"requests": 5, "per": "month", "time_zone": zone}});
@@ -133,12 +143,12 @@ fn an_edit_causes_a_warning_only_if_it_changes_the_counters() {
         ),
     ] {
         let [before, after] = [before, &after].map(|fields| document("api", "plan", fields));
-        assert_warning(&before, &after, expected);
+        assert_loss(&before, &after, expected);
     }
 }
 
 #[test]
-fn an_override_causes_a_warning_only_if_the_group_gets_other_counters() {
+fn an_override_is_a_loss_only_if_the_group_gets_other_counters() {
     let per = |per: &str| json!({"plan": {"limit": {"requests": 9, "per": per}}});
     let own = "for group gold, because the group gains or loses its own counters";
     for (by, before, after, expected) in [
@@ -171,34 +181,12 @@ fn an_override_causes_a_warning_only_if_the_group_gets_other_counters() {
             document["groups"] = json!({"gold": {"policies": overrides}});
             document
         });
-        assert_warning(&before, &after, expected);
+        assert_loss(&before, &after, expected);
     }
 }
 
 #[test]
-fn a_consumer_that_moves_causes_a_warning_only_if_it_gets_another_period() {
-    let per = |per: &str| json!({"policies": {"plan": {"limit": {"requests": 9, "per": per}}}});
-    let daily = "for consumer acme, because it counts requests per day (UTC) instead of requests \
-                 per month (UTC)";
-    for (before, after, expected) in [
-        (json!([]), json!(["trial"]), daily),
-        (json!(["gold", "trial"]), json!(["trial", "gold"]), daily),
-        (json!(["trial"]), json!([]), "of requests per day (UTC)"),
-        (json!([]), json!(["gold"]), ""),
-        (json!(["gold"]), json!(["gold", "trial"]), ""),
-    ] {
-        let [before, after] = [before, after].map(|groups| {
-            let mut document = document("api", "plan", &json!({}));
-            document["groups"] = json!({"gold": per("month"), "trial": per("day")});
-            document["consumers"] = json!({"acme": {"groups": groups}});
-            document
-        });
-        assert_warning(&before, &after, expected);
-    }
-}
-
-#[test]
-fn a_rename_causes_a_warning_only_if_the_counters_have_the_name() {
+fn a_rename_is_a_loss_only_if_the_counters_have_the_name() {
     for (by, route, policy, expected) in [
         (
             "consumer",
@@ -222,16 +210,16 @@ fn a_rename_causes_a_warning_only_if_the_counters_have_the_name() {
     ] {
         let fields = json!({"by": by});
         let before = document("api", "plan", &fields);
-        assert_warning(&before, &document(route, policy, &fields), expected);
+        assert_loss(&before, &document(route, policy, &fields), expected);
     }
 }
 
 #[test]
-fn a_new_or_deleted_quota_causes_no_warning() {
+fn a_new_or_deleted_quota_is_no_loss() {
     let with = document("api", "plan", &json!({}));
     let without = json!({"version": 1, "routes": {"api": {"respond": {"status": 200}}}});
-    assert_warning(&with, &without, "");
-    assert_warning(&without, &with, "");
+    assert_loss(&with, &without, "");
+    assert_loss(&without, &with, "");
 }
 
 #[test]

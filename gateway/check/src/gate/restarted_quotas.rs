@@ -1,4 +1,4 @@
-//! Warns if a change makes a quota start again at 0. A quota is any policy that declares
+//! Finds the quotas that a change makes start again at 0. A quota is any policy that declares
 //! [`StoredCounts`].
 
 use std::{
@@ -12,27 +12,29 @@ use policy::StoredCounts;
 
 use crate::affected::Affected;
 
-/// Returns a warning for each quota that loses its counts, without the names of hidden objects.
-/// `old` and `new` are the config without and with `ops`.
-pub(crate) fn warnings(
+/// A quota that loses its counts, and a sentence about that without the names of hidden objects.
+pub(super) type Restart = (Name, String);
+
+/// Returns the quotas that lose their counts. `old` and `new` are the config without and with
+/// `ops`. A consumer that moves to a group with other limits has a new plan, which is no restart.
+pub(super) fn find(
     old: &Affected<'_>,
     new: &Affected<'_>,
     ops: &[Op],
     visibility: &Visibility,
-) -> Vec<String> {
-    let mut warnings = edited_quotas(old, new, ops, visibility);
-    warnings.extend(moved_consumers(old, new, ops, visibility));
-    warnings.extend(replaced_quotas(old, new, visibility));
-    warnings
+) -> Vec<Restart> {
+    let mut restarts = edited_quotas(old, new, ops, visibility);
+    restarts.extend(replaced_quotas(old, new, visibility));
+    restarts
 }
 
-/// Returns the warnings about quotas that keep their name.
+/// Returns the restarts of quotas that keep their name.
 fn edited_quotas(
     old: &Affected<'_>,
     new: &Affected<'_>,
     ops: &[Op],
     visibility: &Visibility,
-) -> Vec<String> {
+) -> Vec<Restart> {
     let configs = [old.kinds.config, new.kinds.config];
     let changed = |kind: Kind| ops.iter().filter(move |op| op.kind() == kind).map(Op::name);
     let mut names: BTreeSet<&Name> = changed(Kind::Policy).collect();
@@ -41,14 +43,15 @@ fn edited_quotas(
         names.extend(groups.flat_map(|group| group.spec.policies.keys()));
     }
 
-    let mut warnings = Vec::new();
+    let mut restarts = Vec::new();
     for name in names {
         if new.policy(name).is_none() || stored_counts(old, name, None).is_none() {
             continue;
         }
         let shown = visible_name(name, visibility);
         if let Some(reason) = restart_reason(old, new, name, None) {
-            warnings.push(format!("quota {shown} starts again at 0, because {reason}"));
+            let sentence = format!("quota {shown} starts again at 0, because {reason}");
+            restarts.push((name.clone(), sentence));
             continue;
         }
 
@@ -61,13 +64,13 @@ fn edited_quotas(
         for group in groups {
             if let Some(reason) = restart_reason(old, new, name, Some(group)) {
                 let group = visible_name(group, visibility);
-                warnings.push(format!(
-                    "quota {shown} starts again at 0 for group {group}, because {reason}"
-                ));
+                let sentence =
+                    format!("quota {shown} starts again at 0 for group {group}, because {reason}");
+                restarts.push((name.clone(), sentence));
             }
         }
     }
-    warnings
+    restarts
 }
 
 /// Returns why the members of `group`, or callers without a group, lose their counts of a policy.
@@ -99,74 +102,12 @@ fn difference(before: &StoredCounts, after: &StoredCounts) -> Option<String> {
     Some(format!("it counts {added} instead of {lost}"))
 }
 
-/// Returns the warnings about consumers whose new groups have other limits in a quota.
-fn moved_consumers(
+/// Returns the restarts on routes that get another quota, or that are counted by another name.
+fn replaced_quotas(
     old: &Affected<'_>,
     new: &Affected<'_>,
-    ops: &[Op],
     visibility: &Visibility,
-) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for name in ops
-        .iter()
-        .filter(|op| op.kind() == Kind::Consumer)
-        .map(Op::name)
-    {
-        let Some(before) = old.kinds.config.consumers.get(name) else {
-            continue;
-        };
-        let Some(after) = new.kinds.config.consumers.get(name) else {
-            continue;
-        };
-
-        let before = overriding_groups(old, &before.spec.groups);
-        let after = overriding_groups(new, &after.spec.groups);
-        for policy in BTreeSet::from_iter(before.keys().chain(after.keys())) {
-            let groups = [&before, &after].map(|groups| groups.get(policy).copied());
-            if let Some(reason) = move_reason(old, new, policy, groups) {
-                let [policy, name] = [policy, name].map(|name| visible_name(name, visibility));
-                warnings.push(format!(
-                    "quota {policy} starts again at 0 for consumer {name}, because {reason}"
-                ));
-            }
-        }
-    }
-    warnings
-}
-
-/// Returns for each policy the first of these groups that overrides it.
-fn overriding_groups<'c>(
-    affected: &Affected<'c>,
-    groups: &'c [Name],
-) -> BTreeMap<&'c Name, &'c Name> {
-    let mut by_policy = BTreeMap::new();
-    for name in groups {
-        let group = affected.kinds.config.groups.get(name);
-        for policy in group.iter().flat_map(|group| group.spec.policies.keys()) {
-            by_policy.entry(policy).or_insert(name);
-        }
-    }
-    by_policy
-}
-
-/// Returns why a consumer loses its counts of a policy if it moves between these groups.
-fn move_reason(
-    old: &Affected<'_>,
-    new: &Affected<'_>,
-    policy: &Name,
-    [from, to]: [Option<&Name>; 2],
-) -> Option<String> {
-    let before = stored_counts(old, policy, from)?;
-    let after = stored_counts(new, policy, to)?;
-    // Counters that a group shares were never the consumer's.
-    if from == to || before.group != after.group {
-        return None;
-    }
-    difference(&before, &after)
-}
-
-/// Returns the warnings about routes that get another quota, or that are counted by another name.
-fn replaced_quotas(old: &Affected<'_>, new: &Affected<'_>, visibility: &Visibility) -> Vec<String> {
+) -> Vec<Restart> {
     let added_routes: Vec<(&Name, &Route)> = new
         .routes
         .iter()
@@ -175,7 +116,7 @@ fn replaced_quotas(old: &Affected<'_>, new: &Affected<'_>, visibility: &Visibili
         .collect();
 
     // One route is enough as an example for each quota.
-    let mut warnings = BTreeMap::new();
+    let mut restarts = BTreeMap::new();
     for &(name, entry) in &old.routes {
         let route = &*entry.spec;
         let before = quotas_of_route(old, name, route);
@@ -209,12 +150,12 @@ fn replaced_quotas(old: &Affected<'_>, new: &Affected<'_>, visibility: &Visibili
                 _ => continue,
             };
             let [shown, shown_route] = [quota, new_name].map(|name| visible_name(name, visibility));
-            warnings.entry(quota.clone()).or_insert_with(|| {
+            restarts.entry(quota.clone()).or_insert_with(|| {
                 format!("quota {shown} starts again at 0 on route {shown_route}, because {reason}")
             });
         }
     }
-    warnings.into_values().collect()
+    restarts.into_iter().collect()
 }
 
 fn quotas_of_route(

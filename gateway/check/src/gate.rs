@@ -1,0 +1,327 @@
+//! The gate: refuses a change that ends a protection, unless its sender names what is lost
+//! (docs/design/config.md#the-gate). The leader calls it for each write, with the config that the
+//! write is committed on.
+
+mod restarted_quotas;
+
+use std::collections::BTreeSet;
+
+use base::clock::Timestamp;
+use gateway_routes::{CompiledConfig, teams::visible_name};
+use model::{
+    Config, Kind, Name, Op, Owner, Violation, Visibility,
+    api::{LossCause, LossKind, Unprotected},
+    gate::{ALL_OBJECTS, GATEWAY_API, Intent, Losses, UNCHECKED},
+};
+use policy::Stage;
+
+use crate::protection::{
+    self,
+    gate_rules::GateRules,
+    losses::{self, View},
+    replacements::replaces,
+};
+
+/// The maximum number of losses that a refusal describes. Its flag covers the others too.
+const SENTENCES_MAX: usize = 20;
+/// If more routes lose a policy or mTLS, the flag names the policy or the certificate.
+const NAMED_ROUTES_MAX: usize = 5;
+/// A search reports a limited number of losses, so confirming them can bring up others. The flag
+/// is complete unless that happens more often than this.
+const ROUNDS_MAX: usize = 10;
+
+/// A valid change, and its sender.
+#[derive(Clone, Copy)]
+pub struct Write<'w> {
+    /// The config without the change.
+    pub before: &'w Config,
+    /// The config with the change.
+    pub after: &'w Config,
+    /// The operations of the change.
+    pub ops: &'w [Op],
+    /// The owner for which the sender acts.
+    pub sender: Owner<'w>,
+    /// What the sender has confirmed.
+    pub intent: &'w Intent,
+}
+
+/// One reason to refuse a change.
+struct Loss {
+    violation: Violation,
+    /// The values of `--unprotect` that confirm it. `None` if the sender may not.
+    names: Option<Vec<String>>,
+}
+
+/// Judges a write. `installed` is any recent compiled config, whose unchanged parts are reused.
+///
+/// # Errors
+/// The losses that the sender has not confirmed, without the names of objects that it can't see.
+pub fn gate(installed: &CompiledConfig, write: Write<'_>) -> Result<(), Losses> {
+    let mut intent = write.intent.clone();
+    let mut violations = Vec::new();
+    let mut may_confirm = true;
+    let versions = needs_search(installed, write)
+        .then(|| [write.before, write.after].map(|config| installed.with_routes_of(config)));
+
+    for _ in 0..ROUNDS_MAX {
+        let write = Write {
+            intent: &intent,
+            ..write
+        };
+        let mut losses = find_deletions(write);
+        if let Some([old, new]) = &versions {
+            losses.extend(search([old, new], write));
+        }
+        if losses.is_empty() {
+            break;
+        }
+        for Loss { violation, names } in losses {
+            violations.push(violation);
+            may_confirm &= names.is_some();
+            intent.unprotect.extend(names.into_iter().flatten());
+        }
+        if !may_confirm {
+            intent.unprotect.clear();
+            break;
+        }
+    }
+
+    if violations.is_empty() {
+        return Ok(());
+    }
+    violations.dedup();
+    // A controller needs all paths, to leave out these rules.
+    if !write.sender.is_controller() {
+        violations.truncate(SENTENCES_MAX);
+    }
+    Err(Losses {
+        violations,
+        unprotect: intent.unprotect.into_iter().collect(),
+    })
+}
+
+/// True if the operations can't open anything.
+pub(crate) fn only_revokes_access(compiled: &CompiledConfig, before: &Config, ops: &[Op]) -> bool {
+    // At the epoch no revocation has expired, so deleting one never counts.
+    ops.iter()
+        .all(|op| before.only_revokes_access(op, &compiled.catalog, Timestamp::EPOCH))
+}
+
+fn needs_search(installed: &CompiledConfig, write: Write<'_>) -> bool {
+    const KINDS: [Kind; 9] = [
+        Kind::Route,
+        Kind::TcpRoute,
+        Kind::Upstream,
+        Kind::Policy,
+        Kind::Group,
+        Kind::Schema,
+        Kind::Requirement,
+        Kind::Certificate,
+        Kind::Team,
+    ];
+    write.ops.iter().any(|op| KINDS.contains(&op.kind()))
+        && !only_revokes_access(installed, write.before, write.ops)
+}
+
+/// Returns the unconfirmed deletions of all objects, and of the routes of a controller.
+fn find_deletions(
+    Write {
+        before,
+        after,
+        ops,
+        intent,
+        ..
+    }: Write<'_>,
+) -> Vec<Loss> {
+    let mut losses = Vec::new();
+    let mut add = |name: &str, path: String, message: String| {
+        if !intent.unprotect.contains(name) {
+            losses.push(Loss {
+                violation: Violation { path, message },
+                names: Some(vec![name.to_owned()]),
+            });
+        }
+    };
+
+    let is_deleted = |op: &&Op| matches!(op, Op::Delete { .. }) && op.kind().is_in_documents();
+    if intent.prunes_all
+        && let count @ 1.. = ops.iter().filter(is_deleted).count()
+    {
+        let message = format!("the document has no objects, so the prune deletes all {count}");
+        add(ALL_OBJECTS, String::new(), message);
+    }
+
+    for name in ops
+        .iter()
+        .filter(|op| op.kind() == Kind::Registry)
+        .map(Op::name)
+    {
+        let has_controller = |config: &Config| {
+            let entry = config.registries.get(name);
+            entry.is_some_and(|entry| entry.spec.gateway_api.is_some())
+        };
+        if !has_controller(before) || has_controller(after) {
+            continue;
+        }
+        let routes = before.routes.keys().chain(before.tcp_routes.keys());
+        let routes = match routes
+            .filter(|route| route.controller() == Some(name.as_str()))
+            .count()
+        {
+            0 => continue,
+            1 => "route".to_owned(),
+            count => format!("{count} routes"),
+        };
+        let message = format!(
+            "loses gateway_api, which deletes the {routes} from Kubernetes. To keep the controller \
+             on, put gateway_api into the file that you apply"
+        );
+        add(GATEWAY_API, format!("registries.{name}"), message);
+    }
+    losses
+}
+
+/// Returns the unconfirmed losses of requests, and the quotas that start again.
+fn search(versions: [&CompiledConfig; 2], write: Write<'_>) -> Vec<Loss> {
+    let Write {
+        ops,
+        sender,
+        intent,
+        ..
+    } = write;
+    let rules = GateRules::new(versions, ops, sender, intent);
+    let visibility = sender.visibility();
+
+    let [old, new] = views(versions, ops, &rules);
+    let mut losses = Vec::new();
+    // Which quota a rule from Kubernetes has is the choice of its namespace.
+    let restarts = restarted_quotas::find(&old.affected, &new.affected, ops, &visibility);
+    for (quota, message) in restarts.into_iter().filter(|_| !sender.is_controller()) {
+        let may_confirm = rules.may_confirm(&quota);
+        if !(may_confirm && rules.is_named(&quota)) {
+            let path = format!("policies.{}", visible_name(&quota, &visibility));
+            let names = may_confirm.then(|| vec![quota.to_string()]);
+            losses.push(Loss {
+                violation: Violation { path, message },
+                names,
+            });
+        }
+    }
+
+    let has_protections = [&old, &new].iter().any(|view| {
+        let compiled = view.compiled;
+        compiled.router.protects_paths()
+            || !compiled.config.requirements.is_empty()
+            || view.mtls.is_some()
+    });
+    if !has_protections {
+        return losses;
+    }
+    let mut ops = ops.to_vec();
+    ops.retain(|op| op.kind() != Kind::Group && !is_harmless_edit([&old, &new], op));
+    let [old, new] = views(versions, &ops, &rules);
+    let mut found = protection::compare(&old, &new, &ops).losses;
+    if intent.unprotect.contains(UNCHECKED) {
+        found.retain(|loss| loss.kind != LossKind::Unknown);
+    }
+
+    let routes: BTreeSet<&Name> = found.iter().map(|loss| &loss.from).collect();
+    let names_routes = routes.len() <= NAMED_ROUTES_MAX;
+    for loss in &found {
+        let names =
+            confirming_names(loss, &rules, names_routes).filter(|_| !sender.is_controller());
+        losses.push(Loss {
+            violation: describe(loss.clone(), sender, &visibility),
+            names,
+        });
+    }
+    losses
+}
+
+fn views<'v>(
+    versions: [&'v CompiledConfig; 2],
+    ops: &[Op],
+    rules: &'v GateRules<'v>,
+) -> [View<'v>; 2] {
+    let [old, mut new] = versions.map(|compiled| View {
+        rules: Some(rules),
+        ..View::new(compiled, ops)
+    });
+    new.affected = new
+        .affected
+        .with_routes_moved_by_teams(&old.compiled.config);
+    [old, new]
+}
+
+/// True for the edit of a policy that neither gains nor loses a protection, such as a new number in
+/// a limit, or a new entry in `allow`. Its routes need no search.
+fn is_harmless_edit([old, new]: [&View<'_>; 2], op: &Op) -> bool {
+    let (kind, name) = op.target();
+    let stages = [old, new].map(|view| view.affected.kinds.enforcing_stage(name));
+    kind == Kind::Policy
+        // These can offer operations at further addresses.
+        && stages[1] != Some(Stage::Transform)
+        && stages[0] == stages[1]
+        && replaces(new, name, old, name)
+}
+
+/// Returns the values of `--unprotect` for a loss, or `None` if the sender may not confirm it.
+fn confirming_names(
+    loss: &Unprotected,
+    rules: &GateRules<'_>,
+    names_routes: bool,
+) -> Option<Vec<String>> {
+    let protections: Vec<&Name> = match loss.kind {
+        LossKind::Unknown => return Some(vec![UNCHECKED.to_owned()]),
+        LossKind::Policy => loss.policies.iter().collect(),
+        LossKind::Refusal => loss.policies.iter().chain([&loss.from]).collect(),
+        LossKind::Mtls => loss.certificate.iter().collect(),
+    };
+    if !protections.iter().all(|name| rules.may_confirm(name)) {
+        return None;
+    }
+    // For a bypass, the guarded route is only an example.
+    if names_routes && loss.cause != LossCause::Bypass {
+        return Some(vec![loss.from.to_string()]);
+    }
+    Some(protections.iter().map(ToString::to_string).collect())
+}
+
+/// Describes a loss with an example request. Its path is the route that loses the protection, or
+/// for a controller the rule that takes the requests.
+fn describe(loss: Unprotected, sender: Owner<'_>, visibility: &Visibility) -> Violation {
+    let Some(loss) = losses::visible(loss, visibility) else {
+        let message = "requests of another owner would lose a protection".to_owned();
+        return Violation {
+            path: "routes".to_owned(),
+            message,
+        };
+    };
+
+    let message = if loss.cause == LossCause::Change {
+        let policies: Vec<&str> = loss.policies.iter().map(Name::as_str).collect();
+        let protection = match loss.kind {
+            LossKind::Mtls => "mTLS".to_owned(),
+            LossKind::Policy => format!("policy {}", policies.join(" and policy ")),
+            _ => "the fixed refusal".to_owned(),
+        };
+        let request = loss.examples.first().map_or("a request", String::as_str);
+        let Unprotected { from, to, .. } = &loss;
+        if from == to {
+            format!("{request} would lose the protection of {protection}")
+        } else {
+            format!("{request} would go to route {to}, without {protection} of route {from}")
+        }
+    } else {
+        loss.warning()
+    };
+    let route = if sender.is_controller() {
+        &loss.to
+    } else {
+        &loss.from
+    };
+    Violation {
+        path: format!("routes.{route}"),
+        message,
+    }
+}
