@@ -6,7 +6,7 @@ import { fixedRange, ownTeam } from "./state.js";
 /** @import * as Api from "./types.d.ts" */
 
 /** @typedef {Record<string, string | number | boolean | null | undefined>} Query */
-/** @typedef {{message?: string, confirm_within?: string, guard?: string, one_node_first?: boolean, base?: number}} WriteOptions `base` is the revision that the user has seen. */
+/** @typedef {{message?: string, confirm_within?: string, guard?: string, one_node_first?: boolean, unprotect?: string, base?: number}} WriteOptions `base` is the revision that the user has seen. */
 
 /** The last answers with an ETag, by their addresses. @type {Map<string, {tag: string, answer: unknown}>} */
 const cached = new Map();
@@ -34,11 +34,13 @@ export class Failure extends Error {
    * @param {string} message
    * @param {number} status
    * @param {{path: string, message: string}[]} violations
+   * @param {string[]} unprotect the names that confirm a refused loss of protection, if the user may confirm it
    */
-  constructor(message, status = 0, violations = []) {
+  constructor(message, status = 0, violations = [], unprotect = []) {
     super(message);
     this.status = status;
     this.violations = violations;
+    this.unprotect = unprotect;
   }
 }
 
@@ -77,7 +79,7 @@ async function request(method, path, { query = {}, body, headers = {} } = {}) {
   const answer = response.headers.get("content-type")?.includes("json") ? JSON.parse(text) : undefined;
   if (!response.ok) {
     const reason = answer?.detail ?? (text || `The node has answered with ${response.status}.`);
-    throw new Failure(reason, response.status, answer?.violations);
+    throw new Failure(reason, response.status, answer?.violations, answer?.unprotect);
   }
   for (const node of answer?.silent ?? []) silentNodes.add(node);
   const tag = response.headers.get("etag");

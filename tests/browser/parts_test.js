@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { headline } from "../../node/console/pages/overview.js";
 import { withCode } from "../../node/console/parts/blocks.js";
+import { describeLoss } from "../../node/console/parts/change.js";
 import { ceiling, marks, paths, steps, ticks } from "../../node/console/parts/chart.js";
 import { compare, shorten } from "../../node/console/parts/diff.js";
 import { count, gwctl, relative } from "../../node/console/parts/format.js";
@@ -202,6 +203,13 @@ Deno.test("the command of a form changes the same labels", () => {
   });
   assert.equal(parseLabels("").labels, undefined);
   assert.throws(() => parseLabels("a"));
+});
+
+Deno.test("a loss names its policies or its certificate", () => {
+  assert.equal(describeLoss({ kind: "policy", policies: ["keys", "office"] }), "loses keys, office");
+  const mtls = { kind: "mtls", policies: [] };
+  assert.equal(describeLoss({ ...mtls, certificate: "partners" }), "loses mTLS (certificate partners)");
+  assert.equal(describeLoss(mtls), "loses mTLS");
 });
 
 Deno.test("URLs become an upstream", () => {

@@ -12,12 +12,14 @@ import { percent, quote, sentence } from "./format.js";
 
 /**
  * A change that has not been made yet. `base` is the revision for which `steps` are true: if it is no longer
- * the newest one, the node refuses the change. `next` is the page to open afterwards.
+ * the newest one, the node refuses the change. `next` is the page to open afterwards. `unprotect` has the
+ * names that the user must confirm, because the change ends their protection.
  * @typedef {{
  *   steps: Api.ObjectChange[],
  *   counts?: Api.Counts,
  *   reroutes?: Api.WriteResult["reroutes"],
  *   unprotected?: Api.WriteResult["unprotected"],
+ *   unprotect?: Api.WriteResult["unprotect"],
  *   warnings?: Api.WriteResult["warnings"],
  *   base?: number,
  *   command: string,
@@ -126,7 +128,9 @@ export class Dialog {
   /** @param {HTMLElement} content */
   show(content) {
     this.body.replaceChildren(content);
-    /** @type {HTMLElement | null} */ (content.querySelector("input:not([readonly]), textarea, select") ??
+    // With the focus on the confirmation, a space in a message that is typed blindly would end a protection.
+    const fields = "input:not([readonly], [name=unprotect]), textarea, select";
+    /** @type {HTMLElement | null} */ (content.querySelector(fields) ??
       content.querySelector(".primary, .examples button, .buttons button"))?.focus();
   }
 
@@ -233,11 +237,49 @@ function guardFields() {
   ];
 }
 
-/** @param {Api.Unprotected["kind"]} kind @param {string[]} policies */
-function describeLoss(kind, policies) {
+/** @param {Api.Unprotected} loss */
+export function describeLoss({ kind, policies, certificate }) {
   if (kind === "unknown") return "is too complex to check";
   if (kind === "refusal") return "loses a fixed refusal";
-  return `loses ${kind === "mtls" ? "mTLS" : policies.join(", ")}`;
+  if (kind === "mtls") return certificate ? `loses mTLS (certificate ${certificate})` : "loses mTLS";
+  return `loses ${policies.join(", ")}`;
+}
+
+/** @param {Api.Unprotected} loss */
+function lossNotice(loss) {
+  const { from, to, share, examples } = loss;
+  return notice(
+    "warn",
+    `Requests would lose a protection: ${from} → ${to} ${describeLoss(loss)}. `,
+    share > 0 ? `They are ${percent(share)} of recent requests:` : "For example:",
+    h("ul", {}, examples.map((request) => h("li", {}, h("code", {}, request)))),
+  );
+}
+
+/** Asks whether a change may end protections. A form has the value `unprotect` only if the user agrees. */
+class LossQuestion {
+  /** Why the node has refused the write. */
+  refusal = h("div", { role: "alert" });
+  confirmation = h("div", { class: "confirmation" });
+  /** The value of `--unprotect` that the change needs. Empty if it needs none. */
+  names = "";
+
+  /** Replaces the question, so an earlier answer no longer counts. @param {string[]} names */
+  ask(names) {
+    this.names = names.join(",");
+    const label = `End ${names.length === 1 ? "this protection" : "these protections"}: ${names.join(", ")}`;
+    this.confirmation.replaceChildren(
+      checkbox(label, { name: "unprotect", value: this.names, required: true }),
+    );
+  }
+
+  /** Shows a loss that the plan did not have, and asks about it. @param {api.Failure} failure */
+  askAfterRefusal(failure) {
+    this.refusal.replaceChildren(describe(failure));
+    this.ask(failure.unprotect);
+    this.confirmation.scrollIntoView({ block: "nearest" });
+    this.refusal.scrollIntoView({ block: "nearest" });
+  }
 }
 
 /** @param {Dialog} dialog @param {Plan} plan @param {HTMLElement} back */
@@ -257,8 +299,11 @@ function review(dialog, plan, back) {
     confirm_within: textOf(data, "within"),
     guard: textOf(data, "guard"),
     one_node_first: data.has("one_node_first"),
+    unprotect: textOf(data, "unprotect"),
   });
-  const command = h("div", {}, copyable(plan.command));
+  const question = new LossQuestion();
+  if (plan.unprotect?.length) question.ask(plan.unprotect);
+  const command = h("div");
   const times = [["", "No"], ["1m", "After 1 minute"], ["5m", "After 5 minutes"], [
     "15m",
     "After 15 minutes",
@@ -267,14 +312,9 @@ function review(dialog, plan, back) {
     plan.warning && notice("warn", plan.warning),
     diff(plan.steps, plan.counts),
     plan.warnings?.map((warning) => notice("warn", sentence(warning))),
-    plan.unprotected?.map(({ from, to, kind, policies, share, examples }) =>
-      notice(
-        "warn",
-        `Requests would lose a protection: ${from} → ${to} ${describeLoss(kind, policies)}. `,
-        share > 0 ? `They are ${percent(share)} of recent requests:` : "For example:",
-        h("ul", {}, examples.map((request) => h("li", {}, h("code", {}, request)))),
-      )
-    ),
+    plan.unprotected?.map(lossNotice),
+    question.refusal,
+    question.confirmation,
     plan.reroutes?.map(({ from, to, share, examples }) =>
       notice(
         "warn",
@@ -296,20 +336,27 @@ function review(dialog, plan, back) {
     command,
   ];
   const element = form(content, [back, h("button", { class: "primary" }, "Apply")], async (data) => {
-    const written = await plan.make({ ...options(data), base: plan.base }).catch((error) => {
-      const isUnknown = error instanceof api.Failure && [0, 502].includes(error.status);
-      throw isUnknown
-        ? new Error("There was no answer, so the change may have been made or not. Look at the history.")
-        : error;
-    });
+    let written;
+    try {
+      written = await plan.make({ ...options(data), base: plan.base });
+    } catch (error) {
+      if (!(error instanceof api.Failure)) throw error;
+      if ([0, 502].includes(error.status)) {
+        throw new Error("There was no answer, so the change may have been made or not. Look at the history.");
+      }
+      if (error.unprotect.length === 0) throw error;
+      question.askAfterRefusal(error);
+      return showCommand();
+    }
     if (written.guarded) known.guard = { revision: written.revision };
     if (plan.next) go(plan.next);
     else reload();
     follow(dialog, written, plan.advice);
   });
-  element.oninput = () => {
+  const showCommand = () => {
     const { message, confirm_within, guard, one_node_first } = options(new FormData(element));
     const flags = [
+      question.names && ` --unprotect ${quote(question.names)}`,
       message && ` -m ${quote(message)}`,
       confirm_within && ` --confirm-within ${confirm_within}`,
       guard && ` --guard ${guard}`,
@@ -317,6 +364,8 @@ function review(dialog, plan, back) {
     ];
     command.replaceChildren(copyable(plan.command + flags.join("")));
   };
+  element.oninput = showCommand;
+  showCommand();
   dialog.show(element);
 }
 

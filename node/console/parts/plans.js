@@ -29,8 +29,8 @@ export async function planDocument(document, commands, item, team = item?.team ?
 }
 
 /** The parts of a plan that a dry run reports. @param {Api.WriteResult} result */
-export function effects({ revision, steps = [], counts, reroutes, unprotected, warnings }) {
-  return { base: revision, steps, counts, reroutes, unprotected, warnings };
+export function effects({ revision, steps = [], counts, reroutes, unprotected, unprotect, warnings }) {
+  return { base: revision, steps, counts, reroutes, unprotected, unprotect, warnings };
 }
 
 /** Fails if a form would undo what somebody else has changed since it was opened. @param {Api.Item} item */
