@@ -85,6 +85,10 @@ def pay(**action):
     return {"routes": {"pay": {"hosts": ["shop.example"], "match": [{"path": {"prefix": "/pay"}}], **action}}}
 
 
+def shop_route(prefix, **fields):
+    return {"hosts": ["shop.example"], "match": [{"path": {"prefix": prefix}}], "upstream": "shop", **fields}
+
+
 def set_up():
     """Returns the key of a consumer that has sent some requests."""
     apply({
@@ -303,6 +307,7 @@ def adds_a_route_a_consumer_and_a_key(ana):
     ana.press("keys", "checkbox")
     ana.write("Hosts", "shop.example")
     ana.press("Review")
+    ana.press("End this protection", "checkbox")
     command = apply_reviewed(ana, "- policies: [keys]")
     ana.close_dialog()
     made = json.loads(shell("gwctl route get cart -o json"))
@@ -444,6 +449,80 @@ def edits_yaml_safely(ana):
     ana.sees("has changed orders in the meantime")
     ana.press("Cancel")
     ana.check_log(412, 422)
+
+
+def is_asked_about_admin(ana):
+    """Checks that the dialog waits for a confirmation, and returns the checkbox."""
+    question = ana.dialog.get_by_role("checkbox", name="End this protection: admin")
+    expect(question).not_to_be_checked()
+    expect(question).not_to_be_focused()
+    expect(ana.dialog.locator(".copyable code")).to_contain_text(" --unprotect admin")
+    assert status("/staff/admin", "") == 401
+    return question
+
+
+def declines_and_confirms_the_loss_in_a_plan(ana):
+    apply({"routes": {"admin": shop_route("/staff/admin")}}, "an open route")
+    revision = apply({"routes": {"admin": shop_route("/staff/admin", policies=["keys"])}}, "its protection")
+    ana.open("?page=route&name=admin", "admin")
+    ana.begin("Edit")
+    ana.press("keys", "checkbox")
+    ana.press("Review")
+    ana.sees("admin → admin loses keys")
+    question = is_asked_about_admin(ana)
+    ana.check_barriers()
+    ana.take_screenshot("loss")
+    # The browser sends no form without a required field, and moves the focus there.
+    ana.press("Apply")
+    expect(question).to_be_focused()
+
+    # A confirmation holds for one plan.
+    ana.press("End this protection", "checkbox")
+    expect(question).to_be_checked()
+    ana.press("Back")
+    ana.press("Review")
+    is_asked_about_admin(ana)
+    ana.press("Back")
+    ana.press("Cancel")
+
+    ana.open(f"?page=revision&revision={revision}", f"Revision {revision}")
+    ana.begin("Revert")
+    is_asked_about_admin(ana)
+    ana.press("End this protection", "checkbox")
+    assert apply_reviewed(ana, "- policies: [keys]") == f"gwctl revert {revision} --unprotect admin -m 'by ana'"
+    ana.close_dialog()
+    assert status("/staff/admin", "") == 200
+    # No write was sent without its confirmation.
+    ana.check_log()
+
+
+def confirms_a_loss_that_the_plan_did_not_have(ana):
+    apply({"routes": {"admin": shop_route("/staff/admin", policies=["keys"])}}, "a protected route")
+    ana.open("?page=route&name=admin", "admin")
+    ana.begin("Delete")
+    expect(ana.dialog).not_to_contain_text("unprotect")
+    expect(ana.dialog).not_to_contain_text("End this protection")
+    apply({"routes": {"staff": shop_route("/staff")}}, "an open route, in the meantime")
+    ana.press("Apply")
+    expect(ana.dialog.get_by_role("alert")).to_contain_text("/staff/admin")
+    is_asked_about_admin(ana)
+    ana.check_barriers()
+    ana.take_screenshot("loss-refused")
+
+    # Each refusal withdraws the confirmation. This one is made up, so that it has markup.
+    refusal = {"code": "unprotected", "detail": MARKUP, "violations": [{"path": "", "message": MARKUP}], "unprotect": ["admin"]}
+    ana.page.route("**/v1/routes/admin?*unprotect=admin*", lambda route: route.fulfill(status=422, json=refusal), times=1)
+    ana.press("End this protection", "checkbox")
+    ana.press("Apply")
+    expect(ana.dialog.get_by_role("alert").get_by_role("listitem")).to_have_text(MARKUP)
+    is_asked_about_admin(ana)
+
+    ana.press("End this protection", "checkbox")
+    assert apply_reviewed(ana, "- policies: [keys]") == "gwctl route delete admin --unprotect admin -m 'by ana'"
+    ana.close_dialog()
+    assert status("/staff/admin", "") == 200
+    shell("gwctl route delete staff --wait all")
+    ana.check_log(422)
 
 
 def filters_by_team_and_edits_its_route(ana):
@@ -685,6 +764,8 @@ def every_page():
         ana.check_log(404)
         deletes_a_consumer_with_its_keys(ana)
         edits_yaml_safely(ana)
+        declines_and_confirms_the_loss_in_a_plan(ana)
+        confirms_a_loss_that_the_plan_did_not_have(ana)
         filters_by_team_and_edits_its_route(ana)
         ana.check_log()
         ana.check_types()

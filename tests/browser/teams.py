@@ -307,6 +307,22 @@ def changes_its_objects(ana, name):
     ana.check_log()
 
 
+def cannot_end_a_protection_of_the_platform(ana):
+    ana.open("?page=route&name=pay.rates", "pay.rates")
+    ana.begin("Edit")
+    ana.press("office", "checkbox")
+    ana.press("Review")
+    ana.sees("- policies: [office]")
+    ana.press("Apply")
+    expect(ana.dialog.get_by_role("alert")).to_contain_text("platform")
+    expect(ana.dialog.get_by_role("checkbox")).to_have_count(0)
+    expect(ana.dialog.locator(".copyable code")).not_to_contain_text("--unprotect")
+    assert MARKER not in ana.page.content()
+    ana.press("Back")
+    ana.press("Cancel")
+    ana.check_log(422)
+
+
 pay, others = set_up()
 with sync_playwright() as playwright:
     browser = launch(playwright)
@@ -322,6 +338,7 @@ with sync_playwright() as playwright:
         finds_a_bad_change_and_reverts_it(ana, pay)
         sees_a_gap_in_the_history(ana)
         changes_its_objects(ana, "fees")
+        cannot_end_a_protection_of_the_platform(ana)
         ana.context.close()
 
     with console(PLATFORM, "--team", "pay") as address:
