@@ -1169,6 +1169,7 @@ export type UndrainResult = {
 export type Unprotected = {
   advice?: string;
   cause: LossCause;
+  certificate?: string;
   examples: Array<string>;
   from: string;
   kind: LossKind;
@@ -1221,6 +1222,7 @@ export type WriteResult = {
   reroutes?: Array<Reroute>;
   revision: Revision;
   steps?: Array<ObjectChange>;
+  unprotect?: Array<string>;
   unprotected?: Array<Unprotected>;
   warnings?: Array<string>;
 };
