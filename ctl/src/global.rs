@@ -88,8 +88,7 @@ impl Global {
     /// Returns a client for the node or cluster that the options, environment variables and context
     /// select. If they select none, it uses the node on this machine.
     pub(crate) fn client(&self) -> Result<Client, CommandError> {
-        let may_ask =
-            self.output == Format::Table && io::stdin().is_terminal() && io::stderr().is_terminal();
+        let may_ask = self.output == Format::Table && io::stdin().is_terminal();
         let client = self.client_without_team()?.with_team(self.team.clone());
         Ok(client.with_questions(may_ask))
     }

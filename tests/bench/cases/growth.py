@@ -31,7 +31,7 @@ def change(node, operation, body):
     """Makes a change, and returns its revision. On a slow machine, it may still be in progress."""
     revision = node.call("GET", "/v1/cluster")["revision"] + 1
     try:
-        node.call("POST", f"/v1/{operation}?timeout=60s", body)
+        node.call("POST", f"/v1/{operation}?timeout=60s&unprotect=all-objects", body)
     except Failure as failure:
         check("unknown_outcome" in str(failure), failure)
     return revision

@@ -457,7 +457,7 @@ def imports(options):
         text = keep_only_routing(kind, file.read_text())
         document, report = translate(node, kind, temporary_file("routing", text))
         start_targets(text, open_ports)
-        node.gwctl("apply", "-f", "-", "--prune", "--wait", "all", input=document)
+        node.replace_config(document)
         with scope():
             try:
                 comparisons.append(compare(start_old_gateway(kind, text, certificate), node, ports, text,

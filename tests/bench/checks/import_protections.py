@@ -196,7 +196,7 @@ def start_services():
 def import_config(node, http, *options):
     file = temporary_file("nginx.conf", f"http {{ {http} }}")
     document = run(node.gwctl_program, "import", "nginx", file, *options, statuses=range(256)).stdout
-    node.gwctl("apply", "-f", "-", "--prune", "--wait", "all", input=document)
+    node.replace_config(document)
 
 
 def send(nginx, node, method, path, headers):

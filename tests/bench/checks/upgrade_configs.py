@@ -76,7 +76,10 @@ class MixedCluster:
         """Deletes all objects of documents, so that the next document can't depend on an earlier one."""
         teams = self.leader.call("GET", "/v1/config").get("teams", {})
         for query in *(f"team={team}" for team in teams), "":
-            self.leader.call("POST", f"/v1/apply?{query}", {"document": encode({}), "prune": True})
+            prune = {"document": encode({}), "prune": True}
+            planned = self.leader.call("POST", f"/v1/apply?{query}", prune | {"dry_run": True})
+            names = ",".join(planned.get("unprotect", []))
+            self.leader.call("POST", f"/v1/apply?unprotect={names}&{query}", prune)
         while self.added:
             send(self.leader, "DELETE", self.added.pop())
 

@@ -65,6 +65,12 @@ class Node(Process):
         document = json.dumps({"version": 1, **sections})
         return self.call("POST", f"/v1/apply?{query}", {"document": document})["revision"]
 
+    def replace_config(self, document):
+        """Replaces all objects by those of an unrelated document, whichever protections end."""
+        planned = self.call("POST", "/v1/apply", {"document": document, "prune": True, "dry_run": True})
+        names = ",".join(planned.get("unprotect", []))
+        self.gwctl("apply", "-f", "-", "--prune", "--wait", "all", "--unprotect", names, input=document)
+
     def apply_routes(self, routes):
         items = list(routes.items())
         for first in range(0, len(items), ROUTES_PER_DOCUMENT):

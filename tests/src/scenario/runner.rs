@@ -110,8 +110,16 @@ impl ScenarioRunner {
             None => "/v1/apply?wait=all".to_owned(),
         };
         let body = json!({"document": document.to_string(), "prune": prune});
-        let answer = self.cluster.admin(0).ask("POST", &path, &body);
-        let answer = answer.map_err(|error| error.to_string())?;
+        let send = |path: &str| {
+            let answer = self.cluster.admin(0).ask("POST", path, &body);
+            answer.map_err(|error| error.to_string())
+        };
+        let mut answer = send(&path)?;
+        // A scenario replaces an unrelated one, and may show what an open route does.
+        if let Some(names) = answer.json()["unprotect"].as_array() {
+            let names: Vec<&str> = names.iter().filter_map(Value::as_str).collect();
+            answer = send(&format!("{path}&unprotect={}", names.join(",")))?;
+        }
         let applied = answer.json();
         match (answer.status, &applied["lagging"]) {
             (200, Value::Null) => Ok(()),

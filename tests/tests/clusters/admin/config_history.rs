@@ -239,7 +239,9 @@ fn new_nodes_and_restored_clusters_know_the_history() {
         &[("a", 201), ("b", 201)],
     );
     let body = json!({"document": "{\"version\": 1}", "prune": true});
-    cluster.admin(0).must("POST", "/v1/apply", &body);
+    cluster
+        .admin(0)
+        .must("POST", "/v1/apply?unprotect=all-objects", &body);
     apply(cluster.admin(0), "", &[("a", 202)]);
 
     let history = |admin: &Admin| admin.must("GET", "/v1/history", &Value::Null);

@@ -119,7 +119,7 @@ fn concurrent_prunes_and_rollbacks_do_not_mix(admin: &Admin) {
         assert!(rounds.contains(&true), "{request} is never retried");
     }
     let empty = json!({"document": "{version: 1}", "prune": true});
-    admin.must("POST", "/v1/apply", &empty);
+    admin.must("POST", "/v1/apply?unprotect=all-objects", &empty);
 }
 
 fn a_document_prunes_only_on_request(admin: &Admin) {
@@ -309,7 +309,7 @@ fn a_team_neither_sees_nor_opens_changes_and_undoes_within_its_bounds(admin: &Ad
     let empty = json!({"document": "{version: 1}", "prune": true});
     assert_steps(
         admin,
-        "POST apply?team=pay",
+        "POST apply?team=pay&unprotect=all-objects",
         revision(admin),
         empty,
         &["delete pay.a"],

@@ -43,7 +43,7 @@ fn each_command_that_opens_a_path_is_refused_until_it_names_the_route() {
         "route delete admin",
         "route set admin --remove policies --yes",
         "policy set keys --set shadow=true",
-        "route add users --path /admin --host 127.0.0.1 --upstream u",
+        "route add users --path /admin --method GET --upstream u",
         "rollback 1 --yes",
     ] {
         let refused = gwctl.run(command);

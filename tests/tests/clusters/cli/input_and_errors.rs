@@ -269,7 +269,7 @@ fn keys_can_be_imported_and_expired_keys_do_not_block_deletion() {
     until_true("the key is expired", || {
         gwctl.must("key list").contains("(expired)")
     });
-    let pruned = gwctl.feed("apply -f - --prune", "version: 1\n");
+    let pruned = gwctl.feed("apply -f - --prune --unprotect all-objects", "version: 1\n");
     assert_eq!(pruned.code, 0, "{}", pruned.err);
 }
 

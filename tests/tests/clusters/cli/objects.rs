@@ -96,7 +96,7 @@ fn a_change_by_flags_keeps_every_field_that_they_do_not_name() {
     let list = gwctl.must("route list --filter policy=staff");
     assert!(list.contains("  keys, staff (required)  "), "{list}");
 
-    // Each command that opens a way around a requirement warns of it.
+    // Each command that opens a way around a requirement is refused, and names the way.
     gwctl.must("route add shop --to http://10.0.1.11:8080");
     for (command, request) in [
         (
@@ -108,8 +108,8 @@ fn a_change_by_flags_keeps_every_field_that_they_do_not_name() {
             "GET www.example/admin (route www",
         ),
     ] {
-        let warnings = gwctl.run(command).err;
-        assert!(warnings.contains(request), "{command}: {warnings}");
+        gwctl.fails(command, 1, request);
+        gwctl.must(&format!("{command} --unprotect keys"));
     }
 
     let closed = gwctl.run("requirement set admin --for */admin");
@@ -126,39 +126,38 @@ fn options_that_drop_a_protection_need_a_confirmation() {
     let (_cluster, gwctl) = formed(dir.path());
     gwctl.must("policy add keys --type api-key");
     gwctl.must("policy add small --type body-limit --set max=1MiB");
-    gwctl.must("route add all --respond 200");
-    gwctl.must("route add books --host books.example --policy keys --respond 200");
-    gwctl.must("requirement add staff --policy keys --for www.example/admin");
-    gwctl.must("route add closed --path /internal --respond 403");
+    gwctl.must("upstream add app --to 10.0.0.2:80");
+    gwctl.must("route add all --upstream app");
+    gwctl.must("route add books --host books.example --policy keys --upstream app");
+    gwctl.must("requirement add staff --policy keys --for /admin");
+    gwctl.must("route add closed --host www.example --path /internal --respond 403");
 
     let before = gwctl.json("export");
-    gwctl.fails("route set closed --path /other", 2, "loses a fixed refusal");
+    gwctl.fails("route set closed --path /other", 1, "the fixed refusal");
     for command in [
         "route set books --policy small",
+        "route set books --policy small --yes",
         "route set books --policy small --to http://10.0.0.1:80",
         "route set books --set policies=[small]",
         "route set books --remove policies",
         "route set books --host other.example",
         "route set books --path /new",
-        "requirement set staff --add except=www.example/admin/health",
+        "requirement set staff --add except=/admin/health",
         "requirement set staff --policy small",
-        "requirement set staff --for www.example/staff",
+        "requirement set staff --for /staff",
     ] {
-        gwctl.fails(command, 2, "loses the policy keys");
+        gwctl.fails(command, 1, "policy keys");
     }
 
     gwctl.fails(
-        "route add books --host books.example --respond 200",
+        "route add books --host books.example --upstream app",
         4,
         "already exists",
     );
     assert_eq!(gwctl.json("export"), before);
 
     gwctl.must("route set books --add policies=small");
-    let named = gwctl.must("route set books --remove policies=keys");
-    assert!(named.contains("books loses the policy keys"), "{named}");
-    gwctl.must("route set books --add policies=keys");
-    let confirmed = gwctl.must("route set books --policy small --yes");
+    let confirmed = gwctl.must("route set books --policy small --unprotect books");
     assert!(
         confirmed.contains("books loses the policy keys"),
         "{confirmed}"
@@ -293,7 +292,10 @@ fn the_examples_in_help_texts_work_and_do_no_harm() {
         // The last kind, because its examples create a key, which can't be pruned.
         ("consumer", "groups: {gold: {}, beta: {}}".to_owned()),
     ] {
-        let applied = gwctl.feed("apply --prune -f -", &format!("version: 1\n{others}\n"));
+        let applied = gwctl.feed(
+            "apply --prune --unprotect all-objects -f -",
+            &format!("version: 1\n{others}\n"),
+        );
         assert_eq!(applied.code, 0, "{}", applied.err);
         for verb in ["add", "set"] {
             run_examples(&gwctl, &format!("{kind} {verb}"));

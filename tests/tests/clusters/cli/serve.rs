@@ -400,7 +400,9 @@ routes: {admin: {policies: [keys], upstream: u}}
         fs::write(&served.file, &open).unwrap();
         until_true("the save is refused", || {
             let log = served.node.log_text();
-            log.matches("run: gwctl confirm --unprotect admin").count() == refusals
+            log.matches("run: gwctl confirm --unprotect admin\n")
+                .count()
+                == refusals
         });
         served
             .gwctl
