@@ -78,7 +78,7 @@ fn assert_steps(admin: &Admin, request: &str, base: u64, mut body: Value, expect
 
 fn apply(admin: &Admin, document: &Value) -> u64 {
     let body = json!({"document": document.to_string()});
-    let applied = admin.must("POST", "/v1/apply?wait=all", &body);
+    let applied = admin.must("POST", "/v1/apply?wait=all&unprotect=keys", &body);
     applied["revision"].as_u64().expect("a revision")
 }
 
