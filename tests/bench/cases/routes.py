@@ -1,35 +1,37 @@
 """CPU time per request with up to 100,000 routes, and while the config changes every 100 ms.
 
-A change counts with all its work: replicating, storing, compiling and installing it.
+A change counts with all its work: the gate, replicating, storing, compiling and installing it.
 """
+import argparse
 import itertools
+import statistics
 import time
 
 from harness.backends import start_origin, start_proxy
-from harness.load import Comparison, Wrk, add_comparison_options, requests_for_many_routes
-from harness.nodes import many_routes, route, upstream
+from harness.load import Comparison, Wrk, add_comparison_options, encode_request, requests_for_many_routes
+from harness.nodes import WAIT, Node, many_routes, route, start_node, upstream
 from harness.processes import repeating, scope
-from harness.report import show
+from harness.report import print_heading, print_row, show
 from harness.sizes import add_size, size
 
 
-def add_options(parser):
+def add_options(parser: argparse.ArgumentParser) -> None:
     add_comparison_options(parser, seconds=3)
     add_size(parser, "--routes", 1_000, 10, "routes of the config that changes")
 
 
-def prepare(_options):
+def prepare(_options: argparse.Namespace) -> tuple[Node]:
     return (start_origin(),)
 
 
-def start_with_routes(origin, count):
+def start_with_routes(origin: Node, count: int) -> Node:
     node = start_proxy(origin)
     node.apply_routes(many_routes(count))
     return node
 
 
-def many(options, origin):
-    def start_load(count):
+def many(options: argparse.Namespace, origin: Node) -> None:
+    def start_load(count: int) -> Wrk:
         return Wrk(start_with_routes(origin, count), requests_for_many_routes(count))
 
     table, few = Comparison(options, "10 routes", "more routes"), start_load(10)
@@ -39,11 +41,11 @@ def many(options, origin):
                 table.add(name, few, start_load(count))
 
 
-def changes(options, origin):
+def changes(options: argparse.Namespace, origin: Node) -> None:
     quiet, changing = (start_with_routes(origin, options.routes) for _ in range(2))
     numbers = itertools.count()
 
-    def change():
+    def change() -> None:
         """Changes the headers of the loaded route, its targets, or another route."""
         number = next(numbers)
         unused = {"address": f"127.0.0.1:{1 + number % 2}", "weight": 0}
@@ -63,4 +65,55 @@ def changes(options, origin):
     show("\nchanges per second", f"{len(made) / (time.monotonic() - start):.1f}")
 
 
-PARTS = [many, changes]
+def start_protected(origin: Node, routes: dict[str, dict]) -> Node:
+    """Starts a node with these routes. Nine in ten get an `ip` policy, but not the last one."""
+    node = start_node()
+    node.apply(upstreams={"origin": upstream(origin.port)}, policies={"local": {"type": "ip", "allow": ["127.0.0.1"]}})
+    for number, spec in enumerate(reversed(routes.values())):
+        spec["policies"] = ["local"] if number % 10 else []
+    node.apply_routes(routes)
+    return node
+
+
+def cpu_ms_of_writes(node: Node, name: str, spec: dict) -> list[float]:
+    """Deletes a route and adds it again. Returns the median CPU time of each of the two writes."""
+    def measure(method: str, body: dict | None) -> float:
+        start = node.cpu_us()
+        node.call(method, f"/v1/routes/{name}?{WAIT}", body)
+        return (node.cpu_us() - start) / 1000
+
+    rounds = [(measure("DELETE", None), measure("PUT", spec)) for _ in range(size(21, 1))]
+    return [statistics.median(times) for times in zip(*rounds, strict=True)]
+
+
+def show_writes(nodes: dict[str, Node], name: str, spec: dict) -> None:
+    print_heading("CPU time", "`route delete`", "`route add`")
+    for label, node in nodes.items():
+        print_row(label, *(f"{time_ms:.1f} ms" for time_ms in cpu_ms_of_writes(node, name, spec)))
+
+
+def regexes(options: argparse.Namespace, origin: Node) -> None:
+    """One host has a regex for each operation of an API."""
+    def operations(count: int) -> dict[str, dict]:
+        paths = (f"/repos/(?<owner>[^/]+)/(?<repo>[^/]+)/res{n}" for n in range(count))
+        return {f"r{n}": {"match": [{"path": {"regex": path}}], "upstream": "origin"} for n, path in enumerate(paths)}
+
+    counts = size((50, 1_000, 2_000), (3, 5))
+    nodes = {count: start_protected(origin, operations(count)) for count in counts}
+    few, *more = (Wrk(node, [encode_request(f"/repos/a/b/res{count - 1}")]) for count, node in nodes.items())
+    table = Comparison(options, f"{counts[0]} regexes", "more regexes")
+    for count, load in zip(counts[1:], more, strict=True):
+        table.add(f"{count:,} regexes", few, load)
+
+    spec = operations(2)["r1"] | {"policies": ["local"]}
+    show_writes({f"{count:,} regexes": node for count, node in nodes.items()}, "r1", spec)
+
+
+def gate(_options: argparse.Namespace, origin: Node) -> None:
+    """Writes of one protected route among many."""
+    counts = size((100, 10_000, 100_000), (20,))
+    nodes = {f"{count:,} routes": start_protected(origin, many_routes(count)) for count in counts}
+    show_writes(nodes, "r1", many_routes(2)["r1"] | {"policies": ["local"]})
+
+
+PARTS = [many, changes, regexes, gate]
