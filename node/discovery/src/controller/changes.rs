@@ -5,8 +5,9 @@
 //! others.
 //!
 //! `gwctl doctor` names the bad object. The routes of one object change together, apart from a
-//! rule that would take another owner's protected requests. Routes with policies or a fixed response are added before other routes, and deleted after them, so that
-//! their requests never reach a less specific route.
+//! rule that would take another owner's protected requests. Routes with policies or a fixed
+//! response are added before other routes, and deleted after them, so that their requests never
+//! reach a less specific route.
 
 use std::collections::{BTreeMap, VecDeque};
 

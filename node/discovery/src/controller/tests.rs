@@ -211,6 +211,46 @@ async fn a_rule_that_takes_protected_requests_holds_back_the_other_rules_only_if
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_route_that_takes_protected_requests_has_the_reason_in_its_status() {
+    let mut store = Store {
+        is_settled: true,
+        ..Store::default()
+    };
+    let mut add = |kind: ResourceKind, object: Value| {
+        let key = ObjectKey::new(kind, &object).unwrap();
+        store.objects.put(key.clone(), &object);
+        key
+    };
+    let in_shop = |name: &str, spec: &Value| {
+        let metadata = json!({"namespace": "shop", "name": name});
+        json!({"metadata": metadata, "spec": spec})
+    };
+    let listener = json!({"name": "http", "protocol": "HTTP", "port": 80});
+    let gateway = json!({"gatewayClassName": "phalanx", "listeners": [listener]});
+    let attached = json!({"parentRefs": [{"name": "main"}]});
+    add(ResourceKind::GatewayClass, class("1"));
+    add(ResourceKind::Gateway, in_shop("main", &gateway));
+    let taker = add(ResourceKind::HttpRoute, in_shop("taker", &attached));
+    add(ResourceKind::HttpRoute, in_shop("web", &attached));
+
+    let prod = name("prod");
+    let registry = registry();
+    let cluster = FakeCluster::new(&[put(Kind::Registry, "prod", &json!(registry))]);
+    let store = watch::Sender::new(store);
+    let (proposed, received) = watch::channel(Statuses::default());
+    let reporter = Failures::default().reporter(&prod, "test");
+    let reconciler = Reconciler::new(&cluster, &prod, &registry, cluster.current(), reporter);
+    settle(reconciler.run(store.subscribe(), proposed)).await;
+    assert_eq!(cluster.routes(), ["k8s.prod.shop.web.http-0"]);
+
+    let statuses = received.borrow().clone();
+    assert_eq!(statuses.refused.first(), Some(&taker.to_string()));
+    let status = statuses.translation.statuses[&taker].merge(&Value::Null, false, "now");
+    let status = status.unwrap().to_string();
+    assert!(status.contains("it takes /admin"), "{status}");
+}
+
 #[tokio::test]
 async fn a_refused_object_blocks_no_other_and_splits_no_later_change() {
     let cluster = FakeCluster::new(&[]);
