@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::{HostPattern, Kind, Name, route::Listener as NodeListener};
+use model::{HostPattern, Kind, route::Listener as NodeListener};
 use serde_json::{Value, json};
 use x509_parser::{extensions::GeneralName, pem::parse_x509_pem};
 
@@ -154,47 +154,20 @@ fn generate(
         document["hosts"] = json!(chunk);
         document["default"] = json!(is_default && index == 0);
 
+        let local_name = if index == 0 {
+            secret.name.clone()
+        } else {
+            format!("{}_{index}", secret.name)
+        };
+        let name = context.name(&secret.namespace, &local_name);
         let draft = Draft {
             kind: Kind::Certificate,
-            name: certificate_name(context, secret, index),
+            name,
             document,
         };
         checked.extend(context.check(secret, &[draft]).unwrap_or_default());
     }
     checked
-}
-
-/// Returns the name of a Secret's certificate. `index` counts the chunks of [`HOSTS_MAX`] hosts.
-fn certificate_name(context: &Context<'_>, secret: &ObjectKey, index: usize) -> Name {
-    if index == 0 {
-        return context.name(&secret.namespace, &secret.name);
-    }
-    context.name(&secret.namespace, &format!("{}_{index}", secret.name))
-}
-
-/// True if the served config has a Secret of this listener as the certificate for its hostname.
-/// A Secret of another namespace does not count, because any Gateway can name it.
-pub(crate) fn is_served(context: &Context<'_>, listener: &Listener) -> bool {
-    if listener.spec.protocol != "HTTPS" {
-        return false;
-    }
-
-    let served = &context.gaps.served.certificates;
-    let host = &listener.spec.hostname;
-    for reference in &listener.spec.tls.certificate_refs {
-        let secret = reference.key(ResourceKind::Secret, &listener.gateway);
-        if secret.namespace != listener.gateway.namespace {
-            continue;
-        }
-        let mut index = 0;
-        while let Some(entry) = served.get(&certificate_name(context, &secret, index)) {
-            if entry.spec.hosts.contains(host) || (host.is_empty() && entry.spec.default) {
-                return true;
-            }
-            index += 1;
-        }
-    }
-    false
 }
 
 /// True if `host` belongs to a listener that is more specific than `listener_hostname`.

@@ -165,8 +165,7 @@ impl Translator {
         let lacks_gateways = gateway_gaps.iter().any(|kind| match kind {
             ResourceKind::GatewayClass | ResourceKind::Gateway => true,
             ResourceKind::Service => self.gateways.result.lacks_address(),
-            // Routes show whether a listener for a team's host is already served.
-            kind => ResourceKind::ROUTES.contains(kind),
+            _ => false,
         });
         let lacks_labels = self
             .routes

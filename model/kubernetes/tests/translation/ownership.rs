@@ -10,6 +10,10 @@ use crate::cluster::{
 
 const ACCEPTED: &str = "True Accepted";
 const REFUSED: &str = "False HostnameNotPermitted";
+const CLASS: &str = "/spec/gatewayClassName";
+const HOSTNAME: &str = "/spec/listeners/0/hostname";
+const LISTENER_NAME: &str = "/spec/listeners/0/name";
+const SECRET_NAME: &str = "/spec/listeners/0/tls/certificateRefs/0/name";
 
 /// The certificate of [`secret`] names `a.example`.
 fn add_teams(cluster: &mut Cluster) {
@@ -55,6 +59,52 @@ fn route_on(kind: &str, path: &str, namespace: &str) -> Value {
 
 fn accepted(cluster: &Cluster, gateway: &Value) -> String {
     condition(&cluster.status(gateway)["listeners"][0], "Accepted")
+}
+
+/// Writes the status of a Gateway as the controller does, and returns the Gateway with it.
+fn write_status(cluster: &mut Cluster, gateway: &Value) -> Value {
+    let mut written = gateway.clone();
+    written["status"] = cluster.status(gateway);
+    cluster.apply_as_new_leader(std::slice::from_ref(&written));
+    written
+}
+
+/// Returns a cluster in which `other/edge` was accepted for `*.example` before the teams existed,
+/// and that Gateway with its status.
+fn cluster_with_kept_listener() -> (Cluster, Value) {
+    let shared = edge("other", https("*.example", "site"));
+    let mut cluster = Cluster::new();
+    cluster.apply(&[shared.clone(), secret("other/site")]);
+    let shared = write_status(&mut cluster, &shared);
+    add_teams(&mut cluster);
+    (cluster, shared)
+}
+
+/// Returns the next generation of a Gateway, with a new value at a JSON pointer. As in Kubernetes,
+/// the status stays.
+fn edited(gateway: &Value, pointer: &str, value: &str) -> Value {
+    let generation = gateway["metadata"]["generation"].as_u64().unwrap_or(1);
+    let mut next = gateway.clone();
+    next["metadata"]["generation"] = json!(generation + 1);
+    *next.pointer_mut(pointer).unwrap() = json!(value);
+    next
+}
+
+/// Returns a cluster in which the route `other/a` is served on the Gateway `own`, and also names
+/// the refused Gateway `foreign`.
+fn cluster_with_route_on_both(own: &Value, foreign: &Value) -> Cluster {
+    let mut route = route_on("HTTPRoute", "other/a", "other");
+    route["spec"]["parentRefs"] = json!([
+        {"name": "edge", "namespace": own["metadata"]["namespace"]},
+        {"name": "edge"},
+    ]);
+    let mut cluster = cluster_with_teams();
+    cluster.apply(&[own.clone(), foreign.clone(), route]);
+    assert!(cluster.generated(Kind::Route, "other.a.http-0").is_object());
+
+    write_status(&mut cluster, own);
+    write_status(&mut cluster, foreign);
+    cluster
 }
 
 #[test]
@@ -158,13 +208,14 @@ fn a_served_listener_stays_when_a_team_gets_its_host() {
         let shared = edge("other", listener);
         let mut cluster = Cluster::new();
         cluster.apply(&[shared.clone(), user, service("pay/orders")]);
+        write_status(&mut cluster, &shared);
         let before = cluster.translation.objects.clone();
 
         add_teams(&mut cluster);
         assert_eq!(cluster.translation.objects, before, "{shared}");
         assert_eq!(accepted(&cluster, &shared), ACCEPTED, "{shared}");
         let status = cluster.status(&shared).to_string();
-        assert!(status.contains("accepted only while"), "{status}");
+        assert!(status.contains("accepted only because"), "{status}");
     }
 }
 
@@ -174,13 +225,14 @@ fn a_served_listener_survives_a_renamed_route_but_gets_no_other_hostname() {
     let route = route_on("HTTPRoute", "pay/a", "other");
     let mut cluster = Cluster::new();
     cluster.apply(&[shared.clone(), route.clone()]);
+    let shared = write_status(&mut cluster, &shared);
     add_teams(&mut cluster);
 
     cluster.objects.remove(&key(&route));
     cluster.apply_as_new_leader(&[route_on("HTTPRoute", "pay/b", "other")]);
     assert_eq!(accepted(&cluster, &shared), ACCEPTED);
 
-    cluster.apply_as_new_leader(&[edge("other", http("a.example"))]);
+    cluster.apply_as_new_leader(&[edited(&shared, HOSTNAME, "a.example")]);
     assert_eq!(accepted(&cluster, &shared), REFUSED);
 }
 
@@ -188,7 +240,9 @@ fn a_served_listener_survives_a_renamed_route_but_gets_no_other_hostname() {
 fn nothing_changes_while_the_routes_of_a_served_listener_cannot_be_listed() {
     let route = route_on("HTTPRoute", "pay/a", "other");
     let mut cluster = Cluster::new();
-    cluster.apply(&[edge("other", http("*.example")), route.clone()]);
+    let shared = edge("other", http("*.example"));
+    cluster.apply(&[shared.clone(), route.clone()]);
+    write_status(&mut cluster, &shared);
     add_teams(&mut cluster);
 
     cluster.objects.remove(&key(&route));
@@ -196,7 +250,90 @@ fn nothing_changes_while_the_routes_of_a_served_listener_cannot_be_listed() {
     let gaps = Gaps::new(&scopes, &Name::new("prod").unwrap(), &cluster.config());
     let mut translator = cluster.phalanx.translator();
     let translation = translator.translate_with_gaps(&cluster.objects, &gaps, &cluster.phalanx);
-    assert_eq!(translation, None);
+    let objects = &translation.as_ref().unwrap().objects;
+    assert!(!objects.is_empty());
+    assert_eq!(*objects, cluster.translation.objects);
+}
+
+#[test]
+fn a_kept_listener_survives_edits_that_are_faster_than_its_status() {
+    let (mut cluster, shared) = cluster_with_kept_listener();
+    let renamed = edited(&shared, LISTENER_NAME, "web");
+    let rotated = edited(&renamed, SECRET_NAME, "new");
+    cluster.apply(&[renamed, rotated.clone(), secret("other/new")]);
+    assert_eq!(accepted(&cluster, &shared), ACCEPTED);
+    let certificate = cluster.generated(Kind::Certificate, "other.new");
+    assert!(certificate.is_object());
+
+    // A new leader has only the status.
+    let written = write_status(&mut cluster, &rotated);
+    cluster.objects.remove(&key(&shared));
+    cluster.apply_as_new_leader(&[written]);
+    assert_eq!(accepted(&cluster, &shared), ACCEPTED);
+}
+
+#[test]
+fn an_outdated_status_gives_a_new_leader_no_reason_to_accept_a_listener() {
+    let (mut cluster, shared) = cluster_with_kept_listener();
+    cluster.objects.remove(&key(&shared));
+    cluster.apply_as_new_leader(&[edited(&shared, HOSTNAME, "a.example")]);
+    assert_eq!(accepted(&cluster, &shared), REFUSED);
+}
+
+#[test]
+fn a_kept_listener_does_not_return_from_another_hostname_or_class() {
+    for (pointer, away, back) in [
+        (HOSTNAME, "b.example", "*.example"),
+        (CLASS, "unknown", "phalanx"),
+    ] {
+        let (mut cluster, shared) = cluster_with_kept_listener();
+        let left = edited(&shared, pointer, away);
+        let returned = edited(&left, pointer, back);
+        cluster.apply(&[left, returned]);
+        assert_eq!(accepted(&cluster, &shared), REFUSED, "{pointer}");
+    }
+}
+
+#[test]
+fn a_gateway_that_is_created_again_keeps_no_listener() {
+    // A new list can show the new Gateway without the deletion of the old one.
+    let (mut cluster, mut shared) = cluster_with_kept_listener();
+    shared["metadata"]["uid"] = json!("second");
+    shared["status"] = Value::Null;
+    cluster.apply(std::slice::from_ref(&shared));
+    assert_eq!(accepted(&cluster, &shared), REFUSED);
+}
+
+#[test]
+fn a_route_on_both_gateways_passes_on_no_hostname_when_the_owner_leaves() {
+    let own = edge("pay", http("a.example"));
+    let foreign = edge("other", http("a.example"));
+    let mut cluster = cluster_with_route_on_both(&own, &foreign);
+
+    cluster.objects.remove(&key(&own));
+    cluster.apply_as_new_leader(&[]);
+    assert_eq!(accepted(&cluster, &foreign), REFUSED);
+    assert!(cluster.generated(Kind::Route, "other.a.http-0").is_null());
+}
+
+#[test]
+fn the_only_route_of_a_newer_owner_takes_no_hostname_to_a_foreign_gateway() {
+    let own = edge("pay", http("a.example"));
+    let foreign = older(edge("other", http("a.example")));
+    let mut cluster = cluster_with_route_on_both(&own, &foreign);
+
+    cluster.apply_as_new_leader(&[route_on("HTTPRoute", "other/a", "other")]);
+    assert_eq!(accepted(&cluster, &foreign), REFUSED);
+    assert_eq!(accepted(&cluster, &own), ACCEPTED);
+}
+
+#[test]
+fn a_route_on_both_gateways_takes_no_wildcard_that_is_wider_than_the_hosts_of_its_team() {
+    let own = edge("pay", http("*.example"));
+    let foreign = older(edge("other", http("*.example")));
+    let cluster = cluster_with_route_on_both(&own, &foreign);
+    assert_eq!(accepted(&cluster, &foreign), REFUSED);
+    assert_eq!(accepted(&cluster, &own), ACCEPTED);
 }
 
 #[test]
