@@ -100,7 +100,7 @@ fn follow_and_check_each_recipe() {
             panic!("{}: {errors}\n{export}", path.display());
         }
         exports.push_str(&export);
-        let emptied = gwctl.feed("apply -f - --prune", "version: 1");
+        let emptied = gwctl.feed("apply -f - --prune --unprotect all-objects", "version: 1");
         assert_eq!(emptied.code, 0, "{}: {emptied:?}", path.display());
     }
 

@@ -471,9 +471,9 @@ fn a_revoked_client_certificate_fails_on_all_nodes() {
     gwctl.must(&set("--no-client-crl"));
     assert!(passes(&served, 1, "lost"));
 
-    let ended = gwctl.run(&set("--remove client"));
+    let refused = gwctl.run(&set("--remove client"));
     assert!(
-        ended.code == 0 && format!("{ended:?}").contains("loses mTLS"),
-        "{ended:?}"
+        refused.code != 0 && refused.err.contains("lose the protection of mTLS"),
+        "{refused:?}"
     );
 }
