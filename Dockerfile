@@ -1,6 +1,6 @@
 # Builds the optimized image: docker build -t phalanx:dev .
 # Without a registry, `cargo xtask dist image` builds the same image with the local toolchain.
-FROM rust:1.95.0-bookworm AS build
+FROM rust:1.100.1-bookworm AS build
 # An option of `cargo xtask dist programs`. The Compose cluster uses `--debug`, for a quick build.
 ARG BUILD_OPTION=--no-pgo
 ENV CARGO_INCREMENTAL=0

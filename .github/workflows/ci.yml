@@ -22,7 +22,7 @@ jobs:
     timeout-minutes: 60
     container:
       # The tests use programs from Debian's packages, and Ubuntu lacks some of them.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Tests create network namespaces and mount FUSE file systems.
       options: --privileged --init
     steps:

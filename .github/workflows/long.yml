@@ -22,7 +22,7 @@ jobs:
     runs-on: ubuntu-24.04
     container:
       # As in ci.yml: Debian's packages, network namespaces and FUSE.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4

@@ -260,7 +260,7 @@ fn describe(request: &FailedRequest, node: &str, visibility: &Visibility) -> Str
 fn format_time(request: &FailedRequest) -> String {
     let time = Timestamp::from_millisecond(request.at_ms.cast_signed())
         .unwrap_or(Timestamp::UNIX_EPOCH)
-        .to_zoned(TimeZone::system());
+        .to_zoned_datetime(TimeZone::system());
     format!("{}, {} ago", time.strftime("%F %T %Z"), format_age(request))
 }
 

@@ -314,7 +314,7 @@ fn format_details(request: &TappedRequest, width: usize) -> String {
 fn describe(request: &TappedRequest, zone: TimeZone, layout: &Layout) -> String {
     let cell = |name: &str| log_field(request, name).unwrap_or_else(|| "-".to_owned());
     let time = match cell("timestamp").parse::<Timestamp>() {
-        Ok(time) => time.to_zoned(zone).strftime("%T").to_string(),
+        Ok(time) => time.to_zoned_datetime(zone).strftime("%T").to_string(),
         Err(_) => "-".to_owned(),
     };
     let caller = log_field(request, "consumer").unwrap_or_else(|| cell("client"));

@@ -111,7 +111,7 @@ fn parse_time(text: &str) -> Result<u64, String> {
 /// Parses a time without an offset, in the time zone of this machine.
 fn parse_local_time(text: &str) -> Result<Timestamp, jiff::Error> {
     let time: DateTime = text.parse()?;
-    Ok(time.to_zoned(TimeZone::system())?.timestamp())
+    Ok(time.to_zoned_datetime(TimeZone::system())?.timestamp())
 }
 
 impl Traffic {

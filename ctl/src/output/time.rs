@@ -44,8 +44,8 @@ pub(crate) fn local_time(at_s: u64) -> String {
         return String::new();
     };
 
-    let local = timestamp.to_zoned(TimeZone::system());
-    let now = Timestamp::now().to_zoned(TimeZone::system());
+    let local = timestamp.to_zoned_datetime(TimeZone::system());
+    let now = Timestamp::now().to_zoned_datetime(TimeZone::system());
     let pattern = if local.date() == now.date() {
         "%H:%M"
     } else {

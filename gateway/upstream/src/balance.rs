@@ -38,7 +38,7 @@ pub struct Choice<'u> {
     /// The index of the endpoint at which the client is logged in.
     login: Option<usize>,
     /// The indexes of the endpoints that earlier attempts have used.
-    tried: SmallVec<[usize; 4]>,
+    tried: SmallVec<usize, 4>,
 }
 
 /// The endpoint for an attempt.

@@ -269,7 +269,7 @@ impl<'a> Forwarding<'a> {
         let mut same_target: Option<&Endpoint> = None;
         // Ids of targets at which an attempt has failed. A retry there uses a new connection,
         // because their idle connections may be broken too.
-        let mut suspect_targets = SmallVec::<[u64; 4]>::new();
+        let mut suspect_targets = SmallVec::<u64, 4>::new();
 
         loop {
             let can_move = self.has_retries_left()

@@ -63,7 +63,7 @@ impl Counter<'_> {
             };
             (amount <= available).then(|| used + amount)
         };
-        self.used.fetch_update(Relaxed, Relaxed, add).is_ok()
+        self.used.try_update(Relaxed, Relaxed, add).is_ok()
     }
 
     fn subtract(&self, amount: usize) {

@@ -45,7 +45,7 @@ impl LogLimit {
         let elapsed = now.saturating_duration_since(first_line);
 
         // Only the thread that moves the end of the interval refills the lines.
-        let renewal = self.end_us.fetch_update(Relaxed, Relaxed, |end_us| {
+        let renewal = self.end_us.try_update(Relaxed, Relaxed, |end_us| {
             let has_ended = micros(elapsed) >= end_us;
             has_ended.then(|| micros(elapsed + self.interval))
         });
@@ -54,7 +54,7 @@ impl LogLimit {
         }
 
         self.lines_left
-            .fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1))
+            .try_update(Relaxed, Relaxed, |left| left.checked_sub(1))
             .is_ok()
     }
 }

@@ -31,7 +31,7 @@ pub(crate) struct Run<'r, 'f> {
     pub(crate) names: &'r [Name],
     pub(crate) cost: &'r mut Cost<'f>,
     /// The variables of loops, from the outermost loop to the innermost.
-    pub(crate) variables: SmallVec<[Value; 2]>,
+    pub(crate) variables: SmallVec<Value, 2>,
 }
 
 /// The selector of a member or element.
@@ -148,7 +148,7 @@ impl Run<'_, '_> {
         arguments: &[CompiledExpr],
         span: Span,
     ) -> Result<Value, EvalError> {
-        let mut values: SmallVec<[Value; 3]> = SmallVec::new();
+        let mut values: SmallVec<Value, 3> = SmallVec::new();
         for argument in arguments {
             values.push(self.evaluate(argument)?);
         }
@@ -382,7 +382,7 @@ impl Run<'_, '_> {
             .spend_memory(members.len() * 2 * size_of::<Value>())?;
 
         let mut values: Vec<(Value, Value)> = Vec::with_capacity(members.len());
-        let mut computed_keys: SmallVec<[Value; 2]> = SmallVec::new();
+        let mut computed_keys: SmallVec<Value, 2> = SmallVec::new();
         for member in members {
             let key = self.evaluate(&member.key)?;
             if !key.is_key(self.cost)? {

@@ -3,14 +3,14 @@
 use std::{borrow::Cow, collections::HashMap};
 
 use expression::write_json_text;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::shape::Shape;
 
 /// Members in the order in which their names first occur, with all values of each name.
 #[derive(Debug)]
 pub(crate) struct Members<'a, V> {
-    groups: Vec<(Cow<'a, str>, SmallVec<[V; 1]>)>,
+    groups: Vec<(Cow<'a, str>, SmallVec<V, 1>)>,
     /// The group index by name. Empty while there are few groups.
     indexes: HashMap<Cow<'a, str>, usize>,
 }
@@ -39,7 +39,7 @@ impl<'a, V> Members<'a, V> {
             return;
         }
 
-        self.groups.push((name, smallvec![value]));
+        self.groups.push((name, SmallVec::from([value])));
         if self.groups.len() > LINEAR_SEARCH_MAX {
             let indexed_count = self.indexes.len();
             let unindexed = self.groups.iter().enumerate().skip(indexed_count);
@@ -65,7 +65,7 @@ impl<'a, V> Members<'a, V> {
     }
 
     /// Returns the names in their order, each with all of its values.
-    pub(crate) fn into_groups(self) -> impl Iterator<Item = (Cow<'a, str>, SmallVec<[V; 1]>)> {
+    pub(crate) fn into_groups(self) -> impl Iterator<Item = (Cow<'a, str>, SmallVec<V, 1>)> {
         self.groups.into_iter()
     }
 

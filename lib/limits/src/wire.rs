@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use base::clock::micros;
-use bincode::Options;
+use bincode::enc::write::SizeWriter;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -18,6 +18,8 @@ const FORMAT: u8 = 6;
 /// The maximum size of a datagram. With encryption and UDP headers, it fits into 1,280 bytes, which
 /// every IPv6 path delivers without fragmentation (RFC 8200, section 5).
 const DATAGRAM_BYTES_MAX: u64 = 1_176;
+/// The maximum size of a decoded datagram. One byte can become a number of 8 bytes.
+const DECODED_BYTES_MAX: usize = 16 * 1024;
 /// The maximum size of the records in a datagram. The rest is for the other fields of a push.
 pub(crate) const RECORDS_BYTES_MAX: u64 = DATAGRAM_BYTES_MAX - 32;
 /// The maximum number of entries in a record. With that many, any record fits into a datagram.
@@ -167,9 +169,10 @@ impl Record {
 
     /// Returns the size of the encoded record.
     pub(crate) fn bytes(&self) -> u64 {
-        bincode::options()
-            .serialized_size(self)
-            .expect("plain data has a size")
+        let mut size = SizeWriter::default();
+        bincode::serde::encode_into_writer(self, &mut size, bincode::config::standard())
+            .expect("plain data has a size");
+        size.bytes_written as u64
     }
 }
 
@@ -200,17 +203,17 @@ impl Message {
 
 /// Encodes a value at the end of `bytes`.
 pub(crate) fn append(value: &impl Serialize, bytes: &mut Vec<u8>) {
-    bincode::options()
-        .serialize_into(bytes, value)
+    bincode::serde::encode_into_std_write(value, bytes, bincode::config::standard())
         .expect("plain data can be written to memory");
 }
 
 /// Decodes a value from the start of `bytes`, and removes it there.
 pub(crate) fn take<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, Malformed> {
-    bincode::options()
-        .with_limit(DATAGRAM_BYTES_MAX)
-        .deserialize_from(bytes)
-        .map_err(|_| Malformed)
+    let config = bincode::config::standard().with_limit::<DECODED_BYTES_MAX>();
+    let (value, length) =
+        bincode::serde::decode_from_slice(bytes, config).map_err(|_| Malformed)?;
+    *bytes = &bytes[length..];
+    Ok(value)
 }
 
 #[cfg(test)]

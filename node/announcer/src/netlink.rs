@@ -3,12 +3,11 @@
 use std::{io, net::IpAddr};
 
 use netlink_packet_core::{
-    ErrorBuffer, NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE, NLM_F_REQUEST, NLMSG_ERROR, NetlinkBuffer,
-    NetlinkMessage, Parseable,
+    Emitable, NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload,
 };
 use netlink_packet_route::{
     AddressFamily, RouteNetlinkMessage,
-    address::{AddressAttribute, AddressFlags, AddressMessage, CacheInfo},
+    address::{AddressAttribute, AddressCacheInfo, AddressFlags, AddressMessage},
     route::{RouteAttribute, RouteMessage, RouteType},
 };
 use rustix::{
@@ -22,7 +21,7 @@ const LIFETIME_S: u32 = 3;
 /// Adds an address to the interface with this index, or renews its lifetime.
 pub(crate) fn add(index: u32, ip: IpAddr) -> io::Result<()> {
     let mut message = address_message(index, ip);
-    let mut lifetimes = CacheInfo::default();
+    let mut lifetimes = AddressCacheInfo::default();
     lifetimes.ifa_valid = LIFETIME_S;
     // Linux would start connections from a preferred IPv6 address. They would break when it moves.
     lifetimes.ifa_preferred = if ip.is_ipv4() { LIFETIME_S } else { 0 };
@@ -33,7 +32,7 @@ pub(crate) fn add(index: u32, ip: IpAddr) -> io::Result<()> {
         // Duplicate address detection would take a second, and fail while the former holder
         // answers.
         message.attributes.push(AddressAttribute::Flags(
-            AddressFlags::Nodad | AddressFlags::Noprefixroute,
+            AddressFlags::NoDad | AddressFlags::NoPrefixRoute,
         ));
     }
 
@@ -69,7 +68,9 @@ pub(crate) fn on_link_interface(ip: IpAddr) -> Option<u32> {
         .push(RouteAttribute::Destination(ip.into()));
 
     let response = request(RouteNetlinkMessage::GetRoute(query), 0).ok()?;
-    let route = RouteMessage::parse(&response[..]).ok()?;
+    let Some(RouteNetlinkMessage::NewRoute(route)) = response else {
+        return None;
+    };
     if route.header.kind != RouteType::Unicast {
         return None;
     }
@@ -106,15 +107,13 @@ fn address_message(index: u32, ip: IpAddr) -> AddressMessage {
     message
 }
 
-/// Sends a request, and returns the payload of the first response. The kernel handles the request
-/// during the send.
-fn request(message: RouteNetlinkMessage, flags: u16) -> io::Result<Vec<u8>> {
+/// Sends a request, and returns the first response, or `None` for an acknowledgement. The kernel
+/// handles the request during the send.
+fn request(message: RouteNetlinkMessage, flags: u16) -> io::Result<Option<RouteNetlinkMessage>> {
     let mut message = NetlinkMessage::from(message);
     message.header.flags = NLM_F_REQUEST | NLM_F_ACK | flags;
-    message.finalize();
-    let mut buffer = [0; 1024];
-    let request = &mut buffer[..message.buffer_len()];
-    message.serialize(request);
+    let mut request = Vec::new();
+    message.emit(&mut request).map_err(io::Error::other)?;
 
     let socket = net::socket_with(
         net::AddressFamily::NETLINK,
@@ -122,19 +121,14 @@ fn request(message: RouteNetlinkMessage, flags: u16) -> io::Result<Vec<u8>> {
         SocketFlags::CLOEXEC,
         None,
     )?;
-    net::send(&socket, request, SendFlags::empty())?;
+    net::send(&socket, &request, SendFlags::empty())?;
 
+    let mut buffer = [0; 1024];
     let (length, _) = net::recv(&socket, &mut buffer[..], RecvFlags::DONTWAIT)?;
-    let response = &buffer[..length];
-    let response = NetlinkBuffer::new_checked(&response).map_err(io::Error::other)?;
-    if response.message_type() != NLMSG_ERROR {
-        return Ok(response.payload().to_vec());
-    }
-
-    // An acknowledgement is an error message without a code.
-    let error = ErrorBuffer::new_checked(response.payload()).map_err(io::Error::other)?;
-    match error.code() {
-        None => Ok(Vec::new()),
-        Some(code) => Err(io::Error::from_raw_os_error(-code.get())),
+    let response = NetlinkMessage::deserialize(&buffer[..length]).map_err(io::Error::other)?;
+    match response.payload {
+        NetlinkPayload::InnerMessage(message) => Ok(Some(message)),
+        NetlinkPayload::Error(error) if !error.is_ack() => Err(error.to_io()),
+        _ => Ok(None),
     }
 }

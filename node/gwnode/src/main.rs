@@ -4,8 +4,6 @@
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// `mi_option_purge_delay`, which libmimalloc-sys does not name.
-const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
 /// How long freed pages are kept for reuse. With the default of a second, a node keeps 25 MB more
 /// after it has applied 10,000 routes, because only later frees return the pages. With 10 ms,
 /// requests cause page faults.
@@ -15,7 +13,10 @@ fn main() -> std::process::ExitCode {
     #[expect(unsafe_code, reason = "a function of a C library")]
     // SAFETY: The option exists, and no other thread runs yet.
     unsafe {
-        libmimalloc_sys::mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS);
+        libmimalloc_sys::mi_option_set_default(
+            libmimalloc_sys::mi_option_purge_delay,
+            PURGE_DELAY_MS,
+        );
     }
     node::main(policies_standard::standard())
 }

@@ -55,12 +55,12 @@ pub(crate) enum Owner {
 }
 
 /// An encoded key. Each part is length-prefixed, so that different requests never collide.
-pub(crate) type KeyBytes = SmallVec<[u8; 256]>;
+pub(crate) type KeyBytes = SmallVec<u8, 256>;
 
 /// Appends a length-prefixed part.
 fn write_part(part: &[u8], key: &mut KeyBytes) {
-    key.extend_from_slice(&u32::try_from(part.len()).unwrap_or(u32::MAX).to_le_bytes());
-    key.extend_from_slice(part);
+    key.extend_from_slice_copy(&u32::try_from(part.len()).unwrap_or(u32::MAX).to_le_bytes());
+    key.extend_from_slice_copy(part);
 }
 
 /// Ends a list of parts with an empty part.
@@ -73,7 +73,7 @@ fn end_list(key: &mut KeyBytes) {
 pub(crate) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Option<KeyBytes> {
     let mut key = KeyBytes::new();
     let headers = &*exchange.headers;
-    key.extend_from_slice(&version.to_le_bytes());
+    key.extend_from_slice_copy(&version.to_le_bytes());
     write_part(exchange.route.as_str().as_bytes(), &mut key);
     key.push(exchange.arrival.scheme(headers) as u8);
 
@@ -136,8 +136,8 @@ fn write_owner(exchange: &Exchange<'_>, owner: &Owner, key: &mut KeyBytes) -> Op
 
 /// Returns the request headers with credentials and identities. The policies of the route have
 /// either declared these headers, or changed them without a declaration.
-pub(crate) fn identity_headers(exchange: &Exchange<'_>) -> SmallVec<[HeaderName; 4]> {
-    let mut names: SmallVec<[HeaderName; 4]> = SmallVec::new();
+pub(crate) fn identity_headers(exchange: &Exchange<'_>) -> SmallVec<HeaderName, 4> {
+    let mut names: SmallVec<HeaderName, 4> = SmallVec::new();
     if let Some(changes) = exchange.hooks.notes.get::<PersonalChanges>() {
         names.extend(changes.headers.iter().cloned());
     }
@@ -198,7 +198,7 @@ pub(crate) fn write_identity(
 
 /// Appends the whole set of groups, since each can affect the response.
 fn write_groups(groups: &[Name], key: &mut KeyBytes) {
-    let mut names: SmallVec<[&str; 8]> = groups.iter().map(Name::as_str).collect();
+    let mut names: SmallVec<&str, 8> = groups.iter().map(Name::as_str).collect();
     names.sort_unstable();
     names.dedup();
     // One part per name, terminated by an empty part. Group names are never empty.
@@ -285,7 +285,7 @@ fn is_original_url_header(name: &str) -> bool {
 /// Writes the names and lines of the headers that `is_wanted` accepts. Two spellings of a name get
 /// different keys, because only some targets treat them alike.
 fn write_headers(headers: &HeaderMap, is_wanted: impl Fn(&HeaderName) -> bool, key: &mut KeyBytes) {
-    let mut names: SmallVec<[&str; 8]> = headers
+    let mut names: SmallVec<&str, 8> = headers
         .keys()
         .filter(|name| is_wanted(name))
         .map(HeaderName::as_str)
@@ -348,7 +348,7 @@ fn write_lines(headers: &HeaderMap, name: &str, key: &mut KeyBytes) {
     let lines = headers.get_all(name);
     // A message has at most 32,768 lines.
     let count = u16::try_from(lines.iter().count()).unwrap_or(u16::MAX);
-    key.extend_from_slice(&count.to_le_bytes());
+    key.extend_from_slice_copy(&count.to_le_bytes());
     for line in &lines {
         write_part(line.as_bytes(), key);
     }

@@ -153,7 +153,7 @@ impl Pages {
 #[derive(Debug)]
 struct ReplaceError {
     pages: Arc<Pages>,
-    accept: SmallVec<[HeaderValue; 1]>,
+    accept: SmallVec<HeaderValue, 1>,
 }
 
 impl ResponseHook for ReplaceError {

@@ -289,11 +289,11 @@ impl Partition {
         // The data is collected first, because hashing once is faster than many small updates. Each
         // item starts with its type and length, so that different partitions never result in the
         // same bytes.
-        let mut bytes = SmallVec::<[u8; 128]>::new();
+        let mut bytes = SmallVec::<u8, 128>::new();
         let mut append = |tag: u8, item: &[u8]| {
             bytes.push(tag);
-            bytes.extend_from_slice(&(item.len() as u64).to_le_bytes());
-            bytes.extend_from_slice(item);
+            bytes.extend_from_slice_copy(&(item.len() as u64).to_le_bytes());
+            bytes.extend_from_slice_copy(item);
         };
 
         append(tag::POLICY, policy.as_str().as_bytes());

@@ -71,7 +71,7 @@ pub(crate) async fn repeat(consensus: Consensus) {
     let mut was_removed = false;
     // While this node doubts its member list, it asks all members instead of a sample.
     let mut is_in_doubt = true;
-    for round in 0.. {
+    for round in 0..=usize::MAX {
         let is_current = consensus.inner.directory.is_state_current();
         let result = if round == 0 || (is_in_doubt && !is_current) {
             ask(&consensus).await

@@ -3,7 +3,6 @@
 //! Payloads are protobuf, so versions can add and remove fields. Only the envelope of log entries
 //! is frozen.
 
-use bincode::Options;
 pub(crate) use cluster_proto::raft::{LogId as LogIdRecord, Vote as VoteRecord};
 pub(crate) use journal::seal;
 use prost::Message;
@@ -70,7 +69,7 @@ pub(crate) fn open_message<M: Message + Default>(
     decode(open(key, record)?)
 }
 
-/// The envelope of a log entry, encoded with bincode 1.3. It must never change. The body is
+/// The envelope of a log entry, encoded with bincode. It must never change. The body is
 /// protobuf and can change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EntryV1 {
@@ -89,24 +88,29 @@ pub(crate) const KIND_REQUEST: u8 = 1;
 /// An entry whose body is a `cluster_proto::raft::Membership`.
 pub(crate) const KIND_MEMBERSHIP: u8 = 2;
 
-fn bincode_options() -> impl Options {
-    bincode::DefaultOptions::new()
-        .with_fixint_encoding()
-        .with_limit(cluster_proto::MESSAGE_BYTES_MAX as u64)
-        .reject_trailing_bytes()
+/// Little-endian integers of a fixed size.
+fn envelope_format() -> impl bincode::config::Config {
+    bincode::config::legacy().with_limit::<{ cluster_proto::MESSAGE_BYTES_MAX }>()
 }
 
 impl EntryV1 {
     pub(crate) fn encode(&self) -> Result<Vec<u8>, BadRecord> {
-        bincode_options()
-            .serialize(self)
-            .map_err(BadRecord::payload)
+        let bytes =
+            bincode::serde::encode_to_vec(self, envelope_format()).map_err(BadRecord::payload)?;
+        // bincode applies its limit only when it decodes.
+        if bytes.len() > cluster_proto::MESSAGE_BYTES_MAX {
+            return Err(BadRecord::payload("the entry is too large"));
+        }
+        Ok(bytes)
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, BadRecord> {
-        bincode_options()
-            .deserialize(bytes)
-            .map_err(BadRecord::payload)
+        let (entry, length) = bincode::serde::decode_from_slice(bytes, envelope_format())
+            .map_err(BadRecord::payload)?;
+        if length < bytes.len() {
+            return Err(BadRecord::payload("bytes follow the entry"));
+        }
+        Ok(entry)
     }
 }
 

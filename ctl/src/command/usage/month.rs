@@ -33,7 +33,7 @@ impl Month {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let first_day = match text {
             "last" => Timestamp::now()
-                .to_zoned(TimeZone::UTC)
+                .to_zoned_datetime(TimeZone::UTC)
                 .date()
                 .first_of_month()
                 .checked_sub(1.month()),
@@ -136,7 +136,7 @@ impl Month {
 
 /// Returns the start of a day (UTC) in seconds since the Unix epoch.
 fn start_of_day_s(day: Date) -> Option<u64> {
-    let midnight = day.to_zoned(TimeZone::UTC).ok()?;
+    let midnight = day.to_zoned_datetime(TimeZone::UTC).ok()?;
     u64::try_from(midnight.timestamp().as_second()).ok()
 }
 

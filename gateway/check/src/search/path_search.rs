@@ -317,7 +317,7 @@ fn find_text(
     steps: &mut usize,
 ) -> Result<Option<String>, TooComplex> {
     let sets = || included.iter().chain(excluded);
-    let start: SmallVec<[State; 4]> = sets().map(|set| set.start()).collect::<Result<_, _>>()?;
+    let start: SmallVec<State, 4> = sets().map(|set| set.start()).collect::<Result<_, _>>()?;
     let mut seen = HashSet::default();
     let mut queue = VecDeque::from([(start, segment, Vec::new())]);
 

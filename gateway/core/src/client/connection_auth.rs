@@ -87,7 +87,7 @@ impl PartialEq for LoginOwner {
 #[derive(Debug, Default)]
 pub struct Logins {
     /// The ids of the targets. The latest target is last.
-    targets: RefCell<SmallVec<[u64; 2]>>,
+    targets: RefCell<SmallVec<u64, 2>>,
     /// A token that lives as long as the client connection. Each [`LoginOwner`] points to it.
     alive: OnceCell<Rc<()>>,
 }

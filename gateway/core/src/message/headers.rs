@@ -328,7 +328,7 @@ impl ConnectionOptions {
 
 /// Removes the headers whose names fulfil a condition.
 pub fn remove_where(headers: &mut HeaderMap, is_removed: impl Fn(&HeaderName) -> bool) {
-    let removed: SmallVec<[HeaderName; 2]> = headers
+    let removed: SmallVec<HeaderName, 2> = headers
         .keys()
         .filter(|name| is_removed(name))
         .cloned()
@@ -352,7 +352,7 @@ pub fn replace(
     lines: impl IntoIterator<Item = (HeaderName, HeaderValue)>,
 ) {
     // The first line of a name replaces the old values, and further lines are appended.
-    let mut replaced = SmallVec::<[HeaderName; 4]>::new();
+    let mut replaced = SmallVec::<HeaderName, 4>::new();
     for (name, value) in lines {
         if replaced.contains(&name) {
             headers.append_line(name, value);

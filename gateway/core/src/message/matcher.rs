@@ -88,7 +88,7 @@ struct OtherConditions {
     scheme: Option<Scheme>,
     listener: Option<Listener>,
     port: Option<u16>,
-    methods: SmallVec<[Method; 1]>,
+    methods: SmallVec<Method, 1>,
     headers: Box<[(HeaderName, ValueMatcher)]>,
     query: Box<[(Box<str>, ValueMatcher)]>,
 }

@@ -10,7 +10,7 @@ pub struct TargetFingerprint(pub u64);
 /// The targets that a response came from, as an extension of the response. A composed response has
 /// several, and a fixed response has none.
 #[derive(Debug, Clone, Default)]
-pub struct Provenance(SmallVec<[TargetFingerprint; 2]>);
+pub struct Provenance(SmallVec<TargetFingerprint, 2>);
 
 impl Provenance {
     /// Adds a target, unless it is already listed.
@@ -28,6 +28,6 @@ impl Provenance {
 
 impl From<TargetFingerprint> for Provenance {
     fn from(target: TargetFingerprint) -> Self {
-        Self(SmallVec::from_slice(&[target]))
+        Self(SmallVec::from([target]))
     }
 }

@@ -327,7 +327,7 @@ impl Tap {
             let count = state & u64::from(u32::MAX);
             (count < u64::from(TapFilter::REQUESTS_PER_S_MAX)).then_some(state + 1)
         };
-        self.rate.fetch_update(Relaxed, Relaxed, increment).is_ok()
+        self.rate.try_update(Relaxed, Relaxed, increment).is_ok()
     }
 
     /// Copies a request for the queue. Returns `None` if the memory of the tap is full.

@@ -125,7 +125,7 @@ impl CancellationsByAddress {
             let index = row * CELLS + (hash >> (row * 32)) % CELLS;
             let cell = &self.cells[usize::try_from(index).unwrap_or(0)];
             let update = |old| Some((tick << 32) | self.next_count(old, count, tick));
-            let (Ok(old) | Err(old)) = cell.fetch_update(AcqRel, Relaxed, update);
+            let (Ok(old) | Err(old)) = cell.try_update(AcqRel, Relaxed, update);
             lowest = lowest.min(self.next_count(old, count, tick));
         }
         lowest > self.busy_threshold

@@ -98,7 +98,7 @@ impl<'r> Decision<'r> {
 
     /// Returns the string literals that look like path fragments, such as `'/admin'`, `':drop'` and
     /// `'.php'`. For a regular expression, only the literal prefix after `^` counts.
-    fn path_literals(&self) -> SmallVec<[&str; 8]> {
+    fn path_literals(&self) -> SmallVec<&str, 8> {
         // Splitting at quotes also yields the code between the literals. The filter drops most of
         // it.
         self.program

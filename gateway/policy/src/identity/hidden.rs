@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 #[derive(Clone, Default)]
 pub struct HiddenCredentials {
     /// The header lines. Each cookie is a line of its own.
-    headers: SmallVec<[(HeaderName, HeaderValue); 1]>,
+    headers: SmallVec<(HeaderName, HeaderValue), 1>,
     /// The parameters, as a query.
     query: String,
 }

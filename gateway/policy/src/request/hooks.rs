@@ -28,7 +28,7 @@ use super::cost::CostReport;
 #[derive(Debug, Default)]
 pub struct Hooks {
     /// See [`add_header`](Self::add_header).
-    headers: SmallVec<[(HeaderName, HeaderValue); 2]>,
+    headers: SmallVec<(HeaderName, HeaderValue), 2>,
     /// See [`add_personal_header`](Self::add_personal_header).
     personal_headers: Vec<(HeaderName, HeaderValue)>,
     /// In the order in which they were registered.

@@ -381,7 +381,7 @@ fn respond_to_failed_step(
         response,
     } = failed;
     if let Some(response) = response {
-        return Ok(pass_error(response, failure));
+        return Ok(pass_error(*response, failure));
     }
 
     let name = step.map(|step| &*composition.steps[step].name);

@@ -76,7 +76,7 @@ pub struct CompiledRoute {
     // need is stored inline and not behind pointers, and rare data is boxed. The whole route fits
     // into three cache lines.
     /// The matches in the order of the config. There is at least one.
-    pub matches: SmallVec<[CompiledMatch; 1]>,
+    pub matches: SmallVec<CompiledMatch, 1>,
     /// The parts that most routes don't have.
     rare: Option<Box<RareParts>>,
     timeout: Rare<RouteTimeout>,
@@ -448,8 +448,8 @@ fn compile_matches(
     spec: &Route,
     path: &str,
     violations: &mut Violations,
-) -> SmallVec<[CompiledMatch; 1]> {
-    let mut matches = SmallVec::<[CompiledMatch; 1]>::with_capacity(spec.matches.len().max(1));
+) -> SmallVec<CompiledMatch, 1> {
+    let mut matches = SmallVec::<CompiledMatch, 1>::with_capacity(spec.matches.len().max(1));
     for (index, matcher) in spec.matches_or_any().enumerate() {
         let location = format!("{path}.match[{index}]");
         let scheme = spec.scheme(matcher);

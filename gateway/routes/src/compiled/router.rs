@@ -78,7 +78,7 @@ struct Host {
     /// The number of the host's routes that belong to the platform.
     platform_route_count: u32,
     /// The shapes of the host's path patterns, sorted so that the highest precedence comes first.
-    shapes: SmallVec<[ShapeCount; 2]>,
+    shapes: SmallVec<ShapeCount, 2>,
 }
 
 /// A shape, and how many path patterns of a host have it.

@@ -110,7 +110,7 @@ impl ConnectionSlot {
     /// Counts a connection. Returns `None` if the limit is reached.
     pub fn acquire(state: &Arc<TcpState>, max: u32) -> Option<Self> {
         let increment = |open| (open < max).then_some(open + 1);
-        state.open.fetch_update(Relaxed, Relaxed, increment).ok()?;
+        state.open.try_update(Relaxed, Relaxed, increment).ok()?;
         Some(Self(state.clone()))
     }
 }

@@ -92,9 +92,9 @@ impl Key {
         };
         match self {
             Self::Header(name) => {
-                let mut bytes = SmallVec::<[u8; 128]>::new();
+                let mut bytes = SmallVec::<u8, 128>::new();
                 for value in headers.get_all(name) {
-                    bytes.extend_from_slice(value.as_bytes());
+                    bytes.extend_from_slice_copy(value.as_bytes());
                     bytes.push(b'\n');
                 }
                 // A single empty value leaves only its separator, and counts as missing.

@@ -38,7 +38,7 @@ impl InFlight {
         let increment = |in_flight| (in_flight < limit).then_some(in_flight + 1);
         state
             .in_flight
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, increment)
             .ok()?;
         Some(Self(state.clone()))
     }

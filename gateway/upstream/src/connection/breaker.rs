@@ -118,7 +118,7 @@ impl<'a> WaitingGuard<'a> {
         let increment = |waiting| (waiting < pending_max).then_some(waiting + 1);
         connections
             .waiting
-            .fetch_update(Relaxed, Relaxed, increment)
+            .try_update(Relaxed, Relaxed, increment)
             .ok()?;
         if let Some(waiters) = pool_waiters {
             waiters.update(|count| count + 1);

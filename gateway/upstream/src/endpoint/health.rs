@@ -187,10 +187,10 @@ fn count_in_window(target: &TargetState, rule: &FailureRate, outcome: Outcome) -
     let add_request = |packed| FailureWindow::unpack(packed).with_request(number, outcome);
     let previous = target
         .failure_window
-        .fetch_update(Relaxed, Relaxed, |packed| Some(add_request(packed).pack()))
+        .try_update(Relaxed, Relaxed, |packed| Some(add_request(packed).pack()))
         .unwrap_or_default();
 
-    // `fetch_update` returns the old value, so the request is added once more to get the new one.
+    // `try_update` returns the old value, so the request is added once more to get the new one.
     let FailureWindow {
         failures, requests, ..
     } = add_request(previous);

@@ -70,7 +70,7 @@ impl Latency {
     }
 
     fn update(&self, now_ms: u64, next: impl Fn(Option<Average>) -> u32) {
-        let _ = self.0.fetch_update(Relaxed, Relaxed, |packed| {
+        let _ = self.0.try_update(Relaxed, Relaxed, |packed| {
             // At least 1, because 0 means that nothing is recorded.
             let us = next(unpack(packed, now_ms)).max(1);
             Some((u64::from(us) << 32) | (now_ms & TIME_MASK))

@@ -112,7 +112,7 @@ struct Race<'r, 'a> {
     /// The request without its body.
     head: Box<Request<RequestBody>>,
     /// The attempts in progress, the oldest first.
-    attempts: SmallVec<[RunningAttempt<'r, 'a>; 2]>,
+    attempts: SmallVec<RunningAttempt<'r, 'a>, 2>,
 }
 
 /// An attempt that waits for its response.

@@ -55,7 +55,7 @@ impl Drop for MirrorPermit {
 
 /// The copies of one request.
 pub struct Copies {
-    requests: SmallVec<[MirroredRequest; 1]>,
+    requests: SmallVec<MirroredRequest, 1>,
     /// The saved body. `None` if the request has no body.
     body: Option<Rc<Replay>>,
 }
@@ -88,7 +88,7 @@ impl Copies {
             return None;
         }
 
-        let mut requests = SmallVec::<[MirroredRequest; 1]>::new();
+        let mut requests = SmallVec::<MirroredRequest, 1>::new();
         for (index, mirror) in mirrors.iter().enumerate() {
             if random::below(100) < u64::from(mirror.percent)
                 && let Some(upstream) = find_upstream(&mirror.upstream)

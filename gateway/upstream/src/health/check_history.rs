@@ -33,7 +33,7 @@ pub(super) enum OtherNodes {
 #[derive(Debug, Default)]
 pub(super) struct CheckHistory {
     streak: Streak,
-    results: SmallVec<[NodeResult; 2]>,
+    results: SmallVec<NodeResult, 2>,
 }
 
 /// The outcome of the latest local check, and how many consecutive checks had that outcome.

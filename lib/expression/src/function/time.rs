@@ -34,7 +34,7 @@ fn format_time(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, EvalError
     }
 
     cost.spend_memory(format.len() * EXPANSION_MAX)?;
-    strtime::format(format.as_bytes(), &time.to_zoned(zone))
+    strtime::format(format.as_bytes(), &time.to_zoned_datetime(zone))
         .map(Value::from)
         .map_err(|_| EvalError::invalid("invalid format; write one such as %Y-%m-%d"))
 }

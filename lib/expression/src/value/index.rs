@@ -15,7 +15,7 @@ use crate::{EvalError, cost::Cost};
 pub(crate) struct Index {
     values: Vec<Value>,
     /// The positions of values by their hash. It is empty while there are few values.
-    positions: HashMap<u64, SmallVec<[usize; 2]>>,
+    positions: HashMap<u64, SmallVec<usize, 2>>,
     hasher: RandomState,
 }
 

@@ -96,7 +96,7 @@ impl ResponseHook for Invalidate {
             return;
         }
 
-        let mut marks = SmallVec::<[Mark; 3]>::new();
+        let mut marks = SmallVec::<Mark, 3>::new();
         marks.push(Mark::url(&self.host, &self.path));
         for name in [header::LOCATION, header::CONTENT_LOCATION] {
             if let Some(value) = response.headers().get(name)

@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use super::encoding::{ENCODINGS, Encoding};
 
 /// The encodings that a client accepts, in order of its preference.
-pub(super) type Accepted = SmallVec<[Encoding; ENCODINGS.len()]>;
+pub(super) type Accepted = SmallVec<Encoding, { ENCODINGS.len() }>;
 
 /// Returns the offered encodings that the client accepts with at least the weight of `identity`.
 /// Encodings with the same weight keep their order in `offered`.

@@ -72,7 +72,7 @@ impl AdaptivePermit {
         let increment_below_limit = |in_flight| (in_flight < limit).then(|| in_flight + 1);
         let before = adaptive_limit
             .in_flight
-            .fetch_update(AcqRel, Relaxed, increment_below_limit)
+            .try_update(AcqRel, Relaxed, increment_below_limit)
             .ok()?;
         Some(Self {
             adaptive_limit,

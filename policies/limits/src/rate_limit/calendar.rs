@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use jiff::{Timestamp, ToSpan, Zoned, tz::TimeZone};
+use jiff::{Timestamp, ToSpan, ZonedDateTime, tz::TimeZone};
 use limits::{PolicyId, Rule, Timeframe};
 
 const MINUTE_S: i64 = 60;
@@ -124,7 +124,7 @@ impl Calendar {
     fn compute_period(&self, now_us: u64) -> Option<Period> {
         let now = Timestamp::from_microsecond(now_us.try_into().ok()?)
             .ok()?
-            .to_zoned(self.zone.clone());
+            .to_zoned_datetime(self.zone.clone());
         let today = now.start_of_day().ok()?;
         let (begins, length) = match self.length {
             Length::Day => (today, 1.day()),
@@ -155,7 +155,7 @@ impl Calendar {
     }
 }
 
-fn unix_us(time: &Zoned) -> Option<u64> {
+fn unix_us(time: &ZonedDateTime) -> Option<u64> {
     u64::try_from(time.timestamp().as_microsecond()).ok()
 }
 

@@ -56,7 +56,7 @@ impl WorkerLimiter {
 #[derive(Debug)]
 pub(super) struct Charges {
     /// One for each limit.
-    receipts: SmallVec<[Receipt; 2]>,
+    receipts: SmallVec<Receipt, 2>,
     /// The header with the cost, if the upstream decides it. Clients don't get the header.
     header: Option<Arc<CostHeader>>,
     /// Set if some receipts are for holds: provisional charges, which must be settled even if no

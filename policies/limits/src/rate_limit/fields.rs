@@ -31,7 +31,7 @@ pub(super) const QUOTA_EXCEEDED: ProblemType = ProblemType {
 };
 
 /// A header value under construction. Most fit without an allocation.
-type Text = SmallVec<[u8; 64]>;
+type Text = SmallVec<u8, 64>;
 
 /// A template for `RateLimit-Policy`: each limit with its quota, its window if that has whole
 /// seconds, and a placeholder for the partition.
@@ -51,13 +51,13 @@ impl PolicyHeader {
             begin_item(&mut text, limit);
             text.extend(format!(";q={}", limit.quota()).bytes());
             if limit.counts_tokens {
-                text.extend_from_slice(br#";qu="tokens""#);
+                text.extend_from_slice_copy(br#";qu="tokens""#);
             }
             if let Some(window_s) = limit.window_s() {
                 text.extend(format!(";w={window_s}").bytes());
             }
             if is_partitioned {
-                text.extend_from_slice(b";pk=:");
+                text.extend_from_slice_copy(b";pk=:");
                 placeholders.push(text.len());
                 text.extend([b'A'; LABEL_CHARS]);
                 text.push(b':');
@@ -73,7 +73,7 @@ impl PolicyHeader {
     /// Returns the header value for this partition.
     pub(super) fn value(&self, partition: &Partition) -> Option<HeaderValue> {
         let label = partition.label();
-        let mut text = Text::from_slice(&self.text);
+        let mut text = Text::from(&self.text[..]);
         for placeholder in &self.placeholders {
             text[*placeholder..*placeholder + LABEL_CHARS].copy_from_slice(&label);
         }
@@ -123,10 +123,10 @@ impl LimitHeader {
 
         let mut digits = itoa::Buffer::new();
         begin_item(text, limit);
-        text.extend_from_slice(b";r=");
-        text.extend_from_slice(digits.format(remaining).as_bytes());
-        text.extend_from_slice(b";t=");
-        text.extend_from_slice(digits.format(whole_seconds(refill_after)).as_bytes());
+        text.extend_from_slice_copy(b";r=");
+        text.extend_from_slice_copy(digits.format(remaining).as_bytes());
+        text.extend_from_slice_copy(b";t=");
+        text.extend_from_slice_copy(digits.format(whole_seconds(refill_after)).as_bytes());
     }
 
     /// Returns the header value, or `None` if the builder is disabled or empty.
@@ -139,9 +139,9 @@ impl LimitHeader {
 /// Starts a list item (RFC 9651). Names contain no characters that need escaping.
 fn begin_item(text: &mut Text, limit: &Limit) {
     if !text.is_empty() {
-        text.extend_from_slice(b", ");
+        text.extend_from_slice_copy(b", ");
     }
     text.push(b'"');
-    text.extend_from_slice(limit.label.as_bytes());
+    text.extend_from_slice_copy(limit.label.as_bytes());
     text.push(b'"');
 }

@@ -281,7 +281,6 @@ impl Net {
         };
         let answer = match answered {
             Ok(Ok(answer)) => answer,
-            Ok(Err(error)) => return Err(CallError(error.into())),
             Err(_) => return Err(failed("the process ended")),
         };
         if dead(&listener.alive) {

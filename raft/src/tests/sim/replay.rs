@@ -240,7 +240,7 @@ mod tests {
         for (revision, value) in seen {
             let revision = Revision(*revision);
             let object = ("a".to_owned(), (revision, (*value).to_owned()));
-            let contents: Contents = Some(object).filter(|_| *value != "-").into_iter().collect();
+            let contents: Contents = (*value != "-").then_some(object).into_iter().collect();
             history.record(revision, &contents).unwrap();
         }
         history

@@ -29,8 +29,7 @@ pub(super) struct Inode {
 }
 
 impl Inode {
-    pub(super) fn new(kind: Kind, mode: u32, uid: u32, gid: u32) -> Self {
-        let perm = perm(mode);
+    pub(super) fn new(kind: Kind, perm: u16, uid: u32, gid: u32) -> Self {
         Self {
             kind,
             perm,
@@ -75,9 +74,4 @@ impl Inode {
             flags: 0,
         }
     }
-}
-
-/// Returns the permissions in a mode.
-pub(super) fn perm(mode: u32) -> u16 {
-    u16::try_from(mode & 0o7777).unwrap_or_default()
 }

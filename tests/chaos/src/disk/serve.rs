@@ -8,9 +8,10 @@ use std::{
 };
 
 use fuser::{
-    BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
-    INodeNo, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, LockOwner,
+    Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
+    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, SecurityContext, SetAttr,
+    TimeOrNow, WriteFlags,
 };
 
 use super::{
@@ -35,13 +36,14 @@ impl Server {
         folder: INodeNo,
         name: &OsStr,
         kind: Kind,
-        mode: u32,
-        by: &Request,
+        mode: Mode,
+        owner: Owner,
     ) -> Result<FileAttr, Errno> {
-        self.0
-            .lock()
-            .tree
-            .make(folder.0, name, Inode::new(kind, mode, by.uid(), by.gid()))
+        self.0.lock().tree.make(
+            folder.0,
+            name,
+            Inode::new(kind, mode.bits(), owner.uid, owner.gid),
+        )
     }
 
     /// Runs on a separate thread, so that a slow sync does not block other requests.
@@ -99,76 +101,77 @@ impl Filesystem for Server {
         &self,
         _: &Request,
         number: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        _: Option<TimeOrNow>,
-        modified: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        changes: SetAttr,
         _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
+        _: bool,
         reply: ReplyAttr,
     ) {
-        let modified = modified.map(|time| match time {
+        let mode = changes.mode.map(|mode| mode.bits());
+        let modified = changes.mtime.map(|time| match time {
             TimeOrNow::SpecificTime(time) => time,
             TimeOrNow::Now => SystemTime::now(),
         });
         let tree = &mut self.0.lock().tree;
-        let set = size
+        let set = changes
+            .size
             .map_or(Ok(()), |size| tree.set_length(number.0, to_usize(size)))
-            .and_then(|()| tree.set(number.0, mode, uid, gid, modified))
+            .and_then(|()| tree.set(number.0, mode, changes.uid, changes.gid, modified))
             .and_then(|()| tree.attributes(number.0));
         attributes(reply, set);
     }
 
     fn mknod(
         &self,
-        by: &Request,
+        _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
+        file_type: FileType,
+        mode: Mode,
+        _: Mode,
         _: u32,
-        _: u32,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let kind = match mode & libc::S_IFMT {
-            libc::S_IFREG => Kind::File(Default::default()),
-            libc::S_IFSOCK => Kind::Socket,
+        let kind = match file_type {
+            FileType::RegularFile => Kind::File(Default::default()),
+            FileType::Socket => Kind::Socket,
             _ => return reply.error(Errno::EPERM),
         };
-        entry(reply, self.make(parent, name, kind, mode, by));
+        entry(reply, self.make(parent, name, kind, mode, owner));
     }
 
     fn mkdir(
         &self,
-        by: &Request,
+        _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _: u32,
+        mode: Mode,
+        _: Mode,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         entry(
             reply,
-            self.make(parent, name, Kind::Folder(Default::default()), mode, by),
+            self.make(parent, name, Kind::Folder(Default::default()), mode, owner),
         );
     }
 
     fn create(
         &self,
-        by: &Request,
+        _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _: u32,
-        _: i32,
+        mode: Mode,
+        _: Mode,
+        _: OpenFlags,
+        _: bool,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
-        match self.make(parent, name, Kind::File(Default::default()), mode, by) {
+        match self.make(parent, name, Kind::File(Default::default()), mode, owner) {
             Ok(attributes) => {
                 let flags = FopenFlags::FOPEN_DIRECT_IO;
                 reply.created(&NO_CACHING, &attributes, GENERATION, FileHandle(0), flags);
@@ -193,6 +196,7 @@ impl Filesystem for Server {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let renamed = match (parent == newparent, flags.is_empty()) {
@@ -204,7 +208,7 @@ impl Filesystem for Server {
         answer(reply, renamed);
     }
 
-    fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
         reply.opened(FileHandle(0), FopenFlags::FOPEN_DIRECT_IO);
     }
 

@@ -35,7 +35,8 @@ pub(super) struct Tree {
 impl Tree {
     /// Creates an empty disk, whose root folder has these permissions and this owner.
     pub(super) fn new(mode: u32, uid: u32, gid: u32) -> Self {
-        let root = Inode::new(Kind::Folder(Default::default()), mode, uid, gid);
+        let perm = u16::try_from(mode & 0o7777).unwrap_or_default();
+        let root = Inode::new(Kind::Folder(Default::default()), perm, uid, gid);
         Self {
             inodes: BTreeMap::from([(ROOT, root)]),
             next: ROOT + 1,
@@ -222,13 +223,13 @@ impl Tree {
     pub(super) fn set(
         &mut self,
         number: u64,
-        mode: Option<u32>,
+        perm: Option<u16>,
         uid: Option<u32>,
         gid: Option<u32>,
         modified: Option<SystemTime>,
     ) -> Result<(), Errno> {
         let inode = self.inode(number)?;
-        inode.perm = mode.map_or(inode.perm, super::inode::perm);
+        inode.perm = perm.unwrap_or(inode.perm);
         inode.uid = uid.unwrap_or(inode.uid);
         inode.gid = gid.unwrap_or(inode.gid);
         inode.modified = modified.unwrap_or(inode.modified);

@@ -47,15 +47,10 @@ fn a_key_is_valid_on_all_nodes_until_it_is_revoked() {
             .unwrap()
             .status
     };
-    for index in 0..3 {
+    for (index, node) in cluster.nodes.iter().enumerate() {
         assert_eq!(status_with(index, key), 200);
         assert_eq!(status_with(index, "gw_live_nonsense"), 401);
-        assert_eq!(
-            http::get(cluster.nodes[index].proxy, "/", &[])
-                .unwrap()
-                .status,
-            401
-        );
+        assert_eq!(http::get(node.proxy, "/", &[]).unwrap().status, 401);
     }
 
     let shown = cluster

@@ -111,8 +111,8 @@ fn usage_is_shared_and_survives_a_restart_of_all_nodes() {
         wait_for_usage(&cluster, index, "b", 12);
         cluster.nodes[index].kill();
     }
-    for index in 0..3 {
-        cluster.nodes[index].start();
+    for node in &mut cluster.nodes {
+        node.start();
     }
     for index in 0..3 {
         wait_for_usage(&cluster, index, "a", 40);

@@ -247,11 +247,11 @@ fn final_costs_from_each_source_reach_all_nodes_and_survive_a_restart() {
 
     budget.send_to_all_routes(2, RESERVED + 100);
     budget.wait_for_usage(RESERVED + 135);
-    for index in 0..3 {
-        budget.cluster.nodes[index].kill();
+    for node in &mut budget.cluster.nodes {
+        node.kill();
     }
-    for index in 0..3 {
-        budget.cluster.nodes[index].start();
+    for node in &mut budget.cluster.nodes {
+        node.start();
     }
     budget.wait_for_usage(RESERVED + 135);
     budget.wait_until_connected();

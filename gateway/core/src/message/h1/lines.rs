@@ -15,7 +15,7 @@ use super::ParseError;
 #[derive(Debug, Default)]
 pub struct Lines {
     /// The position of each line's CR.
-    ends: SmallVec<[u32; 16]>,
+    ends: SmallVec<u32, 16>,
     /// The beginning of the current line.
     line_start: usize,
     /// The position at which the search continues.

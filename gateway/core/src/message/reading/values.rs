@@ -249,8 +249,8 @@ pub fn header<'r>(headers: &'r HeaderMap, name: &str) -> Values<'r> {
         return Values::new(Some(host.into_owned().into_bytes().into()));
     }
 
-    let mut exact_lines = SmallVec::<[&[u8]; 2]>::new();
-    let mut lines_in_any_spelling = SmallVec::<[&[u8]; 2]>::new();
+    let mut exact_lines = SmallVec::<&[u8], 2>::new();
+    let mut lines_in_any_spelling = SmallVec::<&[u8], 2>::new();
     for (key, value) in headers {
         if !is_same_in_any_spelling(key.as_str(), name) {
             continue;
@@ -339,7 +339,7 @@ pub fn parameter<'r>(query: Option<&'r str>, name: &str) -> Values<'r> {
     let query = query.unwrap_or_default();
     let mut first_exact = None;
     let mut may_be_missing = false;
-    let mut occurrences = SmallVec::<[Cow<'r, [u8]>; 2]>::new();
+    let mut occurrences = SmallVec::<Cow<'r, [u8]>, 2>::new();
     for (position, pair) in query.split('&').enumerate() {
         let Some(ParameterMatch { value, is_exact }) = find_parameter(pair, name) else {
             continue;

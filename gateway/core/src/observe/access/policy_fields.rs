@@ -33,7 +33,7 @@ enum LogValue {
 
 /// The values that policies have recorded for one request. The first value needs no allocation.
 #[derive(Debug, Default)]
-pub struct PolicyFields(SmallVec<[(&'static str, LogValue); 1]>);
+pub struct PolicyFields(SmallVec<(&'static str, LogValue), 1>);
 
 impl PolicyFields {
     /// Sets a [`LogField::Text`]. The text must not contain credentials.

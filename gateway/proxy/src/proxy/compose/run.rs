@@ -90,7 +90,7 @@ pub(crate) struct FailedStep {
     pub(crate) step: Option<usize>,
     pub(crate) failure: StepFailure,
     /// The response of the target, if the client gets it.
-    pub(crate) response: Option<Response<Bytes>>,
+    pub(crate) response: Option<Box<Response<Bytes>>>,
 }
 
 /// The result of a composition.
@@ -228,7 +228,7 @@ impl<T: Targets> Run<'_, T> {
                     Err(FailedStep {
                         step: Some(index),
                         failure,
-                        response: error_response,
+                        response: error_response.map(Box::new),
                     })
                 }
             }

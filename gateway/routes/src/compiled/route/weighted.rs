@@ -14,7 +14,7 @@ const GOLDEN_RATIO: u64 = 0x9E37_79B9_7F4A_7C15;
 /// Upstreams with weights.
 #[derive(Debug)]
 pub struct Weighted {
-    choices: SmallVec<[Choice; 1]>,
+    choices: SmallVec<Choice, 1>,
 }
 
 /// One entry of the split.
@@ -66,7 +66,7 @@ impl Weighted {
 
     /// Creates the list from names and weights. An entry without a name has a fixed response.
     pub(crate) fn new<'n>(shares: impl Iterator<Item = (Option<&'n Name>, u32)>) -> Self {
-        let mut choices = SmallVec::<[Choice; 1]>::new();
+        let mut choices = SmallVec::<Choice, 1>::new();
         let mut total = 0_u32;
         for (name, weight) in shares {
             // The sum of all weights must not overflow.

@@ -38,7 +38,7 @@ pub(super) struct Candidate {
 /// A target's derived values: computed by rules, or a count. Collecting them can yield.
 #[derive(Debug, Default)]
 pub(super) struct Derived {
-    candidates: SmallVec<[Candidate; 1]>,
+    candidates: SmallVec<Candidate, 1>,
     /// The number of values that the target selects.
     count: usize,
     /// The index of the value, match or variable at which collecting resumes after a yield.

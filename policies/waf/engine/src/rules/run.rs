@@ -87,7 +87,7 @@ pub(super) struct State {
     pub mark: Option<Mark>,
     /// The values that matched in the current rule. Only the latest are kept, unless the rule reads
     /// all.
-    pub matches: SmallVec<[Match; 4]>,
+    pub matches: SmallVec<Match, 4>,
     /// Effects on later rules.
     pub changes: Vec<Effect>,
     pub findings: Vec<Finding>,

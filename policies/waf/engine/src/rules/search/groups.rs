@@ -23,7 +23,7 @@ const PAIRS_MAX: usize = 32 << 20;
 const PAIR_COST: usize = 10;
 
 /// The ranges of the groups of a match, from `TX:1` on.
-pub(in crate::rules) type Groups = SmallVec<[Option<Range<usize>>; 4]>;
+pub(in crate::rules) type Groups = SmallVec<Option<Range<usize>>, 4>;
 
 #[derive(Debug)]
 pub(in crate::rules) struct GroupSearch {
