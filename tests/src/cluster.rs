@@ -30,17 +30,13 @@ pub fn gwnode() -> PathBuf {
     PATH.clone()
 }
 
-/// Builds `gwnode` and `gwctl` next to this program, and returns the path of `gwnode`.
+/// Builds `gwnode` and `gwctl` with the profile of this program, and returns the path of `gwnode`.
 fn build_programs() -> PathBuf {
     let program = std::env::current_exe().expect("the path of this program");
-    let folder = program.parent().expect("the program is in a folder");
-    // Tests are in target/PROFILE/deps, and other programs in target/PROFILE.
-    let folder = if folder.ends_with("deps") {
-        folder.parent()
-    } else {
-        Some(folder)
-    };
-    let folder = folder.expect("the program is in target/PROFILE");
+    let mut folders = program.ancestors();
+    let folder = folders
+        .find(|folder| folder.ends_with("debug") || folder.ends_with("release"))
+        .expect("the program is below target/PROFILE");
     let mut build = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
 
     // With the whole workspace, dependencies get the features of the demo, and are not built again.
