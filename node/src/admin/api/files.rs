@@ -149,8 +149,10 @@ mod tests {
     fn the_same_files_keep_the_compression_of_another_version() {
         let files = |text: &str| BTreeMap::from([("a.yaml".to_owned(), text.repeat(100))]);
         let json = serde_json::to_vec(&files("old")).unwrap();
+        let mut compressor = zstd::bulk::Compressor::new(1).unwrap();
+        compressor.include_checksum(true).unwrap();
         let stored = FileSet {
-            packed: STANDARD.encode(zstd::encode_all(json.as_slice(), 1).unwrap()),
+            packed: STANDARD.encode(compressor.compress(&json).unwrap()),
             skip_unsupported: false,
         };
         assert_ne!(pack(&files("old"), None).unwrap(), stored);
