@@ -57,11 +57,35 @@ struct Loss {
 /// # Errors
 /// The losses that the sender has not confirmed, without the names of objects that it can't see.
 pub fn gate(installed: &CompiledConfig, write: Write<'_>) -> Result<(), Losses> {
+    let versions = needs_search(installed, write)
+        .then(|| [write.before, write.after].map(|config| installed.with_routes_of(config)));
+    let versions = versions.as_ref().map(|versions| versions.each_ref());
+    let mut losses = find_unconfirmed(versions, write);
+    if losses.violations.is_empty() {
+        return Ok(());
+    }
+
+    // The advice leaves out the sent names that confirm nothing, such as a typing error.
+    if !write.intent.unprotect.is_empty() && !losses.unprotect.is_empty() {
+        let intent = &Intent {
+            unprotect: BTreeSet::new(),
+            ..write.intent.clone()
+        };
+        losses.unprotect = find_unconfirmed(versions, Write { intent, ..write }).unprotect;
+    }
+    losses.violations.dedup();
+    // A controller needs all paths, to leave out these rules.
+    if !write.sender.is_controller() {
+        losses.violations.truncate(SENTENCES_MAX);
+    }
+    Err(losses)
+}
+
+/// Returns all unconfirmed losses, and the names with which the write passes.
+fn find_unconfirmed(versions: Option<[&CompiledConfig; 2]>, write: Write<'_>) -> Losses {
     let mut intent = write.intent.clone();
     let mut violations = Vec::new();
     let mut may_confirm = true;
-    let versions = needs_search(installed, write)
-        .then(|| [write.before, write.after].map(|config| installed.with_routes_of(config)));
 
     for _ in 0..ROUNDS_MAX {
         let write = Write {
@@ -69,8 +93,8 @@ pub fn gate(installed: &CompiledConfig, write: Write<'_>) -> Result<(), Losses> 
             ..write
         };
         let mut losses = find_deletions(write);
-        if let Some([old, new]) = &versions {
-            losses.extend(search([old, new], write));
+        if let Some(versions) = versions {
+            losses.extend(search(versions, write));
         }
         if losses.is_empty() {
             break;
@@ -86,18 +110,10 @@ pub fn gate(installed: &CompiledConfig, write: Write<'_>) -> Result<(), Losses> 
         }
     }
 
-    if violations.is_empty() {
-        return Ok(());
-    }
-    violations.dedup();
-    // A controller needs all paths, to leave out these rules.
-    if !write.sender.is_controller() {
-        violations.truncate(SENTENCES_MAX);
-    }
-    Err(Losses {
+    Losses {
         violations,
         unprotect: intent.unprotect.into_iter().collect(),
-    })
+    }
 }
 
 /// True if the operations can't open anything.
@@ -195,12 +211,21 @@ fn search(versions: [&CompiledConfig; 2], write: Write<'_>) -> Vec<Loss> {
     let [old, new] = views(versions, ops, &rules);
     let mut losses = Vec::new();
     // Which quota a rule from Kubernetes has is the choice of its namespace.
-    let restarts = restarted_quotas::find(&old.affected, &new.affected, ops, &visibility);
-    for (quota, message) in restarts.into_iter().filter(|_| !sender.is_controller()) {
-        let may_confirm = rules.may_confirm(&quota);
-        if !(may_confirm && rules.is_named(&quota)) {
-            let path = format!("policies.{}", visible_name(&quota, &visibility));
-            let names = may_confirm.then(|| vec![quota.to_string()]);
+    let mut policies = Vec::new();
+    if !sender.is_controller() {
+        policies.extend(restarted_quotas::find(
+            &old.affected,
+            &new.affected,
+            ops,
+            &visibility,
+        ));
+    }
+    policies.extend(find_weakened_endpoints([&old, &new], ops));
+    for (policy, message) in policies {
+        let may_confirm = rules.may_confirm(&policy);
+        if !(may_confirm && rules.is_named(&policy)) {
+            let path = format!("policies.{}", visible_name(&policy, &visibility));
+            let names = may_confirm.then(|| vec![policy.to_string()]);
             losses.push(Loss {
                 violation: Violation { path, message },
                 names,
@@ -213,6 +238,11 @@ fn search(versions: [&CompiledConfig; 2], write: Write<'_>) -> Vec<Loss> {
         compiled.router.protects_paths()
             || !compiled.config.requirements.is_empty()
             || view.mtls.is_some()
+            || view
+                .affected
+                .routes
+                .iter()
+                .any(|(_, entry)| entry.spec.compose.is_some())
     });
     if !has_protections {
         return losses;
@@ -222,7 +252,9 @@ fn search(versions: [&CompiledConfig; 2], write: Write<'_>) -> Vec<Loss> {
     let [old, new] = views(versions, &ops, &rules);
     let mut found = protection::compare(&old, &new, &ops).losses;
     if intent.unprotect.contains(UNCHECKED) {
-        found.retain(|loss| loss.kind != LossKind::Unknown);
+        found.retain(|loss| {
+            loss.kind != LossKind::Unknown || !rules.may_confirm_unchecked(&loss.from)
+        });
     }
 
     let routes: BTreeSet<&Name> = found.iter().map(|loss| &loss.from).collect();
@@ -231,11 +263,30 @@ fn search(versions: [&CompiledConfig; 2], write: Write<'_>) -> Vec<Loss> {
         let names =
             confirming_names(loss, &rules, names_routes).filter(|_| !sender.is_controller());
         losses.push(Loss {
-            violation: describe(loss.clone(), sender, &visibility),
+            violation: describe(loss.clone(), write, &visibility),
             names,
         });
     }
     losses
+}
+
+/// Returns the edited policies with routes of their own, such as a token issuer, that serve clients
+/// which they have refused.
+fn find_weakened_endpoints([old, new]: [&View<'_>; 2], ops: &[Op]) -> Vec<(Name, String)> {
+    let is_endpoint =
+        |view: &View<'_>, name| view.affected.kinds.enforcing_stage(name) == Some(Stage::Endpoint);
+    let edited = ops.iter().filter(|op| op.kind() == Kind::Policy);
+    edited
+        .map(Op::name)
+        .filter(|name| is_endpoint(old, name) && is_endpoint(new, name))
+        .filter(|name| !replaces(new, name, old, name))
+        .map(|name| {
+            (
+                name.clone(),
+                "would serve clients that it refuses now".to_owned(),
+            )
+        })
+        .collect()
 }
 
 fn views<'v>(
@@ -272,7 +323,10 @@ fn confirming_names(
     names_routes: bool,
 ) -> Option<Vec<String>> {
     let protections: Vec<&Name> = match loss.kind {
-        LossKind::Unknown => return Some(vec![UNCHECKED.to_owned()]),
+        LossKind::Unknown => {
+            let may_confirm = rules.may_confirm_unchecked(&loss.from);
+            return may_confirm.then(|| vec![UNCHECKED.to_owned()]);
+        }
         LossKind::Policy => loss.policies.iter().collect(),
         LossKind::Refusal => loss.policies.iter().chain([&loss.from]).collect(),
         LossKind::Mtls => loss.certificate.iter().collect(),
@@ -289,7 +343,7 @@ fn confirming_names(
 
 /// Describes a loss with an example request. Its path is the route that loses the protection, or
 /// for a controller the rule that takes the requests.
-fn describe(loss: Unprotected, sender: Owner<'_>, visibility: &Visibility) -> Violation {
+fn describe(loss: Unprotected, write: Write<'_>, visibility: &Visibility) -> Violation {
     let Some(loss) = losses::visible(loss, visibility) else {
         let message = "requests of another owner would lose a protection".to_owned();
         return Violation {
@@ -308,14 +362,15 @@ fn describe(loss: Unprotected, sender: Owner<'_>, visibility: &Visibility) -> Vi
         let request = loss.examples.first().map_or("a request", String::as_str);
         let Unprotected { from, to, .. } = &loss;
         if from == to {
-            format!("{request} would lose the protection of {protection}")
+            let cause = describe_cause(&loss, write);
+            format!("{request} would lose the protection of {protection}{cause}")
         } else {
             format!("{request} would go to route {to}, without {protection} of route {from}")
         }
     } else {
         loss.warning()
     };
-    let route = if sender.is_controller() {
+    let route = if write.sender.is_controller() {
         &loss.to
     } else {
         &loss.from
@@ -324,4 +379,28 @@ fn describe(loss: Unprotected, sender: Owner<'_>, visibility: &Visibility) -> Vi
         path: format!("routes.{route}"),
         message,
     }
+}
+
+/// Says why a route loses a policy, unless the change simply removes the policy from it.
+fn describe_cause(loss: &Unprotected, write: Write<'_>) -> String {
+    let [old, new] = [write.before, write.after].map(|config| {
+        let route = config.routes.get(&loss.from);
+        route.map_or(&[][..], |entry| &entry.spec.policies)
+    });
+    if loss.kind != LossKind::Policy {
+        return String::new();
+    }
+    if loss.policies.iter().all(|policy| new.contains(policy)) {
+        return ", which the change may weaken".to_owned();
+    }
+
+    let gained = new.iter().filter(|policy| !old.contains(policy));
+    let gained: Vec<&str> = gained.map(Name::as_str).collect();
+    if gained.is_empty() {
+        return String::new();
+    }
+    format!(
+        ", and get {} instead, which may let in other clients",
+        gained.join(" and ")
+    )
 }

@@ -14,12 +14,14 @@ mod wider_routes;
 
 use std::collections::BTreeSet;
 
+use gateway_routes::CompiledConfig;
 use model::{
     Kind, Name, Op,
     api::{LossCause, LossKind, Unprotected},
 };
 
 use self::{gate_rules::GateRules, losses::View, moves::Moves};
+use crate::search::Search;
 
 /// The result of comparing two versions of a config.
 pub(crate) struct Comparison {
@@ -53,10 +55,13 @@ pub(crate) fn compare<'p>(old: &'p View<'p>, new: &'p View<'p>, ops: &'p [Op]) -
         };
         unconfirmed.find_gaps(&selection)
     };
-    let known: BTreeSet<_> = old_gaps.iter().flat_map(identities).flatten().collect();
+    let is_gate = new.rules.is_some();
+    let known = old_gaps.iter().flat_map(|gap| identities(gap, is_gate));
+    let known: BTreeSet<_> = known.flatten().collect();
     let is_new = |gap: &Unprotected| {
         gap.kind == LossKind::Unknown
-            || identities(gap).any(|aliases| aliases.iter().all(|alias| !known.contains(alias)))
+            || identities(gap, is_gate)
+                .any(|aliases| aliases.iter().all(|alias| !known.contains(alias)))
             || (gap.cause == LossCause::Overlap && moves.uncovers(gap))
     };
     let is_changed =
@@ -64,9 +69,35 @@ pub(crate) fn compare<'p>(old: &'p View<'p>, new: &'p View<'p>, ops: &'p [Op]) -
     gaps.retain(|gap| is_new(gap) || is_changed(&gap.from) || is_changed(&gap.to));
 
     let mut losses = moves.find_losses();
-    losses.extend(find_losses_beneath_answers(old, new, ops));
+    losses.extend(find_losses_beneath_edited_answers(old, new, ops));
     losses.extend(gaps.iter().filter(|gap| is_new(gap)).cloned());
-    if new.rules.is_some() {
+
+    let mut hidden = Vec::new();
+    // Two routes that had an overlap get a further one if the protected route gains requests.
+    if gaps
+        .iter()
+        .any(|gap| gap.cause == LossCause::Overlap && !is_new(gap))
+    {
+        let search = Search::new(&[&new.compiled.config], new.compiled.routes.len());
+        hidden.extend(outranked::find(
+            new,
+            &selection,
+            Some(old.compiled),
+            &search,
+        ));
+        hidden.extend(search.unfinished().iter().map(losses::unfinished));
+    }
+    if is_gate {
+        let answers = moves.covering_answers();
+        hidden.extend(find_losses_beneath_kept_answers([old, new], ops, &answers));
+    }
+    hidden.retain(|loss| {
+        let mut found = losses.iter();
+        !found.any(|found| found.from == loss.from && found.to == loss.to)
+    });
+    losses.extend(hidden);
+
+    if is_gate {
         losses.retain(|loss| {
             let mut routes = [old, new]
                 .into_iter()
@@ -80,34 +111,58 @@ pub(crate) fn compare<'p>(old: &'p View<'p>, new: &'p View<'p>, ops: &'p [Op]) -
 /// Finds the requests that a redirect or a fixed response has answered, and that now reach a target
 /// without the protection of the route beneath it. Otherwise an open `/admin/users` could be added
 /// in two steps: first with a fixed response, and then with an upstream.
-fn find_losses_beneath_answers(old: &View<'_>, new: &View<'_>, ops: &[Op]) -> Vec<Unprotected> {
-    let mut config = old.compiled.config.clone();
-    let mut has_answers = false;
-    for name in ops
-        .iter()
-        .filter(|op| op.kind() == Kind::Route)
-        .map(Op::name)
-    {
-        if let Some(route) = old.compiled.routes.get(name)
-            && !route.reaches_target()
-            && route
-                .fixed_error()
-                .is_none_or(|status| status.is_server_error())
-        {
-            config.remove(Kind::Route, name);
-            has_answers = true;
-        }
-    }
-    if !has_answers {
+fn find_losses_beneath_edited_answers(
+    old: &View<'_>,
+    new: &View<'_>,
+    ops: &[Op],
+) -> Vec<Unprotected> {
+    let edited = ops.iter().filter(|op| op.kind() == Kind::Route);
+    let routes = edited.filter_map(|op| old.compiled.routes.get(op.name()));
+    let answers = routes.filter(|route| moves::only_answers(route));
+    let answers: BTreeSet<&Name> = answers.map(|route| &route.name).collect();
+    if answers.is_empty() {
         return Vec::new();
     }
 
-    let compiled = old.compiled.with_routes_of(&config);
-    let beneath = View {
-        rules: old.rules,
-        ..View::new(&compiled, ops)
-    };
-    let mut losses = Moves::new(&beneath, new).find_losses();
+    let before = without_routes(old, &answers);
+    find_losses_of_targets(&old.for_routes(&before, ops), new)
+}
+
+/// Finds the losses that take effect when the maintenance page above them ends.
+fn find_losses_beneath_kept_answers(
+    [old, new]: [&View<'_>; 2],
+    ops: &[Op],
+    answers: &BTreeSet<&Name>,
+) -> Vec<Unprotected> {
+    if answers.is_empty() {
+        return Vec::new();
+    }
+    let before = without_routes(old, answers);
+    let after = without_routes(new, answers);
+    let mut losses =
+        find_losses_of_targets(&old.for_routes(&before, ops), &new.for_routes(&after, ops));
+
+    // A new answer may replace a route for good.
+    if answers
+        .iter()
+        .any(|name| !old.compiled.routes.contains_key(*name))
+    {
+        losses.retain(|loss| loss.from == loss.to);
+    }
+    losses
+}
+
+fn without_routes(view: &View<'_>, routes: &BTreeSet<&Name>) -> CompiledConfig {
+    let mut config = view.compiled.config.clone();
+    for name in routes {
+        config.remove(Kind::Route, name);
+    }
+    view.compiled.with_routes_of(&config)
+}
+
+/// Returns the losses of the requests that reach a target in `new`.
+fn find_losses_of_targets(old: &View<'_>, new: &View<'_>) -> Vec<Unprotected> {
+    let mut losses = Moves::new(old, new).find_losses();
     losses.retain(|loss| {
         let route = new.compiled.routes.get(&loss.to);
         loss.kind == LossKind::Unknown || route.is_some_and(|route| route.reaches_target())
@@ -134,8 +189,11 @@ enum GapPlace<'g> {
 }
 
 /// Returns the identities of each protection that a gap lacks. One of them is enough to know it.
-fn identities(gap: &Unprotected) -> impl Iterator<Item = Vec<GapIdentity<'_>>> {
-    let policies = gap.policies.iter().map(Some).chain([None]);
+/// For the gate, an overlap stays the same if the protected route gets other policies.
+fn identities(gap: &Unprotected, is_gate: bool) -> impl Iterator<Item = Vec<GapIdentity<'_>>> {
+    let names_policies = !is_gate || gap.cause != LossCause::Overlap;
+    let policies = gap.policies.iter().filter(move |_| names_policies);
+    let policies = policies.map(Some).chain([None]);
     policies.map(|policy| {
         // For a bypass, the guarded route is only an example.
         let from = (gap.cause == LossCause::Overlap).then_some(&gap.from);

@@ -65,6 +65,7 @@ use crate::compiled::{
     metrics::RouteCounts, own_routes::OwnRoutes, required::RequirementSet, router::Router,
 };
 pub use route::{Action, CompiledRoute};
+pub use spellings::TargetIdentity;
 
 /// A config compiled for the data plane. [`CompiledConfig::install`] creates the next one from it.
 #[derive(Clone)]

@@ -9,6 +9,7 @@ mod compiled;
 pub mod test_faults;
 
 pub use compiled::{
-    Action, CompiledConfig, CompiledRoute, Matched, compose, explain, install, metrics, new_path,
-    own_routes, paths, protected_headers, required, route, router, sinks, tcp, teams,
+    Action, CompiledConfig, CompiledRoute, Matched, TargetIdentity, compose, explain, install,
+    metrics, new_path, own_routes, paths, protected_headers, required, route, router, sinks, tcp,
+    teams,
 };

@@ -165,7 +165,7 @@ fn tcp_routes_by_upstream(config: &Config) -> BTreeMap<&Name, &Name> {
 }
 
 /// Returns the distinct groups of upstreams that share a target.
-fn upstreams_by_target(config: &Config) -> BTreeSet<Vec<&Name>> {
+pub(super) fn upstreams_by_target(config: &Config) -> BTreeSet<Vec<&Name>> {
     let mut by_target = BTreeMap::<String, Vec<&Name>>::new();
     for (name, entry) in &config.upstreams {
         for target in &entry.spec.targets {
@@ -331,6 +331,17 @@ fn invent_probes<'p>(
         return Vec::new();
     };
     let mut hosts = hosts_to_examine(&compiled.config, &route.name, mapping.spec);
+    // The route of a team gets requests only on the team's hosts.
+    if let Some(team) = route
+        .team()
+        .and_then(|name| compiled.config.teams.get(name))
+    {
+        hosts.extend(
+            team.spec
+                .host_prefixes()
+                .map(|host_prefix| host_prefix.host),
+        );
+    }
     hosts.retain(|host| {
         route
             .hosts()

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use gateway_routes::{CompiledConfig, CompiledRoute, Matched};
-use model::{Kind, Name, Op, Owner, gate::Intent};
+use model::{HostPattern, Kind, Name, Op, Owner, gate::Intent};
 use policy::Stage;
 
 use super::losses::View;
@@ -121,6 +121,32 @@ impl<'r> GateRules<'r> {
             Owner::Team(_) => self.versions[0].config.owner(name.as_str()) == self.authority,
             Owner::Controller(_) => false,
         }
+    }
+
+    /// True if the sender may confirm an incomplete search about this route. The search may have
+    /// missed the loss of any protection on the route's hosts, so all of them must be the sender's.
+    pub(crate) fn may_confirm_unchecked(&self, route: &Name) -> bool {
+        if self.authority == Owner::Platform {
+            return true;
+        }
+        let versions = self.versions.into_iter();
+        let routes = versions.filter_map(|compiled| compiled.routes.get(route));
+        let hosts: Vec<HostPattern<'_>> = routes
+            .flat_map(|route| route.hosts())
+            .map(HostPattern::new)
+            .collect();
+
+        let old = self.versions[0];
+        let mut neighbours = old.routes.values().filter(|other| {
+            let mut own = other.hosts();
+            own.any(|own| hosts.iter().any(|host| host.overlaps(own)))
+        });
+        !self.authority.is_controller()
+            && neighbours.all(|other| {
+                let mut policies = old.config.all_policies_of(&other.name, other.spec());
+                policies.all(|policy| self.may_confirm(policy))
+                    && (!other.may_protect() || self.may_confirm(&other.name))
+            })
     }
 
     pub(crate) fn is_named(&self, name: &Name) -> bool {

@@ -7,12 +7,11 @@ use std::{
 };
 
 use gateway_core::message::matcher::Head;
-use gateway_routes::{
-    CompiledConfig, CompiledRoute, Matched, route::PolicyKinds, teams::visible_name,
-};
+use gateway_routes::{CompiledConfig, Matched, route::PolicyKinds, teams::visible_name};
 use model::{
     HostPattern, Kind, Name, Op, Visibility,
     api::{LossCause, LossKind, Unprotected},
+    compose::Step,
     route::Scheme,
 };
 use policy::Stage;
@@ -74,6 +73,14 @@ impl<'p> View<'p> {
         }
     }
 
+    /// Returns a view with the same rules for other routes.
+    pub(crate) fn for_routes<'v>(&'v self, compiled: &'v CompiledConfig, ops: &[Op]) -> View<'v> {
+        View {
+            rules: self.rules,
+            ..View::new(compiled, ops)
+        }
+    }
+
     pub(crate) fn routed<'v>(&'v self, host: &'v str, matched: Matched<'v>) -> Routed<'v> {
         Routed {
             view: self,
@@ -103,7 +110,7 @@ impl<'p> View<'p> {
     pub(crate) fn find_gaps(&self, selection: &Selection<'_>) -> Vec<Unprotected> {
         let search = Search::new(&[&self.compiled.config], self.compiled.routes.len());
         let mut gaps = bypasses::find(self, selection, &search);
-        gaps.extend(outranked::find(self, selection, &search));
+        gaps.extend(outranked::find(self, selection, None, &search));
         gaps.extend(wider_routes::find(self, selection, &search));
         gaps.extend(operations::find(self, selection));
         gaps.extend(search.unfinished().iter().map(unfinished));
@@ -163,9 +170,9 @@ impl Routed<'_> {
             return None;
         }
 
-        let mut is_refusal_lost = matched.route.name == route.name
-            && count_conditional_refusals(route) < count_conditional_refusals(matched.route);
-        let mut policies = Vec::new();
+        let mut is_refusal_lost =
+            route.count_conditional_refusals() < matched.route.count_conditional_refusals();
+        let mut policies = self.lost_policies_of_steps(open);
         for protection in view.compiled.protections(matched) {
             let Some(policy) = protection.policy else {
                 is_refusal_lost = protection.is_certain && !self.is_fallback_beside(open);
@@ -206,6 +213,38 @@ impl Routed<'_> {
         })
     }
 
+    /// Returns the policies that remove members in a step of this route's composition, and that a
+    /// step of `open` with the same name or the same request lacks.
+    fn lost_policies_of_steps(self, open: Routed<'_>) -> Vec<Name> {
+        let Self { view, matched, .. } = self;
+        let route = open.matched.route;
+        let (Some(own), Some(other)) = (&matched.route.spec().compose, &route.spec().compose)
+        else {
+            return Vec::new();
+        };
+
+        let mut lost = BTreeSet::new();
+        for (name, step) in &own.steps {
+            let is_like = |other: &Step| other.upstream == step.upstream && other.path == step.path;
+            let same_name = other
+                .steps
+                .get(name)
+                .filter(|_| matched.route.name == route.name);
+            let Some(successor) =
+                same_name.or_else(|| other.steps.values().find(|step| is_like(step)))
+            else {
+                continue;
+            };
+            lost.extend(step.policies.iter().filter(|policy| {
+                let mut kept = successor.policies.iter();
+                view.removes_members(policy)
+                    && view.counts_policy(matched, &route.name, policy)
+                    && !kept.any(|own| replacements::replaces(open.view, own, view, policy))
+            }));
+        }
+        lost.into_iter().cloned().collect()
+    }
+
     /// True if the request gets this policy of `view`, or one that replaces it.
     pub(crate) fn has_policy(self, view: &View<'_>, policy: &Name) -> bool {
         let mut own = self.matched.policies();
@@ -239,20 +278,6 @@ impl Routed<'_> {
                     && host_match.counterpart(open.view.compiled).is_some()
             })
     }
-}
-
-/// Returns the number of entries in `upstreams` with which a route refuses some of its requests by
-/// their conditions.
-fn count_conditional_refusals(route: &CompiledRoute) -> usize {
-    let entries = &route.spec().upstreams;
-    if entries.iter().all(|entry| entry.when.is_none()) {
-        return 0;
-    }
-    let active = entries.iter().filter(|entry| entry.weight > 0);
-    let responses = active.filter_map(|entry| entry.respond.as_ref());
-    responses
-        .filter(|fixed| (400..500).contains(&fixed.status))
-        .count()
 }
 
 /// Reports that a search has given up. A pipeline must not take that for safety.

@@ -11,6 +11,7 @@ use gateway_routes::{CompiledConfig, CompiledRoute};
 use model::{Config, HostPattern, Name, api::Unprotected, objects::Diff, requirement::HostPrefix};
 
 use super::{
+    bypasses,
     losses::{self, PAIRS_MAX, View},
     new_hosts,
 };
@@ -110,6 +111,28 @@ impl<'p> Moves<'p> {
         self.heirs
             .host_matches()
             .map(|host_match| &host_match.route.name)
+    }
+
+    /// Returns the routes that may answer the requests of a changed host match by themselves, as a
+    /// maintenance page does. A route that only begins to answer is itself the change.
+    pub(crate) fn covering_answers(&self) -> BTreeSet<&'p Name> {
+        let kept = self.kept.iter().map(|[_, to]| to);
+        let mut changed: Vec<HostMatch<'p>> = self
+            .gone
+            .iter()
+            .chain(&self.added)
+            .chain(kept)
+            .cloned()
+            .collect();
+        changed.retain(|host_match| {
+            host_match.route.reaches_target() || host_match.route.may_protect()
+        });
+        let answers = HostMatchIndex::near(self.new.compiled, &changed, |route| {
+            let former = self.old.compiled.routes.get(&route.name);
+            only_answers(route) && former.is_none_or(|former| only_answers(former))
+        });
+        let routes = answers.host_matches().map(|host_match| host_match.route);
+        routes.map(|route| &route.name).collect()
     }
 
     /// True if a gone redirect or fixed success may have answered the requests of this overlap.
@@ -222,6 +245,7 @@ impl<'p> Moves<'p> {
         }
 
         self.try_suffixes(&search, &mut nearby);
+        self.try_pages_left_behind(&search, &mut nearby);
 
         nearby.retain(|[from, to], _| !pairs.contains(&[from, to]));
         losses.extend(nearby.into_values());
@@ -323,7 +347,7 @@ impl<'p> Moves<'p> {
 
     /// Tries the paths such as `/users.json`, which have the protection of `/users` without matching
     /// its route. They lose it to an added match that names them, or if `/users` is left without a
-    /// route. A protected route that only gets another upstream is no longer about the same page.
+    /// route.
     fn try_suffixes(&self, search: &Search<'_>, nearby: &mut NearbyLosses) {
         let try_example = |host_match: &HostMatch<'p>, suffix: &str, nearby: &mut NearbyLosses| {
             search.find(host_match, Spelling::Exact, host_match, |head| {
@@ -354,6 +378,45 @@ impl<'p> Moves<'p> {
             for suffix in suffixes {
                 try_example(gone, suffix, nearby);
             }
+        }
+    }
+
+    /// Tries `/users.json` if the protected route for `/users` leaves a target. Another route may
+    /// still lead to that target, which has the page.
+    fn try_pages_left_behind(&self, search: &Search<'_>, nearby: &mut NearbyLosses) {
+        let old = self.old.compiled;
+        let new = self.new.compiled;
+        let leaves =
+            |[from, to]: &&[HostMatch<'p>; 2]| !from.route.upstreams().eq(to.route.upstreams());
+        let mut leaving: Vec<HostMatch<'p>> = self.gone.clone();
+        leaving.extend(
+            self.kept
+                .iter()
+                .filter(leaves)
+                .map(|[from, _]| from.clone()),
+        );
+        let separated = separated_upstreams(&old.config, &new.config);
+        if !separated.is_empty() {
+            let routes = old.routes.values();
+            let routes =
+                routes.filter(|route| route.upstreams().any(|name| separated.contains(name)));
+            leaving.extend(routes.flat_map(|route| HostMatch::list(old, route)));
+        }
+
+        for host_match in leaving.iter().filter(|own| own.route.may_protect()) {
+            search.find(host_match, Spelling::Exact, host_match, |head| {
+                let path = &format!("{}.json", head.path.trim_end_matches('/'));
+                let head = Head { path, ..*head };
+                if let Some(guarded) = old.matched(&head).filter(|guarded| guarded.is_respelled)
+                    && let Some(open) = new.matched(&head)
+                    && !old
+                        .targets_of(guarded.route)
+                        .is_disjoint(&new.targets_of(open.route))
+                {
+                    self.compare(&head, nearby);
+                }
+                Attempt::Found(())
+            });
         }
     }
 
@@ -393,6 +456,25 @@ impl<'p> Moves<'p> {
             nearby.entry(pair).or_insert(loss);
         }
     }
+}
+
+/// True if a route answers by itself, and not with a refusal.
+pub(super) fn only_answers(route: &CompiledRoute) -> bool {
+    !route.reaches_target()
+        && route
+            .fixed_error()
+            .is_none_or(|status| status.is_server_error())
+}
+
+/// Returns the upstreams that may no longer have a target in common with another one.
+fn separated_upstreams<'c>(before: &'c Config, after: &'c Config) -> BTreeSet<&'c Name> {
+    let mut diffs = before.upstreams.diff(&after.upstreams);
+    if !diffs.any(|diff| matches!(diff, Diff::Put(_, Some(_), _))) {
+        return BTreeSet::new();
+    }
+    let [old, new] = [before, after].map(bypasses::upstreams_by_target);
+    let parted = old.difference(&new).filter(|group| group.len() > 1);
+    parted.flatten().copied().collect()
 }
 
 /// Returns the suffix of a host match's example, such as `.json`.

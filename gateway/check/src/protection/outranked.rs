@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use gateway_core::message::{matcher::Head, path};
-use gateway_routes::Matched;
+use gateway_routes::{CompiledConfig, Matched};
 use model::{
     Kind, Name, Owner,
     api::{LossCause, LossKind, Unprotected},
@@ -21,10 +21,12 @@ use crate::search::{
 /// [`Search`].
 const STEPS_PER_PAIR: usize = 20;
 
-/// Returns one example for each pair of routes of which one is selected.
-pub(crate) fn find(
-    view: &View<'_>,
+/// Returns one example for each pair of routes of which one is selected. With `previous`, only the
+/// requests count that a protected route did not match in that config.
+pub(crate) fn find<'p>(
+    view: &View<'p>,
     selection: &Selection<'_>,
+    previous: Option<&'p CompiledConfig>,
     search: &Search<'_>,
 ) -> Vec<Unprotected> {
     let mut losses = BTreeMap::new();
@@ -44,19 +46,19 @@ pub(crate) fn find(
             host_match.host,
             host_match.path().start(),
             &route.spec().policies,
-            route.fixed_error(),
+            route.fixed_error().is_some() || route.count_conditional_refusals() > 0,
             route.team(),
         );
         groups.entry(key).or_default().push(host_match);
     }
 
-    for ((_, _, policies, error, team), group) in groups {
+    for ((_, _, policies, refuses, team), group) in groups {
         let mut competitors = index.overlapping(group[0]);
         if !search.spend(group[0].route, competitors.len()) {
             continue;
         }
         competitors.retain(|HostMatch { route, .. }| {
-            (error.is_some() || route.spec().policies != *policies)
+            (refuses || route.spec().policies != *policies)
                 && (team.is_none() || route.serves(Owner::from_team(team)))
         });
         let has_selected_competitor = competitors.iter().copied().any(is_selected);
@@ -67,6 +69,16 @@ pub(crate) fn find(
             {
                 continue;
             }
+            let mut former = Vec::new();
+            if let Some(previous) = previous {
+                let route = previous.routes.get(&host_match.route.name);
+                let Some(route) = route.filter(|_| host_match.counterpart(previous).is_none())
+                else {
+                    continue;
+                };
+                former.extend(HostMatch::list(previous, route));
+            }
+
             let guarded = view.routed(host_match.host, host_match.matched().stated());
             let open = competitors.iter().copied().filter(|competitor| {
                 competitor.may_take_from(host_match)
@@ -76,8 +88,9 @@ pub(crate) fn find(
                         .is_some()
             });
             // An exception, such as `/admin/health` below `/admin`, is taken to be public on purpose.
-            let (exceptions, others): (Vec<_>, Vec<_>) =
+            let (mut exceptions, others): (Vec<_>, Vec<_>) =
                 open.partition(|competitor| competitor.is_exception_to(host_match));
+            exceptions.extend(&former);
 
             for competitor in others {
                 let pair = (host_match.route.name.clone(), competitor.route.name.clone());
@@ -172,6 +185,11 @@ fn describe(
             "make the refusing route more specific, or narrow the other route. To close paths on \
              all routes, require a policy of type authorize",
         ),
+    };
+    let advice = if host_match.host.is_empty() && !competitor.host.is_empty() {
+        &format!("give route {} its hosts, or {advice}", loss.from)
+    } else {
+        advice
     };
     let request = &loss.examples[0];
     let message =

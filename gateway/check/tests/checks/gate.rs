@@ -145,13 +145,6 @@ fn only_requests_that_reach_a_target_with_less_protection_are_a_loss() {
         (route_with("up", json!({"match": at("/admin/up")})), "admin"),
         (delete(Kind::Route, "up"), ""),
         (
-            route_with(
-                "admin",
-                json!({"match": [{"path": {"prefix": "/admin"}}], "policies": ["keys"], "upstream": "v"}),
-            ),
-            "",
-        ),
-        (
             policy("keys", json!({"type": "api-key", "shadow": true})),
             "admin",
         ),
@@ -533,4 +526,228 @@ fn an_incomplete_search_needs_a_confirmation_only_on_its_host_and_hides_no_other
         kinds.sort();
         assert_eq!(kinds, [LossKind::Policy, LossKind::Unknown]);
     }
+}
+
+fn maintenance() -> Op {
+    let everything = json!([{"path": {"template": "/{rest...}"}}]);
+    route_with(
+        "closed",
+        json!({"match": everything, "respond": {"status": 503}}),
+    )
+}
+
+#[test]
+fn a_change_is_judged_beneath_a_maintenance_page() {
+    let panel = |policies: &[&str]| route("admin", "/admin/panel", policies);
+    let open = config(&[panel(&["keys"])]);
+    let closed = open.with_ops(&[maintenance()]);
+    for (before, ops, expected) in [
+        (&open, vec![maintenance()], ""),
+        (&open, vec![maintenance(), panel(&[])], "admin"),
+        (&open, vec![maintenance(), delete(Kind::Route, "admin")], ""),
+        (&closed, vec![panel(&[])], "admin"),
+        (&closed, vec![delete(Kind::Route, "admin")], "admin"),
+        (&closed, vec![route("a", "/admin/panel/a", &[])], "admin"),
+        (&closed, vec![panel(&["keys", "limit"])], ""),
+        (&closed, vec![delete(Kind::Route, "closed")], ""),
+    ] {
+        assert_eq!(flag(before, &ops), expected, "{ops:?}");
+    }
+}
+
+#[test]
+fn a_suffix_is_lost_if_its_route_leaves_a_target_that_another_route_still_has() {
+    let upstream = |addresses: &[&str]| {
+        let targets = addresses.iter().map(|address| json!({"address": address}));
+        put(
+            Kind::Upstream,
+            "w",
+            &json!({"targets": Vec::from_iter(targets)}),
+        )
+    };
+    let admin = |action: &str, value: Value| {
+        let matches = json!([{"path": {"prefix": "/admin"}}]);
+        route_with(
+            "admin",
+            json!({"match": matches, "policies": ["keys"], action: value}),
+        )
+    };
+    let preflight = json!({
+        "match": [{"path": {"prefix": "/admin"}, "methods": ["OPTIONS"]}],
+        "respond": {"status": 204},
+    });
+    let before = config(&[upstream(&["10.0.0.1:80"]), admin("upstream", json!("w"))]);
+    for (op, expected) in [
+        (admin("upstream", json!("v")), "admin"),
+        (admin("redirect", json!({"host": "b.example"})), "admin"),
+        (upstream(&["10.0.0.3:80"]), "admin"),
+        (upstream(&["10.0.0.3:80", "10.0.0.1:80"]), ""),
+        (admin("upstream", json!("u")), ""),
+        (admin("respond", json!({"status": 503})), ""),
+        (route_with("preflight", preflight), ""),
+        (route_with("site", json!({"upstream": "v"})), ""),
+    ] {
+        assert_eq!(flag(&before, std::slice::from_ref(&op)), expected, "{op:?}");
+    }
+}
+
+#[test]
+fn deleting_a_route_ends_its_refusal_by_a_condition() {
+    let refusal = json!({"when": "request.method == 'PUT'", "respond": {"status": 403}});
+    let matches = json!([{"path": {"prefix": "/admin"}}]);
+    let spec = json!({"match": matches, "upstreams": [refusal, {"upstream": "u"}]});
+    let before = config(&[route_with("admin", spec)]);
+    assert_eq!(flag(&before, &[delete(Kind::Route, "admin")]), "admin");
+}
+
+#[test]
+fn an_old_overlap_hides_no_new_one_and_survives_new_policies() {
+    let admin = |prefixes: &[&str], policies: &[&str]| {
+        let matches = prefixes
+            .iter()
+            .map(|prefix| json!({"path": {"prefix": prefix}}));
+        route_with(
+            "admin",
+            json!({"match": Vec::from_iter(matches), "policies": policies}),
+        )
+    };
+    let before = config(&[
+        policy("office", json!({"type": "ip", "allow": ["10.0.0.0/8"]})),
+        route_with("api", json!({"hosts": ["api.example"]})),
+    ]);
+    assert_eq!(
+        flag(&before, &[admin(&["/admin", "/billing"], &["keys"])]),
+        "admin"
+    );
+    assert_eq!(
+        flag(&before, &[admin(&["/admin", "/admin/a"], &["keys"])]),
+        ""
+    );
+    assert_eq!(
+        flag(&before, &[admin(&["/admin"], &["keys", "office"])]),
+        ""
+    );
+}
+
+#[test]
+fn a_step_of_a_composition_loses_a_transform_that_removes_members() {
+    let hide = |member: &str| {
+        policy(
+            "hide",
+            json!({"type": "transform", "response": {"edit": {"remove": [member]}}}),
+        )
+    };
+    let page = |step: &str, policies: &[&str]| {
+        let steps = json!({step: {"upstream": "u", "path": "/me", "policies": policies}});
+        let matches = json!([{"path": {"exact": "/page"}}]);
+        put(
+            Kind::Route,
+            "page",
+            &json!({"match": matches, "compose": {"steps": steps}}),
+        )
+    };
+    let before = config(&[
+        delete(Kind::Route, "admin"),
+        hide("ssn"),
+        page("user", &["hide"]),
+    ]);
+    assert_eq!(flag(&before, &[page("user", &[])]), "page");
+    assert_eq!(flag(&before, &[page("person", &[])]), "page");
+    assert_eq!(flag(&before, &[hide("pin")]), "page");
+    assert_eq!(flag(&before, &[page("person", &["hide"])]), "");
+}
+
+#[test]
+fn a_team_confirms_an_incomplete_search_only_among_its_own_protections() {
+    let hard = |name: &str, letter: char, policies: &[&str]| {
+        let matches = json!([{"path": {"regex": format!("/[ab]*{letter}[ab]{{24}}")}}]);
+        route_with(
+            name,
+            json!({"hosts": ["pay.example"], "match": matches, "policies": policies}),
+        )
+    };
+    let uses = json!({"policies": ["keys"], "upstreams": ["u"]});
+    let intent = Intent {
+        has_team_token: true,
+        ..confirming(&["unchecked"])
+    };
+    for (guard, passes) in [("pay.office", true), ("keys", false)] {
+        let before = config(&[
+            delete(Kind::Route, "admin"),
+            put(
+                Kind::Team,
+                "pay",
+                &json!({"owns": ["pay.example"], "uses": uses}),
+            ),
+            policy("pay.office", json!({"type": "ip", "allow": ["10.0.0.0/8"]})),
+            hard("pay.guarded", 'a', &[guard]),
+        ]);
+        let judged = judge(
+            &before,
+            &[hard("pay.free", 'b', &[])],
+            Owner::Team("pay"),
+            &intent,
+        );
+        assert_eq!(judged.is_ok(), passes, "{guard}: {judged:?}");
+    }
+}
+
+#[test]
+fn a_refusal_names_its_cause_and_only_the_needed_names() {
+    let before = config(&[policy(
+        "office",
+        json!({"type": "ip", "allow": ["10.0.0.0/8"]}),
+    )]);
+    for (op, end) in [
+        (route("admin", "/admin", &[]), "policy keys"),
+        (
+            route("admin", "/admin", &["office"]),
+            "and get office instead, which may let in other clients",
+        ),
+        (
+            policy("keys", json!({"type": "api-key", "shadow": true})),
+            "which the change may weaken",
+        ),
+    ] {
+        let losses = judge(&before, &[op], Owner::Platform, &confirming(&["admn"])).unwrap_err();
+        assert!(losses.to_string().ends_with(end), "{losses}");
+        assert_eq!(losses.unprotect, ["admin"]);
+    }
+}
+
+#[test]
+fn a_route_of_a_team_without_hosts_gets_around_no_requirement() {
+    let before = config(&[
+        delete(Kind::Route, "admin"),
+        put(
+            Kind::Team,
+            "pay",
+            &json!({"owns": ["pay.example"], "uses": {"upstreams": ["u"]}}),
+        ),
+        put(
+            Kind::Requirement,
+            "ops",
+            &json!({"for": ["/ops"], "policies": ["keys"]}),
+        ),
+    ]);
+    let strip =
+        json!({"match": [{"path": {"prefix": "/v1"}}], "request": {"path": {"prefix": "/"}}});
+    assert_eq!(flag(&before, &[route_with("pay.v1", strip)]), "keys");
+}
+
+#[test]
+fn a_token_issuer_that_serves_everybody_is_a_loss() {
+    let issuer = |allow: Option<Value>| {
+        let mut spec = json!({"type": "token-issuer", "host": "a.example", "audience": ["a"]});
+        spec.as_object_mut()
+            .unwrap()
+            .extend(allow.map(|allow| ("allow".to_owned(), allow)));
+        policy("tokens", spec)
+    };
+    let before = config(&[issuer(Some(json!({"groups": ["a"]})))]);
+    assert_eq!(flag(&before, &[issuer(None)]), "tokens");
+    assert_eq!(
+        flag(&before, &[issuer(Some(json!({"groups": ["a", "b"]})))]),
+        ""
+    );
 }

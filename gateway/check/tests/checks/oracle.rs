@@ -565,7 +565,10 @@ impl Trial {
 
             let is_changed = self.ops.iter().any(|op| op.name().as_str() == rule.name);
             let names_rule = |text: &String| text.contains(&format!("route {} ", rule.name));
-            let mut missing = all_warnings.iter().filter(|text| names_rule(text));
+            // Accepted: only a change of a regex gets the advice about its end.
+            let mut missing = all_warnings
+                .iter()
+                .filter(|text| names_rule(text) && !text.contains("append `.*`"));
             if is_changed
                 && !warnings.iter().any(names_rule)
                 && let Some(warning) = missing.next()

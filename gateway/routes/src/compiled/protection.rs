@@ -137,6 +137,22 @@ impl CompiledRoute {
     /// False if the route itself states no protection. This is a quick test that needs no compiled
     /// config.
     pub fn may_protect(&self) -> bool {
-        !self.spec().policies.is_empty() || self.fixed_error().is_some()
+        !self.spec().policies.is_empty()
+            || self.fixed_error().is_some()
+            || self.count_conditional_refusals() > 0
+    }
+
+    /// Returns the number of entries in `upstreams` with which the route refuses some of its
+    /// requests by their conditions.
+    pub fn count_conditional_refusals(&self) -> usize {
+        let entries = &self.spec().upstreams;
+        if entries.iter().all(|entry| entry.when.is_none()) {
+            return 0;
+        }
+        let active = entries.iter().filter(|entry| entry.weight > 0);
+        let responses = active.filter_map(|entry| entry.respond.as_ref());
+        responses
+            .filter(|fixed| (400..500).contains(&fixed.status))
+            .count()
     }
 }

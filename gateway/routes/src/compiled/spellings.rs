@@ -10,7 +10,7 @@
 //!   target that this spelling would not have reached gets the route's case, because nobody has
 //!   published its `/PUBLIC`.
 
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, collections::BTreeSet, sync::Arc};
 
 use gateway_core::message::{matcher::Head, path, pattern::PathPattern, reading::Reading};
 use model::{HostPattern, Name};
@@ -24,6 +24,16 @@ use crate::compiled::{
 const RESPELLINGS_MAX: usize = 4;
 /// A segment that only a wildcard matches.
 const RARE_SEGMENT: &str = "zq";
+
+/// The fields of a target that say which servers it is, unlike its weight or its zone.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub struct TargetIdentity<'t> {
+    address: Option<&'t str>,
+    registry: Option<&'t Name>,
+    service: Option<&'t str>,
+    port: Option<&'t str>,
+    registered: &'t [String],
+}
 
 impl Matched<'_> {
     /// Returns the path in the route's spelling, so that its policies decide alike for all spellings.
@@ -354,14 +364,27 @@ impl CompiledConfig {
             && policies.any(|name| !matched.runs(name) && self.decides_access(name))
     }
 
-    /// True if two routes have an upstream or the first target of one in common.
+    /// True if two routes have an upstream or a target in common.
     pub fn share_target(&self, first: &CompiledRoute, second: &CompiledRoute) -> bool {
-        let target = |name| self.config.upstreams.get(name)?.spec.targets.first();
-        first.upstreams().any(|ours| {
-            second
-                .upstreams()
-                .any(|theirs| ours == theirs || target(ours) == target(theirs))
-        })
+        let mut upstreams = first.upstreams();
+        upstreams.any(|ours| second.upstreams().any(|theirs| ours == theirs))
+            || !self.targets_of(first).is_disjoint(&self.targets_of(second))
+    }
+
+    /// Returns the targets of a route's upstreams.
+    pub fn targets_of(&self, route: &CompiledRoute) -> BTreeSet<TargetIdentity<'_>> {
+        let upstreams = route.upstreams();
+        let entries = upstreams.filter_map(|name| self.config.upstreams.get(name));
+        let targets = entries.flat_map(|entry| &entry.spec.targets);
+        targets
+            .map(|target| TargetIdentity {
+                address: target.address.as_deref(),
+                registry: target.registry.as_ref(),
+                service: target.service.as_deref(),
+                port: target.port.as_deref(),
+                registered: &target.registered,
+            })
+            .collect()
     }
 
     /// Returns the other routes that would get a request if case did not matter.

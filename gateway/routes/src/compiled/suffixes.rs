@@ -2,8 +2,10 @@
 //! See docs/design/http.md#equivalent-paths.
 //!
 //! A suffix is weaker evidence than another case: `/app.js` is often a public file beside a
-//! protected `/app`. So only protections of access count, only for the same target, and a match
-//! that names the suffix keeps its path.
+//! protected `/app`. So only fixed errors count, and protections of access for the same target. A
+//! match that names the suffix keeps its path.
+
+use std::ptr;
 
 use gateway_core::message::{matcher::Head, path, pattern::PathPattern, reading::Reading};
 use model::route::PathRewrite;
@@ -34,8 +36,7 @@ impl CompiledConfig {
                 path: stem,
                 ..*head
             };
-            let winner =
-                self.route_spelling(&without_suffix, matched, reading, |own| own.matches(stem));
+            let winner = self.route_of_page(&without_suffix, matched, reading);
             let mut candidates =
                 self.other_spellings(&without_suffix, winner.unwrap_or(matched), reading);
             candidates.extend(winner);
@@ -51,6 +52,23 @@ impl CompiledConfig {
         guards
     }
 
+    /// Returns the route of a path without its suffix. A fixed success, such as the answer to a CORS
+    /// preflight, leaves the page to the route beneath it.
+    fn route_of_page(
+        &self,
+        stem: &Head<'_>,
+        matched: Matched<'_>,
+        reading: &Reading,
+    ) -> Option<Matched<'_>> {
+        let winner = self.route_spelling(stem, matched, reading, |own| own.matches(stem.path))?;
+        if winner.route.reaches_target() || winner.route.fixed_error().is_some() {
+            return Some(winner);
+        }
+        self.route_spelling(stem, matched, reading, |own| {
+            own.matches(stem.path) && !ptr::eq(own, winner.pattern())
+        })
+    }
+
     /// True if `guard` keeps clients from the page that `matched` would let them reach.
     fn guards_page(
         &self,
@@ -61,7 +79,8 @@ impl CompiledConfig {
     ) -> bool {
         let route = guard.route;
         if let Some(status) = route.fixed_error() {
-            return status.is_client_error()
+            // A maintenance page covers the suffixes too. An invalid rule of Kubernetes does not.
+            return (status.is_client_error() || route.namespace().is_none())
                 && !guard.has_all_paths()
                 && route.serves(self.router.owner_of(head.host, head.path));
         }

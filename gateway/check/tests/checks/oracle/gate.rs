@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::{
     Faults, Loss, Trial, parse_example,
-    world::{Needs, Request, WITHIN_LIMIT},
+    world::{CERTIFICATE, CREDENTIAL, Needs, Request, WITHIN_LIMIT},
 };
 
 /// What the gate has said about a change.
@@ -66,9 +66,12 @@ impl Trial {
         for violation in &refusal.violations {
             let from = violation.path.trim_start_matches("routes.");
             let is_true = self.is_true_example(from, &violation.message)
- || self.is_true_bypass(&violation.message) == Some(true)
-                // The plan's other bypasses are checked one by one.
-                || reported.iter().any(|loss| loss["cause"] == "bypass" && violation.message.contains(loss["advice"].as_str().unwrap()));
+                || self.is_true_bypass(&violation.message) == Some(true)
+                || self.is_true_wider_route(from, &violation.message) == Some(true)
+                || self
+                    .beneath_redirects()
+                    .is_some_and(|trial| trial.is_true_example(from, &violation.message))
+                || is_checked_in_plan(&violation.message, reported);
             if !is_true {
                 faults.insert("refusal without a true example", violation.to_string());
             }
@@ -139,6 +142,36 @@ impl Trial {
         Some(outcome.reaches_target && required & !outcome.needs != 0)
     }
 
+    /// True if the request of a message needs no credential on a route that also has a host with mTLS.
+    fn is_true_wider_route(&self, from: &str, message: &str) -> Option<bool> {
+        let (host, rest) = message.strip_prefix("host ")?.split_once(' ')?;
+        let (_, example) = rest.split_once(", as in ")?;
+        let request = parse_example(example.split(':').next()?)?;
+        let open = self.after.send(request).ok()?;
+        Some(
+            self.after.world.has_mtls(host)
+                && open.rule.name == from
+                && open.rule.has_host(host)
+                && open.reaches_target
+                && open.needs & (CERTIFICATE | CREDENTIAL) == 0,
+        )
+    }
+
+    /// Returns the same change without the redirects, which may end at any time. The gate may stop
+    /// the losses beneath them.
+    fn beneath_redirects(&self) -> Option<Self> {
+        let [old, new] = [&self.before, &self.after].map(|state| {
+            let mut world = state.world.clone();
+            world.rules.retain(|rule| {
+                self.after
+                    .rule(&rule.name)
+                    .is_none_or(|new| new.status != 302)
+            });
+            world
+        });
+        Self::new(&self.before.install(old)?, new)
+    }
+
     /// Returns what a request needed before the change, if the route `from` had it, or lay beneath a
     /// changed redirect.
     pub(super) fn former_needs(&self, from: &str, request: Request<'_>) -> Option<Needs> {
@@ -162,4 +195,10 @@ impl Trial {
             .filter_map(|world| Some(world.policy_needs(world.requirement?.2)));
         policies.fold(0, |all, needs| all | needs)
     }
+}
+
+/// True if the plan has this bypass too. Its bypasses are checked one by one.
+fn is_checked_in_plan(message: &str, reported: &[Value]) -> bool {
+    let mut bypasses = reported.iter().filter(|loss| loss["cause"] == "bypass");
+    bypasses.any(|loss| message.contains(loss["advice"].as_str().unwrap()))
 }
