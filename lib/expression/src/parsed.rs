@@ -1,0 +1,77 @@
+//! Analyzes the syntax of expressions, so that two versions of a config can be compared.
+
+mod comparer;
+mod members;
+
+pub use self::{comparer::Comparer, members::MemberUse};
+use crate::syntax::{Form, Tree, parse};
+
+/// An expression that is parsed, but whose names and functions are not resolved.
+#[derive(Debug)]
+pub struct ParsedExpression<'t> {
+    /// The source to which the spans of `tree` refer.
+    text: &'t str,
+    tree: Tree,
+}
+
+impl<'t> ParsedExpression<'t> {
+    /// Parses an expression. Returns `None` for a syntax error.
+    pub fn new(text: &'t str) -> Option<Self> {
+        let tree = parse(text).ok()?;
+        Some(Self { text, tree })
+    }
+
+    /// Returns the operands of `a || b`. Any other expression is its only alternative.
+    pub fn into_alternatives(self) -> Vec<Self> {
+        let text = self.text;
+        match self.tree.form {
+            Form::Any(parts) => parts
+                .into_iter()
+                .flat_map(|tree| Self { text, tree }.into_alternatives())
+                .collect(),
+            _ => vec![self],
+        }
+    }
+
+    /// True if the condition can only be true together with an operand of `&&` and `||` whose
+    /// source `accepts` approves.
+    pub fn requires(&self, accepts: &dyn Fn(&str) -> bool) -> bool {
+        requires(&self.tree, self.text, accepts)
+    }
+}
+
+fn requires(tree: &Tree, text: &str, accepts: &dyn Fn(&str) -> bool) -> bool {
+    match &tree.form {
+        Form::All(parts) => parts.iter().any(|part| requires(part, text, accepts)),
+        Form::Any(parts) => parts.iter().all(|part| requires(part, text, accepts)),
+        _ => text
+            .get(usize::from(tree.span.start)..usize::from(tree.span.end))
+            .is_some_and(accepts),
+    }
+}
+
+/// Returns the children of a node, in the order of the source.
+fn children(tree: &Tree) -> Vec<&Tree> {
+    match &tree.form {
+        Form::Literal(_) | Form::Name(_) => Vec::new(),
+        Form::Member { parent: child, .. } | Form::Not(child) | Form::Negative(child) => {
+            vec![&**child]
+        }
+        Form::Index { parent, key, .. } => vec![&**parent, &**key],
+        Form::Call {
+            target, arguments, ..
+        } => target.as_deref().into_iter().chain(arguments).collect(),
+        Form::List(elements) => elements.iter().map(|element| &element.value).collect(),
+        Form::Object(members) => members
+            .iter()
+            .flat_map(|(key, element)| [key, &element.value])
+            .collect(),
+        Form::All(parts) | Form::Any(parts) => parts.iter().collect(),
+        Form::Chain(first, rest) => {
+            let operands = rest.iter().map(|(_, operand)| operand);
+            std::iter::once(&**first).chain(operands).collect()
+        }
+        Form::Compare(_, operands) => operands.iter().collect(),
+        Form::Choice(parts) => parts.iter().collect(),
+    }
+}
