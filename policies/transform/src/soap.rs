@@ -8,7 +8,7 @@ use policy::{BuildContext, BuildResult, PolicyType, Review, Stage};
 use schemars::JsonSchema;
 use serde::{Deserialize, de::DeserializeOwned};
 
-use crate::transform::{self, MappingSpec, RequestSpec, soap::SoapRequest};
+use crate::transform::{self, MappingSpec, Removals, RequestSpec, soap::SoapRequest};
 
 /// Offers a SOAP service as a JSON API. Requests become a POST with an envelope, and the content of the
 /// returned envelope becomes JSON.
@@ -32,6 +32,12 @@ pub(crate) struct Spec {
     /// Changes to responses, as in `transform`. They see the content of the envelope.
     #[serde(default)]
     response: Option<MappingSpec>,
+}
+
+impl Spec {
+    fn removals(&self) -> Removals<'_> {
+        Removals::new(self.request.as_ref(), self.response.as_ref()).in_envelopes()
+    }
 }
 
 /// A version of SOAP. In YAML, `1.1` without quotes is a number.
@@ -120,6 +126,10 @@ impl PolicyType for Soap {
             response.unwrap_envelope(version, &namespaces);
         }
         transform::compile(transform::Spec { request, response }, Some(head), context)
+    }
+
+    fn is_weakened(old: &Spec, new: &Spec) -> bool {
+        !old.removals().are_kept_by(&new.removals())
     }
 
     fn review(spec: &Spec, review: &mut Review) {

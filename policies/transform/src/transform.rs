@@ -25,7 +25,7 @@ use policy::{
     stats::PolicyStats,
 };
 
-pub(crate) use self::spec::{MappingSpec, RequestSpec, Spec};
+pub(crate) use self::spec::{MappingSpec, Removals, RequestSpec, Spec};
 use self::{
     error::MappingError,
     format::Format,
@@ -97,8 +97,7 @@ impl PolicyType for Transform {
     }
 
     fn is_weakened(old: &Spec, new: &Spec) -> bool {
-        let mut pairs = old.removals().into_iter().zip(new.removals());
-        pairs.any(|(old, new)| !old.is_kept_by(&new))
+        !old.removals().are_kept_by(&new.removals())
     }
 
     fn review(spec: &Spec, review: &mut Review) {
@@ -133,7 +132,7 @@ pub(super) fn compile(
         violations.add("", "needs request, response or both".to_owned());
     }
 
-    let removes_members = spec.removals().iter().any(|removal| !removal.is_empty());
+    let removes_members = !spec.removals().is_empty();
     let secrets = context
         .config
         .map(|config| config.secrets.clone())

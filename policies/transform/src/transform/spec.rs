@@ -1,5 +1,7 @@
 //! The config of the policy.
 
+mod removal;
+
 use std::collections::BTreeMap;
 
 use formats::SoapVersion;
@@ -11,6 +13,7 @@ use policy::Review;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+pub(crate) use self::removal::Removals;
 use super::format::{FormSpec, Format, XmlSpec};
 
 /// Changes bodies, headers, queries and statuses, and converts JSON, XML and forms. Values of
@@ -25,51 +28,9 @@ pub(crate) struct Spec {
     pub(crate) response: Option<MappingSpec>,
 }
 
-/// The members that a policy removes from requests, or from responses.
-#[derive(Default)]
-pub(super) struct Removal<'s> {
-    when: Option<&'s str>,
-    members: &'s [String],
-    /// True if an expression builds the body, which leaves out all members that it does not name.
-    selects_members: bool,
-}
-
 impl Spec {
-    /// Returns what the policy removes from requests and from responses.
-    pub(super) fn removals(&self) -> [Removal<'_>; 2] {
-        let request = self.request.as_ref().map(|request| Removal {
-            when: request.when.as_deref(),
-            members: request.edit.as_ref().map_or(&[], |edit| &edit.remove),
-            selects_members: false,
-        });
-        let response = self.response.as_ref().map(|response| Removal {
-            when: response.when.as_deref(),
-            members: response.edit.as_ref().map_or(&[], |edit| &edit.remove),
-            selects_members: response.body.is_some(),
-        });
-        [request, response].map(Option::unwrap_or_default)
-    }
-}
-
-impl Removal<'_> {
-    pub(super) fn is_empty(&self) -> bool {
-        self.members.is_empty() && !self.selects_members
-    }
-
-    /// True if `new` removes all of this too. The author of a new expression for the body has named
-    /// each member that it shows.
-    pub(super) fn is_kept_by(&self, new: &Self) -> bool {
-        let is_removed = |member: &String| {
-            let mut rests = new
-                .members
-                .iter()
-                .filter_map(|parent| member.strip_prefix(parent));
-            rests.any(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
-        };
-        let keeps_members =
-            new.selects_members || (!self.selects_members && self.members.iter().all(is_removed));
-        let keeps_messages = new.when.is_none_or(|when| when == "true") || new.when == self.when;
-        self.is_empty() || (keeps_members && keeps_messages)
+    pub(super) fn removals(&self) -> Removals<'_> {
+        Removals::new(self.request.as_ref(), self.response.as_ref())
     }
 }
 

@@ -1,0 +1,384 @@
+//! Decides whether a policy removes members of bodies, and whether an edit of the policy ends that.
+
+use expression::{Comparer, MemberUse, ParsedExpression, Step, parse_path};
+
+use super::{EditSpec, FormatsSpec, MappingSpec, Otherwise, RequestSpec};
+
+/// The condition of a `response` without `when`. Responses with 1xx are never changed.
+const IS_SUCCESS: &str = "response.status < 300";
+
+/// The members that a policy removes from requests and from responses.
+pub(crate) struct Removals<'s> {
+    request: Option<Removal<'s>>,
+    response: Option<Removal<'s>>,
+}
+
+impl<'s> Removals<'s> {
+    pub(crate) fn new(request: Option<&'s RequestSpec>, response: Option<&'s MappingSpec>) -> Self {
+        Self {
+            request: request.map(Removal::from_request),
+            response: response.map(Removal::from_response),
+        }
+    }
+
+    /// Applies the defaults of `soap`, which reads XML, and unwraps or refuses every response.
+    pub(crate) fn in_envelopes(mut self) -> Self {
+        if let Some(request) = &mut self.request {
+            request.reads_xml_and_forms = true;
+        }
+        if let Some(response) = &mut self.response {
+            response.default_when = "true";
+            response.other = Some(Otherwise::Refuse);
+        }
+        self
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.request
+            .iter()
+            .chain(&self.response)
+            .all(Removal::is_empty)
+    }
+
+    /// True if `new` removes all of these members too, from all of these messages.
+    pub(crate) fn are_kept_by(&self, new: &Removals<'_>) -> bool {
+        is_kept(self.request.as_ref(), new.request.as_ref())
+            && is_kept(self.response.as_ref(), new.response.as_ref())
+    }
+}
+
+fn is_kept(old: Option<&Removal<'_>>, new: Option<&Removal<'_>>) -> bool {
+    let Some(old) = old.filter(|old| !old.is_empty()) else {
+        return true;
+    };
+    new.is_some_and(|new| {
+        new.covers_messages_of(old) && !new.passes_more_bodies(old) && new.hides_members_of(old)
+    })
+}
+
+/// The fields of `request` or `response` that decide which members pass.
+struct Removal<'s> {
+    is_request: bool,
+    when: Option<&'s str>,
+    default_when: &'static str,
+    edit: Option<&'s EditSpec>,
+    body: Option<ParsedExpression<'s>>,
+    reads_xml_and_forms: bool,
+    max: u64,
+    larger: Otherwise,
+    invalid: Otherwise,
+    /// `None` refuses data such as CSV, and passes other types.
+    other: Option<Otherwise>,
+}
+
+impl<'s> Removal<'s> {
+    fn from_request(spec: &'s RequestSpec) -> Self {
+        Self {
+            is_request: true,
+            when: spec.when.as_deref(),
+            default_when: "true",
+            edit: spec.edit.as_ref(),
+            body: spec.body.as_deref().and_then(ParsedExpression::new),
+            reads_xml_and_forms: spec.to.is_some() || spec.xml.is_some() || spec.form.is_some(),
+            max: spec.max,
+            larger: spec.larger,
+            invalid: spec.invalid,
+            other: spec.other.or(Some(Otherwise::Refuse)),
+        }
+    }
+
+    fn from_response(spec: &'s MappingSpec) -> Self {
+        let converts = !matches!(&spec.to, FormatsSpec::Several(formats) if formats.is_empty());
+        Self {
+            is_request: false,
+            when: spec.when.as_deref(),
+            default_when: IS_SUCCESS,
+            edit: spec.edit.as_ref(),
+            body: spec.body.as_deref().and_then(ParsedExpression::new),
+            reads_xml_and_forms: converts || spec.xml.is_some() || spec.form.is_some(),
+            max: spec.max,
+            larger: spec.larger,
+            invalid: spec.invalid,
+            other: spec.other,
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.removed_paths().is_empty() && !self.selects_members()
+    }
+
+    /// True if `body` leaves out members, which `body.merge(…)` and `{'order': body}` don't.
+    fn selects_members(&self) -> bool {
+        self.body.is_some() && !is_copied(&[], &self.member_uses())
+    }
+
+    fn removed_paths(&self) -> Vec<Vec<Step>> {
+        let members = self.edit.into_iter().flat_map(|edit| &edit.remove);
+        members
+            .filter_map(|member| parse_path(member).ok())
+            .collect()
+    }
+
+    /// Returns the members of the original body that `body` uses, or that `edit.set` copies.
+    fn member_uses(&self) -> Vec<MemberUse> {
+        if let Some(body) = &self.body {
+            return body.member_uses("body");
+        }
+        let values = self.edit.into_iter().flat_map(|edit| edit.set.values());
+        values
+            .filter_map(|text| ParsedExpression::new(text))
+            .flat_map(|value| value.member_uses("body"))
+            .filter(|used| used.is_copied)
+            .collect()
+    }
+
+    /// Returns the new paths of renamed members.
+    fn renamed_paths(&self) -> Vec<Vec<String>> {
+        let mut paths = Vec::new();
+        for (member, name) in self.edit.into_iter().flat_map(|edit| &edit.rename) {
+            let mut path = member_names(&parse_path(member).unwrap_or_default());
+            path.pop();
+            path.push(name.clone());
+            paths.push(path);
+        }
+        paths
+    }
+
+    fn condition(&self) -> Option<ParsedExpression<'s>> {
+        ParsedExpression::new(self.when.unwrap_or(self.default_when))
+    }
+
+    /// True if this condition holds for all messages that `old` changes.
+    fn covers_messages_of(&self, old: &Removal<'_>) -> bool {
+        match (old.condition(), self.condition()) {
+            (Some(old), Some(new)) => Comparer::default().implies(&old, &new),
+            _ => false,
+        }
+    }
+
+    /// True if a body passes unchanged that `old` changes or refuses.
+    fn passes_more_bodies(&self, old: &Removal<'_>) -> bool {
+        let passes_larger = self.larger == Otherwise::Pass
+            && (old.larger == Otherwise::Refuse || self.max < old.max);
+        let passes_invalid = self.invalid == Otherwise::Pass && old.invalid == Otherwise::Refuse;
+        let passes_other_types = match (old.other, self.other) {
+            (_, Some(Otherwise::Refuse)) | (None | Some(Otherwise::Pass), None) => false,
+            (Some(Otherwise::Pass), Some(Otherwise::Pass)) => {
+                old.reads_xml_and_forms && !self.reads_xml_and_forms
+            }
+            _ => true,
+        };
+        passes_larger || passes_invalid || passes_other_types
+    }
+
+    fn hides_members_of(&self, old: &Removal<'_>) -> bool {
+        let Some(old_body) = &old.body else {
+            return self.hides_removed_members(old);
+        };
+        let Some(new_body) = &self.body else {
+            return false;
+        };
+        if Comparer::default().are_equal(old_body, new_body) {
+            return true;
+        }
+
+        let new_uses = self.member_uses();
+        let still_omitted = new_body.omitted_members("body");
+        for member in old_body.omitted_members("body") {
+            let is_used = new_uses.iter().any(|used| member.starts_with(&used.path));
+            if is_used && !still_omitted.contains(&member) {
+                return false;
+            }
+        }
+
+        // A newly named member is no loss, like a new `allow` entry. But the new expression must
+        // not use the whole body, or copy an object of which the old expression has used parts.
+        let old_uses = old.member_uses();
+        new_uses.iter().all(|new| {
+            let was_used = old_uses.iter().any(|old| old.path.starts_with(&new.path));
+            let shows_unnamed_members = new.path.is_empty() || (new.is_copied && was_used);
+            !shows_unnamed_members || is_copied(&new.path, &old_uses)
+        })
+    }
+
+    /// True if no member in `edit.remove` of `old` passes, or comes back by another field.
+    fn hides_removed_members(&self, old: &Removal<'_>) -> bool {
+        let old_uses = old.member_uses();
+        let mut new_paths = Vec::new();
+        for used in self.member_uses() {
+            if !is_copied(&used.path, &old_uses) {
+                new_paths.push(used.path);
+            }
+        }
+        // A client could send a removed member under the name that is renamed.
+        if self.is_request {
+            let old_renamed = old.renamed_paths();
+            let renamed = self.renamed_paths().into_iter();
+            new_paths.extend(renamed.filter(|path| !old_renamed.contains(path)));
+        }
+
+        let removed = self.removed_paths();
+        old.removed_paths().iter().all(|member| {
+            let is_removed =
+                self.body.is_some() || removed.iter().any(|parent| member.starts_with(parent));
+            let names = member_names(member);
+            let comes_back = new_paths
+                .iter()
+                .any(|path| names.starts_with(path) || path.starts_with(&names));
+            is_removed && !comes_back
+        })
+    }
+}
+
+/// True if one of `uses` copies the member at `path`, or an object that contains the member.
+fn is_copied(path: &[String], uses: &[MemberUse]) -> bool {
+    uses.iter()
+        .any(|used| used.is_copied && path.starts_with(&used.path))
+}
+
+/// Returns the names in a path, without its `[]`.
+fn member_names(path: &[Step]) -> Vec<String> {
+    let names = path.iter().filter_map(|step| match step {
+        Step::Member(name) => Some(name.to_string()),
+        Step::Each => None,
+    });
+    names.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use policy::PolicyType;
+    use serde::de::DeserializeOwned;
+    use serde_json::{Value, json};
+
+    use crate::{soap::Soap, transform::Transform};
+
+    fn is_loss<T: PolicyType<Spec: DeserializeOwned>>(
+        section: &str,
+        old: &Value,
+        new: &Value,
+    ) -> bool {
+        let old = serde_json::from_str(&json!({section: old}).to_string()).unwrap();
+        let new = serde_json::from_str(&json!({section: new}).to_string()).unwrap();
+        T::is_weakened(&old, &new)
+    }
+
+    /// Returns a section that removes `ssn`, and has these other fields.
+    fn removing_ssn(mut fields: Value) -> Value {
+        fields["edit"]["remove"] = json!(["ssn"]);
+        fields
+    }
+
+    #[test]
+    fn an_absent_condition_means_all_requests_but_only_successful_responses() {
+        let always = removing_ssn(json!({"when": "true"}));
+        let successes = removing_ssn(json!({"when": "response.status < 300"}));
+        let absent = removing_ssn(json!({}));
+        assert!(is_loss::<Transform>("response", &always, &absent));
+        assert!(!is_loss::<Transform>("request", &always, &absent));
+        assert!(!is_loss::<Transform>("response", &absent, &always));
+        assert!(!is_loss::<Transform>("response", &absent, &successes));
+        assert!(!is_loss::<Transform>("response", &successes, &absent));
+    }
+
+    #[test]
+    fn soap_keeps_its_removals_and_changes_all_responses_by_default() {
+        let successes = removing_ssn(json!({"when": "response.status < 300"}));
+        let absent = removing_ssn(json!({}));
+        assert!(is_loss::<Soap>("response", &absent, &json!({})));
+        assert!(is_loss::<Soap>("response", &absent, &successes));
+        assert!(!is_loss::<Soap>("response", &successes, &absent));
+    }
+
+    #[test]
+    fn passing_more_bodies_unchanged_is_a_loss() {
+        for (strict, lax) in [
+            (json!({}), json!({"larger": "pass"})),
+            (json!({}), json!({"invalid": "pass"})),
+            (json!({}), json!({"other": "pass"})),
+            (
+                json!({"larger": "pass"}),
+                json!({"larger": "pass", "max": "1KiB"}),
+            ),
+            (
+                json!({"other": "pass", "xml": {}}),
+                json!({"other": "pass"}),
+            ),
+            (
+                json!({"when": "body.a || body.b"}),
+                json!({"when": "body.a"}),
+            ),
+        ] {
+            let strict = removing_ssn(strict);
+            let lax = removing_ssn(lax);
+            for section in ["request", "response"] {
+                assert!(is_loss::<Transform>(section, &strict, &lax), "{lax}");
+                assert!(!is_loss::<Transform>(section, &lax, &strict), "{lax}");
+            }
+        }
+
+        let refuses = removing_ssn(json!({"other": "refuse"}));
+        let absent = removing_ssn(json!({}));
+        assert!(is_loss::<Transform>("response", &refuses, &absent));
+        assert!(!is_loss::<Transform>("request", &refuses, &absent));
+    }
+
+    #[test]
+    fn a_body_expression_removes_members_unless_it_copies_the_whole_body() {
+        for (body, expected) in [
+            ("{'name': body.name}", true),
+            ("body.omit('ssn')", true),
+            ("body.is_public ? body : {}", true),
+            ("body", false),
+            ("{'order': body.merge({'a': 1})}", false),
+        ] {
+            for section in ["request", "response"] {
+                let actual = is_loss::<Transform>(section, &json!({"body": body}), &json!({}));
+                assert_eq!(actual, expected, "{section} {body}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_removed_member_must_not_come_back() {
+        let old = json!({"edit": {"remove": ["user.ssn"]}});
+        let setting = |value: &str| json!({"edit": {"remove": ["user.ssn"], "set": {"a": value}}});
+        for (new, expected) in [
+            (json!({"body": "body"}), true),
+            (json!({"body": "body.toJson()"}), true),
+            (json!({"body": "{'a': body.user}"}), true),
+            (json!({"body": "{'a': body['user'].ssn}"}), true),
+            (json!({"body": "{'a': body.user.name}"}), false),
+            (json!({"body": "body.user.pick('name')"}), false),
+            (setting("body.user"), true),
+            (setting("body.user.size()"), false),
+        ] {
+            for section in ["request", "response"] {
+                assert_eq!(is_loss::<Transform>(section, &old, &new), expected, "{new}");
+            }
+        }
+
+        let renames = json!({"edit": {"remove": ["user.ssn"], "rename": {"user.id": "ssn"}}});
+        assert!(is_loss::<Transform>("request", &old, &renames));
+        assert!(!is_loss::<Transform>("response", &old, &renames));
+    }
+
+    #[test]
+    fn a_body_expression_may_name_more_members_but_not_copy_their_parent() {
+        for (old, new, expected) in [
+            ("{'a': body.a}", "{'a': body.a, 'b': body.b}", false),
+            ("body.pick('a')", "body.pick(['a', 'b'])", false),
+            ("body.omit('a')", "body.omit( 'a' )", false),
+            ("body.omit('a')", "body.omit('b')", true),
+            ("body.a.omit('b', 'c')", "body.a.omit('b')", true),
+            ("body.a.omit('b')", "body.a.omit('b', 'c')", false),
+            ("{'a': body.a}", "body", true),
+            ("body.user.name", "body.user", true),
+            ("body.items.map(item, item.id)", "body.items", true),
+        ] {
+            let actual =
+                is_loss::<Transform>("response", &json!({"body": old}), &json!({"body": new}));
+            assert_eq!(actual, expected, "{old} to {new}");
+        }
+    }
+}
