@@ -47,7 +47,7 @@ pub(crate) struct Spec {
 }
 
 /// A rule. A request matches if it matches all fields.
-#[derive(Deserialize, JsonSchema)]
+#[derive(PartialEq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(inline)]
 struct RuleSpec {
