@@ -212,6 +212,24 @@ fn the_rules_must_allow_each_method_that_a_target_might_use() {
     }
 }
 
+/// The example in docs/reference/policies/authorize.md.
+#[test]
+fn a_regex_closes_a_path_with_its_suffixes() {
+    let rule = json!({"when": "request.path.matches('^/users([./]|$)')"});
+    let spec = json!({"type": "authorize", "deny": [rule]});
+    let policy = KIT.policy(&spec.to_string()).unwrap();
+    for (head, is_denied) in [
+        ("GET /users", true),
+        ("GET /users.json", true),
+        ("GET /Users.JSON", true),
+        ("GET /users/7", true),
+        ("GET /users-guide", false),
+    ] {
+        let refusal = with_request(head, |exchange| policy.inner().request(exchange).err());
+        assert_eq!(refusal.is_some(), is_denied, "{head}");
+    }
+}
+
 #[test]
 fn the_groups_and_consumers_of_all_rules_must_exist() {
     let rules = json!([{"groups": ["g"], "consumers": ["c"]}]);
