@@ -25,7 +25,8 @@ pub struct Certificate {
     /// (SNI, RFC 6066, section 3). By default, the names in the certificate. `*.example` stands for
     /// exactly one label before `.example` (RFC 9525, section 6.3).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 1_000), extend("x-text" = "plain"))]
+    #[schemars(length(max = 1_000))]
+    #[schemars(extend("x-text" = "plain", "x-not-empty" = true))]
     pub hosts: Vec<String>,
     /// If true, the certificate is used for clients that request no host, or a host without a
     /// certificate.

@@ -109,7 +109,8 @@ pub struct Step {
     /// The members of the response to keep. If it is a list: the members of each element. The
     /// default is all members.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 64), inner(length(min = 1)), extend("x-text" = "plain"))]
+    #[schemars(length(max = 64), inner(length(min = 1)))]
+    #[schemars(extend("x-text" = "plain", "x-not-empty" = true))]
     pub pick: Vec<String>,
     /// Respond without the value of this step if it fails.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

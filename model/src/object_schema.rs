@@ -8,6 +8,7 @@
 //! | `x-text` | the kind of a text, or of all texts in a list or map, such as `"expression"` |
 //! | `x-access` | that a top-level field of a policy is an `"allow"` list or a `"deny"` list |
 //! | `x-nullable` | with `true`, that `null` is a value of this field, and at any depth within it |
+//! | `x-not-empty` | with `true`, that an empty list or map is refused, because it would mean "all" |
 
 mod limits;
 pub(crate) mod walk;

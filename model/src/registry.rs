@@ -24,6 +24,7 @@ pub struct Registry {
     /// For Kubernetes: the namespaces to watch. By default, all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
+    #[schemars(extend("x-not-empty" = true))]
     pub namespaces: Vec<Name>,
     /// For Kubernetes: turns the controller for the Gateway API on. The default is off.
     #[serde(default, skip_serializing_if = "Option::is_none")]

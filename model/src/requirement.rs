@@ -34,7 +34,7 @@ pub struct Requirement {
     /// `*.corp.example`, `api.example/admin`, `/admin`. The default is all requests.
     #[serde(default, rename = "for", skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = HOST_PREFIXES_MAX), inner(pattern(pattern::HOST_PREFIX)))]
-    #[schemars(extend("x-text" = "plain"))]
+    #[schemars(extend("x-text" = "plain", "x-not-empty" = true))]
     pub host_prefixes: Vec<String>,
     /// The requests that are exempt, as `HOST`, `HOST/PREFIX` or `/PREFIX`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

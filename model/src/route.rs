@@ -74,7 +74,8 @@ pub struct Route {
         deserialize_with = "exact_size_vec",
         skip_serializing_if = "Vec::is_empty"
     )]
-    #[schemars(length(max = HOSTS_MAX), inner(pattern(pattern::HOST)), extend("x-text" = "plain"))]
+    #[schemars(length(max = HOSTS_MAX), inner(pattern(pattern::HOST)))]
+    #[schemars(extend("x-text" = "plain", "x-not-empty" = true))]
     pub hosts: Vec<String>,
     /// A request must fit at least one of these matches. The default is all requests.
     #[serde(
@@ -84,6 +85,7 @@ pub struct Route {
         skip_serializing_if = "Vec::is_empty"
     )]
     #[schemars(length(max = MATCHES_MAX))]
+    #[schemars(extend("x-not-empty" = true))]
     pub matches: Vec<Match>,
     /// Redirect plain HTTP requests to the same URL over HTTPS, before any policy runs.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -223,17 +225,17 @@ pub struct Match {
     /// The methods, of which the request must have one. By default, all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = PREDICATES_MAX), inner(pattern(pattern::METHOD)))]
-    #[schemars(extend("x-text" = "plain"))]
+    #[schemars(extend("x-text" = "plain", "x-not-empty" = true))]
     pub methods: Vec<String>,
     /// Headers by name (in any case), with a condition for their value: `exact`, `regex` for the
     /// whole value, or `present`. For example, `{x-plan: {exact: gold}}`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schemars(extend("maxProperties" = PREDICATES_MAX))]
+    #[schemars(extend("maxProperties" = PREDICATES_MAX, "x-not-empty" = true))]
     pub headers: BTreeMap<String, ValueMatch>,
     /// Query parameters by name (in this case), with a condition for their first value, such as
     /// `{page: {present: true}}`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schemars(extend("maxProperties" = PREDICATES_MAX))]
+    #[schemars(extend("maxProperties" = PREDICATES_MAX, "x-not-empty" = true))]
     pub query: BTreeMap<String, ValueMatch>,
 }
 

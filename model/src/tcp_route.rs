@@ -26,12 +26,14 @@ pub struct TcpRoute {
     /// `[proxy-tls]`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = LISTENERS_MAX))]
+    #[schemars(extend("x-not-empty" = true))]
     pub listeners: Vec<Name>,
     /// Exact names (`db.example`) or wildcards for one or more leading labels (`*.example`). The
     /// default is all connections that no other route takes. On `proxy-tls`, connections for hosts
     /// with a certificate are excluded.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = HOSTS_MAX), inner(pattern(pattern::HOST)), extend("x-text" = "plain"))]
+    #[schemars(length(max = HOSTS_MAX), inner(pattern(pattern::HOST)))]
+    #[schemars(extend("x-text" = "plain", "x-not-empty" = true))]
     pub hosts: Vec<String>,
     /// Forward to this upstream.
     #[serde(skip_serializing_if = "Option::is_none")]

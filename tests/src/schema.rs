@@ -29,3 +29,6 @@ pub fn check(document: &Value) -> Result<(), String> {
         Err(errors.join("\n"))
     }
 }
+
+#[cfg(test)]
+mod empty_lists;

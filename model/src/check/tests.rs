@@ -1,3 +1,4 @@
+mod empty_lists;
 mod no_effect;
 mod overlaps;
 mod owners;

@@ -84,6 +84,11 @@ impl<'s> FieldSchema<'s> {
             .unwrap_or(TextKind::Credential)
     }
 
+    /// True if the field itself has the mark `x-not-empty`.
+    pub(crate) fn must_not_be_empty(&self) -> bool {
+        self.parts.iter().any(|part| part["x-not-empty"] == true)
+    }
+
     /// Calls `visit` for the value and for all values in it, with their paths and schemas.
     /// `path` is the path of the value.
     pub(crate) fn walk(

@@ -38,7 +38,8 @@ pub struct Target {
     pub port: Option<String>,
     /// For Consul: an instance must have all of these tags.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 16), inner(length(min = 1, max = 255)), extend("x-text" = "plain"))]
+    #[schemars(length(max = 16), inner(length(min = 1, max = 255)))]
+    #[schemars(extend("x-text" = "plain", "x-not-empty" = true))]
     pub tags: Vec<String>,
     /// Hosts in these networks can register themselves, such as `10.0.5.0/24`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
