@@ -230,9 +230,7 @@ impl Node {
         if self.phase() == Phase::Draining {
             return Err("the node is draining".to_owned());
         }
-        if self.served.lock().is_starting {
-            return Err("the node has just started, and applies its files".to_owned());
-        }
+        self.served.lock().check_ready()?;
         let Some(cluster) = self.cluster.get() else {
             let reason = if self.settings.bootstrap == Bootstrap::None {
                 "the node is in no cluster yet: gwctl cluster init, or gwctl cluster join"

@@ -25,6 +25,12 @@ pub(super) fn run(files: &Files, format: Format, catalog: &Catalog) -> ExitCode 
             for warning in &report.warnings {
                 print(format_args!("warning: {warning}"));
             }
+            if let Some(flag) = model::gate::flag(&report.unprotect) {
+                print(format_args!(
+                    "warning: a first apply is refused without a confirmation: `gwctl apply \
+                     {flag}`, or `gwctl confirm {flag}` for `gwnode serve`"
+                ));
+            }
             for object in &report.must_exist {
                 print(format_args!(
                     "must exist in the cluster: {} {}",

@@ -205,6 +205,28 @@ pub(crate) fn violations(catalog: &Catalog, config: &Config, change: &Change) ->
     checked.err().unwrap_or_default()
 }
 
+/// Judges the valid `ops` as the gate would if they were the first apply in a cluster. `before` has
+/// only the objects that documents can't contain.
+///
+/// # Errors
+/// The overlaps and bypasses that the apply would have to confirm.
+pub(crate) fn gate_first_apply(
+    catalog: &Catalog,
+    before: &Config,
+    ops: &[Op],
+) -> Result<(), Losses> {
+    panics::with_stack("check", panics::STACK_BYTES, || {
+        let write = Write {
+            before,
+            after: &before.with_ops(ops),
+            ops,
+            sender: Owner::Platform,
+            intent: &Intent::default(),
+        };
+        gateway_check::gate(&CompiledConfig::new(catalog.clone()), write)
+    })
+}
+
 /// Returns the violations that stored objects would have if they were new. `change` puts these
 /// objects of `config` unchanged.
 pub(crate) fn stored_violations(

@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::Files;
-use crate::admin;
+use crate::{admin, cluster::admission};
 
 /// Stands in for each secret, so that the objects that use it are compiled. It is valid as a key,
 /// a header value and an htpasswd file. Violations that it causes elsewhere are ignored.
@@ -26,6 +26,8 @@ pub(crate) struct Report {
     pub(crate) errors: Vec<String>,
     /// The warnings of `apply`, also if there are errors.
     pub(crate) warnings: Vec<String>,
+    /// The values of `--unprotect` that a first apply needs. Empty if there are errors.
+    pub(crate) unprotect: Vec<String>,
     /// The objects that the documents name, but can't contain.
     pub(crate) must_exist: BTreeSet<NamedObject>,
     /// The number of objects in the documents.
@@ -108,9 +110,17 @@ impl Files {
             .filter(is_error)
             .map(|violation| origins.locate_error(&violation.to_string()))
             .collect();
+
+        let mut unprotect = Vec::new();
+        if errors.is_empty()
+            && let Err(losses) = admission::gate_first_apply(catalog, &before, &ops)
+        {
+            unprotect = losses.unprotect;
+        }
         Report {
             errors,
             warnings,
+            unprotect,
             must_exist,
             objects: document.objects.len(),
         }
@@ -246,6 +256,24 @@ mod tests {
             *error = error.replace(&prefix, "");
         }
         report
+    }
+
+    #[test]
+    fn a_first_apply_with_an_overlap_needs_a_confirmation() {
+        let overlap = "version: 1
+upstreams:
+  u: {targets: [{address: '10.0.0.1:80'}]}
+policies:
+  keys: {type: api-key}
+routes:
+  admin: {match: [{path: {prefix: /admin}}], policies: [keys], upstream: u}
+  api: {hosts: [a.example], upstream: u}";
+        let report = check(overlap);
+        assert_eq!(report.errors, [""; 0]);
+        assert_eq!(report.unprotect, ["admin"]);
+
+        let corrected = overlap.replace("api: {", "api: {policies: [keys], ");
+        assert_eq!(check(&corrected).unprotect, [""; 0]);
     }
 
     #[test]

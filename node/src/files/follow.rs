@@ -137,17 +137,28 @@ fn report(
         }
         let name = files.name();
         let revision = node.config.borrow().revision;
-        tracing::error!(
-            target: LOG_TARGET,
-            "{name} is not applied until this is fixed. Revision {revision} stays"
-        );
+        let was_never_applied = node.served.lock().was_never_applied;
+        if was_never_applied {
+            tracing::error!(
+                target: LOG_TARGET,
+                "Not ready: {name} has never been applied, so none of its routes is served"
+            );
+        } else {
+            tracing::error!(
+                target: LOG_TARGET,
+                "{name} is not applied until this is fixed. Revision {revision} stays"
+            );
+        }
     }
 
     let mut served = node.served.lock();
     served.errors = errors;
-    let was_starting = std::mem::take(&mut served.is_starting);
+    let was_ready = served.check_ready().is_ok();
+    served.is_starting = false;
+    served.was_never_applied &= failure.is_some();
+    let is_ready = served.check_ready().is_ok();
     drop(served);
-    if was_starting {
+    if is_ready && !was_ready {
         super::serve::log_start(node, files);
     }
 }

@@ -15,7 +15,11 @@ use model::{
     document::Document,
 };
 
-use super::{Files, follow::follow, ownership};
+use super::{
+    Files,
+    follow::follow,
+    ownership::{self, LastSave},
+};
 use crate::{
     cluster::handle::ClusterHandle,
     identity::NodeIdentity,
@@ -114,10 +118,12 @@ impl Files {
     /// Returns the state of a node that starts. The state does not depend on the content of the
     /// files, which may be broken.
     pub(crate) fn load_state(&self, data: &DataDir) -> Served {
+        let objects = ownership::load(data).unwrap_or_default();
         Served {
             is_starting: true,
+            was_never_applied: objects.is_empty() && LastSave::load(data).digest.is_empty(),
             name: self.name(),
-            objects: ownership::load(data).unwrap_or_default(),
+            objects,
             ..Served::default()
         }
     }

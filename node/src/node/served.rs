@@ -11,6 +11,8 @@ use tokio::sync::oneshot;
 pub(crate) struct Served {
     /// True until the node has tried to apply the files.
     pub(crate) is_starting: bool,
+    /// True until a save is applied for the first time with this data directory.
+    pub(crate) was_never_applied: bool,
     /// The paths, as the user has written them.
     pub(crate) name: String,
     /// The objects that came from the files.
@@ -35,6 +37,18 @@ pub(crate) struct SaveConfirmation {
 pub(crate) type SaveResult = Result<Revision, Vec<String>>;
 
 impl Served {
+    /// Fails with the reason if the node does not serve the files yet.
+    pub(crate) fn check_ready(&self) -> Result<(), String> {
+        if self.is_starting {
+            return Err("the node has just started, and applies its files".to_owned());
+        }
+        if self.was_never_applied {
+            // `/readyz` needs no token, so the reason has no names.
+            return Err("the node has never applied its files. Its log says why".to_owned());
+        }
+        Ok(())
+    }
+
     /// Asks for another attempt of the refused save. Returns `None` if no save needs that.
     pub(crate) fn confirm(&mut self, unprotect: &str) -> Option<oneshot::Receiver<SaveResult>> {
         if !self.needs_confirmation {

@@ -14,7 +14,7 @@ use base::{
     backoff::Backoff,
     secret::{Form, read_file},
 };
-use model::{Code, Config, Revision, Violation, document::Document};
+use model::{Code, Config, Revision, Violation, document::Document, gate};
 
 use super::{
     Runner,
@@ -79,6 +79,16 @@ pub(super) fn ensure_first_init(settings: &Settings) -> anyhow::Result<()> {
         file.display(),
         settings.data.display(),
     )
+}
+
+/// Returns the advice for an `initial_config` that the gate refuses. No setting confirms a loss.
+fn advise_confirmation(flag: &str) -> Violation {
+    Violation {
+        path: String::new(),
+        message: format!(
+            "if that is intended, remove the setting, and run `gwctl apply` with {flag}"
+        ),
+    }
 }
 
 impl Runner {
@@ -177,12 +187,25 @@ impl Runner {
             return Vec::new();
         };
         let empty = Config::default();
-        match Document::read(text) {
-            Ok(document) => {
-                admission::violations(&self.node.catalog, &empty, &document.change(&empty))
-            }
-            Err(violations) => violations,
+        let change = match Document::read(text) {
+            Ok(document) => document.change(&empty),
+            Err(violations) => return violations,
+        };
+
+        let catalog = &self.node.catalog;
+        let violations = admission::violations(catalog, &empty, &change);
+        if !violations.is_empty() {
+            return violations;
         }
+
+        let Err(mut losses) = admission::gate_first_apply(catalog, &empty, &change.ops) else {
+            return Vec::new();
+        };
+        let advice = gate::flag(&losses.unprotect)
+            .as_deref()
+            .map(advise_confirmation);
+        losses.violations.extend(advice);
+        losses.violations
     }
 
     fn refuse_initial_config(&self, violations: &[Violation]) {
@@ -202,12 +225,7 @@ impl Runner {
             let Err(error) = admin::write_initial(node, ops).await else {
                 break;
             };
-            let advice = error.confirming_flag().map(|flag| Violation {
-                path: String::new(),
-                message: format!(
-                    "to confirm that, remove the setting, and run `gwctl apply` with {flag}"
-                ),
-            });
+            let advice = error.confirming_flag().as_deref().map(advise_confirmation);
             match error.into_violations() {
                 Ok(violations) => return Err(violations.into_iter().chain(advice).collect()),
                 Err(error) => tracing::info!(%error, "initial_config is not applied yet"),

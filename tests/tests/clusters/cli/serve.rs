@@ -222,8 +222,10 @@ fn a_broken_file_ends_only_the_first_start() {
 fn a_file_waits_for_its_secret() {
     let policy =
         "    policies: [hook]\npolicies: {hook: {type: signature, format: github, secrets: [key]}}";
-    let served = Served::started(&(routes(&[("a", 200)]) + policy));
+    let mut served = Served::new(&(routes(&[("a", 200)]) + policy));
+    served.node.start();
     served.wait_for_log("gwctl secret set key");
+    assert!(!served.node.admin.is_ready());
     assert_eq!(
         served
             .gwctl
@@ -414,4 +416,26 @@ routes: {admin: {policies: [keys], upstream: u}}
         fs::write(&served.file, protected).unwrap();
         served.wait_for("/", 401);
     }
+}
+
+#[test]
+fn a_node_is_not_ready_until_its_first_save_is_confirmed() {
+    let mut served = Served::new(
+        "version: 1
+upstreams: {u: {targets: [{address: '127.0.0.1:1'}]}}
+policies: {keys: {type: api-key}}
+routes:
+  admin: {match: [{path: {prefix: /admin}}], policies: [keys], upstream: u}
+  api: {hosts: [a.example], upstream: u}
+",
+    );
+    served.node.start();
+    served.wait_for_log("has never been applied");
+    assert!(!served.node.admin.is_ready());
+    assert!(!served.node.log_text().contains("Listening on"));
+
+    served.gwctl.must("confirm --unprotect admin");
+    until_true("the node is ready", || served.node.admin.is_ready());
+    served.wait_for_log("Listening on");
+    assert_eq!(served.status("/admin"), 401);
 }

@@ -281,6 +281,20 @@ fn the_initial_config_is_applied_once_and_an_invalid_one_stops_the_node() {
     );
     assert!(!log.contains("formed a cluster"), "{log}");
 
+    let overlap = "version: 1
+upstreams: {u: {targets: [{address: '127.0.0.1:1'}]}}
+policies: {keys: {type: api-key}}
+routes:
+  admin: {match: [{path: {prefix: /admin}}], policies: [keys], upstream: u}
+  api: {hosts: [a.example], upstream: u}";
+    let words = ["run", "--bootstrap", "init", "--initial-config", overlap];
+    node.subcommand = words.map(str::to_owned).to_vec();
+    node.start_in_background();
+    assert!(!node.wait_for_exit().success());
+    let log = node.log_text();
+    assert!(log.contains("with --unprotect admin"), "{log}");
+    assert!(!log.contains("formed a cluster"), "{log}");
+
     node.subcommand = with_route("{respond: {status: 200}}");
     node.start();
     until_true("the corrected config is applied", || {
