@@ -14,7 +14,7 @@ use crate::{
     command::{
         apply::parse_kept_kind,
         team::note_omitted_teams,
-        write::{GuardOptions, WriteOptions},
+        write::{GuardOptions, WriteOptions, unprotect_parameter},
     },
     error::CommandError,
     global::Global,
@@ -129,7 +129,7 @@ impl ConfirmChange {
             revision: self.revision.map(Revision),
         };
         let common = CommonParameters {
-            unprotect: (!self.unprotect.is_empty()).then(|| self.unprotect.join(",")),
+            unprotect: unprotect_parameter(&self.unprotect),
             ..CommonParameters::default()
         };
         let call = Call::new(&api::ConfirmChange {}, &request, &common);

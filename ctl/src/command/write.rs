@@ -62,8 +62,13 @@ pub(crate) struct Unprotect {
 impl Unprotect {
     /// Returns the value of the parameter `unprotect`.
     pub(crate) fn parameter(&self) -> Option<String> {
-        (!self.unprotect.is_empty()).then(|| self.unprotect.join(","))
+        unprotect_parameter(&self.unprotect)
     }
+}
+
+/// Returns the value of the parameter `unprotect` that confirms these names.
+pub(crate) fn unprotect_parameter(names: &[String]) -> Option<String> {
+    (!names.is_empty()).then(|| names.join(","))
 }
 
 /// The options for changes that the cluster may revert.

@@ -7,9 +7,10 @@ use model::{
     Kind, Revision,
     api::{
         ClusterStatus, EventFilter, FoundProblem, GetChange, GetCluster, GetObject,
-        GetTargetHealth, GetTraffic, ListChanges, ListProblems, MemberStatus, TargetHealth,
-        TrafficPeriod, TrafficReport, TrafficRow,
+        GetTargetHealth, GetTraffic, ListChanges, ListProblems, MemberStatus, Revert, TargetHealth,
+        TrafficPeriod, TrafficReport, TrafficRow, UndoRequest,
     },
+    gate,
 };
 use serde::Serialize;
 
@@ -262,10 +263,28 @@ async fn fetch_change(client: &Client, revision: Revision) -> Result<String, Com
     if change.event.is_by_controller() || change.steps.is_empty() {
         return Ok(describe_change(&change));
     }
+
+    let request = UndoRequest {
+        revision,
+        keep: Vec::new(),
+        dry_run: true,
+    };
+    // The dry run fails for a viewer, or after a conflicting change. The change is still shown.
+    let planned = client.call_with(&Revert {}, &request).await;
+    let unprotect = planned.map(|planned| planned.unprotect).unwrap_or_default();
     Ok(format!(
-        "{}\nTo undo this change: gwctl revert {revision}",
-        describe_change(&change)
+        "{}\nTo undo this change: {}",
+        describe_change(&change),
+        revert_command(revision, &unprotect)
     ))
+}
+
+/// Returns the command that reverts a revision, and confirms the names in `unprotect`.
+fn revert_command(revision: Revision, unprotect: &[String]) -> String {
+    match gate::flag(unprotect) {
+        Some(flag) => format!("gwctl revert {revision} {flag}"),
+        None => format!("gwctl revert {revision}"),
+    }
 }
 
 /// Returns `part / total`, or `None` if the part is unknown or the total is 0.
@@ -385,5 +404,19 @@ fn node_row(node: &MemberStatus, name: String, traffic: Row) -> Row {
         note,
         is_unhealthy,
         ..traffic
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advice_to_revert_has_the_flag_that_the_gate_needs() {
+        assert_eq!(revert_command(Revision(7), &[]), "gwctl revert 7");
+        assert_eq!(
+            revert_command(Revision(7), &["admin".to_owned()]),
+            "gwctl revert 7 --unprotect admin"
+        );
     }
 }
