@@ -51,11 +51,11 @@ fn errors_in_tcp_routes_are_reported() {
 #[test]
 fn tcp_routes_for_the_same_connections_are_refused() {
     let tcp = |listener: &str, hosts: &[&str]| {
-        json!({
-            "listeners": [listener],
-            "hosts": hosts,
-            "upstream": "u",
-        })
+        let mut route = json!({"listeners": [listener], "upstream": "u"});
+        if !hosts.is_empty() {
+            route["hosts"] = json!(hosts);
+        }
+        route
     };
     let mut config = valid_config();
     let first = json!({"hosts": ["a.example", "*.example"], "upstream": "u"});
