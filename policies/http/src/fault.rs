@@ -82,11 +82,13 @@ pub(crate) struct Spec {
 #[schemars(inline)]
 struct Conditions {
     /// The methods, of which the request must have one.
-    #[schemars(extend("x-text" = "plain"))]
+    #[schemars(extend("x-text" = "plain", "x-not-empty" = true))]
     methods: Vec<String>,
     /// Headers by name, with a condition for their value.
+    #[schemars(extend("x-not-empty" = true))]
     headers: BTreeMap<String, ValueMatch>,
     /// Query parameters by name, with a condition for their first value.
+    #[schemars(extend("x-not-empty" = true))]
     query: BTreeMap<String, ValueMatch>,
 }
 

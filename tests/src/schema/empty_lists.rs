@@ -23,10 +23,6 @@ const UNMARKED_FIELDS: &str = r#"
     RateLimitPolicy.by Retry.methods Retry.on SoapPolicy.response.to TransformPolicy.response.to
     UpstreamTls.names
 
-    # These still lack the mark.
-    FaultPolicy.match.headers FaultPolicy.match.methods FaultPolicy.match.query
-    IntrospectPolicy.audience
-
     # An absent value means "none" too.
     AuthorizePolicy.deny CachePolicy.query.ignore ComposedResponse.headers Consumer.aliases
     Consumer.groups Consumer.labels CorsPolicy.expose ForwardAuthPolicy.client_headers
