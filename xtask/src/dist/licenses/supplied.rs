@@ -54,6 +54,7 @@ pub(super) fn find_license_file(name: &str, license: &str) -> Option<&'static st
         ("jsonschema-graph" | "jsonschema-regex" | "jsonschema-value", "MIT") => {
             Some("jsonschema.txt")
         }
+        ("libmimalloc-sys" | "mimalloc", "MIT") => Some("mimalloc.txt"),
         ("tonic-prost", "MIT") => Some("tonic.txt"),
         ("uuid-simd" | "vsimd", "MIT") => Some("simd.txt"),
         // Given a choice, we take Apache-2.0, whose text names no copyright holder.

@@ -190,15 +190,16 @@ fn a_check_ends_when_its_budget_says_so_and_the_message_is_refused() {
 }
 
 #[test]
-fn exponential_schemas_reach_the_limit_of_steps() {
+fn a_schema_with_exponentially_many_paths_needs_few_steps() {
     let schema = numbered(
         14,
         |_| json!({"allOf": (0..14).map(reference).collect::<Value>()}),
     );
-    assert_eq!(
-        check(&schema, "1", &Unlimited),
-        "body is too complex to check"
-    );
+    let budget = Counter {
+        steps_max: Some(100_000),
+        ..Counter::default()
+    };
+    assert_eq!(check(&schema, "1", &budget), "");
 }
 
 #[test]
