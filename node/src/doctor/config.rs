@@ -179,12 +179,20 @@ pub(super) fn check_served_files(context: &CheckContext<'_>) -> Vec<FoundProblem
         return Vec::new();
     };
     let what = format!("the last save of {name} is not applied: {first}");
-    let next = "fix this and the other errors that `gwnode serve` has printed";
+    let clients = if served.was_never_applied {
+        "are not served by any of its routes"
+    } else {
+        "are served with the last good config"
+    };
+    let next = match &served.confirming_flag {
+        Some(flag) => format!("correct the save, or confirm it: `gwctl confirm {flag}`"),
+        None => "fix this and the other errors that `gwnode serve` has printed".to_owned(),
+    };
     vec![FoundProblem::new(
         ProblemKind::FileBroken,
         name,
         what,
-        "are served with the last good config",
+        clients,
         next,
     )]
 }

@@ -130,7 +130,7 @@ fn report(
         .map(|failure| failure.errors.clone())
         .unwrap_or_default();
     // The command in the log must work as soon as it is there.
-    node.served.lock().needs_confirmation = failure.is_some_and(|failure| failure.flag.is_some());
+    node.served.lock().confirming_flag = failure.and_then(|failure| failure.flag.clone());
     if !errors.is_empty() && previous_errors != Some(&errors) {
         for error in &errors {
             tracing::error!(target: LOG_TARGET, "{error}");

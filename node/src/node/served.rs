@@ -19,8 +19,8 @@ pub(crate) struct Served {
     pub(crate) objects: BTreeSet<(Kind, Name)>,
     /// Why the last save is not applied. Empty if it is.
     pub(crate) errors: Vec<String>,
-    /// True if the last save is valid, but ends a protection.
-    pub(crate) needs_confirmation: bool,
+    /// The option that confirms the last save, if that save is valid but ends a protection.
+    pub(crate) confirming_flag: Option<String>,
     /// Set from `gwctl confirm --unprotect` until the save is tried again.
     pub(crate) confirmation: Option<SaveConfirmation>,
 }
@@ -51,9 +51,7 @@ impl Served {
 
     /// Asks for another attempt of the refused save. Returns `None` if no save needs that.
     pub(crate) fn confirm(&mut self, unprotect: &str) -> Option<oneshot::Receiver<SaveResult>> {
-        if !self.needs_confirmation {
-            return None;
-        }
+        self.confirming_flag.as_ref()?;
         let (result, receiver) = oneshot::channel();
         let unprotect = unprotect.to_owned();
         self.confirmation = Some(SaveConfirmation { unprotect, result });

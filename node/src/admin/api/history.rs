@@ -537,10 +537,18 @@ async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed
     let open = cluster.consensus.unconfirmed().map(|open| open.change);
     let open_revision = open.as_ref().map(|change| change.revision);
     let Some(revision) = call.body.revision.or(open_revision) else {
-        return Err(ApiError::from_code(
-            Code::Conflict,
-            "no change waits for a confirmation. If one did, `gwctl audit` says how it has ended",
-        ));
+        let flag = node.served.lock().confirming_flag.clone();
+        let detail = match flag {
+            // The flag may name objects that a team can't see.
+            Some(flag) if call.caller.visibility.is_all() => format!(
+                "the last save of `gwnode serve` ends a protection, and `gwctl doctor` shows an \
+                 example. To confirm the save, run: gwctl confirm {flag}"
+            ),
+            _ => "no change waits for a confirmation. If one did, `gwctl audit` says how it has \
+                  ended"
+                .to_owned(),
+        };
+        return Err(ApiError::from_code(Code::Conflict, detail));
     };
 
     cluster::propose(cluster, &call, ClusterChange::Confirm { revision }).await?;

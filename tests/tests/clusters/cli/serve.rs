@@ -434,6 +434,13 @@ routes:
     assert!(!served.node.admin.is_ready());
     assert!(!served.node.log_text().contains("Listening on"));
 
+    let command = "gwctl confirm --unprotect admin";
+    served.gwctl.fails("confirm", 4, command);
+    until_true("doctor has the command and the effect on clients", || {
+        let report = served.gwctl.run("doctor -o json").out;
+        report.contains(command) && report.contains("are not served by any of its routes")
+    });
+
     served.gwctl.must("confirm --unprotect admin");
     until_true("the node is ready", || served.node.admin.is_ready());
     served.wait_for_log("Listening on");
