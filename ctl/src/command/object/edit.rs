@@ -172,6 +172,16 @@ fn save_edits(
     };
 
     let apply = format!("gwctl {set_command} -f {path}");
+    if error.is_unprotected()
+        && let Some(add_flag) = &error.hint
+    {
+        let hint = format!(
+            "{add_flag} to `{apply} --if-match {revision}`. Otherwise correct your text in {path} \
+             first"
+        );
+        return error.hint(hint);
+    }
+
     let hint = match error.exit {
         // The text is based on an old revision.
         CONFLICT if error.is_collision() => format!(
