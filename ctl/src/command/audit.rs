@@ -63,8 +63,12 @@ fn format_source(action: &Action) -> String {
 
 fn describe(report: &AuditReport, now_ms: u64) -> String {
     let subject = |event: &Event| {
+        let message = &event.action.message;
         if event.objects_total == 0 {
-            event.action.message.clone()
+            message.clone()
+        } else if message.starts_with("[--unprotect ") {
+            // The node has noted that the sender confirmed the end of a protection.
+            format!("{} {message}", describe_objects(event))
         } else {
             describe_objects(event)
         }

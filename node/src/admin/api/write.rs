@@ -46,6 +46,8 @@ const CONFIRM_WITHIN_RANGE: RangeInclusive<Duration> =
 const LOGGED_OBJECTS_MAX: usize = 8;
 /// The longest idempotency key, in bytes.
 const IDEMPOTENCY_KEY_BYTES_MAX: usize = 128;
+/// The maximum length of the names of `--unprotect` in the message of a change, in bytes.
+const NOTED_NAMES_BYTES_MAX: usize = 512;
 /// How the history names a change that `gwnode serve` makes when its config files are saved.
 const SERVE_REQUEST: &str = "gwnode serve";
 
@@ -154,6 +156,30 @@ pub(super) fn read_intent(call: &Context, prunes_all: bool) -> Intent {
         has_team_token: call.caller.has_team_token,
         prunes_all,
     }
+}
+
+/// Puts the confirmed names before the message of a change, as in `[--unprotect admin] why`. The
+/// note is only for auditors: the gate never reads a message.
+fn note_confirmation(intent: &Intent, message: &str) -> String {
+    if intent.unprotect.is_empty() {
+        return message.to_owned();
+    }
+
+    // The names come from the client, and the result must pass `event::check_message`.
+    let names: Vec<&str> = intent.unprotect.iter().map(String::as_str).collect();
+    let names = names.join(",").replace(char::is_control, "?");
+    let names = shorten(&names, NOTED_NAMES_BYTES_MAX);
+    let noted = format!("[--unprotect {names}] {message}");
+    shorten(noted.trim_end(), event::MESSAGE_BYTES_MAX)
+}
+
+/// Cuts a text to at most `bytes_max` bytes, and marks a cut with an ellipsis.
+fn shorten(text: &str, bytes_max: usize) -> String {
+    if text.len() <= bytes_max {
+        return text.to_owned();
+    }
+    let end = text.floor_char_boundary(bytes_max - '…'.len_utf8());
+    format!("{}…", &text[..end])
 }
 
 /// Reads the conditions of `If-Match` and `If-None-Match` (RFC 9110, section 13.1) for this object.
@@ -351,6 +377,8 @@ async fn commit_and_wait(
         }
     };
 
+    let intent = read_intent(call, edit.intent.prunes_all);
+    options.action.message = note_confirmation(&intent, &options.action.message);
     let edit = Edit {
         unrevoked: call.config_at_arrival.revocable_objects(&edit.ops),
         author: call.caller.label.clone(),
@@ -358,7 +386,7 @@ async fn commit_and_wait(
         action: options.action(),
         confirm_within: options.confirm_within,
         guard: prepared.guard,
-        intent: read_intent(call, edit.intent.prunes_all),
+        intent,
         ..edit
     };
     let timeout = allowance.extend(options.timeout);
@@ -623,5 +651,29 @@ pub(crate) async fn wait_for(
             let majority = voters.len() / 2 + 1;
             wait::for_members(cluster, voters, majority, goal, options.timeout).await
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_note_of_a_confirmation_is_a_valid_message() {
+        let note = |names: &[&str], message: &str| {
+            let intent = Intent {
+                unprotect: names.iter().map(ToString::to_string).collect(),
+                ..Intent::default()
+            };
+            note_confirmation(&intent, message)
+        };
+        assert_eq!(note(&[], "why"), "why");
+        assert_eq!(note(&["a"], ""), "[--unprotect a]");
+        assert_eq!(note(&["b", "a"], "why"), "[--unprotect a,b] why");
+
+        let long = "ü".repeat(event::MESSAGE_BYTES_MAX / 2);
+        let noted = note(&["a\nb", &long], &long);
+        assert!(noted.starts_with("[--unprotect a?b,ü"), "{noted}");
+        assert_eq!(event::check_message(&noted), Ok(()));
     }
 }

@@ -65,6 +65,11 @@ fn each_command_that_opens_a_path_is_refused_until_it_names_the_route() {
         apply(&gwctl, "--prune", CONFIG);
     }
 
+    for command in ["history", "audit"] {
+        let printed = gwctl.must(command);
+        assert!(printed.contains("[--unprotect"), "{printed}");
+    }
+
     let refused = gwctl.feed("apply -f - --prune", "version: 1");
     assert!(
         refused.err.contains("--unprotect all-objects"),
