@@ -43,7 +43,7 @@ pub(crate) use self::{
     api::{
         check_operations, document_violations,
         metrics::{computed_metrics, register_build_info},
-        openapi_document, write_initial, write_served,
+        openapi_document, prunes_all, write_initial, write_served,
     },
     server::{
         STOP_GRACE,

@@ -163,7 +163,10 @@ fn find_deletions(
     if intent.prunes_all
         && let count @ 1.. = ops.iter().filter(is_deleted).count()
     {
-        let message = format!("the document has no objects, so the prune deletes all {count}");
+        let objects = if count == 1 { "object" } else { "objects" };
+        let message = format!(
+            "the document has no routes, so it may be cut off. It would delete {count} {objects}"
+        );
         add(ALL_OBJECTS, String::new(), message);
     }
 

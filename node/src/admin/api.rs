@@ -57,7 +57,7 @@ use serde_json::Value;
 pub(crate) use self::{
     guard::add_responders,
     violations::all as document_violations,
-    write::{write_initial, write_served},
+    write::{prunes_all, write_initial, write_served},
 };
 use crate::{
     admin::server::{Answer, ApiError, Call, Endpoint, Reply, reply},

@@ -211,7 +211,8 @@ async fn apply(
         // Own the old and the new objects during the write: after a crash, the config may have
         // either set.
         store_ownership(node, &(&owned | &objects))?;
-        let written = admin::write_served(node, ops, config.revision, unprotect).await;
+        let written =
+            admin::write_served(node, ops, config.revision, effect.prunes_all, unprotect).await;
         let now_owned = if written.is_ok() { &objects } else { &owned };
         store_ownership(node, now_owned)?;
 

@@ -59,6 +59,8 @@ impl LastSave {
 /// The effect of a save on the config.
 pub(super) struct SaveEffect {
     pub(super) ops: Vec<Op>,
+    /// True if the save needs `--unprotect all-objects`, because the files may be cut off.
+    pub(super) prunes_all: bool,
     /// The consumers that stay blocked, whatever the files say.
     pub(super) blocked: Vec<Name>,
     /// The consumers that were removed from the files, but are disabled instead of deleted.
@@ -76,6 +78,7 @@ impl SaveEffect {
         ops.extend(deletions);
         let blocked = block::keep(config, &mut ops);
         Self {
+            prunes_all: crate::admin::prunes_all(&document, &ops),
             ops,
             blocked,
             retained,

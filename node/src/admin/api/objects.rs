@@ -505,7 +505,6 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
 
     let requested_base = write::if_match(&call.headers)?;
     let owner = call.caller.visibility.owner();
-    let prunes_all = request.prune && document.objects.is_empty();
     let mut retries = 0;
     loop {
         let config = config_to_plan(&node, &call, requested_base, request.dry_run).await?;
@@ -516,6 +515,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
                 .ops
                 .extend(document.prune(&config, owner, &request.keep));
         }
+        let prunes_all = request.prune && write::prunes_all(&document, &change.ops);
         let block_warnings = warnings::keep_blocks(&config, &mut change.ops);
         keys::delete_expired(&config, &mut change.ops);
         if request.dry_run {

@@ -14,6 +14,7 @@ use model::{
     Code, Kind, Name, NodeId, Op, Outcome, Policy, Revision, Violation,
     api::{CommonParameters, GuardChoice, WaitFor, WriteResult},
     cluster::Role,
+    document::Document,
     event::{self, Action},
     gate::Intent,
     revocation::REVOCATION_WAIT,
@@ -139,6 +140,17 @@ fn read_idempotency_key(call: &Context) -> Result<Option<String>, ApiError> {
     }))
 }
 
+/// True if a prune needs `--unprotect all-objects`, because its document may be cut off: the
+/// document has no objects, or it has no routes and `ops` delete some.
+pub(crate) fn prunes_all(document: &Document, ops: &[Op]) -> bool {
+    let is_route = |kind: Kind| matches!(kind, Kind::Route | Kind::TcpRoute);
+    let has_routes = document.objects.keys().any(|(kind, _)| is_route(*kind));
+    let deletes_routes = ops
+        .iter()
+        .any(|op| matches!(op, Op::Delete { .. }) && is_route(op.kind()));
+    document.objects.is_empty() || (!has_routes && deletes_routes)
+}
+
 /// Reads what the request confirms.
 pub(super) fn read_intent(call: &Context, prunes_all: bool) -> Intent {
     let names = call
@@ -252,22 +264,29 @@ pub(crate) async fn write_served(
     node: &Arc<Node>,
     ops: Vec<Op>,
     base: Revision,
+    prunes_all: bool,
     unprotect: Option<String>,
 ) -> Result<WriteResult, ApiError> {
-    write_as(node, "serve", SERVE_REQUEST, ops, base, unprotect).await
+    let edit = Edit {
+        ops,
+        base: Some(base),
+        intent: Intent {
+            prunes_all,
+            ..Intent::default()
+        },
+        ..Edit::default()
+    };
+    write_as(node, "serve", SERVE_REQUEST, edit, unprotect).await
 }
 
 /// Makes the first revision of the config, and waits until it is installed.
 pub(crate) async fn write_initial(node: &Arc<Node>, ops: Vec<Op>) -> Result<WriteResult, ApiError> {
-    write_as(
-        node,
-        "init",
-        "initial_config",
+    let edit = Edit {
         ops,
-        Revision::default(),
-        None,
-    )
-    .await
+        base: Some(Revision::default()),
+        ..Edit::default()
+    };
+    write_as(node, "init", "initial_config", edit, None).await
 }
 
 /// Makes a change for the node itself. The history shows `author` and `request`.
@@ -275,8 +294,7 @@ async fn write_as(
     node: &Arc<Node>,
     author: &str,
     request: &str,
-    ops: Vec<Op>,
-    base: Revision,
+    edit: Edit,
     unprotect: Option<String>,
 ) -> Result<WriteResult, ApiError> {
     let call = Context {
@@ -290,7 +308,7 @@ async fn write_as(
         action: Action::of_cluster(request, String::new()),
         config_at_arrival: node.config.borrow().clone(),
     };
-    let changing = Box::pin(change(node, &call, ops, Vec::new(), Some(base)));
+    let changing = Box::pin(submit(node, &call, edit));
     crate::admin::poll_blocking(crate::admin::Lane::Compiling, changing).await
 }
 

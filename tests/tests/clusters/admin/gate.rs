@@ -70,11 +70,16 @@ fn each_command_that_opens_a_path_is_refused_until_it_names_the_route() {
         assert!(printed.contains("[--unprotect"), "{printed}");
     }
 
-    let refused = gwctl.feed("apply -f - --prune", "version: 1");
-    assert!(
-        refused.err.contains("--unprotect all-objects"),
-        "{refused:?}"
-    );
+    let cut_off = CONFIG.split_inclusive("routes:").next().unwrap();
+    for document in ["version: 1", cut_off] {
+        let refused = gwctl.feed("apply -f - --prune", document);
+        assert!(
+            refused.err.contains("--unprotect all-objects"),
+            "{refused:?}"
+        );
+    }
+    apply(&gwctl, "--prune --keep routes", cut_off);
+    assert!(is_protected(&cluster));
     apply(&gwctl, "--prune --unprotect all-objects", "version: 1");
 }
 

@@ -419,6 +419,19 @@ routes: {admin: {policies: [keys], upstream: u}}
 }
 
 #[test]
+fn a_save_without_routes_waits_for_a_confirmation() {
+    let cut_off = "version: 1\ngroups: {gold: {}}\nroutes:\n";
+    let served = Served::started(&format!("{cut_off}  a: {{respond: {{status: 200}}}}\n"));
+
+    fs::write(&served.file, cut_off).unwrap();
+    served.wait_for_log("run: gwctl confirm --unprotect all-objects");
+    assert_eq!(served.status("/"), 200);
+
+    served.gwctl.must("confirm --unprotect all-objects");
+    assert_eq!(served.status("/"), 404);
+}
+
+#[test]
 fn a_node_is_not_ready_until_its_first_save_is_confirmed() {
     let mut served = Served::new(
         "version: 1

@@ -155,7 +155,7 @@ fn a_route_is_handed_over_and_the_platform_does_not_prune_it() {
     apply(&platform, old_route);
     assert_eq!(get(&cluster, "/pay/cards", None).status, 202);
     platform.must(&format!(
-        "apply -f {}/platform.yaml --prune --wait all",
+        "apply -f {}/platform.yaml --prune --unprotect all-objects --wait all",
         dir.display()
     ));
     assert_eq!(get(&cluster, "/pay/cards", None).status, 401);
