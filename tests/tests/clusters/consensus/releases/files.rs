@@ -102,7 +102,12 @@ fn a_node_continues_with_the_files_of_each_release() {
 fn a_node_knows_which_objects_came_from_the_served_file_of_each_release() {
     for dir in unpack_all("files") {
         let file = dir.path().join("served.yaml");
-        fs::write(&file, "version: 1\nconsumers: {paused: {}}\n").unwrap();
+        // A file without any route would wait for a confirmation.
+        let text = "version: 1
+consumers: {paused: {}}
+routes: {new: {match: [{path: {exact: /new}}], respond: {status: 200}}}
+";
+        fs::write(&file, text).unwrap();
         let mut recorded = without_dns(dir);
         recorded.node.subcommand = vec![
             "serve".to_owned(),
