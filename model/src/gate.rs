@@ -22,7 +22,7 @@ pub struct Intent {
     /// True if the sender's token is limited to a team. The platform may act for a team, and then
     /// keeps its right to confirm.
     pub has_team_token: bool,
-    /// True if the change is the prune of a document without objects.
+    /// True if the change is the prune of a document without objects, or without its routes.
     pub prunes_all: bool,
 }
 

@@ -147,7 +147,7 @@ fn find_losses_beneath_kept_answers(
         .iter()
         .any(|name| !old.compiled.routes.contains_key(*name))
     {
-        losses.retain(|loss| loss.from == loss.to);
+        losses.retain(|loss| new.compiled.routes.contains_key(&loss.from));
     }
     losses
 }

@@ -6,8 +6,11 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
+use expression::{Comparer, ParsedExpression};
 use gateway_core::message::matcher::Head;
-use gateway_routes::{CompiledConfig, Matched, route::PolicyKinds, teams::visible_name};
+use gateway_routes::{
+    CompiledConfig, CompiledRoute, Matched, route::PolicyKinds, teams::visible_name,
+};
 use model::{
     HostPattern, Kind, Name, Op, Visibility,
     api::{LossCause, LossKind, Unprotected},
@@ -170,12 +173,11 @@ impl Routed<'_> {
             return None;
         }
 
-        let mut is_refusal_lost =
-            route.count_conditional_refusals() < matched.route.count_conditional_refusals();
+        let mut is_refusal_lost = loses_conditional_refusal(matched.route, route);
         let mut policies = self.lost_policies_of_steps(open);
         for protection in view.compiled.protections(matched) {
             let Some(policy) = protection.policy else {
-                is_refusal_lost = protection.is_certain && !self.is_fallback_beside(open);
+                is_refusal_lost |= protection.is_certain && !self.is_fallback_beside(open);
                 continue;
             };
             if (protection.is_certain || view.removes_members(policy))
@@ -213,33 +215,37 @@ impl Routed<'_> {
         })
     }
 
-    /// Returns the policies that remove members in a step of this route's composition, and that a
-    /// step of `open` with the same name or the same request lacks.
+    /// Returns the policies that remove members in a step of this route's composition, and that
+    /// `open` lacks where it gets the same page.
     fn lost_policies_of_steps(self, open: Routed<'_>) -> Vec<Name> {
         let Self { view, matched, .. } = self;
         let route = open.matched.route;
-        let (Some(own), Some(other)) = (&matched.route.spec().compose, &route.spec().compose)
-        else {
-            return Vec::new();
-        };
+        let composition = matched.route.spec().compose.iter();
 
         let mut lost = BTreeSet::new();
-        for (name, step) in &own.steps {
-            let is_like = |other: &Step| other.upstream == step.upstream && other.path == step.path;
-            let same_name = other
-                .steps
-                .get(name)
-                .filter(|_| matched.route.name == route.name);
-            let Some(successor) =
-                same_name.or_else(|| other.steps.values().find(|step| is_like(step)))
-            else {
-                continue;
+        for (name, step) in composition.flat_map(|compose| &compose.steps) {
+            let kept = if let Some(other) = &route.spec().compose {
+                let is_like =
+                    |other: &&Step| other.upstream == step.upstream && other.path == step.path;
+                let same_name = other
+                    .steps
+                    .get(name)
+                    .filter(|_| matched.route.name == route.name);
+                let successor = same_name.or_else(|| other.steps.values().find(is_like));
+                successor.map(|successor| &successor.policies)
+            } else {
+                let has_same_page = matched.pattern().matches(&step.path)
+                    && route.upstreams().any(|upstream| *upstream == step.upstream);
+                has_same_page.then(|| &route.spec().policies)
             };
+            let Some(kept) = kept else { continue };
+
             lost.extend(step.policies.iter().filter(|policy| {
-                let mut kept = successor.policies.iter();
                 view.removes_members(policy)
                     && view.counts_policy(matched, &route.name, policy)
-                    && !kept.any(|own| replacements::replaces(open.view, own, view, policy))
+                    && !kept
+                        .iter()
+                        .any(|own| replacements::replaces(open.view, own, view, policy))
             }));
         }
         lost.into_iter().cloned().collect()
@@ -278,6 +284,23 @@ impl Routed<'_> {
                     && host_match.counterpart(open.view.compiled).is_some()
             })
     }
+}
+
+/// True if `open` may forward a request that `guarded` refuses by a condition.
+fn loses_conditional_refusal(guarded: &CompiledRoute, open: &CompiledRoute) -> bool {
+    let implies = |old: &str, new: &str| {
+        let parsed = ParsedExpression::new(old).zip(ParsedExpression::new(new));
+        parsed.is_some_and(|(old, new)| Comparer::default().implies(&old, &new))
+    };
+    let is_kept = |old: Option<&str>| {
+        open.conditional_refusals().any(|new| match (old, new) {
+            (Some(old), Some(new)) => old == new || implies(old, new),
+            // The other entries of the route are its list of allowed requests.
+            (None, None) => guarded.name == open.name,
+            _ => false,
+        })
+    };
+    !guarded.conditional_refusals().all(is_kept)
 }
 
 /// Reports that a search has given up. A pipeline must not take that for safety.

@@ -187,7 +187,10 @@ impl<'p> Moves<'p> {
             old.routes.len().max(new.routes.len()),
         );
         let is_protected = |route: &CompiledRoute| {
-            !route.policies.is_empty() || route.may_protect() || !self.opened_hosts.is_empty()
+            !route.policies.is_empty()
+                || route.may_protect()
+                || route.spec().compose.is_some()
+                || !self.opened_hosts.is_empty()
         };
         let mut losses = Vec::new();
         let mut pairs = BTreeSet::new();

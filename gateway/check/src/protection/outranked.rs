@@ -46,7 +46,7 @@ pub(crate) fn find<'p>(
             host_match.host,
             host_match.path().start(),
             &route.spec().policies,
-            route.fixed_error().is_some() || route.count_conditional_refusals() > 0,
+            route.fixed_error().is_some() || route.conditional_refusals().next().is_some(),
             route.team(),
         );
         groups.entry(key).or_default().push(host_match);

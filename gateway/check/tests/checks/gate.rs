@@ -545,6 +545,11 @@ fn a_change_is_judged_beneath_a_maintenance_page() {
         (&open, vec![maintenance()], ""),
         (&open, vec![maintenance(), panel(&[])], "admin"),
         (&open, vec![maintenance(), delete(Kind::Route, "admin")], ""),
+        (
+            &open,
+            vec![maintenance(), route("a", "/admin/panel/a", &[])],
+            "admin",
+        ),
         (&closed, vec![panel(&[])], "admin"),
         (&closed, vec![delete(Kind::Route, "admin")], "admin"),
         (&closed, vec![route("a", "/admin/panel/a", &[])], "admin"),
@@ -556,48 +561,66 @@ fn a_change_is_judged_beneath_a_maintenance_page() {
 }
 
 #[test]
-fn a_suffix_is_lost_if_its_route_leaves_a_target_that_another_route_still_has() {
+fn a_suffix_is_lost_if_no_route_guards_the_target_that_has_its_page() {
     let upstream = |addresses: &[&str]| {
         let targets = addresses.iter().map(|address| json!({"address": address}));
         put(
             Kind::Upstream,
-            "w",
+            "pay.u",
             &json!({"targets": Vec::from_iter(targets)}),
         )
     };
-    let admin = |action: &str, value: Value| {
-        let matches = json!([{"path": {"prefix": "/admin"}}]);
+    let protected = |name: &str, prefix: &str, action: &str, value: Value| {
+        let matches = json!([{"path": {"prefix": prefix}}]);
         route_with(
-            "admin",
+            name,
             json!({"match": matches, "policies": ["keys"], action: value}),
         )
     };
+    let admin = |action: &str, value: Value| protected("admin", "/admin", action, value);
+    let team = json!({"owns": ["a.example/pay"], "uses": {"policies": ["keys"]}});
     let preflight = json!({
         "match": [{"path": {"prefix": "/admin"}, "methods": ["OPTIONS"]}],
         "respond": {"status": 204},
     });
-    let before = config(&[upstream(&["10.0.0.1:80"]), admin("upstream", json!("w"))]);
+    let before = config(&[
+        put(Kind::Team, "pay", &team),
+        upstream(&["10.0.0.1:80"]),
+        protected("pay.api", "/pay", "upstream", json!("pay.u")),
+    ]);
     for (op, expected) in [
-        (admin("upstream", json!("v")), "admin"),
         (admin("redirect", json!({"host": "b.example"})), "admin"),
-        (upstream(&["10.0.0.3:80"]), "admin"),
-        (upstream(&["10.0.0.3:80", "10.0.0.1:80"]), ""),
-        (admin("upstream", json!("u")), ""),
+        (admin("upstream", json!("v")), ""),
         (admin("respond", json!({"status": 503})), ""),
         (route_with("preflight", preflight), ""),
         (route_with("site", json!({"upstream": "v"})), ""),
+        // A team guards a suffix only on its own targets.
+        (upstream(&["10.0.0.3:80"]), "pay.api"),
+        (upstream(&["10.0.0.3:80", "10.0.0.1:80"]), ""),
     ] {
         assert_eq!(flag(&before, std::slice::from_ref(&op)), expected, "{op:?}");
     }
 }
 
 #[test]
-fn deleting_a_route_ends_its_refusal_by_a_condition() {
-    let refusal = json!({"when": "request.method == 'PUT'", "respond": {"status": 403}});
-    let matches = json!([{"path": {"prefix": "/admin"}}]);
-    let spec = json!({"match": matches, "upstreams": [refusal, {"upstream": "u"}]});
-    let before = config(&[route_with("admin", spec)]);
-    assert_eq!(flag(&before, &[delete(Kind::Route, "admin")]), "admin");
+fn a_refusal_is_lost_unless_its_condition_stays_or_widens() {
+    let refusing = |name: &str, prefix: &str, when: &str| {
+        let entries = json!([{"when": when, "respond": {"status": 403}}, {"upstream": "u"}]);
+        route_with(
+            name,
+            json!({"match": [{"path": {"prefix": prefix}}], "upstreams": entries}),
+        )
+    };
+    let admin =
+        |methods: &str| refusing("admin", "/admin", &format!("request.method in {methods}"));
+    let before = config(&[admin("['PUT', 'POST']")]);
+    let deletion = [delete(Kind::Route, "admin")];
+    assert_eq!(flag(&before, &deletion), "admin");
+    assert_eq!(flag(&before, &[admin("['PUT']")]), "admin");
+    assert_eq!(flag(&before, &[admin("['PUT', 'POST', 'PATCH']")]), "");
+
+    let before = before.with_ops(&[refusing("site", "/", "request.method == 'TRACE'")]);
+    assert_eq!(flag(&before, &deletion), "admin");
 }
 
 #[test]
@@ -655,6 +678,14 @@ fn a_step_of_a_composition_loses_a_transform_that_removes_members() {
     assert_eq!(flag(&before, &[page("person", &[])]), "page");
     assert_eq!(flag(&before, &[hide("pin")]), "page");
     assert_eq!(flag(&before, &[page("person", &["hide"])]), "");
+
+    // `site` has the step's page only if the composition was in its place.
+    let deletion = [delete(Kind::Route, "page")];
+    assert_eq!(flag(&before, &deletion), "");
+    let steps = json!({"user": {"upstream": "u", "path": "/me", "policies": ["hide"]}});
+    let spec = json!({"match": [{"path": {"exact": "/me"}}], "compose": {"steps": steps}});
+    let before = before.with_ops(&[put(Kind::Route, "page", &spec)]);
+    assert_eq!(flag(&before, &deletion), "page");
 }
 
 #[test]

@@ -12,7 +12,7 @@ const RARE_PATH: &str = "/x-1.y/x-1.y/x-1.y";
 /// Something that stands between a request and its target.
 #[derive(Clone, Copy)]
 pub struct Protection<'p> {
-    /// `None` stands for the fixed error of a route.
+    /// `None` stands for the fixed error of a route, also one with a condition.
     pub policy: Option<&'p Name>,
     /// False if the config does not show that this is meant as a protection: a `transform` may
     /// hide data, and a fixed 503 may close a path. No spelling of a path gets around it, but its
@@ -23,9 +23,11 @@ pub struct Protection<'p> {
 impl CompiledConfig {
     /// Returns the protections of a request.
     pub fn protections<'p>(&self, matched: Matched<'p>) -> impl Iterator<Item = Protection<'p>> {
-        let error = matched.route.fixed_error().map(|status| Protection {
+        let status = matched.route.fixed_error();
+        let refuses = status.is_some() || matched.route.conditional_refusals().next().is_some();
+        let error = refuses.then(|| Protection {
             policy: None,
-            is_certain: status.is_client_error(),
+            is_certain: status.is_some_and(|status| status.is_client_error()),
         });
         let policies = matched.policies().filter_map(move |name| {
             let spec = &self.config.policies.get(name)?.spec;
@@ -50,9 +52,15 @@ impl CompiledConfig {
         guarded: Matched<'p>,
         open: Matched<'_>,
     ) -> impl Iterator<Item = Protection<'p>> {
+        let has_same_refusals = move || {
+            let refusals = guarded.route.conditional_refusals();
+            guarded.route.fixed_error().is_none() && refusals.eq(open.route.conditional_refusals())
+        };
         self.protections(guarded).filter(move |protection| {
             open.route.fixed_error().is_none()
-                && protection.policy.is_none_or(|name| !open.runs(name))
+                && protection
+                    .policy
+                    .map_or_else(|| !has_same_refusals(), |name| !open.runs(name))
         })
     }
 
@@ -139,20 +147,18 @@ impl CompiledRoute {
     pub fn may_protect(&self) -> bool {
         !self.spec().policies.is_empty()
             || self.fixed_error().is_some()
-            || self.count_conditional_refusals() > 0
+            || self.conditional_refusals().next().is_some()
     }
 
-    /// Returns the number of entries in `upstreams` with which the route refuses some of its
-    /// requests by their conditions.
-    pub fn count_conditional_refusals(&self) -> usize {
+    /// Returns the `when` of each entry in `upstreams` with which the route refuses some of its
+    /// requests. `None` stands for the requests that no condition takes.
+    pub fn conditional_refusals(&self) -> impl Iterator<Item = Option<&str>> {
         let entries = &self.spec().upstreams;
-        if entries.iter().all(|entry| entry.when.is_none()) {
-            return 0;
-        }
-        let active = entries.iter().filter(|entry| entry.weight > 0);
-        let responses = active.filter_map(|entry| entry.respond.as_ref());
-        responses
-            .filter(|fixed| (400..500).contains(&fixed.status))
-            .count()
+        let has_conditions = entries.iter().any(|entry| entry.when.is_some());
+        let refusals = entries.iter().filter(move |entry| {
+            let status = entry.respond.as_ref().map(|fixed| fixed.status);
+            has_conditions && entry.weight > 0 && matches!(status, Some(400..500))
+        });
+        refusals.map(|entry| entry.when.as_deref())
     }
 }

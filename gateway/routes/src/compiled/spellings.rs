@@ -308,12 +308,12 @@ impl CompiledConfig {
         }
 
         let mut others = Vec::from_iter(
-            self.route_spelling(head, matched, reading, |other| other.matches(path)),
+            self.route_spelling(head, matched, reading, |_, other| other.matches(path)),
         );
         if self.router.has_capitals() || path::has_capitals(path) {
-            others.extend(
-                self.route_spelling(head, matched, reading, |other| other.matches_any_case(path)),
-            );
+            others.extend(self.route_spelling(head, matched, reading, |_, other| {
+                other.matches_any_case(path)
+            }));
         }
 
         let has_empty_rest =
@@ -402,7 +402,7 @@ impl CompiledConfig {
         if self.router.has_capitals() && matched.pattern().matches_any_case(path) {
             // The best pattern comes first. Then its respellings follow, which have the same rank.
             while others.len() < RESPELLINGS_MAX {
-                let is_next = |pattern: &PathPattern| {
+                let is_next = |_: &CompiledRoute, pattern: &PathPattern| {
                     pattern.matches_any_case(path)
                         && !pattern.is_respelling_of(matched.pattern())
                         && others
@@ -434,8 +434,10 @@ impl CompiledConfig {
         if !matched.pattern().matches(head.path) {
             return None;
         }
-        self.route_spelling(head, matched, reading, |pattern| pattern.matches(head.path))
-            .filter(|other| !Arc::ptr_eq(other.route, matched.route))
+        self.route_spelling(head, matched, reading, |_, pattern| {
+            pattern.matches(head.path)
+        })
+        .filter(|other| !Arc::ptr_eq(other.route, matched.route))
     }
 
     /// Returns the best match that is no redirect: `/docs` often redirects to `/docs/`.
@@ -444,10 +446,10 @@ impl CompiledConfig {
         head: &Head<'_>,
         matched: Matched<'_>,
         reading: &Reading,
-        matches_path: impl Fn(&PathPattern) -> bool,
+        is_wanted: impl Fn(&CompiledRoute, &PathPattern) -> bool,
     ) -> Option<Matched<'_>> {
         let (route, index) = self.router.route_by(head, reading, |route, pattern| {
-            if matches!(route.action, Action::Redirect(_)) || !matches_path(pattern) {
+            if matches!(route.action, Action::Redirect(_)) || !is_wanted(route, pattern) {
                 return false;
             }
             // An open route makes no exception if its own spelling lies outside its team's host

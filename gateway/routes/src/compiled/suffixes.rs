@@ -2,15 +2,18 @@
 //! See docs/design/http.md#equivalent-paths.
 //!
 //! A suffix is weaker evidence than another case: `/app.js` is often a public file beside a
-//! protected `/app`. So only fixed errors count, and protections of access for the same target. A
-//! match that names the suffix keeps its path.
-
-use std::ptr;
+//! protected `/app`. So only fixed errors and protections of access count, and a match that names
+//! the suffix keeps its path. On another target, a policy counts only for the formats of data.
 
 use gateway_core::message::{matcher::Head, path, pattern::PathPattern, reading::Reading};
+use http::Method;
 use model::route::PathRewrite;
 
 use crate::compiled::{CompiledConfig, Matched};
+
+/// The suffixes with which frameworks serve the data of a page, also the empty one. Their protection
+/// outlasts a blue-green release, in which two targets run the same application.
+const DATA_FORMATS: [&str; 7] = ["", "api", "csv", "json", "xml", "yaml", "yml"];
 
 impl CompiledConfig {
     /// Returns the routes that protect the path of a request without its suffix.
@@ -36,7 +39,11 @@ impl CompiledConfig {
                 path: stem,
                 ..*head
             };
-            let winner = self.route_of_page(&without_suffix, matched, reading);
+            // A fixed success leaves the page to the route beneath it, except for CORS preflights.
+            let winner = self.route_spelling(&without_suffix, matched, reading, |route, own| {
+                let is_page = route.reaches_target() || route.fixed_error().is_some();
+                (is_page || *head.method == Method::OPTIONS) && own.matches(stem)
+            });
             let mut candidates =
                 self.other_spellings(&without_suffix, winner.unwrap_or(matched), reading);
             candidates.extend(winner);
@@ -50,23 +57,6 @@ impl CompiledConfig {
             guards.append(&mut candidates);
         }
         guards
-    }
-
-    /// Returns the route of a path without its suffix. A fixed success, such as the answer to a CORS
-    /// preflight, leaves the page to the route beneath it.
-    fn route_of_page(
-        &self,
-        stem: &Head<'_>,
-        matched: Matched<'_>,
-        reading: &Reading,
-    ) -> Option<Matched<'_>> {
-        let winner = self.route_spelling(stem, matched, reading, |own| own.matches(stem.path))?;
-        if winner.route.reaches_target() || winner.route.fixed_error().is_some() {
-            return Some(winner);
-        }
-        self.route_spelling(stem, matched, reading, |own| {
-            own.matches(stem.path) && !ptr::eq(own, winner.pattern())
-        })
     }
 
     /// True if `guard` keeps clients from the page that `matched` would let them reach.
@@ -100,8 +90,24 @@ impl CompiledConfig {
             }
             None => true,
         };
-        hides_data && keeps_name && self.share_target(route, matched.route)
+        let refuses = route.conditional_refusals().next().is_some();
+        // No team or namespace takes a path from the target of another owner.
+        let may_take = route.belongs_to_platform()
+            || (route.team() == matched.route.team()
+                && route.namespace() == matched.route.namespace());
+        let is_same_page =
+            (may_take && has_data_format(head.path)) || self.share_target(route, matched.route);
+        (hides_data || refuses) && keeps_name && is_same_page
     }
+}
+
+fn has_data_format(path: &str) -> bool {
+    let parts = path.trim_end_matches('/').rsplit_once('.');
+    parts.is_some_and(|(_, suffix)| {
+        DATA_FORMATS
+            .iter()
+            .any(|format| suffix.eq_ignore_ascii_case(format))
+    })
 }
 
 /// True if a pattern spells out the suffix after `stem`, as `/app.js` does, and `.*\.js` does not.

@@ -141,14 +141,14 @@ fn read_idempotency_key(call: &Context) -> Result<Option<String>, ApiError> {
 }
 
 /// True if a prune needs `--unprotect all-objects`, because its document may be cut off: the
-/// document has no objects, or it has no routes and `ops` delete some.
+/// document has no objects, or it has no HTTP routes and `ops` delete some.
 pub(crate) fn prunes_all(document: &Document, ops: &[Op]) -> bool {
-    let is_route = |kind: Kind| matches!(kind, Kind::Route | Kind::TcpRoute);
-    let has_routes = document.objects.keys().any(|(kind, _)| is_route(*kind));
-    let deletes_routes = ops
-        .iter()
-        .any(|op| matches!(op, Op::Delete { .. }) && is_route(op.kind()));
-    document.objects.is_empty() || (!has_routes && deletes_routes)
+    let deletes_kind = |kind: Kind| {
+        let mut deletions = ops.iter().filter(|op| matches!(op, Op::Delete { .. }));
+        document.objects.keys().all(|(own, _)| *own != kind)
+            && deletions.any(|op| op.kind() == kind)
+    };
+    document.objects.is_empty() || deletes_kind(Kind::Route)
 }
 
 /// Reads what the request confirms.

@@ -67,6 +67,7 @@ impl Trial {
             let from = violation.path.trim_start_matches("routes.");
             let is_true = self.is_true_example(from, &violation.message)
                 || self.is_true_bypass(&violation.message) == Some(true)
+                || self.is_true_new_host(from, &violation.message) == Some(true)
                 || self.is_true_wider_route(from, &violation.message) == Some(true)
                 || self
                     .beneath_redirects()
@@ -155,6 +156,19 @@ impl Trial {
                 && open.reaches_target
                 && open.needs & (CERTIFICATE | CREDENTIAL) == 0,
         )
+    }
+
+    /// True if the request of a message needs less than the route `from` needed on its former host.
+    fn is_true_new_host(&self, from: &str, message: &str) -> Option<bool> {
+        let (_, rest) = message.split_once(" gains a host, so ")?;
+        let (example, rest) = rest.split_once(" is served ")?;
+        let (_, rest) = rest.split_once(" gives it on ")?;
+        let (host, _) = rest.split_once(':')?;
+        let request = parse_example(example)?;
+        let old = self.before.send(Request { host, ..request }).ok()?;
+        let new = self.after.send(request).ok()?;
+        let lost = Self::gated(old.needs & !new.needs, self.required_somewhere());
+        Some(old.rule.name == from && new.reaches_target && lost != 0)
     }
 
     /// Returns the same change without the redirects, which may end at any time. The gate may stop

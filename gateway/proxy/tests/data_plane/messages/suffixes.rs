@@ -52,7 +52,7 @@ async fn assert_statuses(gateway: &TestGateway, expected: &[(&str, &str)]) {
 }
 
 #[tokio::test]
-async fn a_suffix_gets_the_protection_of_access_on_the_same_upstream() {
+async fn a_suffix_gets_the_protection_of_access() {
     let origin = Origin::with_body("").await;
     let mut elsewhere = route("elsewhere", json!({"prefix": "/shop"}), &["keys"]);
     elsewhere.2["upstream"] = json!("other");
@@ -84,6 +84,8 @@ async fn a_suffix_gets_the_protection_of_access_on_the_same_upstream() {
         ("/users.d/a", "200"),
         ("/usersx.json", "200"),
         ("/shop.js", "200"),
+        ("/shop.json", "401"),
+        ("/shop.", "401"),
         ("/slow.js", "200"),
         ("/slow.js", "200"),
     ];
@@ -127,4 +129,34 @@ async fn the_target_gets_the_suffix_and_rules_see_the_path_without_it() {
     )
     .await;
     assert!(origin.last().head.starts_with("GET /v2/users.json "));
+}
+
+#[tokio::test]
+async fn a_suffix_stays_closed_beneath_a_fixed_response_and_by_a_condition() {
+    let origin = Origin::with_body("").await;
+    let answer = |name, matches: Value, status: u16| {
+        (
+            Kind::Route,
+            name,
+            json!({"match": [matches], "respond": {"status": status}}),
+        )
+    };
+    let refusal = json!({"when": "request.method == 'GET'", "respond": {"status": 403}});
+    let staff = json!({
+        "match": [{"path": {"prefix": "/staff"}}],
+        "upstreams": [refusal, {"upstream": "u"}],
+    });
+    let objects = [
+        answer("closed", json!({"path": {"prefix": "/shop"}}), 503),
+        route("users", json!({"prefix": "/users"}), &["keys"]),
+        answer("mock", json!({"path": {"exact": "/users"}}), 200),
+        (Kind::Route, "staff", staff),
+    ];
+    let expected = [
+        ("/shop.json", "503"),
+        ("/users.json", "400"),
+        ("/staff.json", "403"),
+        ("/STAFF", "403"),
+    ];
+    assert_statuses(&start_with(&origin, &objects), &expected).await;
 }
