@@ -33,17 +33,26 @@ impl<'t> ParsedExpression<'t> {
         }
     }
 
-    /// True if the condition can only be true together with an operand of `&&` and `||` whose
-    /// source `accepts` approves.
+    /// True if the condition can only be true together with an operand of `&&`, `||`, `!` and `?:`
+    /// whose source `accepts` approves.
     pub fn requires(&self, accepts: &dyn Fn(&str) -> bool) -> bool {
-        requires(&self.tree, self.text, accepts)
+        requires(&self.tree, true, self.text, accepts)
     }
 }
 
-fn requires(tree: &Tree, text: &str, accepts: &dyn Fn(&str) -> bool) -> bool {
-    match &tree.form {
-        Form::All(parts) => parts.iter().any(|part| requires(part, text, accepts)),
-        Form::Any(parts) => parts.iter().all(|part| requires(part, text, accepts)),
+/// True if `tree` can only evaluate to `result` together with an approved operand.
+fn requires(tree: &Tree, result: bool, text: &str, accepts: &dyn Fn(&str) -> bool) -> bool {
+    let is_guarded = |part: &Tree| requires(part, result, text, accepts);
+    match (&tree.form, result) {
+        (Form::All(parts), true) | (Form::Any(parts), false) => parts.iter().any(is_guarded),
+        (Form::Any(parts), true) | (Form::All(parts), false) => parts.iter().all(is_guarded),
+        (Form::Not(operand), _) => requires(operand, !result, text, accepts),
+        (Form::Choice(parts), _) => {
+            // The condition does not guard `no`, which applies to everybody who fails the test.
+            let [condition, yes, no] = &**parts;
+            (requires(condition, true, text, accepts) || is_guarded(yes)) && is_guarded(no)
+        }
+        (Form::Literal(value), _) => value.as_bool() == Some(!result),
         _ => text
             .get(usize::from(tree.span.start)..usize::from(tree.span.end))
             .is_some_and(accepts),
