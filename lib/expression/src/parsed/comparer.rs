@@ -71,7 +71,7 @@ impl Comparer {
             })
     }
 
-    fn is_same(&self, a: &Tree, b: &Tree) -> bool {
+    pub(super) fn is_same(&self, a: &Tree, b: &Tree) -> bool {
         if !self.take_step() || !is_same_node(&a.form, &b.form) {
             return false;
         }

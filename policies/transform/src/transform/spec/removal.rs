@@ -63,6 +63,8 @@ struct Removal<'s> {
     default_when: &'static str,
     edit: Option<&'s EditSpec>,
     body: Option<ParsedExpression<'s>>,
+    /// The expressions of `edit.set`.
+    values: Vec<ParsedExpression<'s>>,
     reads_xml_and_forms: bool,
     max: u64,
     larger: Otherwise,
@@ -79,6 +81,7 @@ impl<'s> Removal<'s> {
             default_when: "true",
             edit: spec.edit.as_ref(),
             body: spec.body.as_deref().and_then(ParsedExpression::new),
+            values: parse_values(spec.edit.as_ref()),
             reads_xml_and_forms: spec.to.is_some() || spec.xml.is_some() || spec.form.is_some(),
             max: spec.max,
             larger: spec.larger,
@@ -95,6 +98,7 @@ impl<'s> Removal<'s> {
             default_when: IS_SUCCESS,
             edit: spec.edit.as_ref(),
             body: spec.body.as_deref().and_then(ParsedExpression::new),
+            values: parse_values(spec.edit.as_ref()),
             reads_xml_and_forms: converts || spec.xml.is_some() || spec.form.is_some(),
             max: spec.max,
             larger: spec.larger,
@@ -109,7 +113,7 @@ impl<'s> Removal<'s> {
 
     /// True if `body` leaves out members, which `body.merge(…)` and `{'order': body}` don't.
     fn selects_members(&self) -> bool {
-        self.body.is_some() && !is_copied(&[], &self.member_uses())
+        self.body.is_some() && !self.member_uses().iter().any(MemberUse::copies_everything)
     }
 
     fn removed_paths(&self) -> Vec<Vec<Step>> {
@@ -119,17 +123,21 @@ impl<'s> Removal<'s> {
             .collect()
     }
 
-    /// Returns the members of the original body that `body` uses, or that `edit.set` copies.
-    fn member_uses(&self) -> Vec<MemberUse> {
-        if let Some(body) = &self.body {
-            return body.member_uses("body");
-        }
-        let values = self.edit.into_iter().flat_map(|edit| edit.set.values());
-        values
-            .filter_map(|text| ParsedExpression::new(text))
+    /// Returns the members of the original body that `body` or `edit.set` uses.
+    fn member_uses(&self) -> Vec<MemberUse<'_>> {
+        let expressions = self.body.iter().chain(&self.values);
+        expressions
             .flat_map(|value| value.member_uses("body"))
-            .filter(|used| used.is_copied)
             .collect()
+    }
+
+    /// Returns the uses that may reveal more than `old` does.
+    fn added_uses(&self, old: &Removal<'_>) -> Vec<MemberUse<'_>> {
+        let comparer = Comparer::default();
+        let old_uses = old.member_uses();
+        let mut uses = self.member_uses();
+        uses.retain(|new| !old_uses.iter().any(|old| new.is_within(old, &comparer)));
+        uses
     }
 
     /// Returns the new paths of renamed members.
@@ -182,6 +190,7 @@ impl<'s> Removal<'s> {
             return true;
         }
 
+        // With `merge`, an `omit` can hide a member that another use would copy.
         let new_uses = self.member_uses();
         let still_omitted = new_body.omitted_members("body");
         for member in old_body.omitted_members("body") {
@@ -191,25 +200,18 @@ impl<'s> Removal<'s> {
             }
         }
 
-        // A newly named member is no loss, like a new `allow` entry. But the new expression must
-        // not use the whole body, or copy an object of which the old expression has used parts.
+        // A newly named member is no loss, like a new `allow` entry. But the old expression may
+        // have hidden parts of every member that it has used.
         let old_uses = old.member_uses();
-        new_uses.iter().all(|new| {
-            let was_used = old_uses.iter().any(|old| old.path.starts_with(&new.path));
-            let shows_unnamed_members = new.path.is_empty() || (new.is_copied && was_used);
-            !shows_unnamed_members || is_copied(&new.path, &old_uses)
-        })
+        self.added_uses(old)
+            .iter()
+            .all(|new| !new.path.is_empty() && !old_uses.iter().any(|old| old.overlaps(&new.path)))
     }
 
     /// True if no member in `edit.remove` of `old` passes, or comes back by another field.
     fn hides_removed_members(&self, old: &Removal<'_>) -> bool {
-        let old_uses = old.member_uses();
-        let mut new_paths = Vec::new();
-        for used in self.member_uses() {
-            if !is_copied(&used.path, &old_uses) {
-                new_paths.push(used.path);
-            }
-        }
+        let added_uses = self.added_uses(old).into_iter();
+        let mut new_paths: Vec<_> = added_uses.map(|used| used.path).collect();
         // A client could send a removed member under the name that is renamed.
         if self.is_request {
             let old_renamed = old.renamed_paths();
@@ -230,10 +232,11 @@ impl<'s> Removal<'s> {
     }
 }
 
-/// True if one of `uses` copies the member at `path`, or an object that contains the member.
-fn is_copied(path: &[String], uses: &[MemberUse]) -> bool {
-    uses.iter()
-        .any(|used| used.is_copied && path.starts_with(&used.path))
+fn parse_values(edit: Option<&EditSpec>) -> Vec<ParsedExpression<'_>> {
+    let values = edit.into_iter().flat_map(|edit| edit.set.values());
+    values
+        .filter_map(|text| ParsedExpression::new(text))
+        .collect()
 }
 
 /// Returns the names in a path, without its `[]`.
@@ -351,7 +354,10 @@ mod tests {
             (json!({"body": "{'a': body.user.name}"}), false),
             (json!({"body": "body.user.pick('name')"}), false),
             (setting("body.user"), true),
-            (setting("body.user.size()"), false),
+            (setting("string(body.user.ssn)"), true),
+            (setting("has(body.user.ssn) ? body.user.ssn : ''"), true),
+            (setting("body.user.toJson()"), true),
+            (setting("string(body.user.id)"), false),
         ] {
             for section in ["request", "response"] {
                 assert_eq!(is_loss::<Transform>(section, &old, &new), expected, "{new}");
@@ -376,9 +382,69 @@ mod tests {
             ("body.user.name", "body.user", true),
             ("body.items.map(item, item.id)", "body.items", true),
         ] {
-            let actual =
-                is_loss::<Transform>("response", &json!({"body": old}), &json!({"body": new}));
-            assert_eq!(actual, expected, "{old} to {new}");
+            assert_eq!(is_body_edit_a_loss(old, new), expected, "{old} to {new}");
+        }
+    }
+
+    fn is_body_edit_a_loss(old: &str, new: &str) -> bool {
+        is_loss::<Transform>("response", &json!({"body": old}), &json!({"body": new}))
+    }
+
+    #[test]
+    fn a_body_expression_may_hide_more_but_not_less() {
+        for (lax, strict) in [
+            ("body.omit('ssn')", "body.omit('ssn', 'got')"),
+            ("body.omit('ssn')", "body.omit('ssn').omit('got')"),
+            ("body.omit('ssn')", "body.pick('id')"),
+            (
+                "body.a.map(i, i.omit('b'))",
+                "body.a.map(i, i.omit('b', 'c'))",
+            ),
+            ("body.a", "body.a.filter(i, i.is_public)"),
+            ("body.a", "body.a.map(key, key)"),
+            ("body.a", "body.a.map(i, {})"),
+        ] {
+            assert!(!is_body_edit_a_loss(lax, strict), "{lax} to {strict}");
+            assert!(is_body_edit_a_loss(strict, lax), "{strict} to {lax}");
+        }
+    }
+
+    #[test]
+    fn a_hidden_member_must_not_come_back_through_a_computation() {
+        for (old, new) in [
+            ("body.a.map(i, i.omit('ssn'))", "body.a.map(i, i)"),
+            ("body.a.map(i, i.omit('ssn'))", "body.a.map(i, i.ssn)"),
+            ("body.a.map(i, {'id': i.id})", "body.a.filter(i, i.id > 0)"),
+            ("body.a.map(i, i.id)", "body.a.map(i, [i].map(j, j))"),
+            ("body.user.pick('id')", "has(body.path) ? body.user : {}"),
+            ("body.omit('ssn')", "{'ssn': body.ssn}"),
+            ("body.card.substring(12)", "body.card.substring(0)"),
+            (
+                "body.omit('a').merge({'b': body.b.omit('c')})",
+                "body.omit('a')",
+            ),
+        ] {
+            assert!(is_body_edit_a_loss(old, new), "{old} to {new}");
+        }
+    }
+
+    #[test]
+    fn named_members_may_be_added_renamed_and_dropped() {
+        for (old, new) in [
+            (
+                "body.map(i, i.pick('id', 'a'))",
+                "body.map(i, i.pick('id'))",
+            ),
+            (
+                "body.a.map(i, {'id': i.id})",
+                "body.a.map(i, {'key': i.id, 'b': i.b})",
+            ),
+            (
+                "{'n': body.a.size()}",
+                "{'count': body.a.size( ), 'b': string(body.b)}",
+            ),
+        ] {
+            assert!(!is_body_edit_a_loss(old, new), "{old} to {new}");
         }
     }
 }
