@@ -3,6 +3,7 @@
 //! which it states.
 
 mod bypasses;
+mod conditional_refusals;
 pub(crate) mod gate_rules;
 pub(crate) mod losses;
 mod moves;
@@ -116,10 +117,7 @@ fn find_losses_beneath_edited_answers(
     new: &View<'_>,
     ops: &[Op],
 ) -> Vec<Unprotected> {
-    let edited = ops.iter().filter(|op| op.kind() == Kind::Route);
-    let routes = edited.filter_map(|op| old.compiled.routes.get(op.name()));
-    let answers = routes.filter(|route| moves::only_answers(route));
-    let answers: BTreeSet<&Name> = answers.map(|route| &route.name).collect();
+    let answers: BTreeSet<&Name> = edited_answers(old, ops).collect();
     if answers.is_empty() {
         return Vec::new();
     }
@@ -137,7 +135,8 @@ fn find_losses_beneath_kept_answers(
     if answers.is_empty() {
         return Vec::new();
     }
-    let before = without_routes(old, answers);
+    let former = answers.iter().copied().chain(edited_answers(old, ops));
+    let before = without_routes(old, &former.collect());
     let after = without_routes(new, answers);
     let mut losses =
         find_losses_of_targets(&old.for_routes(&before, ops), &new.for_routes(&after, ops));
@@ -150,6 +149,14 @@ fn find_losses_beneath_kept_answers(
         losses.retain(|loss| new.compiled.routes.contains_key(&loss.from));
     }
     losses
+}
+
+/// Returns the routes that only answer by themselves, and that `ops` change or delete.
+fn edited_answers<'v>(old: &'v View<'_>, ops: &'v [Op]) -> impl Iterator<Item = &'v Name> {
+    let edited = ops.iter().filter(|op| op.kind() == Kind::Route);
+    let routes = edited.filter_map(|op| old.compiled.routes.get(op.name()));
+    let answers = routes.filter(|route| moves::only_answers(route));
+    answers.map(|route| &route.name)
 }
 
 fn without_routes(view: &View<'_>, routes: &BTreeSet<&Name>) -> CompiledConfig {

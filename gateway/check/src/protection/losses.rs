@@ -6,11 +6,8 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use expression::{Comparer, ParsedExpression};
 use gateway_core::message::matcher::Head;
-use gateway_routes::{
-    CompiledConfig, CompiledRoute, Matched, route::PolicyKinds, teams::visible_name,
-};
+use gateway_routes::{CompiledConfig, Matched, route::PolicyKinds, teams::visible_name};
 use model::{
     HostPattern, Kind, Name, Op, Visibility,
     api::{LossCause, LossKind, Unprotected},
@@ -19,7 +16,10 @@ use model::{
 };
 use policy::Stage;
 
-use super::{bypasses, gate_rules::GateRules, operations, outranked, replacements, wider_routes};
+use super::{
+    bypasses, conditional_refusals, gate_rules::GateRules, operations, outranked, replacements,
+    wider_routes,
+};
 use crate::{
     affected::Affected,
     errors::certificates::{has_mtls, hosts::Hosts},
@@ -173,7 +173,7 @@ impl Routed<'_> {
             return None;
         }
 
-        let mut is_refusal_lost = loses_conditional_refusal(matched.route, route);
+        let mut is_refusal_lost = conditional_refusals::are_lost(matched.route, route);
         let mut policies = self.lost_policies_of_steps(open);
         for protection in view.compiled.protections(matched) {
             let Some(policy) = protection.policy else {
@@ -234,7 +234,8 @@ impl Routed<'_> {
                 let successor = same_name.or_else(|| other.steps.values().find(is_like));
                 successor.map(|successor| &successor.policies)
             } else {
-                let has_same_page = matched.pattern().matches(&step.path)
+                let has_same_page = (matched.route.name == route.name
+                    || matched.pattern().matches(&step.path))
                     && route.upstreams().any(|upstream| *upstream == step.upstream);
                 has_same_page.then(|| &route.spec().policies)
             };
@@ -284,23 +285,6 @@ impl Routed<'_> {
                     && host_match.counterpart(open.view.compiled).is_some()
             })
     }
-}
-
-/// True if `open` may forward a request that `guarded` refuses by a condition.
-fn loses_conditional_refusal(guarded: &CompiledRoute, open: &CompiledRoute) -> bool {
-    let implies = |old: &str, new: &str| {
-        let parsed = ParsedExpression::new(old).zip(ParsedExpression::new(new));
-        parsed.is_some_and(|(old, new)| Comparer::default().implies(&old, &new))
-    };
-    let is_kept = |old: Option<&str>| {
-        open.conditional_refusals().any(|new| match (old, new) {
-            (Some(old), Some(new)) => old == new || implies(old, new),
-            // The other entries of the route are its list of allowed requests.
-            (None, None) => guarded.name == open.name,
-            _ => false,
-        })
-    };
-    !guarded.conditional_refusals().all(is_kept)
 }
 
 /// Reports that a search has given up. A pipeline must not take that for safety.

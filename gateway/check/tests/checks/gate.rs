@@ -258,6 +258,10 @@ fn a_route_loses_a_transform_only_if_that_removes_members() {
     for (response, expected) in [
         (json!({"edit": {"remove": ["ssn"]}}), "r"),
         (json!({"body": "{'id': body.id}"}), "r"),
+        (
+            json!({"body": "body.merge({'u': body.u.omit('ssn')})"}),
+            "r",
+        ),
         (json!({"edit": {"rename": {"a": "b"}}}), ""),
     ] {
         let transform = policy("p", json!({"type": "transform", "response": response}));
@@ -541,6 +545,15 @@ fn a_change_is_judged_beneath_a_maintenance_page() {
     let panel = |policies: &[&str]| route("admin", "/admin/panel", policies);
     let open = config(&[panel(&["keys"])]);
     let closed = open.with_ops(&[maintenance()]);
+    let everything = json!([{"path": {"template": "/{rest...}"}}]);
+    let renamed = vec![
+        delete(Kind::Route, "closed"),
+        route_with(
+            "later",
+            json!({"match": everything, "respond": {"status": 503}}),
+        ),
+        route("a", "/admin/panel/a", &[]),
+    ];
     for (before, ops, expected) in [
         (&open, vec![maintenance()], ""),
         (&open, vec![maintenance(), panel(&[])], "admin"),
@@ -550,6 +563,7 @@ fn a_change_is_judged_beneath_a_maintenance_page() {
             vec![maintenance(), route("a", "/admin/panel/a", &[])],
             "admin",
         ),
+        (&closed, renamed, "admin"),
         (&closed, vec![panel(&[])], "admin"),
         (&closed, vec![delete(Kind::Route, "admin")], "admin"),
         (&closed, vec![route("a", "/admin/panel/a", &[])], "admin"),
@@ -621,6 +635,39 @@ fn a_refusal_is_lost_unless_its_condition_stays_or_widens() {
 
     let before = before.with_ops(&[refusing("site", "/", "request.method == 'TRACE'")]);
     assert_eq!(flag(&before, &deletion), "admin");
+}
+
+#[test]
+fn a_further_entry_is_a_loss_if_it_shares_refused_requests_with_everybody() {
+    let site = |entries: &[&Value]| route_with("site", json!({"upstreams": entries}));
+    let forward = |when: &str| json!({"when": when, "upstream": "u"});
+    let office = forward("request.address == '10.0.0.1'");
+    let reads = forward("request.method == 'GET'");
+    let rest = json!({"upstream": "u"});
+    let refusal = json!({"respond": {"status": 403}});
+    let allowlist = config(&[site(&[&office, &refusal])]);
+    for (added, expected) in [
+        (&forward("request.address == '10.0.0.2'"), ""),
+        (&reads, "site"),
+        (&rest, "site"),
+    ] {
+        assert_eq!(
+            flag(&allowlist, &[site(&[&office, added, &refusal])]),
+            expected,
+            "{added}"
+        );
+    }
+
+    let outside = json!({"when": "request.address != '10.0.0.1'", "respond": {"status": 403}});
+    let denylist = config(&[site(&[&outside, &rest])]);
+    assert_eq!(flag(&denylist, &[site(&[&outside, &reads, &rest])]), "site");
+    assert_eq!(
+        flag(
+            &denylist,
+            &[site(&[&outside, &rest, &json!({"upstream": "v"})])]
+        ),
+        ""
+    );
 }
 
 #[test]

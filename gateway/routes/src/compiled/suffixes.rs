@@ -95,9 +95,9 @@ impl CompiledConfig {
         let may_take = route.belongs_to_platform()
             || (route.team() == matched.route.team()
                 && route.namespace() == matched.route.namespace());
-        let is_same_page =
-            (may_take && has_data_format(head.path)) || self.share_target(route, matched.route);
-        (hides_data || refuses) && keeps_name && is_same_page
+        let is_data = hides_data && may_take && has_data_format(head.path);
+        keeps_name
+            && (is_data || ((hides_data || refuses) && self.share_target(route, matched.route)))
     }
 }
 

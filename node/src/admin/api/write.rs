@@ -141,14 +141,16 @@ fn read_idempotency_key(call: &Context) -> Result<Option<String>, ApiError> {
 }
 
 /// True if a prune needs `--unprotect all-objects`, because its document may be cut off: the
-/// document has no objects, or it has no HTTP routes and `ops` delete some.
+/// document has no objects, or it has no HTTP routes and `ops` delete all routes of a kind.
 pub(crate) fn prunes_all(document: &Document, ops: &[Op]) -> bool {
-    let deletes_kind = |kind: Kind| {
+    let lacks = |kind: Kind| document.objects.keys().all(|(own, _)| *own != kind);
+    let deletes = |kind: Kind| {
         let mut deletions = ops.iter().filter(|op| matches!(op, Op::Delete { .. }));
-        document.objects.keys().all(|(own, _)| *own != kind)
-            && deletions.any(|op| op.kind() == kind)
+        deletions.any(|op| op.kind() == kind)
     };
-    document.objects.is_empty() || deletes_kind(Kind::Route)
+    let loses_tcp_routes = lacks(Kind::TcpRoute) && deletes(Kind::TcpRoute);
+    document.objects.is_empty()
+        || (lacks(Kind::Route) && (deletes(Kind::Route) || loses_tcp_routes))
 }
 
 /// Reads what the request confirms.

@@ -113,7 +113,10 @@ impl<'s> Removal<'s> {
 
     /// True if `body` leaves out members, which `body.merge(…)` and `{'order': body}` don't.
     fn selects_members(&self) -> bool {
-        self.body.is_some() && !self.member_uses().iter().any(MemberUse::copies_everything)
+        self.body.as_ref().is_some_and(|body| {
+            !self.member_uses().iter().any(MemberUse::copies_everything)
+                || !body.omitted_members("body").is_empty()
+        })
     }
 
     fn removed_paths(&self) -> Vec<Vec<Step>> {
