@@ -274,4 +274,5 @@ def compare_with_envoy(node):
 if __name__ == "__main__":
     [node] = parse_nodes(sys.argv[1])
     check_recipe(node)
+    node.gwctl("route delete guarded")
     compare_with_envoy(node)

@@ -112,7 +112,10 @@ pub(crate) fn find(
             }
 
             let mut probes: Vec<Probe<'_>> = mappings_to_path
-                .flat_map(|mapping| invent_probes(compiled, mapping, &path))
+                .flat_map(|mapping| {
+                    let paths = mapping.client_paths(&path).into_iter();
+                    paths.flat_map(move |sent| invent_probes(compiled, mapping, &sent))
+                })
                 .collect();
             // Changed mappings come first, because `compare` looks only at the first guarded
             // probes.
@@ -306,15 +309,12 @@ fn is_foreign_path(compiled: &CompiledConfig, probes: [&Probe<'_>; 2], path: &st
     !target_paths(mappings, &prefixes).contains(path)
 }
 
-/// Invents a request for each host on which this mapping leads to a path of the target.
+/// Invents a request for each host on which a client's path takes this mapping.
 fn invent_probes<'p>(
     compiled: &'p CompiledConfig,
     mapping: &'p UpstreamMapping<'p>,
-    target_path: &str,
+    path: &str,
 ) -> Vec<Probe<'p>> {
-    let Some(path) = mapping.client_path(target_path) else {
-        return Vec::new();
-    };
     let Matched { route, index, .. } = mapping.matched;
     let listed_methods = route.matches[index].methods();
     let methods = if listed_methods.is_empty() {
@@ -347,7 +347,7 @@ fn invent_probes<'p>(
             .hosts()
             .any(|pattern| HostPattern::new(pattern).contains(host))
     });
-    hosts.retain(|host| route.serves(compiled.router.owner_of(host, &path)));
+    hosts.retain(|host| route.serves(compiled.router.owner_of(host, path)));
 
     let mut probes = Vec::new();
     for host in hosts {
@@ -356,7 +356,7 @@ fn invent_probes<'p>(
             let head = Head {
                 method,
                 host: &name,
-                path: &path,
+                path,
                 query: Some(&query),
                 headers: &headers,
                 arrival,
@@ -369,7 +369,7 @@ fn invent_probes<'p>(
                 request: format!("{method} {name}{path}"),
                 example: invented::describe(&head),
                 host,
-                path: path.clone(),
+                path: path.to_owned(),
             })
         }));
     }

@@ -368,12 +368,25 @@ impl<'p> Moves<'p> {
             });
         };
 
-        for added in self
-            .added
-            .iter()
-            .filter(|added| find_suffix(added).is_some())
-        {
+        for added in &self.added {
+            let Some((example, suffix)) = added.example().zip(find_suffix(added)) else {
+                continue;
+            };
             try_example(added, "", nearby);
+            if HostPattern::new(added.host).is_exact() {
+                continue;
+            }
+
+            // The protected route may have only some of the hosts.
+            let stem = &example[..example.len() - suffix.len()];
+            let guards = self.old.compiled.routes.values().filter(|route| {
+                let mut matches = route.matches.iter();
+                matches.any(|matcher| matcher.path.matches_any_case(stem)) && route.may_protect()
+            });
+            let hosts: BTreeSet<&str> = guards.flat_map(|route| route.hosts()).collect();
+            for part in hosts.into_iter().filter_map(|host| added.on_hosts(host)) {
+                try_example(&part, "", nearby);
+            }
         }
         for gone in self.gone.iter().filter(|gone| gone.route.may_protect()) {
             let heirs = self.heirs.overlapping(gone);

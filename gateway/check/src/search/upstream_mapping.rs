@@ -126,7 +126,7 @@ impl<'p> UpstreamMapping<'p> {
     }
 
     /// Returns the path that a client must send so that the upstream gets `path`.
-    pub(crate) fn client_path(&self, path: &str) -> Option<String> {
+    fn client_path(&self, path: &str) -> Option<String> {
         // `translate` completes a path that ends early, so only a complete path stays the same.
         let is_complete = translate(path, &self.to, &self.to)? == path;
         if !is_complete {
@@ -135,6 +135,21 @@ impl<'p> UpstreamMapping<'p> {
 
         let pattern = &self.matched.route.matches[self.matched.index].path;
         translate(path, &self.to, &self.from).filter(|sent| pattern.matches(sent))
+    }
+
+    /// Returns all paths that lead to this path of the target. With a stripped prefix, `/v1` leads
+    /// to the root as `/v1/` does, and another route may take only one of them.
+    pub(crate) fn client_paths(&self, path: &str) -> Vec<String> {
+        let mut paths = Vec::from_iter(self.client_path(path));
+        let pattern = &self.matched.route.matches[self.matched.index].path;
+        if path == "/"
+            && let Some(bare) = paths.first().and_then(|sent| sent.strip_suffix('/'))
+            && pattern.prefix() == Some(bare)
+            && !bare.is_empty()
+        {
+            paths.push(bare.to_owned());
+        }
+        paths
     }
 }
 

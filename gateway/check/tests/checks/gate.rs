@@ -829,3 +829,31 @@ fn a_token_issuer_that_serves_everybody_is_a_loss() {
         ""
     );
 }
+
+#[test]
+fn a_match_for_a_suffix_takes_it_also_on_the_host_of_its_guard() {
+    let matches = json!([{"path": {"prefix": "/staff"}}]);
+    let staff = json!({"hosts": ["a.example"], "match": matches, "policies": ["keys"]});
+    let before = config(&[route_with("staff", staff)]);
+    let json = route_with(
+        "json",
+        json!({"match": [{"path": {"exact": "/staff.json"}}]}),
+    );
+    assert_eq!(flag(&before, &[json]), "staff");
+}
+
+#[test]
+fn a_stripped_prefix_without_its_slash_is_a_way_to_the_root() {
+    let required = json!({"for": ["/v1"], "policies": ["keys"]});
+    let before = config(&[
+        delete(Kind::Route, "admin"),
+        put(Kind::Requirement, "v1", &required),
+        route_with(
+            "below",
+            json!({"match": [{"path": {"template": "/v1/{rest...}"}}], "upstream": "v"}),
+        ),
+    ]);
+    let strip =
+        json!({"match": [{"path": {"prefix": "/v1"}}], "request": {"path": {"prefix": "/"}}});
+    assert_eq!(flag(&before, &[route_with("v1", strip)]), "keys");
+}

@@ -265,7 +265,13 @@ impl Trial {
             });
             if !was_compared && old_gaps.keys().all(|(old, _)| *old != from) {
                 let stated = after.world.stated_needs(after.rule(from).unwrap());
-                let lost = stated & !after.send(request).unwrap().needs;
+                // Accepted: a fallback refuses only what no other route takes.
+                let accepted = if after.rule(from).unwrap().is_fallback() {
+                    IMPOSSIBLE
+                } else {
+                    0
+                };
+                let lost = stated & !accepted & !after.send(request).unwrap().needs;
                 let is_gated = to == Some(from) || Self::gated(lost, 0) != 0;
                 losses.push(Loss {
                     from,

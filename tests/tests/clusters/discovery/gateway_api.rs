@@ -130,15 +130,14 @@ fn check_removal(world: &World) {
         "plan -f - -o json",
         "version: 1\nregistries: {prod: {type: kubernetes}}\n",
     );
-    for result in [
-        planned,
-        site.must("registry set prod --remove gateway_api -o json"),
-    ] {
-        assert!(
-            result.contains("registry prod loses gateway_api"),
-            "{result}"
-        );
-    }
+    let planned: Value = serde_json::from_str(&planned).unwrap();
+    assert_eq!(planned["unprotect"], json!(["gateway_api"]));
+    site.fails(
+        "registry set prod --remove gateway_api",
+        1,
+        "loses gateway_api",
+    );
+    site.must("registry set prod --remove gateway_api --unprotect gateway_api");
 
     for kind in ["route", "upstream", "certificate"] {
         let list = || site.must(&format!("{kind} list"));

@@ -164,7 +164,7 @@ fn simultaneous_incidents_each_have_their_own_cause() {
     });
     assert!(gwctl.must("traffic").contains("shop: refusals"));
 
-    change("route set shop --remove policies --yes");
+    change("route set shop --remove policies --unprotect shop");
     let ended = problem_of(&cluster, "shop", |found| found["ended_ms"].is_u64());
     assert!(
         ended["impact"]["peak"].as_f64() > Some(0.9)

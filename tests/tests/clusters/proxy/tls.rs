@@ -399,6 +399,9 @@ fn a_revoked_client_certificate_fails_on_all_nodes() {
             ))
             .1
     };
+    gwctl.must(&format!(
+        "--socket {socket} route set all --add hosts=a.example"
+    ));
     gwctl.must(&set(&format!("--client-ca {dir}/ca.pem")));
     session("-sess_out");
 

@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use super::{
     Faults, Loss, Trial, parse_example,
+    state::stem_of,
     world::{CERTIFICATE, CREDENTIAL, Needs, Request, WITHIN_LIMIT},
 };
 
@@ -65,13 +66,9 @@ impl Trial {
 
         for violation in &refusal.violations {
             let from = violation.path.trim_start_matches("routes.");
-            let is_true = self.is_true_example(from, &violation.message)
-                || self.is_true_bypass(&violation.message) == Some(true)
-                || self.is_true_new_host(from, &violation.message) == Some(true)
-                || self.is_true_wider_route(from, &violation.message) == Some(true)
-                || self
-                    .beneath_redirects()
-                    .is_some_and(|trial| trial.is_true_example(from, &violation.message))
+            let is_true_in = |trial: &Self| trial.is_true_message(from, &violation.message);
+            let is_true = is_true_in(self)
+                || self.beneath_redirects().as_ref().is_some_and(is_true_in)
                 || is_checked_in_plan(&violation.message, reported);
             if !is_true {
                 faults.insert("refusal without a true example", violation.to_string());
@@ -98,6 +95,13 @@ impl Trial {
             }
         }
         Verdict::Refused
+    }
+
+    fn is_true_message(&self, from: &str, message: &str) -> bool {
+        self.is_true_example(from, message)
+            || self.is_true_bypass(message) == Some(true)
+            || self.is_true_new_host(from, message) == Some(true)
+            || self.is_true_wider_route(from, message) == Some(true)
     }
 
     /// True if a message begins with a request that reaches a target without a protection of `from`.
@@ -134,7 +138,9 @@ impl Trial {
             .strip_prefix("requirement base: ")?
             .split_once(" reaches ")?;
         let (_, guarded) = rest.split_once(", which ")?;
-        let required = self.after.world.required_needs(parse_example(guarded)?);
+        let guarded = parse_example(guarded)?;
+        let pages = [guarded].into_iter().chain(stem_of(guarded));
+        let required = pages.fold(0, |all, page| all | self.after.world.required_needs(page));
         let request = Request {
             has_header: open.contains("x-h"),
             ..parse_example(open)?

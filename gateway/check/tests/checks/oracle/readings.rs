@@ -39,6 +39,10 @@ impl State {
             return (!matches!(outcome, Err(Unrouted::NoRoute))).then_some("wrong route");
         };
         match outcome {
+            // In lower case, the path has another owner, so a protected route may get it there.
+            Ok(winner) if world.has_two_owners(request) && world.stated_needs(winner.rule) != 0 => {
+                None
+            }
             Ok(winner) if !winner.is_respelled && winner.rule.name != expected.name => {
                 Some("wrong route")
             }
