@@ -60,8 +60,7 @@ impl Comparer {
 
     /// True if both conditions look for the same value, and `wide` has all literals of `narrow`.
     fn is_sublist(&self, narrow: &Tree, wide: &Tree) -> bool {
-        let (Some(narrow), Some(wide)) = (Membership::parse(narrow), Membership::parse(wide))
-        else {
+        let Some((narrow, wide)) = Membership::parse(narrow).zip(Membership::parse(wide)) else {
             return false;
         };
         self.is_same(narrow.value, wide.value)

@@ -25,7 +25,7 @@ pub(super) fn denies_less(old: &Spec, new: &Spec) -> bool {
 
 /// True if `allow` gains requests for which it does not matter who sends them.
 pub(super) fn admits_everybody_anew(old: &Spec, new: &Spec) -> bool {
-    let (Some(old_specs), Some(new_specs)) = (&old.allow, &new.allow) else {
+    let Some((old_specs, new_specs)) = old.allow.as_ref().zip(new.allow.as_ref()) else {
         return false;
     };
     let comparer = Comparer::default();
