@@ -98,6 +98,19 @@ pub(crate) fn find(
         for mapping in mappings_to_target.clone() {
             by_start.entry(mapping.start()).or_default().push(mapping);
         }
+        // A team's route may get only a part of the paths that it matches.
+        let mut prefixes = prefixes.clone();
+        let routes = mappings_to_target
+            .clone()
+            .map(|mapping| mapping.matched.route);
+        for team in routes.filter_map(|route| config.teams.get(route.team()?)) {
+            prefixes.extend(
+                team.spec
+                    .host_prefixes()
+                    .map(|host_prefix| host_prefix.prefix),
+            );
+        }
+
         for path in target_paths(mappings_to_target, &prefixes) {
             let mappings_to_path = segment_prefixes(&path)
                 .filter_map(|start| by_start.get(start))

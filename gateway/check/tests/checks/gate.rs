@@ -857,3 +857,20 @@ fn a_stripped_prefix_without_its_slash_is_a_way_to_the_root() {
         json!({"match": [{"path": {"prefix": "/v1"}}], "request": {"path": {"prefix": "/"}}});
     assert_eq!(flag(&before, &[route_with("v1", strip)]), "keys");
 }
+
+#[test]
+fn a_bypass_is_found_in_the_part_of_a_route_that_its_team_owns() {
+    let team = json!({"owns": ["a.example/v1/pay"], "uses": {"upstreams": ["u"]}});
+    let before = config(&[
+        delete(Kind::Route, "admin"),
+        put(Kind::Team, "pay", &team),
+        put(
+            Kind::Requirement,
+            "v1",
+            &json!({"for": ["/v1"], "policies": ["keys"]}),
+        ),
+    ]);
+    let strip =
+        json!({"match": [{"path": {"prefix": "/v1"}}], "request": {"path": {"prefix": "/"}}});
+    assert_eq!(flag(&before, &[route_with("pay.v1", strip)]), "keys");
+}
