@@ -60,7 +60,7 @@ pub enum Unrouted {
     /// another route or matches no route.
     #[error(transparent)]
     Ambiguous(#[from] Ambiguous),
-    /// The regular expressions have reached [`REGEX_TIME_MAX`].
+    /// The regular expressions have reached their time limit.
     #[error("the regular expressions of the routes take too long on this request")]
     TooSlow,
     /// No route matches.

@@ -18,7 +18,7 @@ use policy::{
 pub enum Source {
     /// A fact about the client's request.
     Request(Fact),
-    /// A variable of the path template: its index in [`Variables::names`].
+    /// A variable of the path template: its index in `Variables::names`.
     Variable(usize),
     /// The value of a step.
     Step(usize),
