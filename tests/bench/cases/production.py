@@ -37,7 +37,7 @@ from harness import sizes
 from harness.backends import NGINX_FILES, NGINX_LUA, NGINX_PROXY, run_nginx, start_nginx
 from harness.client import Client, encode_request
 from harness.load import HANDSHAKES_S, Wrk
-from harness.nodes import GWNODE, Node, create_certificate, form_cluster, upstream
+from harness.nodes import GWNODE, WAIT, Node, create_certificate, form_cluster, upstream
 from harness.processes import Process, check, free_port, repeating, temporary_file, temporary_path, until
 from harness.report import print_heading, print_row
 from harness.sizes import add_size, size
@@ -154,7 +154,8 @@ def api_route(prefix, authentication):
 
 
 def apply_routes(node, authentication):
-    node.apply_routes({f"r{n}": api_route(f"/api{n}", authentication) for n in range(ROUTES)})
+    routes = {f"r{n}": api_route(f"/api{n}", authentication) for n in range(ROUTES)}
+    node.apply(f"{WAIT}&unprotect=key,jwt", routes=routes)
 
 
 def start_nginx_worker(origin, credentials, certificate, tls_port, redis=None):

@@ -38,7 +38,7 @@ class Cluster:
     def __init__(self, old: Path, level: int) -> None:
         self.old = old
         self.comparisons = 0
-        self.nodes = [ReleaseNode(old, ONLY_LOW_LEVEL if level == LOW_LEVEL else None) for _ in range(3)]
+        self.nodes = [ReleaseNode(old, {"PHALANX_FEATURE_LEVEL": str(level)}) for _ in range(3)]
         form_cluster(self.nodes)
         if level == LOW_LEVEL:
             for node in self.nodes:
