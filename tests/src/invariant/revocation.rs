@@ -78,7 +78,7 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
                         .revision
                         .is_some_and(|revision| sample.installed >= revision)
             });
-            if let Some(knew) = knew {
+            if let Some(knew) = knew.filter(|knew| !has_lost_config(observed, check, knew.at_us)) {
                 let node = &check.node;
                 let status = check.status;
                 let since = knew.at_us;
@@ -101,6 +101,18 @@ pub(super) fn check(observed: &Observed) -> Vec<String> {
         }
     }
     problems
+}
+
+/// True for the 503 of a node that was impaired after this time. A wiped node has no config until
+/// it joins again, and lets no request pass.
+fn has_lost_config(observed: &Observed, check: &KeyCheck, since_us: u64) -> bool {
+    let mut periods = observed.impaired_periods.iter();
+    check.status == 503
+        && periods.any(|period| {
+            period.node == check.node
+                && since_us <= period.to_us
+                && period.from_us <= check.ended_us
+        })
 }
 
 #[cfg(test)]
