@@ -1,0 +1,220 @@
+//! Overlaps, bypasses, suffixes and maintenance pages.
+
+use super::*;
+
+#[test]
+fn a_new_gap_is_a_loss_also_in_a_first_change_and_an_old_one_is_not() {
+    let host = |name: &str, upstream: &str| {
+        route_with(
+            name,
+            json!({"hosts": ["api.example"], "upstream": upstream}),
+        )
+    };
+    let unprotected = config(&[delete(Kind::Route, "admin")]);
+    assert_eq!(
+        flag(
+            &unprotected,
+            &[route("admin", "/admin", &["keys"]), host("api", "u")]
+        ),
+        "admin"
+    );
+
+    let before = config(&[host("api", "u")]);
+    assert_eq!(flag(&before, &[host("api", "v")]), "");
+    assert_eq!(
+        flag(&before, &[delete(Kind::Route, "api"), host("renamed", "u")]),
+        ""
+    );
+}
+
+#[test]
+fn a_required_policy_is_lost_by_an_exception_or_a_rewrite() {
+    let required = |except: &[&str]| {
+        let spec = json!({"for": ["/ops"], "except": except, "policies": ["limit"]});
+        put(Kind::Requirement, "ops", &spec)
+    };
+    let before = config(&[required(&[])]);
+    assert_eq!(flag(&before, &[required(&["/ops/up"])]), "site");
+
+    let strip =
+        json!({"match": [{"path": {"prefix": "/v1"}}], "request": {"path": {"prefix": "/"}}});
+    assert_eq!(flag(&before, &[route_with("v1", strip)]), "limit");
+}
+
+fn maintenance() -> Op {
+    let everything = json!([{"path": {"template": "/{rest...}"}}]);
+    route_with(
+        "closed",
+        json!({"match": everything, "respond": {"status": 503}}),
+    )
+}
+
+#[test]
+fn a_change_is_judged_beneath_a_maintenance_page() {
+    let panel = |policies: &[&str]| route("admin", "/admin/panel", policies);
+    let open = config(&[panel(&["keys"])]);
+    let closed = open.with_ops(&[maintenance()]);
+    let everything = json!([{"path": {"template": "/{rest...}"}}]);
+    let renamed = vec![
+        delete(Kind::Route, "closed"),
+        route_with(
+            "later",
+            json!({"match": everything, "respond": {"status": 503}}),
+        ),
+        route("a", "/admin/panel/a", &[]),
+    ];
+    for (before, ops, expected) in [
+        (&open, vec![maintenance()], ""),
+        (&open, vec![maintenance(), panel(&[])], "admin"),
+        (&open, vec![maintenance(), delete(Kind::Route, "admin")], ""),
+        (
+            &open,
+            vec![maintenance(), route("a", "/admin/panel/a", &[])],
+            "admin",
+        ),
+        (&closed, renamed, "admin"),
+        (&closed, vec![panel(&[])], "admin"),
+        (&closed, vec![delete(Kind::Route, "admin")], "admin"),
+        (&closed, vec![route("a", "/admin/panel/a", &[])], "admin"),
+        (&closed, vec![panel(&["keys", "limit"])], ""),
+        (&closed, vec![delete(Kind::Route, "closed")], ""),
+    ] {
+        assert_eq!(flag(before, &ops), expected, "{ops:?}");
+    }
+}
+
+#[test]
+fn a_suffix_is_lost_if_no_route_guards_the_target_that_has_its_page() {
+    let upstream = |addresses: &[&str]| {
+        let targets = addresses.iter().map(|address| json!({"address": address}));
+        put(
+            Kind::Upstream,
+            "pay.u",
+            &json!({"targets": Vec::from_iter(targets)}),
+        )
+    };
+    let protected = |name: &str, prefix: &str, action: &str, value: Value| {
+        let matches = json!([{"path": {"prefix": prefix}}]);
+        route_with(
+            name,
+            json!({"match": matches, "policies": ["keys"], action: value}),
+        )
+    };
+    let admin = |action: &str, value: Value| protected("admin", "/admin", action, value);
+    let team = json!({"owns": ["a.example/pay"], "uses": {"policies": ["keys"]}});
+    let preflight = json!({
+        "match": [{"path": {"prefix": "/admin"}, "methods": ["OPTIONS"]}],
+        "respond": {"status": 204},
+    });
+    let before = config(&[
+        put(Kind::Team, "pay", &team),
+        upstream(&["10.0.0.1:80"]),
+        protected("pay.api", "/pay", "upstream", json!("pay.u")),
+    ]);
+    for (op, expected) in [
+        (admin("redirect", json!({"host": "b.example"})), "admin"),
+        (admin("upstream", json!("v")), ""),
+        (admin("respond", json!({"status": 503})), ""),
+        (route_with("preflight", preflight), ""),
+        (route_with("site", json!({"upstream": "v"})), ""),
+        // A team guards a suffix only on its own targets.
+        (upstream(&["10.0.0.3:80"]), "pay.api"),
+        (upstream(&["10.0.0.3:80", "10.0.0.1:80"]), ""),
+    ] {
+        assert_eq!(flag(&before, std::slice::from_ref(&op)), expected, "{op:?}");
+    }
+}
+
+#[test]
+fn an_old_overlap_hides_no_new_one_and_survives_new_policies() {
+    let admin = |prefixes: &[&str], policies: &[&str]| {
+        let matches = prefixes
+            .iter()
+            .map(|prefix| json!({"path": {"prefix": prefix}}));
+        route_with(
+            "admin",
+            json!({"match": Vec::from_iter(matches), "policies": policies}),
+        )
+    };
+    let before = config(&[
+        policy("office", json!({"type": "ip", "allow": ["10.0.0.0/8"]})),
+        route_with("api", json!({"hosts": ["api.example"]})),
+    ]);
+    assert_eq!(
+        flag(&before, &[admin(&["/admin", "/billing"], &["keys"])]),
+        "admin"
+    );
+    assert_eq!(
+        flag(&before, &[admin(&["/admin", "/admin/a"], &["keys"])]),
+        ""
+    );
+    assert_eq!(
+        flag(&before, &[admin(&["/admin"], &["keys", "office"])]),
+        ""
+    );
+}
+
+#[test]
+fn a_route_of_a_team_without_hosts_gets_around_no_requirement() {
+    let before = config(&[
+        delete(Kind::Route, "admin"),
+        put(
+            Kind::Team,
+            "pay",
+            &json!({"owns": ["pay.example"], "uses": {"upstreams": ["u"]}}),
+        ),
+        put(
+            Kind::Requirement,
+            "ops",
+            &json!({"for": ["/ops"], "policies": ["keys"]}),
+        ),
+    ]);
+    let strip =
+        json!({"match": [{"path": {"prefix": "/v1"}}], "request": {"path": {"prefix": "/"}}});
+    assert_eq!(flag(&before, &[route_with("pay.v1", strip)]), "keys");
+}
+
+#[test]
+fn a_match_for_a_suffix_takes_it_also_on_the_host_of_its_guard() {
+    let matches = json!([{"path": {"prefix": "/staff"}}]);
+    let staff = json!({"hosts": ["a.example"], "match": matches, "policies": ["keys"]});
+    let before = config(&[route_with("staff", staff)]);
+    let json = route_with(
+        "json",
+        json!({"match": [{"path": {"exact": "/staff.json"}}]}),
+    );
+    assert_eq!(flag(&before, &[json]), "staff");
+}
+
+#[test]
+fn a_stripped_prefix_without_its_slash_is_a_way_to_the_root() {
+    let required = json!({"for": ["/v1"], "policies": ["keys"]});
+    let before = config(&[
+        delete(Kind::Route, "admin"),
+        put(Kind::Requirement, "v1", &required),
+        route_with(
+            "below",
+            json!({"match": [{"path": {"template": "/v1/{rest...}"}}], "upstream": "v"}),
+        ),
+    ]);
+    let strip =
+        json!({"match": [{"path": {"prefix": "/v1"}}], "request": {"path": {"prefix": "/"}}});
+    assert_eq!(flag(&before, &[route_with("v1", strip)]), "keys");
+}
+
+#[test]
+fn a_bypass_is_found_in_the_part_of_a_route_that_its_team_owns() {
+    let team = json!({"owns": ["a.example/v1/pay"], "uses": {"upstreams": ["u"]}});
+    let before = config(&[
+        delete(Kind::Route, "admin"),
+        put(Kind::Team, "pay", &team),
+        put(
+            Kind::Requirement,
+            "v1",
+            &json!({"for": ["/v1"], "policies": ["keys"]}),
+        ),
+    ]);
+    let strip =
+        json!({"match": [{"path": {"prefix": "/v1"}}], "request": {"path": {"prefix": "/"}}});
+    assert_eq!(flag(&before, &[route_with("pay.v1", strip)]), "keys");
+}
