@@ -4,7 +4,7 @@ mod comparer;
 mod members;
 
 pub use self::{comparer::Comparer, members::MemberUse};
-use crate::syntax::{Form, Tree, parse};
+use crate::syntax::{Form, Relation, Tree, parse};
 
 /// An expression that is parsed, but whose names and functions are not resolved.
 #[derive(Debug)]
@@ -34,7 +34,8 @@ impl<'t> ParsedExpression<'t> {
     }
 
     /// True if the condition can only be true together with an operand of `&&`, `||`, `!` and `?:`
-    /// whose source `accepts` approves.
+    /// whose source `accepts` approves. The operand must select particular values, as `a == 1` does,
+    /// and `a != 1` does not.
     pub fn requires(&self, accepts: &dyn Fn(&str) -> bool) -> bool {
         requires(&self.tree, true, self.text, accepts)
     }
@@ -53,9 +54,40 @@ fn requires(tree: &Tree, result: bool, text: &str, accepts: &dyn Fn(&str) -> boo
             (requires(condition, true, text, accepts) || is_guarded(yes)) && is_guarded(no)
         }
         (Form::Literal(value), _) => value.as_bool() == Some(!result),
-        _ => text
-            .get(usize::from(tree.span.start)..usize::from(tree.span.end))
-            .is_some_and(accepts),
+        (Form::Compare(relation @ (Relation::Equal | Relation::NotEqual), operands), _)
+            if let Some((operand, literal)) = split_boolean(operands) =>
+        {
+            let is_equal = result == (*relation == Relation::Equal);
+            requires(operand, is_equal == literal, text, accepts)
+        }
+        _ => {
+            let source = text.get(usize::from(tree.span.start)..usize::from(tree.span.end));
+            selects_values(tree, result, text) && source.is_some_and(accepts)
+        }
+    }
+}
+
+/// Returns `a` and `true` for the operands of `a == true` and `true == a`.
+fn split_boolean([left, right]: &[Tree; 2]) -> Option<(&Tree, bool)> {
+    match (&left.form, &right.form) {
+        (_, Form::Literal(value)) => Some((left, value.as_bool()?)),
+        (Form::Literal(value), _) => Some((right, value.as_bool()?)),
+        _ => None,
+    }
+}
+
+/// False if a test has this result for all values but some.
+fn selects_values(test: &Tree, result: bool, text: &str) -> bool {
+    match &test.form {
+        Form::Compare(Relation::NotEqual, _) => !result,
+        Form::Call {
+            name, arguments, ..
+        } => match (name.as_str(), arguments.last()) {
+            ("all" | "has" | "hasValue", _) => false,
+            ("exists", Some(condition)) => result && requires(condition, true, text, &|_| true),
+            _ => result,
+        },
+        _ => result,
     }
 }
 

@@ -3,14 +3,17 @@
 use std::borrow::Cow;
 
 use super::{Comparer, ParsedExpression, children};
-use crate::syntax::{Form, Tree};
+use crate::syntax::{Element, Form, Tree};
+
+/// The words of placeholders such as `[REDACTED]`.
+const MASK_WORDS: [&str; 5] = ["filtered", "hidden", "masked", "redacted", "removed"];
 
 /// A member of a variable that an expression uses, with everything below the member.
 #[derive(Debug)]
 pub struct MemberUse<'t> {
     /// The names that lead to the member, without list indexes. Empty for the whole variable.
     pub path: Vec<String>,
-    /// The paths of the members that `omit` leaves out.
+    /// The paths of the members that `omit` leaves out, or that `merge` masks.
     omitted: Vec<Vec<String>>,
     /// The expression that computes a value from the member, and so may reveal any part of it.
     /// `None` if the result contains the member, as in `{'a': body.a}`.
@@ -23,7 +26,12 @@ impl MemberUse<'_> {
         self.computation.is_none() && self.path.is_empty() && self.omitted.is_empty()
     }
 
-    /// True if one of the two members is, or contains, the other member.
+    /// True if the result may reveal any part of this member.
+    pub fn reveals(&self, path: &[String]) -> bool {
+        self.overlaps(path) && !self.omitted.iter().any(|member| path.starts_with(member))
+    }
+
+    /// True if the used member is this member, contains it, or is a part of it.
     pub fn overlaps(&self, path: &[String]) -> bool {
         self.path.starts_with(path) || path.starts_with(&self.path)
     }
@@ -43,15 +51,16 @@ impl MemberUse<'_> {
 impl ParsedExpression<'_> {
     /// Returns the uses of a variable such as `body`.
     pub fn member_uses(&self, variable: &str) -> Vec<MemberUse<'_>> {
-        let scope = Scope {
-            variable,
-            path: Vec::new(),
-            outer: None,
-        };
-        scope.find_uses(&self.tree, None)
+        Scope::new(variable).find_uses(&self.tree, None)
     }
 
-    /// Returns the paths of the members of a variable that calls of `omit` name with literals.
+    /// True if this value, in place of a member of a variable, is meant to hide that member. It is
+    /// then a placeholder such as `'***'`, shows only a part of the member, or comes from `caller`.
+    pub fn masks(&self, variable: &str, member: &[String]) -> bool {
+        Scope::new(variable).is_mask(&self.tree, member)
+    }
+
+    /// Returns the paths of the members of a variable that `omit` names, or that `merge` masks.
     pub fn omitted_members(&self, variable: &str) -> Vec<Vec<String>> {
         let uses = self.member_uses(variable);
         uses.into_iter().flat_map(|used| used.omitted).collect()
@@ -65,7 +74,15 @@ struct Scope<'s> {
     outer: Option<&'s Scope<'s>>,
 }
 
-impl Scope<'_> {
+impl<'s> Scope<'s> {
+    fn new(variable: &'s str) -> Self {
+        Self {
+            variable,
+            path: Vec::new(),
+            outer: None,
+        }
+    }
+
     /// Returns the uses in `tree`. `computation` is the outermost computation around `tree`.
     fn find_uses<'t>(&self, tree: &'t Tree, computation: Option<&'t Tree>) -> Vec<MemberUse<'t>> {
         if let Some(uses) = self.find_selected_uses(tree, computation) {
@@ -98,7 +115,7 @@ impl Scope<'_> {
             .collect()
     }
 
-    /// Returns the uses in a call of `map`, `pick` or `omit` on a member, if the call has a form
+    /// Returns the uses in a call of `map`, `merge`, `pick` or `omit` on a member, if the call has a form
     /// that shows which members it selects.
     fn find_selected_uses<'t>(
         &self,
@@ -113,6 +130,14 @@ impl Scope<'_> {
         else {
             return None;
         };
+        if let ("merge", [added]) = (name.as_str(), arguments.as_slice())
+            && let Form::Object(members) = &added.form
+        {
+            let mut uses = self.find_unmasked_uses(target, members, computation)?;
+            uses.extend(self.find_uses(added, computation));
+            return Some(uses);
+        }
+
         let path = self.member_path(target)?;
         let new_use = |path, omitted| MemberUse {
             path,
@@ -149,6 +174,60 @@ impl Scope<'_> {
         }
     }
 
+    /// Returns the uses in the `target` of `merge`, without the members that `added` masks.
+    fn find_unmasked_uses<'t>(
+        &self,
+        target: &'t Tree,
+        added: &[(Tree, Element)],
+        computation: Option<&'t Tree>,
+    ) -> Option<Vec<MemberUse<'t>>> {
+        let path = self.merged_path(target)?;
+        let mut uses = match self.member_path(target) {
+            Some(path) => vec![MemberUse {
+                path,
+                omitted: Vec::new(),
+                computation,
+            }],
+            None => self.find_uses(target, computation),
+        };
+
+        for (key, element) in added {
+            let Some(name) = string_literal(key) else {
+                continue;
+            };
+            let member = [&path[..], &[name]].concat();
+            if self.is_mask(&element.value, &member) {
+                for used in uses.iter_mut().filter(|used| used.path == path) {
+                    used.omitted.push(member.clone());
+                }
+            }
+        }
+        Some(uses)
+    }
+
+    fn is_mask(&self, value: &Tree, member: &[String]) -> bool {
+        let mut uses = self.find_uses(value, None);
+        uses.retain(|used| used.path.starts_with(member));
+        let is_whole = |used: &MemberUse<'_>| {
+            used.path == member && used.computation.is_none() && used.omitted.is_empty()
+        };
+        let shows_part = !uses.is_empty() && !uses.iter().any(is_whole);
+        let reads_caller = || !Scope::new("caller").find_uses(value, None).is_empty();
+        shows_part || is_placeholder(value) || reads_caller()
+    }
+
+    /// Returns `a` for `variable.a`, also after calls of `merge` and `omit`.
+    fn merged_path(&self, tree: &Tree) -> Option<Vec<String>> {
+        match &tree.form {
+            Form::Call {
+                target: Some(target),
+                name,
+                ..
+            } if name == "merge" || name == "omit" => self.merged_path(target),
+            _ => self.member_path(tree),
+        }
+    }
+
     /// Returns `a` and `b` for `variable.a['b']`.
     fn member_path(&self, tree: &Tree) -> Option<Vec<String>> {
         let (parent, name) = match &tree.form {
@@ -178,6 +257,22 @@ fn named_paths(parent: &[String], arguments: &[Tree]) -> Option<Vec<Vec<String>>
         paths.push(path);
     }
     Some(paths)
+}
+
+/// True for a constant without information, such as `null`, `[]`, `'xx-xx'` or `'[REDACTED]'`.
+fn is_placeholder(tree: &Tree) -> bool {
+    match &tree.form {
+        Form::List(_) | Form::Object(_) => children(tree).is_empty(),
+        Form::Literal(value) if let Some(text) = value.as_text() => {
+            let mut word = text.to_lowercase();
+            word.retain(char::is_alphanumeric);
+            word.trim_matches(['x', '0']).is_empty() || MASK_WORDS.contains(&word.as_str())
+        }
+        Form::Literal(value) => {
+            value.is_null() || value.as_bool() == Some(false) || value.as_int() == Some(0)
+        }
+        _ => false,
+    }
 }
 
 fn string_literal(tree: &Tree) -> Option<String> {

@@ -200,6 +200,33 @@ mod tests {
     }
 
     #[test]
+    fn a_new_allow_rule_that_only_excludes_some_senders_is_a_loss() {
+        let office = json!({"addresses": ["10.0.0.0/8"]});
+        for (when, expected) in [
+            ("request.address != '192.0.2.1'", true),
+            ("!(request.address in ['192.0.2.1'])", true),
+            ("!request.address.startsWith('192.')", true),
+            ("('banned' in caller.groups) == false", true),
+            ("true != caller.claims.is_banned", true),
+            ("caller.groups.all(group, group != 'banned')", true),
+            ("caller.groups.exists(group, group != 'banned')", true),
+            ("has(request.address)", true),
+            ("caller.?subject.hasValue()", true),
+            ("!secureEquals(request.path, secret('key'))", true),
+            ("!(request.address != '192.0.2.1')", false),
+            ("request.address.startsWith('192.')", false),
+            ("caller.claims.is_admin == true", false),
+            ("caller.claims.is_admin != false", false),
+            ("caller.claims.level > 2", false),
+            ("caller.groups.exists(group, group == 'staff')", false),
+            ("has(caller.subject) && caller.subject == 'a'", false),
+        ] {
+            let new = json!([office, {"when": when}]);
+            assert_eq!(is_loss("allow", json!([office]), new), expected, "{when}");
+        }
+    }
+
+    #[test]
     fn deny_may_grow_and_allow_may_shrink() {
         for (narrow, wide) in [
             ("request.path in ['/a']", "request.path in ['/a', '/b']"),

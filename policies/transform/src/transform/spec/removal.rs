@@ -63,8 +63,8 @@ struct Removal<'s> {
     default_when: &'static str,
     edit: Option<&'s EditSpec>,
     body: Option<ParsedExpression<'s>>,
-    /// The expressions of `edit.set`.
-    values: Vec<ParsedExpression<'s>>,
+    /// The members in `edit.set`, with their expressions.
+    values: Vec<(Vec<Step>, ParsedExpression<'s>)>,
     reads_xml_and_forms: bool,
     max: u64,
     larger: Otherwise,
@@ -108,7 +108,7 @@ impl<'s> Removal<'s> {
     }
 
     fn is_empty(&self) -> bool {
-        self.removed_paths().is_empty() && !self.selects_members()
+        self.hidden_paths().is_empty() && !self.selects_members()
     }
 
     /// True if `body` leaves out members, which `body.merge(…)` and `{'order': body}` don't.
@@ -126,9 +126,21 @@ impl<'s> Removal<'s> {
             .collect()
     }
 
+    /// Returns the members that `edit` removes or masks.
+    fn hidden_paths(&self) -> Vec<Vec<Step>> {
+        let mut paths = self.removed_paths();
+        for (member, value) in &self.values {
+            if value.masks("body", &member_names(member)) {
+                paths.push(member.clone());
+            }
+        }
+        paths
+    }
+
     /// Returns the members of the original body that `body` or `edit.set` uses.
     fn member_uses(&self) -> Vec<MemberUse<'_>> {
-        let expressions = self.body.iter().chain(&self.values);
+        let values = self.values.iter().map(|(_, value)| value);
+        let expressions = self.body.iter().chain(values);
         expressions
             .flat_map(|value| value.member_uses("body"))
             .collect()
@@ -211,34 +223,33 @@ impl<'s> Removal<'s> {
             .all(|new| !new.path.is_empty() && !old_uses.iter().any(|old| old.overlaps(&new.path)))
     }
 
-    /// True if no member in `edit.remove` of `old` passes, or comes back by another field.
+    /// True if no member that `edit` of `old` hides passes, also not in another field.
     fn hides_removed_members(&self, old: &Removal<'_>) -> bool {
-        let added_uses = self.added_uses(old).into_iter();
-        let mut new_paths: Vec<_> = added_uses.map(|used| used.path).collect();
+        let added_uses = self.added_uses(old);
         // A client could send a removed member under the name that is renamed.
-        if self.is_request {
-            let old_renamed = old.renamed_paths();
-            let renamed = self.renamed_paths().into_iter();
-            new_paths.extend(renamed.filter(|path| !old_renamed.contains(path)));
-        }
+        let mut renamed = self.renamed_paths();
+        let old_renamed = old.renamed_paths();
+        renamed.retain(|path| self.is_request && !old_renamed.contains(path));
 
-        let removed = self.removed_paths();
-        old.removed_paths().iter().all(|member| {
-            let is_removed =
-                self.body.is_some() || removed.iter().any(|parent| member.starts_with(parent));
+        let mut replaced = self.removed_paths();
+        replaced.extend(self.values.iter().map(|(member, _)| member.clone()));
+        old.hidden_paths().iter().all(|member| {
+            let is_replaced =
+                self.body.is_some() || replaced.iter().any(|parent| member.starts_with(parent));
             let names = member_names(member);
-            let comes_back = new_paths
+            let is_copied = added_uses.iter().any(|used| used.reveals(&names));
+            let is_renamed = renamed
                 .iter()
                 .any(|path| names.starts_with(path) || path.starts_with(&names));
-            is_removed && !comes_back
+            is_replaced && !is_copied && !is_renamed
         })
     }
 }
 
-fn parse_values(edit: Option<&EditSpec>) -> Vec<ParsedExpression<'_>> {
-    let values = edit.into_iter().flat_map(|edit| edit.set.values());
+fn parse_values(edit: Option<&EditSpec>) -> Vec<(Vec<Step>, ParsedExpression<'_>)> {
+    let values = edit.into_iter().flat_map(|edit| &edit.set);
     values
-        .filter_map(|text| ParsedExpression::new(text))
+        .filter_map(|(member, text)| parse_path(member).ok().zip(ParsedExpression::new(text)))
         .collect()
 }
 
@@ -343,6 +354,82 @@ mod tests {
                 assert_eq!(actual, expected, "{section} {body}");
             }
         }
+    }
+
+    #[test]
+    fn a_mask_hides_its_member_and_a_new_value_does_not() {
+        for (value, expected) in [
+            ("null", true),
+            ("''", true),
+            ("'***'", true),
+            ("'XXX-XX-XXXX'", true),
+            ("'[REDACTED]'", true),
+            ("false", true),
+            ("[]", true),
+            ("'****' + body.card.substring(12)", true),
+            ("body.card.pick('brand')", true),
+            ("caller.subject", true),
+            ("'app-1'", false),
+            ("true", false),
+            ("now", false),
+            ("body.number", false),
+            ("body.card", false),
+            ("body.?card.orValue('none')", false),
+            ("body.card.merge({'brand': 'visa'})", false),
+        ] {
+            let set = json!({"edit": {"set": {"card": value}}});
+            let merge = json!({"body": format!("body.merge({{'card': {value}}})")});
+            for old in [set, merge] {
+                for section in ["request", "response"] {
+                    let actual = is_loss::<Transform>(section, &old, &json!({}));
+                    assert_eq!(actual, expected, "{section} {old}");
+                    assert!(!is_loss::<Transform>(section, &old, &old), "{old}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_mask_may_become_stricter_but_not_laxer() {
+        let setting = |value: &str| json!({"edit": {"set": {"cards[].number": value}}});
+        let last_digits = json!({"edit": {"set": {"card": "body.card.substring(12)"}}});
+        for (old, new, expected) in [
+            (setting("'***'"), setting("null"), false),
+            (setting("'***'"), setting("'secret'"), false),
+            (setting("'***'"), setting("body.cards"), true),
+            (
+                setting("'***'"),
+                json!({"edit": {"remove": ["cards"]}}),
+                false,
+            ),
+            (
+                json!({"edit": {"remove": ["cards[].number"]}}),
+                setting("'***'"),
+                false,
+            ),
+            (
+                last_digits.clone(),
+                json!({"edit": {"set": {"card": "''"}}}),
+                false,
+            ),
+            (
+                last_digits,
+                json!({"edit": {"set": {"card": "body.card"}}}),
+                true,
+            ),
+        ] {
+            let actual = is_loss::<Transform>("response", &old, &new);
+            assert_eq!(actual, expected, "{old} to {new}");
+        }
+
+        let masked = "body.map(i, i.merge({'ssn': '***'}))";
+        assert!(is_body_edit_a_loss(
+            masked,
+            "body.map(i, i.merge({'a': 1}))"
+        ));
+        assert!(!is_body_edit_a_loss(masked, "body.map(i, i.omit('ssn'))"));
+        let chained = "body.merge({'a': 1}).merge({'ssn': '***'})";
+        assert!(is_body_edit_a_loss(chained, "body.merge({'a': 1})"));
     }
 
     #[test]
