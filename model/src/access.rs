@@ -2,6 +2,8 @@
 //! is allowed while the config is frozen, gets no default guard (the automatic rollback after a
 //! rise in errors), and waits briefly until all nodes have installed it.
 
+mod restriction;
+
 use std::collections::BTreeSet;
 
 use base::clock::Timestamp;
@@ -15,7 +17,7 @@ use crate::{
     policy::NoPolicyTypes,
 };
 
-/// The maximum number of objects in a quick revocation, apart from API keys.
+/// The maximum number of objects in a quick revocation or a restriction, apart from API keys.
 const QUICK_OBJECTS_MAX: usize = 100;
 
 impl Config {
@@ -72,13 +74,12 @@ impl Config {
     /// True if the operations only revoke access, and are few and need no compilation. Such a
     /// change overtakes slower ones (docs/design/authentication.md#quick-revocations).
     pub fn is_quick_revocation(&self, ops: &[Op]) -> bool {
-        let object_count = ops.iter().filter(|op| op.kind() != Kind::Key).count();
         let is_quick = |op: &Op| match op.kind() {
             Kind::Policy | Kind::Certificate => false,
             // At the epoch no revocation has expired, so deleting one never counts.
             _ => self.only_revokes_access(op, &NoPolicyTypes, Timestamp::EPOCH),
         };
-        !ops.is_empty() && object_count <= QUICK_OBJECTS_MAX && ops.iter().all(is_quick)
+        !ops.is_empty() && are_few(ops) && ops.iter().all(is_quick)
     }
 
     /// True if the object exists, and somebody loses access if it is deleted or disabled.
@@ -232,6 +233,10 @@ impl Config {
     }
 }
 
+fn are_few(ops: &[Op]) -> bool {
+    ops.iter().filter(|op| op.kind() != Kind::Key).count() <= QUICK_OBJECTS_MAX
+}
+
 /// True if the consumer is disabled, and gains nothing. Leaving a group is not enough, because a
 /// group can also restrict its members.
 fn only_disables(old: &Consumer, new: &Consumer) -> bool {
@@ -313,6 +318,7 @@ fn is_subset<T: Ord>(part: &[T], whole: &[T]) -> bool {
 #[cfg(test)]
 mod tests {
     mod boundaries;
+    mod restrictions;
 
     use std::sync::LazyLock;
 

@@ -135,6 +135,11 @@ impl Edit {
         self.confirm_within.is_some() || self.guard.is_some()
     }
 
+    /// True if the edit neither opens a change that waits for its confirmation, nor reverts one.
+    pub(crate) fn is_plain(&self) -> bool {
+        !self.is_tentative() && self.reverts_unconfirmed.is_none()
+    }
+
     /// Fails if the edit would undo a revocation that has overtaken it.
     pub(crate) fn check_unrevoked(&self, config: &Config) -> Result<(), Error> {
         for (kind, name) in &self.unrevoked {

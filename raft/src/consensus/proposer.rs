@@ -5,8 +5,9 @@
 //! [`Worker::commit`] hands the valid ones to openraft. On each node, openraft then calls
 //! `storage/log.rs` to write the entries, and `storage/state_machine.rs` to apply them.
 //!
-//! A check can take long, because it compiles the change. So revocations have a queue of their own,
-//! and are committed in the meantime (docs/design/authentication.md#quick-revocations).
+//! A check can take long, because it compiles the change. So quick revocations and restrictions
+//! have their own queues, and are committed in the meantime
+//! (docs/design/authentication.md#quick-revocations).
 
 mod check;
 
@@ -20,7 +21,9 @@ use std::{
 };
 
 use futures::StreamExt;
-use model::{Change, Config, NodeId, Outcome, Revision, cluster::ClusterChange, event::Action};
+use model::{
+    Change, Config, NodeId, Outcome, PolicyCatalog, Revision, cluster::ClusterChange, event::Action,
+};
 use openraft::{
     Instant as _, Raft,
     async_runtime::WatchReceiver,
@@ -46,6 +49,9 @@ use crate::{
 const QUEUE_MAX: usize = 1_024;
 /// Maximum number of jobs that are proposed together.
 const BATCH_MAX: usize = 256;
+/// How many checks of one batch restrictions may overtake. Each such check is void, so without a
+/// limit a stream of restrictions would starve the batch.
+const VOID_CHECKS_MAX: usize = 2;
 
 /// The content of a future log entry.
 enum Proposal {
@@ -74,10 +80,7 @@ impl Proposal {
     /// True if the proposal only revokes access, and its check is quick.
     fn is_quick_revocation(&self, config: &Config) -> bool {
         match self {
-            Self::Edit(edit) => {
-                let is_plain = !edit.is_tentative() && edit.reverts_unconfirmed.is_none();
-                is_plain && config.is_quick_revocation(&edit.ops)
-            }
+            Self::Edit(edit) => edit.is_plain() && config.is_quick_revocation(&edit.ops),
             Self::Request(request) => matches!(
                 request.command,
                 Command::Cluster(
@@ -86,6 +89,14 @@ impl Proposal {
                         | ClusterChange::Remove { .. }
                 )
             ),
+        }
+    }
+
+    /// True if the proposal only revokes access, but must be compiled.
+    fn is_restriction(&self, config: &Config, catalog: &dyn PolicyCatalog) -> bool {
+        match self {
+            Self::Edit(edit) => edit.is_plain() && config.is_restriction(&edit.ops, catalog),
+            Self::Request(_) => false,
         }
     }
 }
@@ -113,6 +124,8 @@ impl Conditions {
 struct Job {
     proposal: Proposal,
     conditions: Conditions,
+    /// The leader's config when the job was queued.
+    config_at_arrival: Arc<Config>,
     deadline: Instant,
     /// Set by the worker when it starts this job, or by the caller when it gives up, whichever
     /// happens first. So the caller knows whether its edit may have been proposed.
@@ -133,13 +146,23 @@ fn try_claim(claimed: &AtomicBool) -> bool {
     !claimed.swap(true, Ordering::AcqRel)
 }
 
+/// Fills a batch with the jobs that wait in a queue.
+fn fill_batch(jobs: &mut Vec<Job>, queue: &mut mpsc::Receiver<Job>) {
+    while jobs.len() < BATCH_MAX
+        && let Ok(job) = queue.try_recv()
+    {
+        jobs.push(job);
+    }
+}
+
 /// A handle to the proposer task.
 pub(crate) struct Proposer {
     changes: mpsc::Sender<Job>,
     revocations: mpsc::Sender<Job>,
+    restrictions: mpsc::Sender<Job>,
     state_machine: StateMachine,
     admission: Arc<dyn Admission>,
-    /// True while the worker checks a batch of `changes`.
+    /// True while the worker checks a batch of `changes` or `restrictions`.
     is_checking: Arc<AtomicBool>,
 }
 
@@ -164,6 +187,7 @@ struct Worker {
     in_flight: Option<LogId>,
     changes: mpsc::Receiver<Job>,
     revocations: mpsc::Receiver<Job>,
+    restrictions: mpsc::Receiver<Job>,
     is_checking: Arc<AtomicBool>,
 }
 
@@ -180,10 +204,12 @@ impl Proposer {
     ) -> (Self, impl Future<Output = ()>) {
         let (change_sender, changes) = mpsc::channel(QUEUE_MAX);
         let (revocation_sender, revocations) = mpsc::channel(QUEUE_MAX);
+        let (restriction_sender, restrictions) = mpsc::channel(QUEUE_MAX);
         let is_checking = Arc::new(AtomicBool::new(false));
         let handle = Self {
             changes: change_sender,
             revocations: revocation_sender,
+            restrictions: restriction_sender,
             state_machine: state_machine.clone(),
             admission: admission.clone(),
             is_checking: is_checking.clone(),
@@ -197,6 +223,7 @@ impl Proposer {
             in_flight: None,
             changes,
             revocations,
+            restrictions,
             is_checking,
         };
         let task = async move {
@@ -269,10 +296,11 @@ impl Proposer {
         let config = self.state_machine.config().borrow().clone();
         let queue = if proposal.is_quick_revocation(&config) {
             &self.revocations
+        } else if proposal.is_restriction(&config, self.admission.catalog()) {
+            &self.restrictions
         } else {
             &self.changes
         };
-        drop(config);
 
         let deadline = Instant::now() + timeout;
         // A busy leader answers early, so that the answer reaches a follower before it gives up.
@@ -285,6 +313,7 @@ impl Proposer {
         let job = Job {
             proposal,
             conditions,
+            config_at_arrival: config,
             deadline,
             claimed: claimed.clone(),
             answer,
@@ -320,32 +349,27 @@ impl Proposer {
 }
 
 impl Worker {
-    /// Serves both queues in turn, so that neither starves. Returns if they are closed.
+    /// Serves the queues in turn, so that none starves. Returns if they are closed.
     async fn run(mut self) {
         loop {
             let mut jobs = Vec::new();
             let mut revocations = Vec::new();
+            let mut restrictions = Vec::new();
             let received = tokio::select! {
                 biased;
                 count = self.changes.recv_many(&mut jobs, BATCH_MAX) => count,
+                count = self.restrictions.recv_many(&mut restrictions, BATCH_MAX) => count,
                 count = self.revocations.recv_many(&mut revocations, BATCH_MAX) => count,
             };
             if received == 0 {
                 return;
             }
 
-            while revocations.len() < BATCH_MAX
-                && let Ok(job) = self.revocations.try_recv()
-            {
-                revocations.push(job);
-            }
+            fill_batch(&mut revocations, &mut self.revocations);
             self.propose_revocations(revocations).await;
-
-            self.claim_jobs(&mut jobs);
-            // Jobs that must be checked again come before new ones.
-            while self.may_propose(&mut jobs) {
-                jobs = self.propose(jobs).await;
-            }
+            fill_batch(&mut restrictions, &mut self.restrictions);
+            self.propose_all(restrictions, 0).await;
+            self.propose_all(jobs, VOID_CHECKS_MAX).await;
         }
     }
 
@@ -426,34 +450,76 @@ impl Worker {
         }
     }
 
-    /// Checks and proposes these jobs. Revocations overtake them during the check. Returns the jobs
-    /// that must be checked again.
-    async fn propose(&mut self, jobs: Vec<Job>) -> Vec<Job> {
+    /// Claims, checks and proposes these jobs. Restrictions overtake their first `void_checks_max`
+    /// checks.
+    async fn propose_all(&mut self, mut jobs: Vec<Job>, void_checks_max: usize) {
+        self.claim_jobs(&mut jobs);
+        let mut check_count = 0;
+        // Jobs that must be checked again come before new ones.
+        while self.may_propose(&mut jobs) {
+            jobs = self.propose(jobs, check_count < void_checks_max).await;
+            check_count += 1;
+        }
+    }
+
+    /// Checks and proposes these jobs. Quick revocations overtake them during the check, and with
+    /// `yields_to_restrictions` so do restrictions. Returns the jobs that must be checked again.
+    async fn propose(&mut self, jobs: Vec<Job>, yields_to_restrictions: bool) -> Vec<Job> {
         let term = self.term();
         let mut checking = pin!(self.run_check(jobs, false));
         let mut is_overtaken = false;
+        let mut is_void = false;
 
-        self.is_checking.store(true, Ordering::Relaxed);
+        // Restrictions can be checked during the check of another batch.
+        let was_checking = self.is_checking.swap(true, Ordering::Relaxed);
         let checked = loop {
             let mut revocations = Vec::new();
+            let mut restrictions = Vec::new();
             let received = tokio::select! {
                 biased;
                 checked = &mut checking => break checked,
+                count = self.restrictions.recv_many(&mut restrictions, BATCH_MAX),
+                    if yields_to_restrictions => count,
                 count = self.revocations.recv_many(&mut revocations, BATCH_MAX) => count,
             };
             if received == 0 {
                 return Vec::new();
             }
-            self.propose_revocations(revocations).await;
             is_overtaken = true;
+            is_void |= !restrictions.is_empty();
+            self.propose_revocations(revocations).await;
+            Box::pin(self.propose_all(restrictions, 0)).await;
         };
-        self.is_checking.store(false, Ordering::Relaxed);
+        self.is_checking.store(was_checking, Ordering::Relaxed);
 
         match checked {
+            Ok(batch) if is_void => self.discard_check(batch, term),
             Ok(batch) if is_overtaken => self.propose_overtaken(batch, term).await,
             Ok(batch) => self.conclude(batch).await,
             Err(_) => Vec::new(),
         }
+    }
+
+    /// Returns the jobs of a batch that restrictions have overtaken. They need another full check,
+    /// because a policy that could replace another one may now lack a deny entry. The void check
+    /// has begun in `term`.
+    fn discard_check(&self, mut batch: CheckedBatch, term: u64) -> Vec<Job> {
+        let revision = self.state_machine.config().borrow().revision;
+        // Another leader may have committed more than revocations.
+        if self.term() != term {
+            return batch.into_jobs();
+        }
+
+        // Any later revision conflicts with the base of a controller. Restrictions must not count,
+        // or a team could keep the controller's edit from ever passing.
+        for (job, _) in &mut batch.admitted {
+            if let Proposal::Edit(edit) = &mut job.proposal
+                && edit.sender().is_controller()
+            {
+                edit.base = edit.base.and(Some(revision));
+            }
+        }
+        batch.into_jobs()
     }
 
     /// Checks a batch again after revocations, and proposes it. Nothing overtakes this check, so

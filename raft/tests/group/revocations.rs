@@ -2,12 +2,17 @@
 
 use std::sync::mpsc;
 
-use model::event::Action;
+use model::{
+    Owner,
+    event::Action,
+    gate::{Intent, Losses},
+};
 use tokio::task::JoinHandle;
 
 use super::*;
 
-/// Holds up the check of each change that has the object `slow`, until the test releases it.
+/// Holds up the check of each change that has a name that ends in `slow`, until the test releases
+/// it. The gate refuses the certificate `twin` unless it has the CRL of the certificate `shop`.
 struct SlowCheck {
     started: tokio::sync::mpsc::UnboundedSender<()>,
     released: Mutex<mpsc::Receiver<()>>,
@@ -15,15 +20,44 @@ struct SlowCheck {
 
 impl Admission for SlowCheck {
     fn check(&self, config: &Config, change: &Change) -> Result<Config, Vec<Violation>> {
-        if change.ops.iter().any(|op| op.name().as_str() == "slow") {
+        if change
+            .ops
+            .iter()
+            .any(|op| op.name().as_str().ends_with("slow"))
+        {
             self.started.send(()).unwrap();
             self.released.lock().unwrap().recv().unwrap();
         }
         Ok(config.with_ops(&change.ops))
     }
+
+    fn gate(
+        &self,
+        _: &Config,
+        after: &Config,
+        _: &[Op],
+        _: Owner<'_>,
+        _: &Intent,
+    ) -> Result<(), Losses> {
+        let doc = |name: &str| {
+            let stored = after.get(Kind::Certificate, &Name::new(name).unwrap());
+            stored.map(|stored| stored.doc.to_vec())
+        };
+        if doc("twin").is_none() || doc("twin") == doc("shop") {
+            return Ok(());
+        }
+        Err(Losses {
+            violations: vec![Violation {
+                path: "certificates.twin".into(),
+                message: "lacks a CRL".into(),
+            }],
+            unprotect: vec!["shop".into()],
+        })
+    }
 }
 
-/// A leader with a [`SlowCheck`], a follower, and the consumers `a` and `b`.
+/// A leader with a [`SlowCheck`], a follower, the consumers `a` and `b`, and the certificate
+/// `shop`.
 struct Pair {
     leader: Running,
     follower: Running,
@@ -49,8 +83,12 @@ impl Pair {
         form(&leader).await;
         let follower = join(&ca, &leader, dirs[1].path()).await;
 
-        let consumers = edit_with(vec![put_consumer("a", "{}"), put_consumer("b", "{}")]);
-        let revision = applied(leader.consensus.change(consumers, LONG).await);
+        let objects = edit_with(vec![
+            put_consumer("a", "{}"),
+            put_consumer("b", "{}"),
+            put_crl("shop", "0"),
+        ]);
+        let revision = applied(leader.consensus.change(objects, LONG).await);
         follower.until_revision(revision).await;
         Self {
             leader,
@@ -76,6 +114,12 @@ impl Pair {
         applied(self.follower.consensus.change(revocation, LONG).await)
     }
 
+    /// Lets the running check end, and returns when the leader checks the slow edit again.
+    async fn await_next_check(&mut self) {
+        self.release.send(()).unwrap();
+        self.started.recv().await.unwrap();
+    }
+
     async fn stop(self) {
         self.follower.stop().await;
         self.leader.stop().await;
@@ -99,6 +143,11 @@ fn put_object(kind: Kind, name: &str, doc: &str) -> Op {
 
 fn put_consumer(name: &str, doc: &str) -> Op {
     put_object(Kind::Consumer, name, doc)
+}
+
+fn put_crl(name: &str, crl: &str) -> Op {
+    let doc = format!(r#"{{"chain":"c","key":"k","client":{{"ca":"a","crl":"{crl}"}}}}"#);
+    put_object(Kind::Certificate, name, &doc)
 }
 
 fn delete_consumer(name: &str) -> Op {
@@ -145,6 +194,83 @@ async fn an_overtaken_change_neither_undoes_a_revocation_nor_uses_a_deleted_obje
             "{refused:?}"
         );
     }
+    pair.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_gate_judges_a_change_again_after_a_restriction_has_overtaken_it() {
+    let mut pair = Pair::start().await;
+    let twin = Edit {
+        action: Some(Action::of_cluster("", String::new())),
+        ..edit_with(vec![put_crl("twin", "0")])
+    };
+    let slow = pair.begin_slow(twin).await;
+
+    pair.revoke(put_crl("shop", "1")).await;
+    pair.await_next_check().await;
+    pair.release.send(()).unwrap();
+
+    let refused = slow.await.unwrap();
+    assert!(matches!(refused, Err(Error::Unprotected(_))), "{refused:?}");
+    pair.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_overtaken_change_does_not_undo_a_restriction() {
+    let mut pair = Pair::start().await;
+    let slow = pair.begin_slow(edit_with(vec![put_crl("shop", "")])).await;
+
+    let restricted = pair.revoke(put_crl("shop", "1")).await;
+    pair.await_next_check().await;
+    pair.release.send(()).unwrap();
+
+    let refused = slow.await.unwrap();
+    assert!(
+        matches!(refused, Err(Error::Conflict { current, .. }) if current == restricted),
+        "{refused:?}"
+    );
+    pair.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restrictions_overtake_only_two_checks_of_a_change() {
+    let mut pair = Pair::start().await;
+    let slow = pair.begin_slow(edit("orders")).await;
+    for crl in ["1", "2"] {
+        pair.revoke(put_crl("shop", crl)).await;
+        pair.await_next_check().await;
+    }
+
+    let consensus = pair.leader.consensus.clone();
+    let third = edit_with(vec![put_crl("shop", "3")]);
+    let third = tokio::spawn(async move { consensus.change(third, LONG).await });
+    let revoked = pair.revoke(delete_consumer("b")).await;
+    pair.release.send(()).unwrap();
+
+    assert_eq!(applied(third.await.unwrap()), revoked.next().next());
+    assert_eq!(applied(slow.await.unwrap()), revoked.next());
+    pair.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restriction_that_overtakes_a_controller_does_not_outdate_its_base() {
+    let mut pair = Pair::start().await;
+    let consensus = pair.leader.consensus.clone();
+    let base = consensus.config().borrow().revision;
+    let generated = Edit {
+        author: "kubernetes:prod".into(),
+        action: Some(Action::of_cluster("", String::new())),
+        base: Some(base),
+        ..edit("k8s.prod.slow")
+    };
+    let slow = tokio::spawn(async move { consensus.change(generated, LONG).await });
+    pair.started.recv().await.unwrap();
+
+    let restricted = pair.revoke(put_crl("shop", "1")).await;
+    for _check in 0..2 {
+        pair.release.send(()).unwrap();
+    }
+    assert_eq!(applied(slow.await.unwrap()), restricted.next());
     pair.stop().await;
 }
 

@@ -89,7 +89,7 @@ struct ProjectedState<'a> {
 /// Checks each job against the config as changed by the jobs before it. Answers jobs whose outcome
 /// is already known from an earlier attempt.
 ///
-/// With `is_overtaken`, all jobs have passed this check together, and only revocations were
+/// With `is_overtaken`, all jobs have passed this check together, and only quick revocations were
 /// committed since. Then the jobs are authorized again, but nothing is compiled.
 pub(super) fn check(
     jobs: Vec<Job>,
@@ -208,10 +208,11 @@ impl ProjectedState<'_> {
 
         let (feature_level, config_after) = self.check_proposal(&job.proposal, levels)?;
         self.check_role(&job.proposal, &config_after)?;
-        // An overtaken edit has passed the gate, and revocations open nothing.
+        // An overtaken edit has passed the gate, and quick revocations open nothing.
         if let Proposal::Edit(edit) = &job.proposal
             && !self.is_overtaken
         {
+            self.check_restrictions(edit, &job.config_at_arrival, &config_after)?;
             catch_panic(|| edit.pass_gate(self.admission, &self.config, &config_after))??;
         }
 

@@ -85,6 +85,37 @@ impl ProjectedState<'_> {
         })
     }
 
+    /// Fails if the edit, which leads to `after`, would undo a restriction that has overtaken it.
+    /// The gate is not enough: a confirmation of the sender can't have meant that restriction.
+    pub(super) fn check_restrictions(
+        &self,
+        edit: &Edit,
+        at_arrival: &Config,
+        after: &Config,
+    ) -> Result<(), Error> {
+        // The revert of the open change never fails, and its objects get no restrictions.
+        if edit.reverts_unconfirmed.is_some() || at_arrival.revision == self.config.revision {
+            return Ok(());
+        }
+
+        let catalog = self.admission.catalog();
+        for op in &edit.ops {
+            if self
+                .config
+                .loses_restriction(op, at_arrival, after, catalog)
+            {
+                let (kind, name) = op.target();
+                return Err(Error::Conflict {
+                    what: format!(
+                        "{kind} {name} got a deny entry or a CRL after this change was sent"
+                    ),
+                    current: self.config.revision,
+                });
+            }
+        }
+        Ok(())
+    }
+
     /// Fails if the config is frozen, unless the edit reverts the open change or revokes access.
     fn check_freeze(&self, edit: &Edit) -> Result<(), Error> {
         let Some(ConfigFreeze { reason, by, .. }) = &self.cluster.freeze else {
@@ -176,7 +207,7 @@ impl ProjectedState<'_> {
             return false;
         };
         // Only the cluster's own edits have no action for the audit log.
-        if edit.action.is_some() || edit.is_tentative() || edit.reverts_unconfirmed.is_some() {
+        if edit.action.is_some() || !edit.is_plain() {
             return false;
         }
 

@@ -190,6 +190,7 @@ fn job(proposal: Proposal) -> Job {
     Job {
         proposal,
         conditions: Conditions::default(),
+        config_at_arrival: Arc::default(),
         deadline: Instant::now(),
         claimed: Arc::default(),
         answer: oneshot::channel().0,
