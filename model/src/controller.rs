@@ -50,6 +50,10 @@ pub struct GatewayListener {
     /// True if the route is attached to this listener.
     #[serde(default, skip_serializing_if = "is_default")]
     pub attached: bool,
+    /// The namespace of the Gateway, if the route is attached. By default, it is not recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-text" = "plain", "x-level" = 4))]
+    pub namespace: Option<String>,
 }
 
 impl KubernetesOrigin {
@@ -78,6 +82,9 @@ impl KubernetesOrigin {
 }
 
 impl GatewayListener {
+    /// The feature level that the field `namespace` needs.
+    pub const NAMESPACE_LEVEL: u32 = 4;
+
     /// Returns a number that is higher for a more specific hostname, or `None` if it does not
     /// match.
     fn specificity(&self, host: &str) -> Option<usize> {

@@ -122,6 +122,7 @@ impl Placement {
         all_listeners: &[Listener],
         attached: &BTreeSet<usize>,
         hostnames: &[String],
+        feature_level: u32,
     ) -> Option<Self> {
         let serving: Vec<&Listener> = attached
             .iter()
@@ -161,10 +162,13 @@ impl Placement {
             if is_covered && shares_host {
                 let attached = same_port().any(|listener| listener.spec.hostname == name);
                 let hostname = (!name.is_empty()).then(|| name.to_owned());
+                let namespace = (attached && feature_level >= GatewayListener::NAMESPACE_LEVEL)
+                    .then(|| candidate.gateway.namespace.clone());
                 listeners.push(GatewayListener {
                     listener: node_listener,
                     hostname,
                     attached,
+                    namespace,
                 });
             }
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::{HostPattern, Kind, route::Listener as NodeListener};
+use model::{HostPattern, Kind, Name, route::Listener as NodeListener};
 use serde_json::{Value, json};
 use x509_parser::{extensions::GeneralName, pem::parse_x509_pem};
 
@@ -154,20 +154,44 @@ fn generate(
         document["hosts"] = json!(chunk);
         document["default"] = json!(is_default && index == 0);
 
-        let local_name = if index == 0 {
-            secret.name.clone()
-        } else {
-            format!("{}_{index}", secret.name)
-        };
-        let name = context.name(&secret.namespace, &local_name);
         let draft = Draft {
             kind: Kind::Certificate,
-            name,
+            name: certificate_name(context, secret, index),
             document,
         };
         checked.extend(context.check(secret, &[draft]).unwrap_or_default());
     }
     checked
+}
+
+/// Returns the name of a Secret's certificate. `index` counts the chunks of [`HOSTS_MAX`] hosts.
+fn certificate_name(context: &Context<'_>, secret: &ObjectKey, index: usize) -> Name {
+    if index == 0 {
+        return context.name(&secret.namespace, &secret.name);
+    }
+    context.name(&secret.namespace, &format!("{}_{index}", secret.name))
+}
+
+/// True if the served config has a Secret as the certificate for a listener's hostname. A name
+/// within a wider host of the certificate does not count, because the Secret chooses such names.
+pub(crate) fn is_served(
+    context: &Context<'_>,
+    secret: &ObjectKey,
+    listener_hostname: &str,
+) -> bool {
+    let served = &context.gaps.served.certificates;
+    let mut hosts: Vec<&str> = Vec::new();
+    let mut index = 0;
+    while let Some(entry) = served.get(&certificate_name(context, secret, index)) {
+        hosts.extend(entry.spec.hosts.iter().map(String::as_str));
+        if entry.spec.default {
+            hosts.push(hostname::ANY);
+        }
+        index += 1;
+    }
+
+    hosts.retain(|host| HostPattern::new(host).contains(listener_hostname));
+    hosts == [listener_hostname]
 }
 
 /// True if `host` belongs to a listener that is more specific than `listener_hostname`.

@@ -25,6 +25,9 @@ pub trait Checker {
     /// Returns all teams.
     fn teams(&self) -> model::Objects<Team>;
 
+    /// Returns the feature level of the cluster. Generated objects must not need a higher one.
+    fn feature_level(&self) -> u32;
+
     /// Checks these [`Op::Put`]s alone, as `apply` would: a route with its upstreams and policies,
     /// an upstream, or a certificate.
     ///

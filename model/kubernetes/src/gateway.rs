@@ -84,7 +84,8 @@ pub(crate) struct Gateway {
 
 impl Gateways {
     /// Translates the classes that name the controller, their Gateways, and their certificates.
-    pub(crate) fn translate(context: &mut Context<'_>) -> Self {
+    /// `previous` has the listeners of the last translation.
+    pub(crate) fn translate(context: &mut Context<'_>, previous: &[Listener]) -> Self {
         let mut gateways = Self {
             addresses: addresses(context),
             ..Self::default()
@@ -134,7 +135,7 @@ impl Gateways {
             gateways.by_key.insert(key.clone(), gateway);
         }
 
-        ownership::refuse_foreign_listeners(context, &mut gateways.listeners);
+        ownership::refuse_foreign_listeners(context, &mut gateways.listeners, previous);
         gateways.settle_conflicts();
         gateways.certificates = certificate::translate(context, &mut gateways.listeners);
         gateways

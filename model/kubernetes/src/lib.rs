@@ -13,7 +13,7 @@
 //! | `permission` | evaluates `allowedRoutes` and ReferenceGrants |
 //! | `backend`, `tls_policy` | resolves Services and objects from gwctl; BackendTLSPolicies |
 //! | `gateway`, `listener`, `certificate` | GatewayClasses and Gateways; listeners; their Secrets |
-//! | `ownership` | refuses listeners for the hosts of other teams |
+//! | `ownership`, `holders` | refuses listeners for the hosts of other teams; finds those that stay |
 //! | `context` | records the inputs of a step, and checks generated objects |
 //! | `status` | conditions, and their merge with the current status |
 //! | `objects`, `spec`, `key` | the stored Kubernetes objects, their fields and their keys |
@@ -26,6 +26,7 @@ mod backend;
 mod certificate;
 mod context;
 mod gateway;
+mod holders;
 pub mod hostname;
 mod key;
 mod listener;
@@ -40,7 +41,6 @@ mod spec;
 mod status;
 mod tls_policy;
 mod translator;
-mod written_status;
 
 pub use context::{Checker, Gaps, Generated};
 pub use key::{GATEWAY_GROUP, ObjectKey, ResourceKind};

@@ -13,7 +13,6 @@ use serde_json::{Value, json};
 use crate::{
     key::{ObjectKey, ResourceKind},
     spec::{ClassSpec, GatewaySpec, GrantSpec, RouteSpec, ServiceSpec, TlsPolicySpec},
-    written_status::{accepts_listener, describes_generation},
 };
 
 /// The input of the translation. Cheap to clone.
@@ -62,16 +61,13 @@ pub(crate) enum Body {
 impl Objects {
     /// Adds or replaces an object. Returns true if a field that the translation reads has changed.
     pub fn put(&mut self, key: ObjectKey, object: &Value) -> bool {
-        let Some(mut parsed) = Object::read(key.kind, object) else {
+        let Some(object) = Object::read(key.kind, object) else {
             // The object has no certificates, but its previous version may have had some.
             return self.remove(&key);
         };
-        let previous = self.get(&key);
-        parsed.record_accepted_claims(&object["status"], previous);
-
-        let is_changed = previous != Some(&parsed);
+        let is_changed = self.get(&key) != Some(&object);
         if is_changed {
-            self.0.insert(key, Arc::new(parsed));
+            self.0.insert(key, Arc::new(object));
         }
         is_changed
     }
@@ -166,40 +162,6 @@ impl Object {
             error,
             body,
         })
-    }
-
-    /// Fills [`GatewaySpec::accepted_claims`] if this is a Gateway. `previous` is the stored object
-    /// that this one replaces.
-    fn record_accepted_claims(&mut self, status: &Value, previous: Option<&Self>) {
-        let Body::Gateway(spec) = &mut self.body else {
-            return;
-        };
-
-        let generation = self.version.generation;
-        if describes_generation(status, generation) {
-            for listener in &spec.listeners {
-                if accepts_listener(status, &listener.name, generation) {
-                    spec.accepted_claims.insert(listener.claim());
-                }
-            }
-            return;
-        }
-
-        // An outdated status proves nothing, because it lacks the hostnames of the listeners.
-        // So after an edit, the unchanged claims carry over until the new status is written. The
-        // claims of another class don't, because another controller may have accepted them.
-        if let Some(previous) = previous
-            && previous.version.uid == self.version.uid
-            && let Body::Gateway(old) = &previous.body
-            && old.gateway_class_name == spec.gateway_class_name
-        {
-            for listener in &spec.listeners {
-                let claim = listener.claim();
-                if old.accepted_claims.contains(&claim) {
-                    spec.accepted_claims.insert(claim);
-                }
-            }
-        }
     }
 }
 

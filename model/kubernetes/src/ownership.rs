@@ -5,26 +5,39 @@
 //! namespace is the platform's, or its team has that whole host. A wildcard is foreign even if a
 //! more specific listener hides the host, because that listener can be deleted at any time.
 //!
-//! A foreign listener that is already accepted stays, so that neither an upgrade nor a new team
-//! causes an outage. The status of its Gateway shows that. The served config does not: it has the
-//! hostnames of listeners but not their Gateways, and any namespace can name any Gateway or Secret.
+//! A foreign listener stays if its namespace already holds the hostname (see [`Holders`]), so that
+//! neither an upgrade nor a new team causes an outage.
 
 use model::{HostPattern, Name, Objects, Owner, Team, registry::GatewayApi, team::HostPrefixes};
 
-use crate::{context::Context, listener::Listener, objects::Body, status::ConditionError};
+use crate::{context::Context, holders::Holders, listener::Listener, status::ConditionError};
 
-/// Refuses the foreign listeners that are not accepted yet, and gives the accepted ones a warning.
-/// Call this before conflicts are settled, so that a refused listener wins none.
-pub(crate) fn refuse_foreign_listeners(context: &mut Context<'_>, listeners: &mut [Listener]) {
+/// Refuses the foreign listeners that are not served yet, and gives the served ones a warning.
+/// `previous` has the listeners of the last translation. Call this before conflicts are settled, so
+/// that a refused listener wins none.
+pub(crate) fn refuse_foreign_listeners(
+    context: &mut Context<'_>,
+    listeners: &mut [Listener],
+    previous: &[Listener],
+) {
     let owners = HostOwners::new(context);
+    let mut permitted: Vec<&Listener> = Vec::new();
+    let mut foreign = Vec::new();
     for listener in listeners {
         if listener.node_listener.is_none() {
             continue;
         }
-        let Some(host) = owners.find_foreign_host(listener) else {
-            continue;
-        };
+        match owners.find_foreign_host(listener) {
+            Some(host) => foreign.push((listener, host)),
+            None => permitted.push(listener),
+        }
+    }
+    if foreign.is_empty() {
+        return;
+    }
 
+    let holders = Holders::new(context, previous);
+    for (listener, host) in foreign {
         let reason = format!(
             "a team has requests for {host}, and the namespace {} does not own that whole host. \
              Set a hostname that does not cover it, attach the routes to a Gateway of the \
@@ -32,22 +45,13 @@ pub(crate) fn refuse_foreign_listeners(context: &mut Context<'_>, listeners: &mu
              registry {}",
             listener.gateway.namespace, context.registry
         );
-        if was_accepted(context, listener) {
-            listener.warning = format!("accepted only because it was accepted before: {reason}");
+        if holders.includes(context, listener, &permitted) {
+            listener.warning = format!("accepted only because it was served before: {reason}");
         } else {
             listener.node_listener = None;
             listener.refusal = Some(ConditionError::new("HostnameNotPermitted", reason));
         }
     }
-}
-
-/// True if the listener's Gateway already holds its protocol and hostname.
-fn was_accepted(context: &mut Context<'_>, listener: &Listener) -> bool {
-    let body = context.get(&listener.gateway).map(|object| &object.body);
-    let Some(Body::Gateway(gateway)) = body else {
-        return false;
-    };
-    gateway.accepted_claims.contains(&listener.spec.claim())
 }
 
 /// Decides which namespaces may listen for a host.

@@ -93,7 +93,12 @@ pub(crate) fn translate(
             ResourceKind::HttpRoute => vec![json!({})],
             _ => Vec::new(),
         };
-        let placement = Placement::new(&gateways.listeners, &route.listeners, &spec.hostnames);
+        let placement = Placement::new(
+            &gateways.listeners,
+            &route.listeners,
+            &spec.hostnames,
+            context.checker.feature_level(),
+        );
         let rules = spec.rules.as_ref().unwrap_or(&default_rules);
         route.add_rules(context, key, object.created_s, rules, placement.as_ref())
     };

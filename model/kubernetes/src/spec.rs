@@ -1,6 +1,6 @@
 //! The fields of Kubernetes objects that the translation reads. Each field may be missing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -66,9 +66,6 @@ pub(crate) struct GatewaySpec {
     /// The key of an annotation in the metadata that asks for an internal load balancer.
     #[serde(skip)]
     pub(crate) internal_annotation: Option<String>,
-    /// The claims of the listeners that the controller has already accepted, from the status.
-    #[serde(skip)]
-    pub(crate) accepted_claims: BTreeSet<ListenerClaim>,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
@@ -81,22 +78,6 @@ pub(crate) struct ListenerSpec {
     pub(crate) protocol: String,
     pub(crate) tls: ListenerTls,
     pub(crate) allowed_routes: AllowedRoutes,
-}
-
-impl ListenerSpec {
-    pub(crate) fn claim(&self) -> ListenerClaim {
-        ListenerClaim {
-            protocol: self.protocol.clone(),
-            hostname: self.hostname.clone(),
-        }
-    }
-}
-
-/// The requests that a listener asks for. The port is left out, because each protocol has only one.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ListenerClaim {
-    protocol: String,
-    hostname: String,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]

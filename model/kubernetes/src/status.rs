@@ -2,10 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::{
-    objects::Version,
-    written_status::{describes_generation, items},
-};
+use crate::objects::Version;
 
 /// Longer messages of conditions are truncated.
 const MESSAGE_CHARS_MAX: usize = 2_000;
@@ -177,7 +174,12 @@ impl Status {
 
     /// True if the controller has written `current` for this generation.
     fn has_observed_generation(&self, current: &Value) -> bool {
-        let is_observed = |owner: &Value| describes_generation(owner, self.version.generation);
+        let is_observed = |owner: &Value| {
+            let accepted = items(&owner["conditions"])
+                .iter()
+                .find(|old| old["type"] == "Accepted");
+            accepted.is_some_and(|old| old["observedGeneration"] == self.version.generation)
+        };
         let Some((list, controller)) = &self.shared else {
             return is_observed(current);
         };
@@ -273,4 +275,9 @@ impl Stamp<'_> {
         new["observedGeneration"] = self.generation.into();
         new
     }
+}
+
+/// Returns the elements of a JSON list. Any other value, such as a missing field, has none.
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
 }

@@ -57,8 +57,9 @@ impl Translation {
     }
 }
 
-/// Translates the objects of one registry. It remembers results to save time, which never changes
-/// the outcome. Create a new one after the registry or the answers of the [`Checker`] have changed.
+/// Translates the objects of one registry. It remembers results to save time. That changes the
+/// outcome only for a listener on the host of another team, which stays while it is remembered.
+/// Create a new one after the registry or the answers of the [`Checker`] have changed.
 pub struct Translator {
     registry: Name,
     settings: GatewayApi,
@@ -165,7 +166,8 @@ impl Translator {
         let lacks_gateways = gateway_gaps.iter().any(|kind| match kind {
             ResourceKind::GatewayClass | ResourceKind::Gateway => true,
             ResourceKind::Service => self.gateways.result.lacks_address(),
-            _ => false,
+            // Routes can show whether a listener for a team's host is already served.
+            kind => ResourceKind::ROUTES.contains(kind),
         });
         let lacks_labels = self
             .routes
@@ -226,7 +228,10 @@ impl Translator {
         // Routes read the translated Gateways directly, so their traces miss this dependency.
         let mut has_new_parents = false;
         if round.is_stale(&self.gateways) {
-            let old = round.run(&mut self.gateways, Gateways::translate);
+            let old = mem::take(&mut self.gateways.result);
+            round.run(&mut self.gateways, |context| {
+                Gateways::translate(context, &old.listeners)
+            });
             let new = &self.gateways.result;
             has_new_parents = old.by_key != new.by_key || old.listeners != new.listeners;
             is_changed = true;

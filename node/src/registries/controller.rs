@@ -119,6 +119,15 @@ impl Cluster for Leader {
         self.cluster.consensus.config()
     }
 
+    fn feature_level(&self) -> u32 {
+        self.cluster
+            .consensus
+            .cluster()
+            .borrow()
+            .feature_level
+            .level
+    }
+
     fn check(&self, config: &Config, ops: &[Op]) -> Vec<Violation> {
         let change = Change {
             base: config.revision,

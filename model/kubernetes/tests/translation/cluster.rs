@@ -7,7 +7,7 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use kubernetes::{Checker, Gaps, ObjectKey, Objects, ResourceKind, Translation, Translator};
-use model::{Change, Config, Kind, Name, Op, Team, Violation, document};
+use model::{Change, Config, Kind, Name, Op, Team, Violation, document, feature::BASE_LEVEL};
 use serde_json::{Value, json};
 
 pub(crate) const CONTROLLER: &str = "phalanx.internal/gateway";
@@ -25,6 +25,7 @@ pub(crate) static PEM: LazyLock<(String, String)> = LazyLock::new(|| {
 pub(crate) struct Phalanx {
     config: Config,
     pub(crate) checks: Cell<usize>,
+    pub(crate) feature_level: u32,
 }
 
 impl Phalanx {
@@ -60,6 +61,7 @@ impl Phalanx {
         Self {
             config: Config::default().with_ops(&ops),
             checks: Cell::new(0),
+            feature_level: BASE_LEVEL,
         }
     }
 
@@ -97,6 +99,10 @@ impl Checker for Phalanx {
 
     fn teams(&self) -> model::Objects<Team> {
         self.config.teams.clone()
+    }
+
+    fn feature_level(&self) -> u32 {
+        self.feature_level
     }
 
     fn check(&self, ops: &[Op]) -> Result<(), Vec<Violation>> {

@@ -5,14 +5,14 @@ use model::{Kind, Name};
 use serde_json::{Value, json};
 
 use crate::cluster::{
-    Cluster, condition, gateway, http, https, key, object, orders, passthrough, secret, service,
+    Cluster, GROUP, condition, gateway, http, https, key, object, orders, passthrough, secret,
+    service,
 };
 
 const ACCEPTED: &str = "True Accepted";
 const REFUSED: &str = "False HostnameNotPermitted";
 const CLASS: &str = "/spec/gatewayClassName";
 const HOSTNAME: &str = "/spec/listeners/0/hostname";
-const LISTENER_NAME: &str = "/spec/listeners/0/name";
 const SECRET_NAME: &str = "/spec/listeners/0/tls/certificateRefs/0/name";
 
 /// The certificate of [`secret`] names `a.example`.
@@ -26,9 +26,16 @@ fn add_teams(cluster: &mut Cluster) {
     cluster.put(Kind::Team, "web", &web);
 }
 
+fn cluster_at_level(level: u32) -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.phalanx.feature_level = level;
+    cluster.apply_as_new_leader(&[]);
+    cluster
+}
+
 /// The platform has the namespaces `gateway` and `infra`.
 fn cluster_with_teams() -> Cluster {
-    let mut cluster = Cluster::new();
+    let mut cluster = cluster_at_level(4);
     let controller = json!({"service": "gateway/phalanx", "platform_namespaces": ["infra"]});
     let registry = json!({"type": "kubernetes", "gateway_api": controller});
     cluster.put(Kind::Registry, "prod", &registry);
@@ -61,31 +68,48 @@ fn accepted(cluster: &Cluster, gateway: &Value) -> String {
     condition(&cluster.status(gateway)["listeners"][0], "Accepted")
 }
 
-/// Writes the status of a Gateway as the controller does, and returns the Gateway with it.
-fn write_status(cluster: &mut Cluster, gateway: &Value) -> Value {
-    let mut written = gateway.clone();
-    written["status"] = cluster.status(gateway);
-    cluster.apply_as_new_leader(std::slice::from_ref(&written));
-    written
+/// Returns a Gateway with a status that calls its listener accepted.
+fn with_forged_status(gateway: &Value) -> Value {
+    let conditions = json!([{"type": "Accepted", "status": "True", "observedGeneration": 1}]);
+    let name = &gateway["spec"]["listeners"][0]["name"];
+    let mut forged = gateway.clone();
+    forged["status"] = json!({
+        "conditions": conditions,
+        "listeners": [{"name": name, "conditions": conditions}],
+    });
+    forged
 }
 
-/// Returns a cluster in which `other/edge` was accepted for `*.example` before the teams existed,
-/// and that Gateway with its status.
-fn cluster_with_kept_listener() -> (Cluster, Value) {
-    let shared = edge("other", https("*.example", "site"));
-    let mut cluster = Cluster::new();
-    cluster.apply(&[shared.clone(), secret("other/site")]);
-    let shared = write_status(&mut cluster, &shared);
+/// Returns listeners for the namespace `other`, each with the objects that it serves.
+fn served_listeners() -> Vec<(Value, Vec<Value>)> {
+    let route = route_on("HTTPRoute", "pay/a", "other");
+    let tls_route = route_on("TLSRoute", "pay/a", "other");
+    let site = secret("other/site");
+    vec![
+        (http("a.example"), vec![route.clone()]),
+        (http("*.example"), vec![route.clone()]),
+        (passthrough("a.example"), vec![tls_route]),
+        (https("*.example", "site"), vec![route, site.clone()]),
+        (https("*.example", "site"), vec![site.clone()]),
+        (https("", "site"), vec![site]),
+    ]
+}
+
+/// Returns a cluster in which a Gateway served these objects before the teams existed.
+fn cluster_with_kept_listener(level: u32, gateway: &Value, served: &[Value]) -> Cluster {
+    let mut cluster = cluster_at_level(level);
+    cluster.apply(&[gateway.clone(), service("pay/orders")]);
+    cluster.apply(served);
+    let before = cluster.translation.objects.clone();
+
     add_teams(&mut cluster);
-    (cluster, shared)
+    assert_eq!(cluster.translation.objects, before, "{gateway}");
+    cluster
 }
 
-/// Returns the next generation of a Gateway, with a new value at a JSON pointer. As in Kubernetes,
-/// the status stays.
+/// Returns a Gateway with a new value at a JSON pointer.
 fn edited(gateway: &Value, pointer: &str, value: &str) -> Value {
-    let generation = gateway["metadata"]["generation"].as_u64().unwrap_or(1);
     let mut next = gateway.clone();
-    next["metadata"]["generation"] = json!(generation + 1);
     *next.pointer_mut(pointer).unwrap() = json!(value);
     next
 }
@@ -101,9 +125,6 @@ fn cluster_with_route_on_both(own: &Value, foreign: &Value) -> Cluster {
     let mut cluster = cluster_with_teams();
     cluster.apply(&[own.clone(), foreign.clone(), route]);
     assert!(cluster.generated(Kind::Route, "other.a.http-0").is_object());
-
-    write_status(&mut cluster, own);
-    write_status(&mut cluster, foreign);
     cluster
 }
 
@@ -195,113 +216,203 @@ fn a_refused_listener_names_the_way_out_and_holds_back_no_other() {
 }
 
 #[test]
-fn a_served_listener_stays_when_a_team_gets_its_host() {
-    for (listener, user) in [
-        (http("*.example"), route_on("HTTPRoute", "pay/a", "other")),
-        (
-            passthrough("a.example"),
-            route_on("TLSRoute", "pay/a", "other"),
-        ),
-        (https("*.example", "site"), secret("other/site")),
-        (https("", "site"), secret("other/site")),
-    ] {
-        let shared = edge("other", listener);
-        let mut cluster = Cluster::new();
-        cluster.apply(&[shared.clone(), user, service("pay/orders")]);
-        write_status(&mut cluster, &shared);
-        let before = cluster.translation.objects.clone();
-
-        add_teams(&mut cluster);
-        assert_eq!(cluster.translation.objects, before, "{shared}");
-        assert_eq!(accepted(&cluster, &shared), ACCEPTED, "{shared}");
-        let status = cluster.status(&shared).to_string();
-        assert!(status.contains("accepted only because"), "{status}");
+fn a_forged_status_takes_no_host() {
+    for level in [3, 4] {
+        for (listener, served) in served_listeners() {
+            let mut cluster = cluster_at_level(level);
+            add_teams(&mut cluster);
+            let forged = with_forged_status(&edge("other", listener));
+            cluster.apply(&served);
+            cluster.apply_as_new_leader(std::slice::from_ref(&forged));
+            assert_eq!(accepted(&cluster, &forged), REFUSED, "{level} {forged}");
+            assert!(cluster.translation.objects.is_empty(), "{level} {forged}");
+        }
     }
 }
 
 #[test]
-fn a_served_listener_survives_a_renamed_route_but_gets_no_other_hostname() {
+fn a_served_listener_stays_when_a_team_gets_its_host() {
+    for level in [3, 4] {
+        for (listener, served) in served_listeners() {
+            let shared = edge("other", listener);
+            let cluster = cluster_with_kept_listener(level, &shared, &served);
+            assert_eq!(accepted(&cluster, &shared), ACCEPTED, "{level} {shared}");
+            let status = cluster.status(&shared).to_string();
+            assert!(status.contains("accepted only"), "{status}");
+        }
+    }
+}
+
+#[test]
+fn a_kept_listener_survives_a_restore_without_statuses() {
+    for level in [3, 4] {
+        for (listener, served) in served_listeners() {
+            let mut shared = edge("other", listener);
+            let mut cluster = cluster_with_kept_listener(level, &shared, &served);
+            let before = cluster.translation.objects.clone();
+
+            shared["metadata"]["uid"] = json!("restored");
+            cluster.objects.remove(&key(&shared));
+            cluster.apply_as_new_leader(std::slice::from_ref(&shared));
+            assert_eq!(accepted(&cluster, &shared), ACCEPTED, "{level} {shared}");
+            assert_eq!(cluster.translation.objects, before, "{level} {shared}");
+        }
+    }
+}
+
+#[test]
+fn routes_record_the_namespace_of_a_kept_listener_only_from_level_4() {
     let shared = edge("other", http("*.example"));
     let route = route_on("HTTPRoute", "pay/a", "other");
-    let mut cluster = Cluster::new();
-    cluster.apply(&[shared.clone(), route.clone()]);
-    let shared = write_status(&mut cluster, &shared);
-    add_teams(&mut cluster);
+    let mut cluster = cluster_with_kept_listener(3, &shared, &[route]);
+    let recorded = |cluster: &Cluster| {
+        cluster.generated(Kind::Route, "pay.a.http-0")["kubernetes"]["listeners"].clone()
+    };
+    let mut expected = json!([{"listener": "proxy", "hostname": "*.example", "attached": true}]);
+    assert_eq!(recorded(&cluster), expected);
 
-    cluster.objects.remove(&key(&route));
-    cluster.apply_as_new_leader(&[route_on("HTTPRoute", "pay/b", "other")]);
-    assert_eq!(accepted(&cluster, &shared), ACCEPTED);
-
-    cluster.apply_as_new_leader(&[edited(&shared, HOSTNAME, "a.example")]);
-    assert_eq!(accepted(&cluster, &shared), REFUSED);
+    cluster.phalanx.feature_level = 4;
+    expected[0]["namespace"] = json!("other");
+    // The first leader reads the routes of level 3, and the second reads those of the first.
+    for _ in 0..2 {
+        cluster.apply_as_new_leader(&[]);
+        assert_eq!(recorded(&cluster), expected);
+    }
 }
 
 #[test]
-fn nothing_changes_while_the_routes_of_a_served_listener_cannot_be_listed() {
+fn a_kept_listener_survives_a_renamed_route() {
+    for level in [3, 4] {
+        let shared = edge("other", http("*.example"));
+        let route = route_on("HTTPRoute", "pay/a", "other");
+        let mut cluster = cluster_with_kept_listener(level, &shared, std::slice::from_ref(&route));
+
+        cluster.objects.remove(&key(&route));
+        cluster.apply_as_new_leader(&[route_on("HTTPRoute", "pay/b", "other")]);
+        assert_eq!(accepted(&cluster, &shared), ACCEPTED, "{level}");
+    }
+}
+
+#[test]
+fn a_kept_listener_survives_a_secret_that_is_missing_for_a_while() {
+    let shared = edge("other", https("*.example", "site"));
+    let mut cluster = cluster_with_kept_listener(4, &shared, &[secret("other/site")]);
+
+    cluster.apply(&[edited(&shared, SECRET_NAME, "new")]);
+    assert!(cluster.translation.objects.is_empty());
+    cluster.apply(&[secret("other/new")]);
+    assert!(
+        cluster
+            .generated(Kind::Certificate, "other.new")
+            .is_object()
+    );
+}
+
+#[test]
+fn a_kept_wildcard_gives_no_other_hostname_and_no_other_protocol() {
     let route = route_on("HTTPRoute", "pay/a", "other");
-    let mut cluster = Cluster::new();
-    let shared = edge("other", http("*.example"));
-    cluster.apply(&[shared.clone(), route.clone()]);
-    write_status(&mut cluster, &shared);
-    add_teams(&mut cluster);
-
-    cluster.objects.remove(&key(&route));
-    let scopes = [(ResourceKind::HttpRoute, None)];
-    let gaps = Gaps::new(&scopes, &Name::new("prod").unwrap(), &cluster.config());
-    let mut translator = cluster.phalanx.translator();
-    let translation = translator.translate_with_gaps(&cluster.objects, &gaps, &cluster.phalanx);
-    let objects = &translation.as_ref().unwrap().objects;
-    assert!(!objects.is_empty());
-    assert_eq!(*objects, cluster.translation.objects);
-}
-
-#[test]
-fn a_kept_listener_survives_edits_that_are_faster_than_its_status() {
-    let (mut cluster, shared) = cluster_with_kept_listener();
-    let renamed = edited(&shared, LISTENER_NAME, "web");
-    let rotated = edited(&renamed, SECRET_NAME, "new");
-    cluster.apply(&[renamed, rotated.clone(), secret("other/new")]);
-    assert_eq!(accepted(&cluster, &shared), ACCEPTED);
-    let certificate = cluster.generated(Kind::Certificate, "other.new");
-    assert!(certificate.is_object());
-
-    // A new leader has only the status.
-    let written = write_status(&mut cluster, &rotated);
-    cluster.objects.remove(&key(&shared));
-    cluster.apply_as_new_leader(&[written]);
-    assert_eq!(accepted(&cluster, &shared), ACCEPTED);
-}
-
-#[test]
-fn an_outdated_status_gives_a_new_leader_no_reason_to_accept_a_listener() {
-    let (mut cluster, shared) = cluster_with_kept_listener();
-    cluster.objects.remove(&key(&shared));
-    cluster.apply_as_new_leader(&[edited(&shared, HOSTNAME, "a.example")]);
-    assert_eq!(accepted(&cluster, &shared), REFUSED);
+    for level in [3, 4] {
+        for (kept, wanted) in [
+            (http("*.example"), http("a.example")),
+            (http("*.example"), http("")),
+            (http("*.example"), https("*.example", "site")),
+            (https("*.example", "site"), https("a.example", "site")),
+            (https("", "site"), https("a.example", "site")),
+            (https("*.example", "site"), passthrough("*.example")),
+        ] {
+            let served = [route.clone(), secret("other/site")];
+            let mut cluster = cluster_with_kept_listener(level, &edge("other", kept), &served);
+            let changed = edge("other", wanted);
+            cluster.apply_as_new_leader(std::slice::from_ref(&changed));
+            assert_eq!(accepted(&cluster, &changed), REFUSED, "{level} {changed}");
+        }
+    }
 }
 
 #[test]
 fn a_kept_listener_does_not_return_from_another_hostname_or_class() {
-    for (pointer, away, back) in [
-        (HOSTNAME, "b.example", "*.example"),
-        (CLASS, "unknown", "phalanx"),
-    ] {
-        let (mut cluster, shared) = cluster_with_kept_listener();
-        let left = edited(&shared, pointer, away);
-        let returned = edited(&left, pointer, back);
-        cluster.apply(&[left, returned]);
+    for (pointer, away) in [(HOSTNAME, "b.example"), (CLASS, "unknown")] {
+        let shared = edge("other", http("*.example"));
+        let route = route_on("HTTPRoute", "pay/a", "other");
+        let mut cluster = cluster_with_kept_listener(4, &shared, &[route]);
+        cluster.apply_as_new_leader(&[edited(&shared, pointer, away)]);
+        cluster.apply_as_new_leader(std::slice::from_ref(&shared));
         assert_eq!(accepted(&cluster, &shared), REFUSED, "{pointer}");
     }
 }
 
 #[test]
-fn a_gateway_that_is_created_again_keeps_no_listener() {
-    // A new list can show the new Gateway without the deletion of the old one.
-    let (mut cluster, mut shared) = cluster_with_kept_listener();
-    shared["metadata"]["uid"] = json!("second");
-    shared["status"] = Value::Null;
-    cluster.apply(std::slice::from_ref(&shared));
-    assert_eq!(accepted(&cluster, &shared), REFUSED);
+fn a_kept_listener_passes_to_a_second_gateway_only_within_its_namespace() {
+    for (namespace, expected) in [("other", ACCEPTED), ("web", REFUSED)] {
+        let first = edge("other", http("*.example"));
+        let second = gateway(&format!("{namespace}/second"), json!([http("*.example")]));
+        let mut route = route_on("HTTPRoute", "pay/a", "other");
+        let mut cluster = cluster_with_kept_listener(4, &first, std::slice::from_ref(&route));
+
+        route["spec"]["parentRefs"] = json!([{"name": "second", "namespace": namespace}]);
+        cluster.objects.remove(&key(&first));
+        cluster.apply_as_new_leader(&[second.clone(), route]);
+        assert_eq!(accepted(&cluster, &second), expected, "{namespace}");
+    }
+}
+
+#[test]
+fn a_secret_that_the_platform_serves_gives_its_namespace_no_listener() {
+    let mut listener = https("*.example", "site");
+    listener["tls"]["certificateRefs"] =
+        json!([{"name": "site"}, {"name": "site", "namespace": "other"}]);
+    let grant = json!({
+        "from": [{"group": GROUP, "kind": "Gateway", "namespace": "infra"}],
+        "to": [{"group": "", "kind": "Secret"}],
+    });
+    let mut cluster = cluster_with_teams();
+    cluster.apply(&[
+        edge("infra", listener),
+        object("ReferenceGrant", "other/infra", grant),
+        secret("infra/site"),
+        secret("other/site"),
+    ]);
+    let hosts = &cluster.generated(Kind::Certificate, "other.site")["hosts"];
+    assert_eq!(*hosts, json!(["*.shop.example", "a.example", "b.example"]));
+
+    let foreign = edge("other", https("a.example", "site"));
+    cluster.apply_as_new_leader(std::slice::from_ref(&foreign));
+    assert_eq!(accepted(&cluster, &foreign), REFUSED);
+}
+
+#[test]
+fn at_level_3_a_route_on_both_gateways_takes_no_hostname_from_its_owner() {
+    let own = edge("pay", http("a.example"));
+    let foreign = older(edge("other", http("a.example")));
+    let mut cluster = cluster_with_route_on_both(&own, &foreign);
+    cluster.phalanx.feature_level = 3;
+    // The second leader finds routes without namespaces.
+    for _ in 0..2 {
+        cluster.apply_as_new_leader(&[]);
+        assert_eq!(accepted(&cluster, &foreign), REFUSED);
+        assert_eq!(accepted(&cluster, &own), ACCEPTED);
+    }
+}
+
+#[test]
+fn nothing_changes_while_the_routes_of_a_kept_listener_cannot_be_listed() {
+    for level in [3, 4] {
+        let shared = edge("other", http("*.example"));
+        let route = route_on("HTTPRoute", "pay/a", "other");
+        let mut cluster = cluster_with_kept_listener(level, &shared, std::slice::from_ref(&route));
+
+        cluster.objects.remove(&key(&route));
+        let scopes = [(ResourceKind::HttpRoute, None)];
+        let gaps = Gaps::new(&scopes, &Name::new("prod").unwrap(), &cluster.config());
+        let mut translator = cluster.phalanx.translator();
+        let translation = translator.translate_with_gaps(&cluster.objects, &gaps, &cluster.phalanx);
+        // At level 3, only the routes name the Gateway, so the controller waits for them.
+        let expected = (level == 4).then_some(&cluster.translation.objects);
+        assert_eq!(
+            translation.as_ref().map(|translation| &translation.objects),
+            expected
+        );
+    }
 }
 
 #[test]

@@ -11,6 +11,9 @@ pub trait Cluster: Send + Sync {
     /// Returns the committed configs.
     fn configs(&self) -> watch::Receiver<Arc<Config>>;
 
+    /// Returns the feature level that the cluster uses.
+    fn feature_level(&self) -> u32;
+
     /// Returns the violations that `apply` would find for these operations in `config`.
     fn check(&self, config: &Config, ops: &[Op]) -> Vec<Violation>;
 

@@ -46,6 +46,7 @@ struct Baseline<'a> {
     /// Has no object of a controller, so that a result does not depend on earlier translations. Nor
     /// has it routes: only the leader's check knows whether a rule *newly* takes their requests.
     config: Config,
+    feature_level: u32,
 }
 
 impl<'a> Baseline<'a> {
@@ -55,7 +56,11 @@ impl<'a> Baseline<'a> {
         for (kind, name) in objects_with_prefix(full_config, CONTROLLER_PREFIX.to_owned()) {
             config.remove(kind, &name);
         }
-        Self { cluster, config }
+        Self {
+            cluster,
+            config,
+            feature_level: cluster.feature_level(),
+        }
     }
 }
 
@@ -66,6 +71,10 @@ impl Checker for Baseline<'_> {
 
     fn teams(&self) -> Objects<Team> {
         self.config.teams.clone()
+    }
+
+    fn feature_level(&self) -> u32 {
+        self.feature_level
     }
 
     fn check(&self, ops: &[Op]) -> Result<(), Vec<Violation>> {
@@ -133,7 +142,9 @@ impl<'a> Reconciler<'a> {
             if self.has_new_settings(&config) {
                 return;
             }
-            if self.affects_checks(&config) {
+            let has_new_level =
+                self.baseline.cluster.feature_level() != self.baseline.feature_level;
+            if has_new_level || self.affects_checks(&config) {
                 self.baseline = Baseline::new(self.baseline.cluster, &config);
                 self.translator = Translator::new(self.name.clone(), self.registry);
             }

@@ -43,6 +43,10 @@ impl Cluster for FakeCluster {
         self.config.subscribe()
     }
 
+    fn feature_level(&self) -> u32 {
+        model::feature::FEATURE_LEVEL
+    }
+
     fn check(&self, _: &Config, _: &[Op]) -> Vec<Violation> {
         Vec::new()
     }
@@ -84,6 +88,10 @@ impl Cluster for FakeCluster {
 }
 
 impl kubernetes::Checker for FakeCluster {
+    fn feature_level(&self) -> u32 {
+        Cluster::feature_level(self)
+    }
+
     fn exists(&self, _: Kind, _: &Name) -> bool {
         false
     }
