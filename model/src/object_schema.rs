@@ -6,7 +6,7 @@
 //! | `minimum`, `maxLength`, `minItems`, `maxProperties` and so on | as in JSON Schema |
 //! | `x-minimum`, `x-maximum` | the range of a duration or size, such as `"1h"` or `"16MiB"` |
 //! | `x-text` | the kind of a text, or of all texts in a list or map, such as `"expression"` |
-//! | `x-access` | that a top-level field of a policy is an `"allow"` list or a `"deny"` list |
+//! | `x-access` | that a top-level field of a policy is an `"allow"` list, a `"deny"` list or a `"check"` |
 //! | `x-nullable` | with `true`, that `null` is a value of this field, and at any depth within it |
 //! | `x-not-empty` | with `true`, that an empty list or map is refused, because it would mean "all" |
 
@@ -31,6 +31,8 @@ pub enum AccessList {
     Allow,
     /// The requests that match an entry are refused. A new entry never lets another request pass.
     Deny,
+    /// The field adds a check, such as that the caller is a consumer. Without it, other clients pass.
+    Check,
 }
 
 /// The schema of one kind of object, or of one type of policy. The default declares nothing.
@@ -63,6 +65,13 @@ impl ObjectSchema {
         let schema = self.root(&Map::new().into()).member(field, value);
         let mark = schema.parts.iter().find_map(|part| part.get("x-access"))?;
         AccessList::deserialize(mark).ok()
+    }
+
+    /// True if a top-level field with this value means the same as no such field.
+    pub fn is_default(&self, field: &str, value: &Value) -> bool {
+        let schema = self.root(&Map::new().into()).member(field, value);
+        let mut parts = schema.parts.iter();
+        parts.any(|part| part.get("default") == Some(value))
     }
 
     /// Returns a violation for each value that is outside its range, or has the wrong length.

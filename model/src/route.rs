@@ -91,7 +91,7 @@ pub struct Route {
     #[serde(default, skip_serializing_if = "is_default")]
     pub https_redirect: bool,
     /// Forward the path exactly as the client sent it, for targets such as GitLab, npm registries
-    /// and S3 stores. Otherwise paths are normalised, and those with an encoded slash are refused.
+    /// and S3 stores. Otherwise paths are normalized, and those with an encoded slash are refused.
     #[serde(default, skip_serializing_if = "is_default")]
     pub raw_path: bool,
     /// Groups of this route in `gwctl traffic`, as `{team: shop, version: v1}`.
@@ -273,7 +273,7 @@ impl Scheme {
     }
 }
 
-/// A condition for the path, after it was normalised.
+/// A condition for the path, after it was normalized.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", expecting = "a path, as {prefix: /orders}")]
 pub enum PathMatch {

@@ -342,6 +342,7 @@ export type GatewayListener = {
   attached?: boolean;
   hostname?: string;
   listener: Listener;
+  namespace?: string;
 };
 
 export type GuardReport = {
@@ -460,7 +461,7 @@ export type LoginProviders = {
 
 export type LossCause = "change" | "overlap" | "bypass";
 
-export type LossKind = "policy" | "refusal" | "mtls" | "unknown";
+export type LossKind = "policy" | "refusal" | "members" | "mtls" | "unknown";
 
 export type Match = {
   headers?: Record<string, ValueMatch>;

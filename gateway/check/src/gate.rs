@@ -2,6 +2,7 @@
 //! (docs/design/config.md#the-gate). The leader calls it for each write, with the config that the
 //! write is committed on.
 
+mod denied_groups;
 mod restarted_quotas;
 
 use std::collections::BTreeSet;
@@ -135,8 +136,9 @@ fn needs_search(installed: &CompiledConfig, write: Write<'_>) -> bool {
         Kind::Certificate,
         Kind::Team,
     ];
-    write.ops.iter().any(|op| KINDS.contains(&op.kind()))
-        && !only_revokes_access(installed, write.before, write.ops)
+    let may_open = write.ops.iter().any(|op| KINDS.contains(&op.kind()))
+        || !denied_groups::find(&installed.catalog, write).is_empty();
+    may_open && !only_revokes_access(installed, write.before, write.ops)
 }
 
 /// Returns the unconfirmed deletions of all objects, and of the routes of a controller.
@@ -224,6 +226,7 @@ fn search(versions: [&CompiledConfig; 2], write: Write<'_>) -> Vec<Loss> {
         ));
     }
     policies.extend(find_weakened_endpoints([&old, &new], ops));
+    policies.extend(denied_groups::find(&new.compiled.catalog, write));
     for (policy, message) in policies {
         let may_confirm = rules.may_confirm(&policy);
         if !(may_confirm && rules.is_named(&policy)) {
@@ -331,7 +334,7 @@ fn confirming_names(
             return may_confirm.then(|| vec![UNCHECKED.to_owned()]);
         }
         LossKind::Policy => loss.policies.iter().collect(),
-        LossKind::Refusal => loss.policies.iter().chain([&loss.from]).collect(),
+        LossKind::Refusal | LossKind::Members => loss.policies.iter().chain([&loss.from]).collect(),
         LossKind::Mtls => loss.certificate.iter().collect(),
     };
     if !protections.iter().all(|name| rules.may_confirm(name)) {
@@ -360,6 +363,7 @@ fn describe(loss: Unprotected, write: Write<'_>, visibility: &Visibility) -> Vio
         let protection = match loss.kind {
             LossKind::Mtls => "mTLS".to_owned(),
             LossKind::Policy => format!("policy {}", policies.join(" and policy ")),
+            LossKind::Members => "the selection of members".to_owned(),
             _ => "the fixed refusal".to_owned(),
         };
         let request = loss.examples.first().map_or("a request", String::as_str);

@@ -3,6 +3,7 @@
 //! which it states.
 
 mod bypasses;
+mod compositions;
 mod conditional_refusals;
 pub(crate) mod gate_rules;
 pub(crate) mod losses;
@@ -10,6 +11,7 @@ mod moves;
 mod new_hosts;
 pub(crate) mod operations;
 mod outranked;
+mod passthrough;
 pub(crate) mod replacements;
 mod wider_routes;
 
@@ -70,6 +72,7 @@ pub(crate) fn compare<'p>(old: &'p View<'p>, new: &'p View<'p>, ops: &'p [Op]) -
     gaps.retain(|gap| is_new(gap) || is_changed(&gap.from) || is_changed(&gap.to));
 
     let mut losses = moves.find_losses();
+    losses.extend(passthrough::find(old, new, ops));
     losses.extend(find_losses_beneath_edited_answers(old, new, ops));
     losses.extend(gaps.iter().filter(|gap| is_new(gap)).cloned());
 
@@ -141,7 +144,7 @@ fn find_losses_beneath_kept_answers(
     let mut losses =
         find_losses_of_targets(&old.for_routes(&before, ops), &new.for_routes(&after, ops));
 
-    // A new answer may replace a route for good.
+    // A new answer may replace a route permanently.
     if answers
         .iter()
         .any(|name| !old.compiled.routes.contains_key(*name))

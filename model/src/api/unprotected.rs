@@ -47,6 +47,8 @@ pub enum LossKind {
     Policy,
     /// A fixed 4xx response.
     Refusal,
+    /// The `pick` or `respond.body` with which a composition leaves out members.
+    Members,
     /// The client certificate that a host requires.
     Mtls,
     /// The search has given up, so any protection may be lost.
@@ -115,6 +117,7 @@ impl fmt::Display for Unprotected {
             (LossKind::Policy, [policy]) => write!(f, " {verb} the policy {policy}"),
             (LossKind::Policy, _) => write!(f, " {verb} the policies {}", policies.join(", ")),
             (LossKind::Refusal, _) => write!(f, " {verb} a fixed refusal"),
+            (LossKind::Members, _) => write!(f, " {verb} a selection of members"),
             (LossKind::Mtls, _) => write!(f, " {verb} mTLS"),
             (LossKind::Unknown, _) => f.write_str(" is too complex to check"),
         }

@@ -241,6 +241,7 @@ function guardFields() {
 export function describeLoss({ kind, policies, certificate }) {
   if (kind === "unknown") return "is too complex to check";
   if (kind === "refusal") return "loses a fixed refusal";
+  if (kind === "members") return "loses a selection of members";
   if (kind === "mtls") return certificate ? `loses mTLS (certificate ${certificate})` : "loses mTLS";
   return `loses ${policies.join(", ")}`;
 }

@@ -43,6 +43,7 @@ const CHALLENGE: HeaderValue =
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
     /// Users whose passwords are valid only for this policy. The policy then accepts no API keys.
+    #[schemars(extend("x-access" = "check"))]
     users: Option<UsersSpec>,
     /// Accept only the API keys of these callers. By default, all valid keys.
     #[schemars(extend("x-access" = "allow"))]

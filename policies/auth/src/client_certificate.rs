@@ -33,6 +33,7 @@ pub(crate) struct Spec {
     allow: Option<Allow>,
     /// Which part of the certificate is the name of the consumer, which must exist. Its limits,
     /// groups and the header `X-Consumer` then work as with `api-key`. The default is none.
+    #[schemars(extend("x-access" = "check"))]
     consumer: Option<ConsumerBy>,
 }
 
@@ -88,6 +89,14 @@ impl PolicyType for ClientCertificatePolicy {
     const STAGE: Stage = Stage::Authenticate;
     const EXPLAIN: Explain = Explain::Unable("it needs the client's certificate");
     type Spec = Spec;
+
+    fn is_weakened(old: &Spec, new: &Spec) -> bool {
+        let Some((old, new)) = old.allow.as_ref().zip(new.allow.as_ref()) else {
+            return false;
+        };
+        let mut added = new.names.difference(&old.names);
+        added.any(|pattern| matches_all_uris(pattern))
+    }
 
     fn build(mut spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
@@ -192,6 +201,14 @@ fn pattern_matches(pattern: &str, name: &str) -> bool {
     } else {
         pattern == name
     }
+}
+
+/// True for a pattern such as `uri:*` or `uri:spiffe://*`, which names no host or trust domain.
+fn matches_all_uris(pattern: &str) -> bool {
+    let start = pattern
+        .strip_prefix("uri:")
+        .and_then(|uri| uri.strip_suffix('*'));
+    start.is_some_and(|start| !start.trim_end_matches([':', '/']).contains(':'))
 }
 
 impl ConsumerBy {

@@ -101,6 +101,10 @@ impl PolicyType for JwtPolicy {
     const PATHS: &'static [&'static str] = &["/.well-known/oauth-"];
     type Spec = WithShared<Spec>;
 
+    fn is_weakened(WithShared(old, _): &Self::Spec, WithShared(new, _): &Self::Spec) -> bool {
+        old.require_audience && !new.require_audience
+    }
+
     fn build(WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
         static NEXT_CACHE_ID: AtomicU64 = AtomicU64::new(0);
 

@@ -28,6 +28,10 @@ impl PolicyType for ExtProc {
         Ok(Arc::new(Self(Arc::new(spec.compile(context)?))))
     }
 
+    fn is_weakened(old: &Spec, new: &Spec) -> bool {
+        new.skips_more_than(old)
+    }
+
     fn references(spec: &Spec) -> Vec<Reference> {
         vec![Reference::new("upstream", Kind::Upstream, &spec.upstream)]
     }

@@ -92,6 +92,17 @@ pub(crate) struct Processor {
 }
 
 impl Spec {
+    /// True if messages or bodies get past the processor that `old` sends to it.
+    pub(crate) fn skips_more_than(&self, old: &Self) -> bool {
+        let skips = |old: Mode, new: Mode| {
+            (old != Mode::None && new == Mode::None)
+                || (old.includes_body() && !new.includes_body())
+        };
+        skips(old.request, self.request)
+            || skips(old.response, self.response)
+            || (old.on_failure == OnFailure::Closed && self.on_failure == OnFailure::Open)
+    }
+
     /// Compiles the config.
     pub(crate) fn compile(self, context: BuildContext<'_>) -> Result<Processor, Vec<Violation>> {
         let modes = [self.request, self.response];

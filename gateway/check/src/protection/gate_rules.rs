@@ -90,8 +90,9 @@ impl<'r> GateRules<'r> {
         is_gated && !is_confirmed
     }
 
-    /// True if the gate stops requests that `guarded` refuses, and that the route `to` serves.
-    pub(crate) fn stops_refusal(&self, guarded: Matched<'_>, to: &Name) -> bool {
+    /// True if the gate stops requests that go to the route `to` without a protection that the route
+    /// of `guarded` itself is: a refusal, or a composition that leaves out members.
+    pub(crate) fn stops_own_protection(&self, guarded: Matched<'_>, to: &Name) -> bool {
         let from = guarded.route;
         if self.authority.is_controller() {
             return !self.is_own_edit(from, to);

@@ -11,14 +11,13 @@ use gateway_routes::{CompiledConfig, Matched, route::PolicyKinds, teams::visible
 use model::{
     HostPattern, Kind, Name, Op, Visibility,
     api::{LossCause, LossKind, Unprotected},
-    compose::Step,
     route::Scheme,
 };
 use policy::Stage;
 
 use super::{
-    bypasses, conditional_refusals, gate_rules::GateRules, operations, outranked, replacements,
-    wider_routes,
+    bypasses, compositions::Successor, conditional_refusals, gate_rules::GateRules, operations,
+    outranked, replacements, wider_routes,
 };
 use crate::{
     affected::Affected,
@@ -142,6 +141,18 @@ impl<'p> View<'p> {
             .is_none_or(|rules| rules.stops_policy(self, guarded, to, policy))
     }
 
+    /// Like [`Self::counts_policy`], for the refusal or the composition of `guarded`.
+    pub(crate) fn counts_own_protection(&self, guarded: Matched<'_>, to: &Name) -> bool {
+        self.rules
+            .is_none_or(|rules| rules.stops_own_protection(guarded, to))
+    }
+
+    /// Like [`Self::counts_policy`], for the mTLS of a certificate.
+    pub(crate) fn counts_mtls(&self, guarded: Matched<'_>, certificate: &Name) -> bool {
+        self.rules
+            .is_none_or(|rules| rules.stops_mtls(guarded, certificate))
+    }
+
     /// Returns the certificate with which `host` requires mTLS here, if `other_host` of `other` lets
     /// in more clients. New CAs of the same certificate are an edit, like new entries in a policy.
     pub(crate) fn lost_mtls(&self, host: &str, other: &Self, other_host: &str) -> Option<Name> {
@@ -189,11 +200,8 @@ impl Routed<'_> {
         }
 
         let loss = |kind| Unprotected::new(&matched.route.name, &route.name, kind);
-        if is_refusal_lost
-            && view
-                .rules
-                .is_none_or(|rules| rules.stops_refusal(matched, &route.name))
-        {
+        let counts_own = || view.counts_own_protection(matched, &route.name);
+        if is_refusal_lost && counts_own() {
             return Some(Unprotected {
                 policies,
                 ..loss(LossKind::Refusal)
@@ -205,14 +213,15 @@ impl Routed<'_> {
                 ..loss(LossKind::Policy)
             });
         }
+        if self.reveals_members_of_steps(open) && counts_own() {
+            return Some(loss(LossKind::Members));
+        }
         let certificate = view.lost_mtls(self.host, open.view, open.host)?;
-        let counts = view
-            .rules
-            .is_none_or(|rules| rules.stops_mtls(matched, &certificate));
-        counts.then(|| Unprotected {
-            certificate: Some(certificate),
-            ..loss(LossKind::Mtls)
-        })
+        view.counts_mtls(matched, &certificate)
+            .then(|| Unprotected {
+                certificate: Some(certificate),
+                ..loss(LossKind::Mtls)
+            })
     }
 
     /// Returns the policies that remove members in a step of this route's composition, and that
@@ -224,23 +233,10 @@ impl Routed<'_> {
 
         let mut lost = BTreeSet::new();
         for (name, step) in composition.flat_map(|compose| &compose.steps) {
-            let kept = if let Some(other) = &route.spec().compose {
-                let is_like =
-                    |other: &&Step| other.upstream == step.upstream && other.path == step.path;
-                let same_name = other
-                    .steps
-                    .get(name)
-                    .filter(|_| matched.route.name == route.name);
-                let successor = same_name.or_else(|| other.steps.values().find(is_like));
-                successor.map(|successor| &successor.policies)
-            } else {
-                let has_same_page = (matched.route.name == route.name
-                    || matched.pattern().matches(&step.path))
-                    && route.upstreams().any(|upstream| *upstream == step.upstream);
-                has_same_page.then(|| &route.spec().policies)
+            let Some(successor) = Successor::find(matched, name, step, route) else {
+                continue;
             };
-            let Some(kept) = kept else { continue };
-
+            let kept = successor.policies();
             lost.extend(step.policies.iter().filter(|policy| {
                 view.removes_members(policy)
                     && view.counts_policy(matched, &route.name, policy)
@@ -250,6 +246,17 @@ impl Routed<'_> {
             }));
         }
         lost.into_iter().cloned().collect()
+    }
+
+    /// True if `open` returns members that this route's composition leaves out.
+    fn reveals_members_of_steps(self, open: Routed<'_>) -> bool {
+        let Some(compose) = &self.matched.route.spec().compose else {
+            return false;
+        };
+        compose.steps.iter().any(|(name, step)| {
+            Successor::find(self.matched, name, step, open.matched.route)
+                .is_some_and(|successor| successor.reveals_members(compose, name, step))
+        })
     }
 
     /// True if the request gets this policy of `view`, or one that replaces it.

@@ -61,7 +61,7 @@ fn members(view: &View<'_>, name: &Name) -> Vec<Name> {
 }
 
 /// Another policy must be equal, apart from stricter lists. An edit of the same policy is what its
-/// author means, as long as the policy keeps its lists, still needs a credential, and its type sees
+/// author means, as long as the policy keeps its lists and checks, still needs a credential, and its type sees
 /// no weakening.
 fn is_as_strict(
     new_view: &View<'_>,
@@ -97,9 +97,18 @@ fn is_as_strict(
         match (new_list, old_list) {
             (Some((AccessList::Allow, new)), Some((_, old))) => is_edit || includes(old, new),
             (Some((AccessList::Deny, new)), Some((_, old))) => is_edit || includes(new, old),
+            (Some((AccessList::Check, new)), old) => {
+                is_edit || old.is_some_and(|(_, old)| old == new)
+            }
             (Some(_), None) => true,
             (None, Some(_)) => false,
-            (None, None) => is_edit || new.body.get(field) == old.body.get(field),
+            (None, None) => {
+                let [new, old] = [new, old].map(|spec| {
+                    let value = spec.body.get(field);
+                    value.filter(|value| !schema.is_default(field, value))
+                });
+                is_edit || new == old
+            }
         }
     });
     let becomes_optional =
@@ -125,13 +134,9 @@ fn requires_caller(view: &View<'_>, name: &Name) -> bool {
 fn includes(outer: &Value, inner: &Value) -> bool {
     let network = |entry: &Value| entry.as_str()?.parse::<Cidr>().ok();
     match (outer, inner) {
-        (Value::Object(outer), Value::Object(inner)) => {
-            outer.keys().eq(inner.keys())
-                && outer
-                    .values()
-                    .zip(inner.values())
-                    .all(|(outer, inner)| includes(outer, inner))
-        }
+        (Value::Object(outer), Value::Object(inner)) => inner
+            .iter()
+            .all(|(key, inner)| outer.get(key).is_some_and(|outer| includes(outer, inner))),
         (Value::Array(outer), Value::Array(inner)) => {
             let networks: Vec<Cidr> = outer.iter().filter_map(network).collect();
             inner.iter().all(|entry| match network(entry) {

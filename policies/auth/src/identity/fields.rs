@@ -18,11 +18,11 @@ use super::Identity;
 pub(crate) struct SharedFields {
     /// An expression for the name or an alias of the consumer, such as `claims.client_id`. Without
     /// such a consumer, the client gets 403. The default is none.
-    #[schemars(extend("x-text" = "expression"))]
+    #[schemars(extend("x-text" = "expression", "x-access" = "check"))]
     consumer: Option<String>,
     /// An expression for names or aliases of groups, such as `claims.groups`: a list or one text.
     /// Groups that the config lacks are ignored.
-    #[schemars(extend("x-text" = "expression"))]
+    #[schemars(extend("x-text" = "expression", "x-access" = "check"))]
     groups: Option<String>,
     /// Headers for targets. The values may have expressions in braces, such as
     /// `{x-auth-user: "{claims.email}"}`. A header is left out if its claim is missing.

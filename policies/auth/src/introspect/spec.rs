@@ -31,7 +31,7 @@ pub(crate) struct Spec {
     internal_url: Option<String>,
     /// The accepted values of `aud`. Without them, the provider alone decides for whom a token is.
     #[serde(default)]
-    #[schemars(extend("x-text" = "plain", "x-not-empty" = true))]
+    #[schemars(extend("x-text" = "plain", "x-not-empty" = true, "x-access" = "check"))]
     audience: Vec<String>,
     /// Where clients send the token: `bearer` for `Authorization: Bearer`, `{header: NAME}`,
     /// `{cookie: NAME}`, `{query: NAME}`, `{subprotocol: …}`, or a list of them. The default is

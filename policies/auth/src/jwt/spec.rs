@@ -47,7 +47,7 @@ pub(crate) struct Spec {
     /// if the issuer serves no other API: every service that gets such a token can use it here. A
     /// token with another `aud` is still refused.
     #[serde(default = "require_audience_default")]
-    require_audience: bool,
+    pub(super) require_audience: bool,
     /// Where clients send the token: `bearer` for `Authorization: Bearer`, `{header: NAME}`,
     /// `{cookie: NAME}`, `{query: NAME}`, `{subprotocol: …}`, or a list of them. The default is
     /// `bearer`.

@@ -54,20 +54,23 @@ impl<'c> Hosts<'c> {
         Self { by_host }
     }
 
+    /// Returns the key of `by_host` that a handshake for this host uses.
+    pub(crate) fn pattern_for(&self, host: &str) -> Option<&str> {
+        let wildcard = || {
+            let (_, parent) = host.split_once('.')?;
+            self.by_host.get_key_value(&format!("*.{parent}"))
+        };
+        let exact = self.by_host.get_key_value(host);
+        let (pattern, _) = exact
+            .or_else(wildcard)
+            .or_else(|| self.by_host.get_key_value(DEFAULT_HOST))?;
+        Some(pattern)
+    }
+
     /// Returns the certificates among which a handshake for this host chooses.
     pub(super) fn candidates(&self, host: &str) -> &[Rc<HostCertificate<'c>>] {
-        if let Some(exact) = self.by_host.get(host) {
-            return exact;
-        }
-        if let Some((_, parent)) = host.split_once('.')
-            && let Some(wildcard) = self.by_host.get(&format!("*.{parent}"))
-        {
-            return wildcard;
-        }
-        self.by_host
-            .get(DEFAULT_HOST)
-            .map(Vec::as_slice)
-            .unwrap_or_default()
+        self.pattern_for(host)
+            .map_or(&[], |pattern| &self.by_host[pattern])
     }
 
     /// Returns a certificate of this host that requires a client certificate.

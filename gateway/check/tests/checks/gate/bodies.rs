@@ -11,6 +11,9 @@ fn a_route_loses_a_transform_only_if_that_removes_members() {
             json!({"body": "body.merge({'u': body.u.omit('ssn')})"}),
             "r",
         ),
+        (json!({"body": "body.merge({'u': body.u.pick('id')})"}), "r"),
+        (json!({"edit": {"set": {"ssn": "'***'"}}}), "r"),
+        (json!({"edit": {"set": {"source": "'app-1'"}}}), ""),
         (json!({"edit": {"rename": {"a": "b"}}}), ""),
     ] {
         let transform = policy("p", json!({"type": "transform", "response": response}));
@@ -57,4 +60,66 @@ fn a_step_of_a_composition_loses_a_transform_that_removes_members() {
     let spec = json!({"match": [{"path": {"exact": "/me"}}], "compose": {"steps": steps}});
     let before = before.with_ops(&[put(Kind::Route, "page", &spec)]);
     assert_eq!(flag(&before, &deletion), "page");
+}
+
+/// Returns a composition for `/me` with the step `user`, these further fields of that step, and
+/// this `respond.body`.
+fn composed(mut step: Value, body: Option<&str>) -> Op {
+    step["upstream"] = json!("u");
+    step["path"] = json!("/me");
+    let mut compose = json!({"steps": {"user": step}});
+    if let Some(body) = body {
+        compose["respond"] = json!({"body": body});
+    }
+    let matches = json!([{"path": {"exact": "/me"}}]);
+    put(
+        Kind::Route,
+        "page",
+        &json!({"match": matches, "compose": compose}),
+    )
+}
+
+#[test]
+fn a_composition_must_not_begin_to_return_all_members_of_a_step() {
+    let picking = |members: &[&str], body| composed(json!({"pick": members}), body);
+    let whole = |body| composed(json!({}), body);
+    for (old, new, expected) in [
+        (picking(&["id"], None), whole(None), "page"),
+        (picking(&["id"], Some("user")), whole(Some("user")), "page"),
+        (
+            picking(&["id"], None),
+            whole(Some("user.omit('a')")),
+            "page",
+        ),
+        (picking(&["id"], None), route("page", "/me", &[]), "page"),
+        (picking(&["id"], None), delete(Kind::Route, "page"), "page"),
+        (whole(Some("{'id': user.id}")), whole(None), "page"),
+        (picking(&["id"], None), picking(&["id", "name"], None), ""),
+        (picking(&["id"], None), whole(Some("user.pick('id')")), ""),
+        (whole(Some("{'id': user.id}")), picking(&["id"], None), ""),
+        (whole(Some("{'id': user.id}")), whole(Some("user")), ""),
+        (whole(Some("{'person': user}")), whole(None), ""),
+        (whole(None), route("page", "/me", &[]), ""),
+    ] {
+        let before = config(&[delete(Kind::Route, "admin"), old.clone()]);
+        let ops = std::slice::from_ref(&new);
+        assert_eq!(flag(&before, ops), expected, "{old:?} {new:?}");
+    }
+}
+
+#[test]
+fn a_list_that_another_step_extends_keeps_its_pick() {
+    let page = |orders: Value| {
+        let each = json!({"in": "orders", "add": "product"});
+        let steps = json!({"orders": orders, "detailed": {"upstream": "v", "each": each}});
+        let compose = json!({"steps": steps, "respond": {"body": "detailed"}});
+        let matches = json!([{"path": {"exact": "/page"}}]);
+        put(
+            Kind::Route,
+            "page",
+            &json!({"match": matches, "compose": compose}),
+        )
+    };
+    let before = config(&[page(json!({"upstream": "u", "pick": ["id"]}))]);
+    assert_eq!(flag(&before, &[page(json!({"upstream": "u"}))]), "page");
 }

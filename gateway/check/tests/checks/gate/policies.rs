@@ -145,6 +145,7 @@ fn a_further_entry_is_a_loss_if_it_shares_refused_requests_with_everybody() {
     let allowlist = config(&[site(&[&office, &refusal])]);
     for (added, expected) in [
         (&forward("request.address == '10.0.0.2'"), ""),
+        (&forward("request.address != '10.0.0.2'"), "site"),
         (&reads, "site"),
         (&rest, "site"),
     ] {
@@ -182,4 +183,112 @@ fn a_token_issuer_that_serves_everybody_is_a_loss() {
         flag(&before, &[issuer(Some(json!({"groups": ["a", "b"]})))]),
         ""
     );
+}
+
+/// Returns the flag for the edit of a policy that the route `r` has.
+fn flag_for_edit(old: &Value, new: &Value) -> String {
+    let secret = json!({"value": "ann:a password"});
+    let processor = json!({"targets": [{"address": "10.0.0.3:80"}], "protocol": "http2"});
+    let before = config(&[
+        put(Kind::Secret, "s", &secret),
+        put(Kind::Upstream, "processor", &processor),
+        policy("p", old.clone()),
+        route("r", "/r", &["p"]),
+    ]);
+    flag(&before, &[policy("p", new.clone())])
+}
+
+#[test]
+fn an_edit_that_ends_a_check_is_a_loss_and_one_that_adds_it_is_not() {
+    let issuer = "https://idp.example";
+    let client = json!({"id": "a", "secret": "s"});
+    let jwt = json!({"type": "jwt", "issuer": issuer, "audience": ["a"]});
+    let introspect = json!({"type": "introspect", "issuer": issuer, "client": client});
+    let login = json!({"type": "login", "issuer": issuer, "client": client});
+    let certificate = json!({"type": "client-certificate"});
+    let processor = json!({"type": "ext-proc", "upstream": "processor"});
+    let consumer = json!({"consumer": "claims.sub"});
+    let names = |pattern: &str| json!({"allow": {"names": [pattern]}});
+    let none = json!({});
+    for (base, strict, lax) in [
+        (
+            &json!({"type": "basic"}),
+            &json!({"users": {"secret": "s"}}),
+            &none,
+        ),
+        (&jwt, &consumer, &none),
+        (&jwt, &json!({"groups": "claims.groups"}), &none),
+        (&jwt, &none, &json!({"require_audience": false})),
+        (&introspect, &consumer, &none),
+        (&introspect, &json!({"audience": ["a"]}), &none),
+        (&login, &consumer, &none),
+        (&certificate, &json!({"consumer": "common-name"}), &none),
+        (&certificate, &names("uri:spiffe://a/*"), &names("uri:*")),
+        (
+            &certificate,
+            &names("uri:urn:a:*"),
+            &names("uri:spiffe://*"),
+        ),
+        (&processor, &none, &json!({"request": "none"})),
+        (&processor, &json!({"response": "streamed"}), &none),
+        (&processor, &none, &json!({"on_failure": "open"})),
+    ] {
+        let [strict, lax] = [strict, lax].map(|fields| {
+            let mut spec = base.as_object().unwrap().clone();
+            spec.extend(fields.as_object().unwrap().clone());
+            Value::Object(spec)
+        });
+        assert_eq!(flag_for_edit(&strict, &lax), "r", "{strict} to {lax}");
+        assert_eq!(flag_for_edit(&lax, &strict), "", "{lax} to {strict}");
+    }
+}
+
+#[test]
+fn a_policy_under_another_name_may_be_stricter_or_spell_out_its_defaults() {
+    let keys = |allow: Value| json!({"type": "api-key", "allow": allow});
+    let wide = keys(json!({"groups": ["a"], "consumers": ["b"]}));
+    let narrow = keys(json!({"groups": ["a"]}));
+    let plain = json!({"type": "api-key"});
+    for (old, new, expected) in [
+        (&wide, &narrow, ""),
+        (&narrow, &wide, "r"),
+        (&plain, &json!({"type": "api-key", "hide": true}), ""),
+        (&plain, &json!({"type": "api-key", "hide": false}), "r"),
+    ] {
+        let before = config(&[
+            policy("old", old.clone()),
+            policy("new", new.clone()),
+            route("r", "/r", &["old"]),
+        ]);
+        let ops = [route("r", "/r", &["new"])];
+        assert_eq!(flag(&before, &ops), expected, "{old} to {new}");
+    }
+}
+
+#[test]
+fn leaving_a_denied_group_is_a_loss_and_moving_to_another_group_is_not() {
+    let group = |name: &str, aliases: &[&str]| put(Kind::Group, name, &json!({"aliases": aliases}));
+    let acme = |spec: Value| put(Kind::Consumer, "acme", &spec);
+    let rules = json!({"type": "authorize", "deny": [{"groups": ["suspended"]}], "allow": [{"groups": ["free"]}]});
+    let unused = config(&[
+        group("suspended", &["idp-1"]),
+        group("free", &["idp-2"]),
+        group("paid", &[]),
+        acme(json!({"groups": ["free", "suspended"]})),
+        policy("rules", rules),
+    ]);
+    let before = unused.with_ops(&[route("admin", "/admin", &["keys", "rules"])]);
+    for (op, expected) in [
+        (acme(json!({"groups": ["free"]})), "rules"),
+        (group("suspended", &[]), "rules"),
+        (acme(json!({"groups": ["suspended"]})), ""),
+        (acme(json!({"groups": ["paid"]})), ""),
+        (acme(json!({"disabled": true})), ""),
+        (group("suspended", &["idp-1", "idp-3"]), ""),
+        (group("free", &[]), ""),
+    ] {
+        let ops = std::slice::from_ref(&op);
+        assert_eq!(flag(&before, ops), expected, "{op:?}");
+        assert_eq!(flag(&unused, ops), "", "{op:?}");
+    }
 }

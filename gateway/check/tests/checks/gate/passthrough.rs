@@ -1,0 +1,77 @@
+//! TCP routes that take the TLS connections of protected hosts.
+
+use super::*;
+
+fn certificate(host: &str, has_mtls: bool) -> Op {
+    let made = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
+    let mut spec = json!({"chain": made.cert.pem(), "key": made.signing_key.serialize_pem()});
+    if has_mtls {
+        spec["client"] = json!({"ca": made.cert.pem()});
+    }
+    put(Kind::Certificate, "tls", &spec)
+}
+
+fn tcp_route(hosts: &[&str]) -> Op {
+    put(
+        Kind::TcpRoute,
+        "raw",
+        &json!({"hosts": hosts, "upstream": "v"}),
+    )
+}
+
+fn api(policies: &[&str]) -> Op {
+    route_with(
+        "api",
+        json!({"hosts": ["api.example"], "policies": policies}),
+    )
+}
+
+#[test]
+fn a_tcp_route_must_not_take_a_protected_host() {
+    let exact = certificate("api.example", false);
+    let wildcard = certificate("*.example", false);
+    for (tls, policies, hosts, expected) in [
+        (&exact, &["keys"][..], &["api.example"][..], "api"),
+        (&wildcard, &["keys"], &["*.example"], "api"),
+        (
+            &certificate("api.example", true),
+            &[],
+            &["api.example"],
+            "api",
+        ),
+        (&exact, &["limit"], &["api.example"], ""),
+        (&exact, &["keys"], &["*.example"], ""),
+        (&exact, &["keys"], &[], ""),
+        (&wildcard, &["keys"], &["db.example"], ""),
+    ] {
+        let before = config(&[delete(Kind::Route, "admin"), tls.clone(), api(policies)]);
+        let actual = flag(&before, &[tcp_route(hosts)]);
+        assert_eq!(actual, expected, "{policies:?} {hosts:?}");
+    }
+}
+
+#[test]
+fn a_route_for_all_hosts_keeps_only_the_hosts_that_a_certificate_names() {
+    for (host, expected) in [("db.example", "admin"), ("*.example", ""), ("a.test", "")] {
+        let before = config(&[certificate(host, false)]);
+        assert_eq!(flag(&before, &[tcp_route(&["db.example"])]), expected);
+    }
+}
+
+#[test]
+fn a_deleted_certificate_must_not_leave_a_protected_host_to_a_tcp_route() {
+    let deletion = [delete(Kind::Certificate, "tls")];
+    for (hosts, expected) in [
+        (&["*.example"][..], "api"),
+        (&[], "api"),
+        (&["db.example"], ""),
+    ] {
+        let before = config(&[
+            delete(Kind::Route, "admin"),
+            certificate("api.example", false),
+            api(&["keys"]),
+            tcp_route(hosts),
+        ]);
+        assert_eq!(flag(&before, &deletion), expected, "{hosts:?}");
+    }
+}
