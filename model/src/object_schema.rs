@@ -31,7 +31,7 @@ pub enum AccessList {
     Allow,
     /// The requests that match an entry are refused. A new entry never lets another request pass.
     Deny,
-    /// The field adds a check, such as that the caller is a consumer. Without it, other clients pass.
+    /// The field is no list, but adds a check. Without it, other clients pass.
     Check,
 }
 

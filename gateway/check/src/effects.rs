@@ -157,7 +157,7 @@ impl<'s> Report<'s> {
             .unprotected
             .entry(key)
             .or_insert_with(|| (loss.clone(), Tally::default()));
-        if merged.cause == loss.cause {
+        if merged.cause == loss.cause && merged.advice == loss.advice {
             merged.policies.extend(loss.policies);
             merged.policies.sort();
             merged.policies.dedup();

@@ -7,6 +7,7 @@ mod compositions;
 mod conditional_refusals;
 pub(crate) mod gate_rules;
 pub(crate) mod losses;
+mod moved_members;
 mod moves;
 mod new_hosts;
 pub(crate) mod operations;
@@ -38,7 +39,7 @@ pub(crate) struct Comparison {
 pub(crate) fn compare<'p>(old: &'p View<'p>, new: &'p View<'p>, ops: &'p [Op]) -> Comparison {
     let moves = Moves::new(old, new);
     let mut selection = new.select(ops);
-    let mut others = BTreeSet::from_iter(moves.heirs());
+    let mut others = moves.heirs();
     if new.mtls.is_some() && ops.iter().any(|op| op.kind() == Kind::Certificate) {
         others.extend(new.compiled.config.routes.keys());
     }

@@ -81,7 +81,7 @@ pub(crate) struct Search<'c> {
 /// What all requests of a search must meet, besides the paths and hosts of its two host matches.
 struct Constraints<'p> {
     conditions: Conditions<'p>,
-    /// A pattern that the path must match in any spelling.
+    /// A pattern that the path must match in any spelling, or with a suffix.
     paths: Option<&'p PathPattern>,
 }
 
@@ -236,7 +236,9 @@ impl<'c> Search<'c> {
                 || !rival.has_all_paths()
                 || !rival.spec.headers.is_empty()
                 || !rival.spec.query.is_empty();
-            if !narrows_search || !rival.may_overlap(loose) || !rival.path().may_overlap(disputed) {
+            // A route for `/a` also decides about `/a.css`.
+            let is_near = rival.may_overlap(loose) || loose.path().contains('.');
+            if !narrows_search || !is_near || !rival.path().may_overlap(disputed) {
                 continue;
             }
             let constraints = Constraints {
@@ -516,7 +518,7 @@ impl<'c> Search<'c> {
             below(area.prefix)?,
         ];
         if let Some(pattern) = area.constraints.paths {
-            included.push(self.path_set(pattern, Spelling::Any)?);
+            included.push(self.path_set(pattern, Spelling::WithSuffix)?);
         }
         let mut excluded = avoided.to_vec();
         let (own, own_spelling) = area.prefix;

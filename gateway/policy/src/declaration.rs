@@ -11,6 +11,16 @@ use model::Name;
 use self::source::CredentialSource;
 use crate::caller::CallerFact;
 
+/// Members of a body, each by the names that lead to it. A policy undoes the removal of a member if
+/// it moves that member first.
+#[derive(Debug, Clone, Default)]
+pub struct BodyMembers {
+    /// The members that the policy removes or masks at this position.
+    pub hidden: Vec<Vec<String>>,
+    /// The members that the policy may copy to another position. An empty path is the whole body.
+    pub moved: Vec<Vec<String>>,
+}
+
 /// What a policy reads, adds and removes. Other policies and the proxy derive their behavior from
 /// this, so that none of them must know the policy's type.
 ///
@@ -98,6 +108,10 @@ pub struct Declaration {
     /// True if the policy keeps members of a body from the client or the target. That makes it a
     /// protection, which ends only with `--unprotect`.
     pub removes_members: bool,
+    /// The members of request bodies that the policy hides or moves.
+    pub request_members: BodyMembers,
+    /// The members of response bodies that the policy hides or moves.
+    pub response_members: BodyMembers,
     /// True if the headers or the status that the policy writes can depend on the response body.
     pub reveals_response_body: bool,
     /// True if the policy can change the status of the target's response.

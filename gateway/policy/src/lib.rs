@@ -131,7 +131,7 @@ pub use self::{
         start_context::{InstalledPolicies, StartContext},
     },
     credentials::{authenticator, credential_source},
-    declaration::{Declaration, FieldNames, StoredCounts},
+    declaration::{BodyMembers, Declaration, FieldNames, StoredCounts},
     identity::{caller, directory},
     policy::{Operations, Policy},
     request::{

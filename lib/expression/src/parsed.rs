@@ -34,8 +34,8 @@ impl<'t> ParsedExpression<'t> {
     }
 
     /// True if the condition can only be true together with an operand of `&&`, `||`, `!` and `?:`
-    /// whose source `accepts` approves. The operand must select particular values, as `a == 1` does,
-    /// and `a != 1` does not.
+    /// whose source `accepts` approves. The operand must select particular values, as `a == 1`
+    /// does. `a != 1` and `a.startsWith('')` don't.
     pub fn requires(&self, accepts: &dyn Fn(&str) -> bool) -> bool {
         requires(&self.tree, true, self.text, accepts)
     }
@@ -79,15 +79,31 @@ fn split_boolean([left, right]: &[Tree; 2]) -> Option<(&Tree, bool)> {
 /// False if a test has this result for all values but some.
 fn selects_values(test: &Tree, result: bool, text: &str) -> bool {
     match &test.form {
+        // An empty text is often a value that was left out by accident.
+        _ if children(test).into_iter().any(is_empty_text) => false,
         Form::Compare(Relation::NotEqual, _) => !result,
         Form::Call {
             name, arguments, ..
         } => match (name.as_str(), arguments.last()) {
-            ("all" | "has" | "hasValue", _) => false,
+            // Everybody has `caller.subject`, but not `caller.claims.admin`.
+            ("has", Some(member)) => result && depth(member) > 2,
+            ("all" | "hasValue", _) => false,
             ("exists", Some(condition)) => result && requires(condition, true, text, &|_| true),
             _ => result,
         },
         _ => result,
+    }
+}
+
+fn is_empty_text(tree: &Tree) -> bool {
+    matches!(&tree.form, Form::Literal(value) if value.as_text().is_some_and(|text| text.is_empty()))
+}
+
+/// Returns the number of names in `a.b.c`.
+fn depth(tree: &Tree) -> usize {
+    match &tree.form {
+        Form::Member { parent, .. } | Form::Index { parent, .. } => depth(parent) + 1,
+        _ => 1,
     }
 }
 

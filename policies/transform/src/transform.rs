@@ -17,8 +17,8 @@ use expression::COST_ON_HELPER;
 use http::{HeaderValue, Method, StatusCode, header};
 use model::{Code, Name, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Content, DIAGNOSTIC, Declaration, Error, Exchange, Policy,
-    PolicyType, Reason, Refusal, Review, Stage, StartContext, Upload, Verdict, Violations,
+    BodyMembers, BuildContext, BuildResult, Content, DIAGNOSTIC, Declaration, Error, Exchange,
+    Policy, PolicyType, Reason, Refusal, Review, Stage, StartContext, Upload, Verdict, Violations,
     facts::{self, MessageFacts, RequestCopy},
     helper,
     message::new_body::{ChangeVersion, correct_request},
@@ -48,6 +48,7 @@ pub(crate) struct Transform {
     soap: Option<Arc<SoapRequest>>,
     is_shadow: bool,
     removes_members: bool,
+    members: [BodyMembers; 2],
     stats: Arc<PolicyStats>,
 }
 
@@ -132,7 +133,9 @@ pub(super) fn compile(
         violations.add("", "needs request, response or both".to_owned());
     }
 
-    let removes_members = !spec.removals().is_empty();
+    let removals = spec.removals();
+    let removes_members = !removals.is_empty();
+    let members = removals.declare();
     let secrets = context
         .config
         .map(|config| config.secrets.clone())
@@ -168,6 +171,7 @@ pub(super) fn compile(
         soap: soap.map(Arc::new),
         is_shadow: context.is_shadow,
         removes_members,
+        members,
         stats: context.stats.clone(),
     }))
 }
@@ -224,6 +228,7 @@ impl Policy for Transform {
 
     fn declare(&self) -> Declaration {
         let mappings = self.request.iter().chain(&self.response);
+        let [request_members, response_members] = self.members.clone();
         let mut declaration = Declaration {
             variables: mappings
                 .clone()
@@ -234,6 +239,8 @@ impl Policy for Transform {
                 .max()
                 .unwrap_or_default(),
             removes_members: self.removes_members,
+            request_members,
+            response_members,
             ..Declaration::complete()
         };
         if let Some(request) = &self.request {

@@ -46,26 +46,27 @@ impl<'r> Successor<'r> {
         }
     }
 
-    /// True if the client may get all members of a step of `old`, because `pick` or `respond.body`
-    /// is gone. A new expression says what its author wants to return, so it is not compared.
+    /// True if the client may get all members of a step of `old`, which has left out some.
     pub(super) fn reveals_members(self, old: &Compose, name: &str, step: &Step) -> bool {
         let was_picked = !step.pick.is_empty();
-        let was_selected = || {
-            response_body(old).is_some_and(|body| {
-                !body
-                    .member_uses(name)
-                    .iter()
-                    .any(MemberUse::copies_everything)
-            })
-        };
+        let old_body = response_body(old);
+        let old_uses = old_body.as_ref().map(|body| body.member_uses(name));
+        let was_selected = old_uses.as_deref().is_some_and(|uses| !copies_all(uses));
         match self {
             Self::Step(_, _, new) if !new.pick.is_empty() => false,
             Self::Step(new, name, _) if let Some(body) = response_body(new) => {
-                was_picked && may_return_whole(new, &body, name)
+                // Naming a step that was not returned at all is like naming one more member.
+                let was_partial = was_selected && old_uses.is_some_and(|uses| !uses.is_empty());
+                (was_picked && may_return_whole(new, &body, name))
+                    || (was_partial && copies_all(&body.member_uses(name)))
             }
-            _ => was_picked || was_selected(),
+            _ => was_picked || was_selected,
         }
     }
+}
+
+fn copies_all(uses: &[MemberUse<'_>]) -> bool {
+    uses.iter().any(MemberUse::copies_everything)
 }
 
 fn response_body(compose: &Compose) -> Option<ParsedExpression<'_>> {

@@ -16,8 +16,8 @@ use model::{
 use policy::Stage;
 
 use super::{
-    bypasses, compositions::Successor, conditional_refusals, gate_rules::GateRules, operations,
-    outranked, replacements, wider_routes,
+    bypasses, compositions::Successor, conditional_refusals, gate_rules::GateRules,
+    moved_members::Chain, operations, outranked, replacements, wider_routes,
 };
 use crate::{
     affected::Affected,
@@ -168,7 +168,7 @@ impl<'p> View<'p> {
     }
 }
 
-impl Routed<'_> {
+impl<'v> Routed<'v> {
     /// Returns what a client avoids of this request's protections if it is served as `open`.
     pub(crate) fn loss(self, open: Routed<'_>) -> Option<Unprotected> {
         let Self { view, matched, .. } = self;
@@ -193,7 +193,7 @@ impl Routed<'_> {
             };
             if (protection.is_certain || view.removes_members(policy))
                 && view.counts_policy(matched, &route.name, policy)
-                && !open.has_policy(view, policy)
+                && (!open.has_policy(view, policy) || self.is_undone_in(open, policy))
             {
                 policies.push(policy.clone());
             }
@@ -236,16 +236,40 @@ impl Routed<'_> {
             let Some(successor) = Successor::find(matched, name, step, route) else {
                 continue;
             };
-            let kept = successor.policies();
+            let old_names = view.affected.kinds.sort(step.policies.iter().collect());
+            let new_names = open
+                .view
+                .affected
+                .kinds
+                .sort(successor.policies().iter().collect());
+            let [old, new] =
+                [(view, &old_names), (open.view, &new_names)].map(|(view, names)| Chain {
+                    view,
+                    policies: names.iter().collect(),
+                    is_composed: false,
+                });
             lost.extend(step.policies.iter().filter(|policy| {
+                let mut kept = new_names.iter();
                 view.removes_members(policy)
                     && view.counts_policy(matched, &route.name, policy)
-                    && !kept
-                        .iter()
-                        .any(|own| replacements::replaces(open.view, own, view, policy))
+                    && (!kept.any(|own| replacements::replaces(open.view, own, view, policy))
+                        || old.is_undone_in(&new, policy))
             }));
         }
         lost.into_iter().cloned().collect()
+    }
+
+    /// True if the policy hides members of this request, and `open` moves them past it.
+    fn is_undone_in(self, open: Routed<'_>, policy: &Name) -> bool {
+        self.view.removes_members(policy) && self.chain().is_undone_in(&open.chain(), policy)
+    }
+
+    fn chain(self) -> Chain<'v> {
+        Chain {
+            view: self.view,
+            policies: self.matched.policies().collect(),
+            is_composed: self.matched.route.spec().compose.is_some(),
+        }
     }
 
     /// True if `open` returns members that this route's composition leaves out.

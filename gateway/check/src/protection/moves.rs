@@ -14,6 +14,7 @@ use super::{
     bypasses,
     losses::{self, PAIRS_MAX, View},
     new_hosts,
+    replacements::replaces,
 };
 use crate::search::{
     Attempt, Search, host_match::HostMatch, overlaps::HostMatchIndex, path_search::Spelling,
@@ -67,7 +68,16 @@ impl<'p> Moves<'p> {
             .map(|diff| diff.name())
             .collect();
         touched.extend(old.affected.routes.iter().map(|(name, _)| *name));
-        if !moves.opened_hosts.is_empty() || !before.teams.ptr_eq(&after.teams) {
+        // The route of a team can run a required policy for another spelling than it matches.
+        let weakens_requirement = || {
+            let requirements = before.requirements.values();
+            let mut policies = requirements.flat_map(|entry| &entry.spec.policies);
+            !before.teams.is_empty() && policies.any(|name| !replaces(new, name, old, name))
+        };
+        if !moves.opened_hosts.is_empty()
+            || !before.teams.ptr_eq(&after.teams)
+            || weakens_requirement()
+        {
             touched.extend(before.routes.keys());
         }
         for name in touched {
@@ -107,10 +117,32 @@ impl<'p> Moves<'p> {
     }
 
     /// Returns the routes that may get requests of other routes, although they need not change.
-    pub(crate) fn heirs(&self) -> impl Iterator<Item = &'p Name> {
-        self.heirs
-            .host_matches()
+    pub(crate) fn heirs(&self) -> BTreeSet<&'p Name> {
+        let compiled = self.new.compiled;
+        // A spelling that two routes have claimed is refused. Either route can lose its claim, by
+        // another target or by a new route.
+        let mut claimants = Vec::new();
+        for [from, to] in &self.kept {
+            if from.route.may_protect()
+                && tells_spellings_apart(from.path())
+                && !from.route.upstreams().eq(to.route.upstreams())
+            {
+                claimants.push(to.clone());
+            }
+        }
+        let near_claimants = HostMatchIndex::near(compiled, &claimants, |_| true);
+        let near_added = HostMatchIndex::near(compiled, &self.added, |route| {
+            route
+                .matches
+                .iter()
+                .any(|matcher| matcher.path.has_capitals())
+        });
+
+        let indexes = [&self.heirs, &near_claimants, &near_added].into_iter();
+        let host_matches = indexes.flat_map(HostMatchIndex::host_matches);
+        host_matches
             .map(|host_match| &host_match.route.name)
+            .collect()
     }
 
     /// Returns the routes that may answer the requests of a changed host match by themselves, as a
@@ -252,7 +284,12 @@ impl<'p> Moves<'p> {
 
         nearby.retain(|[from, to], _| !pairs.contains(&[from, to]));
         losses.extend(nearby.into_values());
-        losses.extend(new_hosts::find([self.old, self.new], &self.added, &search));
+        losses.extend(new_hosts::find(
+            [self.old, self.new],
+            &self.added,
+            &self.gone,
+            &search,
+        ));
         losses.extend(search.unfinished().iter().map(losses::unfinished));
         losses
     }

@@ -3,6 +3,8 @@
 //!
 //! Only the change is reported, because a host may lack a protection on purpose.
 
+use std::collections::BTreeMap;
+
 use gateway_core::message::matcher::Head;
 use gateway_routes::CompiledConfig;
 use model::{
@@ -21,15 +23,37 @@ use crate::search::{
 pub(crate) fn find<'p>(
     [old, new]: [&View<'p>; 2],
     added: &[HostMatch<'p>],
+    gone: &[HostMatch<'p>],
     search: &Search<'_>,
 ) -> Vec<Unprotected> {
+    // A route is renamed if a deleted route had one of its matches, on one of its hosts.
+    let mut deleted = BTreeMap::<_, Vec<_>>::new();
+    for former in gone
+        .iter()
+        .filter(|former| !new.compiled.routes.contains_key(&former.route.name))
+    {
+        deleted
+            .entry((former.host, former.path().text()))
+            .or_default()
+            .push(former);
+    }
+    let predecessor = |alias: &HostMatch<'p>| {
+        let keys = alias.route.hosts().map(|host| (host, alias.path().text()));
+        let mut candidates = keys.filter_map(|key| deleted.get(&key)).flatten();
+        let former = candidates.find(|former| {
+            former.spec == alias.spec && former.route.upstreams().eq(alias.route.upstreams())
+        })?;
+        Some(former.route)
+    };
+
     let mut originals = Vec::new();
     let mut aliases = Vec::new();
     for alias in added
         .iter()
         .filter(|host_match| host_match.route.reaches_target())
     {
-        let Some(route) = old.compiled.routes.get(&alias.route.name) else {
+        let same_name = old.compiled.routes.get(&alias.route.name);
+        let Some(route) = same_name.or_else(|| predecessor(alias)) else {
             continue;
         };
         let Some(host) = alias.common_hosts(alias).into_iter().find(|host| {

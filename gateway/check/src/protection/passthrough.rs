@@ -1,7 +1,10 @@
 //! Finds the protected hosts whose TLS connections a TCP route takes. It passes them to a target
 //! without policies and mTLS. Routes from Kubernetes can't take such a host, so they are left out.
 
-use std::collections::BTreeSet;
+use std::{
+    cell::OnceCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use gateway_core::message::matcher::Head;
 use gateway_routes::Matched;
@@ -24,59 +27,97 @@ use crate::{
 
 /// The TCP routes on the TLS listener, and the certificates with which they compete.
 struct TlsListener<'c> {
-    /// Each route with each of its hosts. The empty pattern stands for all hosts.
-    routes: Vec<(&'c Name, &'c str)>,
-    certificates: Hosts<'c>,
+    config: &'c Config,
+    /// The routes by their host patterns. `*` stands for all hosts.
+    routes: BTreeMap<&'c str, &'c Name>,
+    /// Reading them is slow, and few changes need them.
+    certificates: OnceCell<Hosts<'c>>,
 }
 
-/// Returns an example for each protected route that loses its TLS connections to a TCP route.
+/// Returns an example for each protected route whose TLS connections newly go to a TCP route.
 pub(super) fn find<'p>(old: &View<'p>, new: &View<'p>, ops: &[Op]) -> Vec<Unprotected> {
-    let is_relevant = |op: &Op| matches!(op.kind(), Kind::TcpRoute | Kind::Certificate);
-    if !ops.iter().any(is_relevant) || list_routes(&new.compiled.config).is_empty() {
+    let after = TlsListener::new(&new.compiled.config);
+    if after.routes.is_empty() {
         return Vec::new();
     }
-    let [before, after] = [old, new].map(|view| TlsListener::new(&view.compiled.config));
-
-    let routes = old.compiled.routes.values();
-    let mut hosts: BTreeSet<&str> = routes.flat_map(|route| route.hosts()).collect();
-    hosts.extend(before.certificates.by_host.keys().map(String::as_str));
-    hosts.extend(after.routes.iter().map(|(_, host)| *host));
-    hosts.retain(|host| !matches!(*host, "" | "*"));
-
+    let before = TlsListener::new(&old.compiled.config);
     let search = Search::new(&[&old.compiled.config], old.compiled.routes.len());
-    let mut losses: Vec<Unprotected> = Vec::new();
-    for pattern in hosts {
-        let host = &example_host(pattern);
-        let Some((to, taken)) = after.route(host).filter(|_| before.route(host).is_none()) else {
-            continue;
-        };
-        // A route for the remaining hosts is meant for the hosts without a certificate.
-        if taken.is_empty() && before.certificates.pattern_for(host).is_none() {
-            continue;
-        }
+    let mut losses = BTreeMap::new();
 
-        // A route for all hosts gives no reason to keep each name below a wildcard certificate.
-        let counts_all_routes =
-            before.certificates.by_host.contains_key(pattern) || old.requires_certificate(host);
-        let routes = old.compiled.routes.values();
-        let host_matches = routes.flat_map(|route| HostMatch::list(old.compiled, route));
-        for host_match in host_matches.filter(|own| counts_all_routes || !own.host.is_empty()) {
-            let from = &host_match.route.name;
-            if let Some(part) = host_match
-                .on_hosts(pattern)
-                .filter(|part| part.host == pattern)
-                && describe_loss(old, part.matched(), host, to).is_some()
-                && !losses.iter().any(|loss| loss.from == *from)
-                && losses.len() < losses::PAIRS_MAX
-            {
-                losses.extend(search.find(&part, Spelling::Exact, &part, |head| {
-                    part.if_winner(head, |guarded| attempt(old, guarded, head, to))
-                }));
+    // A route for the remaining hosts is meant for the hosts that never had a certificate.
+    let taker = |host: &str| {
+        let has_certificate = || before.certificates().pattern_for(host).is_some();
+        let (pattern, route) = after.route(host)?;
+        (pattern != "*" || has_certificate()).then_some(route)
+    };
+    let is_relevant = |op: &Op| matches!(op.kind(), Kind::TcpRoute | Kind::Certificate);
+    if ops.iter().any(is_relevant) {
+        let new_taker = |host: &str| taker(host).filter(|_| before.route(host).is_none());
+        let certified = before.certificates().by_host.keys().map(String::as_str);
+        let mut hosts: BTreeSet<&str> = certified.chain(after.routes.keys().copied()).collect();
+        hosts.retain(|host| *host != "*" && new_taker(&example_host(host)).is_some());
+
+        // A route for all hosts is no reason to keep each name below a wildcard certificate.
+        let is_named = |host: &str| {
+            before.certificates().by_host.contains_key(host) || old.requires_certificate(host)
+        };
+        for route in old.compiled.routes.values() {
+            for own in HostMatch::list(old.compiled, route) {
+                let mut parts = vec![own.clone()];
+                if !HostPattern::new(own.host).is_exact() {
+                    let hosts = hosts
+                        .iter()
+                        .filter(|host| !own.host.is_empty() || is_named(host));
+                    parts.extend(hosts.filter_map(|host| own.on_hosts(host)));
+                }
+                add_losses(old, &parts, new_taker, &search, &mut losses);
             }
         }
     }
-    losses.extend(search.unfinished().iter().map(losses::unfinished));
-    losses
+
+    for (name, _) in &new.affected.routes {
+        let former = old
+            .compiled
+            .routes
+            .get(*name)
+            .filter(|route| route.may_protect());
+        let route = new.compiled.routes.get(*name).into_iter();
+        let mut parts: Vec<_> = route
+            .flat_map(|route| HostMatch::list(new.compiled, route))
+            .collect();
+        parts.retain(|part| {
+            !former.is_some_and(|route| route.hosts().any(|host| host == part.host))
+        });
+        add_losses(new, &parts, taker, &search, &mut losses);
+    }
+
+    let unfinished = search.unfinished();
+    let unfinished = unfinished.iter().map(losses::unfinished);
+    losses.into_values().chain(unfinished).collect()
+}
+
+/// Adds the first loss of each route among these host matches.
+fn add_losses<'p, 'n>(
+    view: &View<'p>,
+    host_matches: &[HostMatch<'p>],
+    taker: impl Fn(&str) -> Option<&'n Name>,
+    search: &Search<'_>,
+    losses: &mut BTreeMap<Name, Unprotected>,
+) {
+    for own in host_matches.iter().filter(|own| !own.host.is_empty()) {
+        if losses.len() == losses::PAIRS_MAX || losses.contains_key(&own.route.name) {
+            return;
+        }
+        let host = &example_host(own.host);
+        if let Some(to) = taker(host)
+            && describe_loss(view, own.matched(), host, to).is_some()
+            && let Some(loss) = search.find(own, Spelling::Exact, own, |head| {
+                own.if_winner(head, |guarded| attempt(view, guarded, head, to))
+            })
+        {
+            losses.insert(own.route.name.clone(), loss);
+        }
+    }
 }
 
 fn attempt<'p>(
@@ -131,39 +172,43 @@ fn describe_loss(
     })
 }
 
-fn list_routes(config: &Config) -> Vec<(&Name, &str)> {
-    let mut routes = Vec::new();
-    for (name, entry) in &config.tcp_routes {
-        let mut listeners = entry.spec.listener_names();
-        if entry.spec.kubernetes.is_none() && listeners.any(|listener| listener == PROXY_TLS) {
-            let patterns = entry.spec.host_patterns();
-            routes.extend(patterns.map(|host| (name, if host == "*" { "" } else { host })));
-        }
-    }
-    routes
-}
-
 impl<'c> TlsListener<'c> {
     fn new(config: &'c Config) -> Self {
+        let mut routes = BTreeMap::new();
+        for (name, entry) in &config.tcp_routes {
+            let mut listeners = entry.spec.listener_names();
+            if entry.spec.kubernetes.is_none() && listeners.any(|listener| listener == PROXY_TLS) {
+                routes.extend(entry.spec.host_patterns().map(|host| (host, name)));
+            }
+        }
         Self {
-            routes: list_routes(config),
-            certificates: Hosts::new(config),
+            config,
+            routes,
+            certificates: OnceCell::new(),
         }
     }
 
-    /// Returns the route that takes the connections for a host, and its pattern. See
+    fn certificates(&self) -> &Hosts<'c> {
+        self.certificates.get_or_init(|| Hosts::new(self.config))
+    }
+
+    /// Returns the pattern and the route that take the connections for a host. See
     /// docs/reference/tcp.md#routing-by-port-and-sni.
-    fn route(&self, host: &str) -> Option<(&'c Name, &'c str)> {
+    fn route(&self, host: &str) -> Option<(&'c str, &'c Name)> {
+        let wildcards = host
+            .match_indices('.')
+            .map(|(dot, _)| format!("*{}", &host[dot..]));
+        let mut patterns = [host.to_owned()]
+            .into_iter()
+            .chain(wildcards)
+            .chain(["*".to_owned()]);
+        let (&pattern, &name) = patterns.find_map(|key| self.routes.get_key_value(key.as_str()))?;
+
         let specificity = |pattern| HostPattern::new(pattern).specificity();
-        let routes = self.routes.iter().copied();
-        let (name, pattern) = routes
-            .filter(|(_, pattern)| HostPattern::new(pattern).contains(host))
-            .max_by_key(|(_, pattern)| specificity(pattern))?;
-        let wins = match self.certificates.pattern_for(host) {
-            None => true,
-            Some(_) if pattern.is_empty() => false,
-            Some(own) => own == "*" || specificity(pattern) >= specificity(own),
-        };
-        wins.then_some((name, pattern))
+        let wins = self
+            .certificates()
+            .pattern_for(host)
+            .is_none_or(|own| pattern != "*" && specificity(pattern) >= specificity(own));
+        wins.then_some((pattern, name))
     }
 }

@@ -61,8 +61,8 @@ fn members(view: &View<'_>, name: &Name) -> Vec<Name> {
 }
 
 /// Another policy must be equal, apart from stricter lists. An edit of the same policy is what its
-/// author means, as long as the policy keeps its lists and checks, still needs a credential, and its type sees
-/// no weakening.
+/// author means, as long as the policy keeps its lists and checks, still needs a credential, and
+/// its type sees no weakening.
 fn is_as_strict(
     new_view: &View<'_>,
     new_name: &Name,

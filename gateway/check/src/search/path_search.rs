@@ -344,7 +344,9 @@ fn find_text(
         'bytes: for &byte in bytes {
             for (index, set) in sets().enumerate() {
                 let state = set.next(states[index], byte)?;
-                let is_dead = state.position == Position::Dead && !state.has_extra_slash;
+                let is_dead = state.position == Position::Dead
+                    && !state.has_extra_slash
+                    && state.suffix.is_none();
                 if is_dead && index < included.len() {
                     continue 'bytes;
                 }

@@ -20,7 +20,8 @@ use self::{
     gate::Verdict,
     state::{
         HOST_PREFIXES_RESPECT_CASE, LIMITS_STAY, OUTRANKED, OUTSIDE_HOST_PREFIXES, Outcome,
-        PARENT_DIFFERS, REDIRECTS_KEEP_SPELLING, SLASH_MATTERS, State, stem_of, toggle_slash,
+        PARENT_DIFFERS, REDIRECTS_KEEP_SPELLING, SEPARATE_PAGE, SLASH_MATTERS, State, stem_of,
+        toggle_slash,
     },
     world::{CERTIFICATE, Dice, IMPOSSIBLE, Needs, PATHS, Request, Rule, WITHIN_LIMIT, World},
 };
@@ -240,13 +241,15 @@ impl Trial {
                 && (new.reaches_target || !old.is_respelled)
                 && ["web", "pay"].contains(&new.rule.team())
                 && !self.had_own_spelling(request, new)
+                && !Self::keeps_page_and_protections(old, new)
             {
                 takeover = Some(request);
             }
         }
 
         // `gwnode check` and `doctor` must name each gap. A new gap is also a loss by the change.
-        let old_gaps = before.gaps(&sent_before);
+        let mut old_gaps = before.gaps(&sent_before);
+        old_gaps.extend(before.gaps(&before.send_plain(&sent_before)));
         let warnings =
             gateway_check::warnings(&after.compiled, &after.compiled.config, &after.world.ops());
         for ((from, to), request) in after.gaps(&sent_after) {
@@ -314,7 +317,12 @@ impl Trial {
 
         let old_bypasses = before.bypasses(&sent_before);
         for (to, example) in after.bypasses(&sent_after) {
-            if let Some(request) = example.filter(|_| !old_bypasses.contains_key(to)) {
+            // A bypass stays the same if another route gets its request.
+            let is_old = |request: &Request<'_>| {
+                let mut examples = old_bypasses.values().flatten();
+                old_bypasses.contains_key(to) || examples.any(|old| old == request)
+            };
+            if let Some(request) = example.filter(|request| !is_old(request)) {
                 if reported.iter().all(|loss| loss["to"] != to) {
                     faults.insert("silent bypass", format!("{to}: {request:?}"));
                 }
@@ -370,6 +378,13 @@ impl Trial {
         let is_same_page =
             former.status == 200 && has_same_target && self.before.fits(former, moved);
         (is_same_page && !old.is_respelled && old.rule.status != 302).then_some(old)
+    }
+
+    /// Accepted: a team's route with all protections of the platform's route may get a spelling that
+    /// only one of them matches, as docs/reference/known-issues.md says.
+    fn keeps_page_and_protections(old: Outcome<'_>, new: Outcome<'_>) -> bool {
+        let has_same_target = new.is_respelled && old.rule.upstream == new.rule.upstream;
+        old.needs & !new.needs == 0 && (old.is_respelled || has_same_target)
     }
 
     /// Accepted: a team may protect the other spellings of a path that it already serves.
@@ -440,6 +455,9 @@ impl Trial {
         if before.loses_own_spelling(old.rule, request) {
             return Some(OUTRANKED);
         }
+        if after.is_separate_page(old.rule, request, new) {
+            return Some(SEPARATE_PAGE);
+        }
         if before.has_route_for_slash(old.rule, request) {
             return Some(SLASH_MATTERS);
         }
@@ -456,7 +474,10 @@ impl Trial {
             return Some(PARENT_DIFFERS);
         }
         let had_plain_route = before.world.rules.iter().any(|rule| {
-            rule.is_unconditional() && rule.status == 200 && before.fits(rule, request)
+            rule.is_unconditional()
+                && rule.status == 200
+                && before.fits(rule, request)
+                && !rule.path.text.ends_with(r"\.css")
         });
         (!had_plain_route).then_some("for most clients, this spelling had no route at all")
     }

@@ -187,7 +187,7 @@ impl CompiledConfig {
 
     /// Returns the routes of other spellings whose protections count for a request.
     #[inline]
-    pub(super) fn competing_spellings(
+    pub fn competing_spellings(
         &self,
         head: &Head<'_>,
         matched: Matched<'_>,
@@ -231,10 +231,11 @@ impl CompiledConfig {
         let mut others = self.other_cases(head, matched, reading);
         let sent = head.path;
         // A route that could get this very spelling has lost it by its priority.
-        others.retain(|other| {
+        let needs_other_spelling = |other: &Matched<'_>| {
             !other.pattern().matches(sent)
                 || !other.route.serves(self.router.owner_of(head.host, sent))
-        });
+        };
+        others.retain(needs_other_spelling);
         others.extend(self.more_specific_cases(head, matched, reading));
 
         let has_slash = sent.ends_with('/');
@@ -243,6 +244,7 @@ impl CompiledConfig {
         {
             let head = Head { path, ..*head };
             let mut toggled = self.other_cases(&head, matched, reading);
+            toggled.retain(needs_other_spelling);
             if let Some(other) = self.other_route(&head, matched, reading) {
                 toggled.push(other);
                 toggled.extend(self.more_specific_cases(&head, other, reading));

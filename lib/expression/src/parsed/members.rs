@@ -6,7 +6,18 @@ use super::{Comparer, ParsedExpression, children};
 use crate::syntax::{Element, Form, Tree};
 
 /// The words of placeholders such as `[REDACTED]`.
-const MASK_WORDS: [&str; 5] = ["filtered", "hidden", "masked", "redacted", "removed"];
+const MASK_WORDS: [&str; 6] = ["filtered", "hidden", "masked", "na", "redacted", "removed"];
+/// The functions that give a value another form, and leave nothing out.
+const CONVERSIONS: [&str; 8] = [
+    "double",
+    "formatTime",
+    "int",
+    "lowerAscii",
+    "round",
+    "string",
+    "trim",
+    "upperAscii",
+];
 
 /// A member of a variable that an expression uses, with everything below the member.
 #[derive(Debug)]
@@ -58,6 +69,28 @@ impl ParsedExpression<'_> {
     /// then a placeholder such as `'***'`, shows only a part of the member, or comes from `caller`.
     pub fn masks(&self, variable: &str, member: &[String]) -> bool {
         Scope::new(variable).is_mask(&self.tree, member)
+    }
+
+    /// True if the result is the variable with fewer members, or with further ones that don't come
+    /// from the variable.
+    pub fn keeps_positions(&self, variable: &str) -> bool {
+        let scope = Scope::new(variable);
+        let mut tree = &self.tree;
+        while let Form::Call {
+            target: Some(target),
+            name,
+            arguments,
+        } = &tree.form
+        {
+            let mut uses = arguments
+                .iter()
+                .flat_map(|part| scope.find_uses(part, None));
+            if !["merge", "omit", "pick"].contains(&name.as_str()) || uses.next().is_some() {
+                return false;
+            }
+            tree = target;
+        }
+        matches!(&tree.form, Form::Name(name) if name == variable)
     }
 
     /// Returns the paths of the members of a variable that `omit` names, or that `merge` masks.
@@ -115,8 +148,8 @@ impl<'s> Scope<'s> {
             .collect()
     }
 
-    /// Returns the uses in a call of `map`, `merge`, `pick` or `omit` on a member, if the call has a form
-    /// that shows which members it selects.
+    /// Returns the uses in a call of `map`, `merge`, `pick` or `omit` on a member, if the call has
+    /// a form that shows which members it selects.
     fn find_selected_uses<'t>(
         &self,
         tree: &'t Tree,
@@ -209,7 +242,9 @@ impl<'s> Scope<'s> {
         let mut uses = self.find_uses(value, None);
         uses.retain(|used| used.path.starts_with(member));
         let is_whole = |used: &MemberUse<'_>| {
-            used.path == member && used.computation.is_none() && used.omitted.is_empty()
+            used.path == member
+                && used.computation.is_none_or(only_converts)
+                && used.omitted.is_empty()
         };
         let shows_part = !uses.is_empty() && !uses.iter().any(is_whole);
         let reads_caller = || !Scope::new("caller").find_uses(value, None).is_empty();
@@ -259,6 +294,18 @@ fn named_paths(parent: &[String], arguments: &[Tree]) -> Option<Vec<Vec<String>>
     Some(paths)
 }
 
+/// True for arithmetic and changes of the type, as in `string(body.price * 100)`.
+fn only_converts(tree: &Tree) -> bool {
+    match &tree.form {
+        Form::Literal(_) | Form::Name(_) | Form::Member { .. } => true,
+        Form::Call { name, .. } if !CONVERSIONS.contains(&name.as_str()) => false,
+        Form::Call { .. } | Form::Chain(..) | Form::Negative(_) => {
+            children(tree).into_iter().all(only_converts)
+        }
+        _ => false,
+    }
+}
+
 /// True for a constant without information, such as `null`, `[]`, `'xx-xx'` or `'[REDACTED]'`.
 fn is_placeholder(tree: &Tree) -> bool {
     match &tree.form {
@@ -268,9 +315,7 @@ fn is_placeholder(tree: &Tree) -> bool {
             word.retain(char::is_alphanumeric);
             word.trim_matches(['x', '0']).is_empty() || MASK_WORDS.contains(&word.as_str())
         }
-        Form::Literal(value) => {
-            value.is_null() || value.as_bool() == Some(false) || value.as_int() == Some(0)
-        }
+        Form::Literal(value) => value.is_null(),
         _ => false,
     }
 }

@@ -97,7 +97,9 @@ fn a_composition_must_not_begin_to_return_all_members_of_a_step() {
         (picking(&["id"], None), picking(&["id", "name"], None), ""),
         (picking(&["id"], None), whole(Some("user.pick('id')")), ""),
         (whole(Some("{'id': user.id}")), picking(&["id"], None), ""),
-        (whole(Some("{'id': user.id}")), whole(Some("user")), ""),
+        (whole(Some("{'id': user.id}")), whole(Some("user")), "page"),
+        (whole(Some("{'id': user.id}")), whole(Some("user.name")), ""),
+        (whole(Some("{}")), whole(Some("user")), ""),
         (whole(Some("{'person': user}")), whole(None), ""),
         (whole(None), route("page", "/me", &[]), ""),
     ] {
@@ -122,4 +124,60 @@ fn a_list_that_another_step_extends_keeps_its_pick() {
     };
     let before = config(&[page(json!({"upstream": "u", "pick": ["id"]}))]);
     assert_eq!(flag(&before, &[page(json!({"upstream": "u"}))]), "page");
+}
+
+#[test]
+fn another_policy_must_not_move_a_member_before_it_is_hidden() {
+    for (change, is_moved) in [
+        (json!({"body": "{'data': body}"}), true),
+        (json!({"body": "body.user"}), true),
+        (json!({"edit": {"rename": {"user.ssn": "tax"}}}), true),
+        (json!({"edit": {"rename": {"user": "person"}}}), true),
+        (json!({"edit": {"set": {"tax": "body.user.ssn"}}}), true),
+        (json!({"edit": {"rename": {"user.mail": "email"}}}), false),
+        (json!({"edit": {"remove": ["pin"]}}), false),
+        (json!({"body": "body.omit('pin').merge({'a': 1})"}), false),
+    ] {
+        for section in ["request", "response"] {
+            let removal = json!({"edit": {"remove": ["user.ssn"]}});
+            let before = config(&[
+                policy("hide", json!({"type": "transform", section: removal})),
+                policy("other", json!({"type": "transform", section: change})),
+                route("r", "/r", &["hide"]),
+                composed(json!({"policies": ["hide"]}), None),
+            ]);
+            // The last policy gets a response first.
+            for (order, first) in [
+                (["other", "hide"], "request"),
+                (["hide", "other"], "response"),
+            ] {
+                let ops = [
+                    route("r", "/r", &order),
+                    composed(json!({"policies": order}), None),
+                ];
+                let expected = if is_moved && section == first {
+                    "page,r"
+                } else {
+                    ""
+                };
+                assert_eq!(
+                    flag(&before, &ops),
+                    expected,
+                    "{section} {order:?} {change}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_composition_moves_the_members_that_its_route_hides() {
+    let hide = json!({"type": "transform", "response": {"edit": {"remove": ["ssn"]}}});
+    let before = config(&[policy("hide", hide), route("r", "/r", &["hide"])]);
+    let spec = json!({
+        "match": [{"path": {"prefix": "/r"}}],
+        "policies": ["hide"],
+        "compose": {"steps": {"user": {"upstream": "u"}}},
+    });
+    assert_eq!(flag(&before, &[put(Kind::Route, "r", &spec)]), "r");
 }

@@ -75,3 +75,16 @@ fn a_deleted_certificate_must_not_leave_a_protected_host_to_a_tcp_route() {
         assert_eq!(flag(&before, &deletion), expected, "{hosts:?}");
     }
 }
+
+#[test]
+fn a_new_protection_on_the_host_of_a_tcp_route_is_a_gap_and_an_old_one_is_not() {
+    let empty = config(&[delete(Kind::Route, "admin")]);
+    let raw = tcp_route(&["api.example"]);
+    assert_eq!(flag(&empty, &[api(&["keys"]), raw.clone()]), "api");
+
+    let before = empty.with_ops(&[raw]);
+    assert_eq!(flag(&before, &[api(&["keys"])]), "api");
+    assert_eq!(flag(&before, &[api(&[])]), "");
+    let before = before.with_ops(&[api(&["keys"])]);
+    assert_eq!(flag(&before, &[api(&["keys", "limit"])]), "");
+}

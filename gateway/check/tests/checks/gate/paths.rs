@@ -218,3 +218,85 @@ fn a_bypass_is_found_in_the_part_of_a_route_that_its_team_owns() {
         json!({"match": [{"path": {"prefix": "/v1"}}], "request": {"path": {"prefix": "/"}}});
     assert_eq!(flag(&before, &[route_with("pay.v1", strip)]), "keys");
 }
+
+#[test]
+fn a_renamed_route_must_not_open_protected_pages_on_a_new_host() {
+    let site = |name: &str, hosts: &[&str]| route_with(name, json!({"hosts": hosts}));
+    let matches = json!([{"path": {"prefix": "/admin"}}]);
+    let admin = json!({"hosts": ["www.example"], "match": matches, "policies": ["keys"]});
+    let before = config(&[site("site", &["www.example"]), route_with("admin", admin)]);
+    for (hosts, expected) in [
+        (&["www.example", "new.example"][..], "keys"),
+        (&["www.example"], ""),
+    ] {
+        let ops = [delete(Kind::Route, "site"), site("web", hosts)];
+        assert_eq!(flag(&before, &ops), expected, "{hosts:?}");
+    }
+}
+
+/// Returns a config with only these routes, and the further policies `office` and `basic`.
+fn only(routes: &[Op]) -> Config {
+    let base = [
+        delete(Kind::Route, "site"),
+        delete(Kind::Route, "admin"),
+        policy("office", json!({"type": "ip", "allow": ["10.0.0.0/8"]})),
+        policy("basic", json!({"type": "basic"})),
+    ];
+    config(&base).with_ops(routes)
+}
+
+fn at(name: &str, host: Option<&str>, path: Value, policies: &[&str], upstream: &str) -> Op {
+    let spec = json!({
+        "hosts": Vec::from_iter(host),
+        "match": [{"path": path}],
+        "policies": policies,
+        "upstream": upstream,
+    });
+    route_with(name, spec)
+}
+
+#[test]
+fn a_disputed_suffix_hides_no_overlap() {
+    let before = only(&[
+        at("one", None, json!({"template": "/a/{p}"}), &["keys"], "u"),
+        at(
+            "all",
+            None,
+            json!({"template": "/a/{p...}"}),
+            &["office"],
+            "u",
+        ),
+    ]);
+    let styles = at("styles", None, json!({"regex": r".*\.css"}), &["keys"], "u");
+    assert_eq!(flag(&before, &[styles]), "styles");
+}
+
+#[test]
+fn a_suffix_is_lost_on_a_host_where_another_route_has_its_stem() {
+    let guard = |path: &str| at("guard", None, json!({"exact": path}), &["office"], "u");
+    let before = only(&[
+        route("site", "/", &[]),
+        guard("/a.css"),
+        at(
+            "other",
+            Some("b.example"),
+            json!({"prefix": "/a"}),
+            &["office"],
+            "v",
+        ),
+    ]);
+    assert_eq!(flag(&before, &[guard("/a")]), "guard");
+}
+
+#[test]
+fn a_required_policy_is_lost_also_where_only_another_case_needs_it() {
+    let team = json!({"owns": ["a.example"], "uses": {"upstreams": ["u"]}});
+    let required = json!({"for": ["a.example/ops"], "except": ["/ops"], "policies": ["office"]});
+    let before = only(&[
+        put(Kind::Team, "web", &team),
+        put(Kind::Requirement, "ops", &required),
+        route("web.site", "/", &[]),
+    ]);
+    let open = policy("office", json!({"type": "ip", "allow": ["0.0.0.0/0"]}));
+    assert_eq!(flag(&before, &[open]), "web.site");
+}

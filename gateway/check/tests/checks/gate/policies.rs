@@ -282,7 +282,8 @@ fn leaving_a_denied_group_is_a_loss_and_moving_to_another_group_is_not() {
         (acme(json!({"groups": ["free"]})), "rules"),
         (group("suspended", &[]), "rules"),
         (acme(json!({"groups": ["suspended"]})), ""),
-        (acme(json!({"groups": ["paid"]})), ""),
+        (acme(json!({"groups": ["paid"]})), "rules"),
+        (acme(json!({"groups": ["free", "paid"]})), ""),
         (acme(json!({"disabled": true})), ""),
         (group("suspended", &["idp-1", "idp-3"]), ""),
         (group("free", &[]), ""),
@@ -290,5 +291,33 @@ fn leaving_a_denied_group_is_a_loss_and_moving_to_another_group_is_not() {
         let ops = std::slice::from_ref(&op);
         assert_eq!(flag(&before, ops), expected, "{op:?}");
         assert_eq!(flag(&unused, ops), "", "{op:?}");
+    }
+}
+
+#[test]
+fn a_denied_caller_stays_denied_under_another_name() {
+    let consumer = |name: &str, spec: Value| put(Kind::Consumer, name, &spec);
+    let deny = json!([{"groups": ["banned"]}, {"consumers": ["bad"]}]);
+    let before = config(&[
+        put(Kind::Group, "banned", &json!({})),
+        consumer("acme", json!({"groups": ["banned"]})),
+        consumer("bad", json!({"aliases": ["id-1"]})),
+        policy("rules", json!({"type": "authorize", "deny": deny})),
+        route("admin", "/admin", &["keys", "rules"]),
+    ]);
+    let deletion = delete(Kind::Consumer, "acme");
+    let plain = consumer("bad", json!({}));
+    for (first, new, expected) in [
+        (&deletion, json!({"aliases": ["acme"]}), "rules"),
+        (
+            &deletion,
+            json!({"aliases": ["acme"], "groups": ["banned"]}),
+            "",
+        ),
+        (&plain, json!({"aliases": ["id-1"]}), "rules"),
+        (&plain, json!({}), ""),
+    ] {
+        let ops = [first.clone(), consumer("new", new.clone())];
+        assert_eq!(flag(&before, &ops), expected, "{new}");
     }
 }

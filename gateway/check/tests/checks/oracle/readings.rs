@@ -58,13 +58,14 @@ impl State {
             Ok(_) => None,
             Err(Unrouted::NoRoute) => Some("wrong route"),
             Err(_) => {
+                let stem = stem_of(request);
                 let protected = world.rules.iter().filter(|rule| {
                     let fits = |path| self.fits(rule, Request { path, ..request });
                     (world.stated_needs(rule) != 0 || rule.status != 200)
                         && (self.fits_any_page(rule, request)
+                            || spellings_of(stem.unwrap_or(request).path).any(fits)
                             || spellings_of(request.path).any(fits))
                 });
-                let stem = stem_of(request);
                 let is_required =
                     required != 0 || stem.is_some_and(|stem| world.required_needs(stem) != 0);
                 let claims = protected.count() + usize::from(is_required);
@@ -113,6 +114,10 @@ impl State {
     ) -> Option<&'static str> {
         let plain = outcome.as_ref().ok()?;
         if plain.needs == 0 || request.path.len() > "/a/b".len() {
+            return None;
+        }
+        // Accepted: the host prefixes of teams respect case.
+        if plain.is_respelled && self.world.has_two_owners(request) {
             return None;
         }
 

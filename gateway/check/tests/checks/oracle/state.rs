@@ -25,6 +25,8 @@ pub(super) const OUTSIDE_HOST_PREFIXES: &str =
     "`apply` refuses a team's route that lies outside the team's host prefixes";
 pub(super) const LIMITS_STAY: &str =
     "another spelling gets the limits of the protected route, like its own";
+pub(super) const SEPARATE_PAGE: &str =
+    "a team takes no spelling from a protected route of the platform with another target";
 pub(super) const REDIRECTS_KEEP_SPELLING: &str =
     "a redirect often leads to another spelling of its own path";
 
@@ -70,6 +72,25 @@ impl State {
             reaches_target: rule.status == 200,
             is_respelled: !self.fits(rule, request),
         })
+    }
+
+    /// Repeats the requests that went to routes from Kubernetes over plain HTTP, where they go to
+    /// other routes. A host with mTLS refuses them.
+    pub(super) fn send_plain<'r>(
+        &self,
+        sent: &[(Request<'r>, Outcome<'_>)],
+    ) -> Vec<(Request<'r>, Outcome<'_>)> {
+        let mut outcomes = Vec::new();
+        for &(request, outcome) in sent {
+            if outcome.rule.owner() == "k8s" && !self.world.has_mtls(request.host) {
+                let request = Request {
+                    is_plain: true,
+                    ..request
+                };
+                outcomes.extend(self.send(request).map(|outcome| (request, outcome)));
+            }
+        }
+        outcomes
     }
 
     pub(super) fn rule(&self, name: &str) -> Option<&Rule> {
@@ -130,13 +151,32 @@ impl State {
         paths.all(|path| !self.fits(rule, Request { path, ..request }))
     }
 
-    /// True if other routes get this path in all spellings that `rule` matches.
+    /// True if `rule` is a team's, and the platform has its own page in the spelling of a request.
+    pub(super) fn is_separate_page(
+        &self,
+        rule: &Rule,
+        request: Request<'_>,
+        winner: Outcome<'_>,
+    ) -> bool {
+        let mut paths = [rule.path, winner.rule.path].into_iter();
+        ["web", "pay"].contains(&rule.team())
+            && !self.fits(rule, request)
+            && winner.rule.owner().is_empty()
+            && self.world.stated_needs(winner.rule) != 0
+            && rule.upstream != winner.rule.upstream
+            && paths.any(|path| path.has_capitals() || path.text.ends_with('/'))
+    }
+
+    /// True if other routes get this path in the closest spellings that `rule` matches.
     pub(super) fn loses_own_spelling(&self, rule: &Rule, request: Request<'_>) -> bool {
-        let mut own = spellings_of(request.path)
-            .filter(|path| rule.path.exact_case.is_match(path))
-            .peekable();
-        own.peek().is_some()
-            && own.all(|path| {
+        let mut own = Vec::from_iter(spellings_of(request.path));
+        own.retain(|path| rule.path.exact_case.is_match(path));
+        let has_same_slash = |path: &&str| path.len() == request.path.len();
+        if own.iter().any(has_same_slash) {
+            own.retain(has_same_slash);
+        }
+        !own.is_empty()
+            && own.into_iter().all(|path| {
                 let request = Request { path, ..request };
                 let winner = router::route(&self.world, request, |_| true);
                 winner.is_some_and(|winner| winner.name != rule.name)
@@ -169,6 +209,9 @@ impl State {
         }
         if self.has_route_for_slash(rule, request) {
             return Some(SLASH_MATTERS);
+        }
+        if self.is_separate_page(rule, request, winner) {
+            return Some(SEPARATE_PAGE);
         }
         if self.leaves_parent(rule, request, winner) {
             return Some(PARENT_DIFFERS);

@@ -155,7 +155,7 @@ impl Dice {
     }
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Request<'r> {
     pub(super) method: &'r str,
     pub(super) host: &'r str,

@@ -1,6 +1,7 @@
 //! Decides whether a policy removes members of bodies, and whether an edit of the policy ends that.
 
 use expression::{Comparer, MemberUse, ParsedExpression, Step, parse_path};
+use policy::BodyMembers;
 
 use super::{EditSpec, FormatsSpec, MappingSpec, Otherwise, RequestSpec};
 
@@ -38,6 +39,12 @@ impl<'s> Removals<'s> {
             .iter()
             .chain(&self.response)
             .all(Removal::is_empty)
+    }
+
+    /// Returns the declarations for requests and for responses.
+    pub(crate) fn declare(&self) -> [BodyMembers; 2] {
+        [&self.request, &self.response]
+            .map(|removal| removal.as_ref().map(Removal::declare).unwrap_or_default())
     }
 
     /// True if `new` removes all of these members too, from all of these messages.
@@ -126,15 +133,48 @@ impl<'s> Removal<'s> {
             .collect()
     }
 
-    /// Returns the members that `edit` removes or masks.
+    /// Returns the members that `edit` removes or masks. `set` runs after `rename`, so it does not
+    /// mask the value that has moved.
     fn hidden_paths(&self) -> Vec<Vec<Step>> {
         let mut paths = self.removed_paths();
+        let moved = self.moved_paths();
         for (member, value) in &self.values {
-            if value.masks("body", &member_names(member)) {
+            let is_moved = moved.iter().any(|parent| member.starts_with(parent));
+            if !is_moved && value.masks("body", &member_names(member)) {
                 paths.push(member.clone());
             }
         }
         paths
+    }
+
+    /// Returns the old paths of renamed members.
+    fn moved_paths(&self) -> Vec<Vec<Step>> {
+        let renamed = self.edit.into_iter().flat_map(|edit| edit.rename.keys());
+        renamed
+            .filter_map(|member| parse_path(member).ok())
+            .collect()
+    }
+
+    fn declare(&self) -> BodyMembers {
+        let names = |paths: Vec<Vec<Step>>| paths.iter().map(|path| member_names(path)).collect();
+        let mut members = BodyMembers {
+            hidden: names(self.hidden_paths()),
+            moved: names(self.moved_paths()),
+        };
+        if let Some(body) = &self.body {
+            members.hidden.extend(body.omitted_members("body"));
+        }
+
+        let values = self.values.iter().map(|(_, value)| value);
+        let in_body = self
+            .body
+            .iter()
+            .filter(|body| !body.keeps_positions("body"));
+        for expression in values.chain(in_body) {
+            let uses = expression.member_uses("body");
+            members.moved.extend(uses.into_iter().map(|used| used.path));
+        }
+        members
     }
 
     /// Returns the members of the original body that `body` or `edit.set` uses.
@@ -231,17 +271,16 @@ impl<'s> Removal<'s> {
         let old_renamed = old.renamed_paths();
         renamed.retain(|path| self.is_request && !old_renamed.contains(path));
 
-        let mut replaced = self.removed_paths();
-        replaced.extend(self.values.iter().map(|(member, _)| member.clone()));
+        let hidden = self.hidden_paths();
         old.hidden_paths().iter().all(|member| {
-            let is_replaced =
-                self.body.is_some() || replaced.iter().any(|parent| member.starts_with(parent));
+            let is_hidden =
+                self.body.is_some() || hidden.iter().any(|parent| member.starts_with(parent));
             let names = member_names(member);
             let is_copied = added_uses.iter().any(|used| used.reveals(&names));
             let is_renamed = renamed
                 .iter()
                 .any(|path| names.starts_with(path) || path.starts_with(&names));
-            is_replaced && !is_copied && !is_renamed
+            is_hidden && !is_copied && !is_renamed
         })
     }
 }
@@ -364,13 +403,14 @@ mod tests {
             ("'***'", true),
             ("'XXX-XX-XXXX'", true),
             ("'[REDACTED]'", true),
-            ("false", true),
             ("[]", true),
             ("'****' + body.card.substring(12)", true),
             ("body.card.pick('brand')", true),
             ("caller.subject", true),
             ("'app-1'", false),
-            ("true", false),
+            ("false", false),
+            ("body.card * 100", false),
+            ("string(math.round(body.card))", false),
             ("now", false),
             ("body.number", false),
             ("body.card", false),
@@ -395,7 +435,7 @@ mod tests {
         let last_digits = json!({"edit": {"set": {"card": "body.card.substring(12)"}}});
         for (old, new, expected) in [
             (setting("'***'"), setting("null"), false),
-            (setting("'***'"), setting("'secret'"), false),
+            (setting("'***'"), setting("'secret'"), true),
             (setting("'***'"), setting("body.cards"), true),
             (
                 setting("'***'"),
@@ -420,6 +460,16 @@ mod tests {
         ] {
             let actual = is_loss::<Transform>("response", &old, &new);
             assert_eq!(actual, expected, "{old} to {new}");
+        }
+
+        let mask = json!({"cards[].number": "'***'"});
+        for member in ["cards", "cards[].number"] {
+            let renames = json!({"edit": {"set": mask, "rename": {member: "a"}}});
+            assert!(is_loss::<Transform>(
+                "response",
+                &setting("'***'"),
+                &renames
+            ));
         }
 
         let masked = "body.map(i, i.merge({'ssn': '***'}))";

@@ -1,0 +1,66 @@
+//! Finds the members that a policy no longer hides, because another policy moves them first. After
+//! `{'data': body}`, a removal of `ssn` misses `data.ssn`.
+
+use std::collections::BTreeSet;
+
+use model::Name;
+use policy::{BodyMembers, Declaration};
+
+use super::{losses::View, replacements::replaces};
+
+/// The policies of a route or a step in one version of the config, in the order in which they get a
+/// request.
+pub(super) struct Chain<'c> {
+    pub(super) view: &'c View<'c>,
+    pub(super) policies: Vec<&'c Name>,
+    /// True if a composition puts the responses of targets into a new body.
+    pub(super) is_composed: bool,
+}
+
+impl Chain<'_> {
+    /// True if `new` moves a member past the successor of `policy`, and this chain does not.
+    pub(super) fn is_undone_in(&self, new: &Chain<'_>, policy: &Name) -> bool {
+        let Some(hider) = self.view.affected.policy(policy) else {
+            return false;
+        };
+        let hider = hider.declaration();
+        let old_position = self.policies.iter().position(|own| *own == policy);
+        let mut successors = new.policies.iter();
+        let new_position = successors.position(|own| replaces(new.view, own, self.view, policy));
+        let Some((old_position, new_position)) = old_position.zip(new_position) else {
+            return false;
+        };
+
+        let old_moved = self.find_moved(old_position, hider);
+        !new.find_moved(new_position, hider).is_subset(&old_moved)
+    }
+
+    /// Returns the members of `hider` that may have moved when they get to this position.
+    fn find_moved<'h>(&self, position: usize, hider: &'h Declaration) -> BTreeSet<&'h [String]> {
+        let mut moved = BTreeSet::new();
+        if self.is_composed {
+            moved.extend(hider.response_members.hidden.iter().map(Vec::as_slice));
+        }
+        for (index, name) in self.policies.iter().enumerate() {
+            let Some(other) = self.view.affected.policy(name) else {
+                continue;
+            };
+            let other = other.declaration();
+            if index < position {
+                moved.extend(overlap(&hider.request_members, &other.request_members));
+            } else if index > position {
+                moved.extend(overlap(&hider.response_members, &other.response_members));
+            }
+        }
+        moved
+    }
+}
+
+/// Returns the members that `hider` hides, and of which `mover` moves any part.
+fn overlap<'h>(hider: &'h BodyMembers, mover: &BodyMembers) -> Vec<&'h [String]> {
+    let hidden = hider.hidden.iter().filter(|hidden| {
+        let mut moved = mover.moved.iter();
+        moved.any(|moved| hidden.starts_with(moved) || moved.starts_with(hidden))
+    });
+    hidden.map(Vec::as_slice).collect()
+}
