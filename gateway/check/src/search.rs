@@ -207,14 +207,24 @@ impl<'c> Search<'c> {
             });
         for pattern in disputed.into_values() {
             if matches!(found, Ok(None)) {
-                found = self.find_beside_rivals(loose, exact, pattern, &mut attempt);
+                found =
+                    self.find_beside_rivals(loose, Spelling::Exact, exact, pattern, &mut attempt);
             }
         }
         if matches!(found, Ok(None))
             && spelling != Spelling::Exact
             && (may_differ || loose.path().has_capitals() || exact.path().has_capitals())
         {
-            found = self.find_in_host_prefixes(loose, spelling, exact, constraints, &mut attempt);
+            let mut is_missed = false;
+            found = self.find_in_host_prefixes(loose, spelling, exact, constraints, &mut |head| {
+                let result = attempt(head);
+                is_missed |= matches!(result, Attempt::Missed) && !loose.path().matches(head.path);
+                result
+            });
+            // A route gets another spelling only where some route matches that spelling.
+            if is_missed && matches!(found, Ok(None)) {
+                found = self.find_beside_rivals(loose, spelling, exact, loose.path(), &mut attempt);
+            }
         }
         found.inspect_err(|_| self.give_up(exact.route)).ok()?
     }
@@ -224,6 +234,7 @@ impl<'c> Search<'c> {
     fn find_beside_rivals<'p, T>(
         &self,
         loose: &HostMatch<'p>,
+        spelling: Spelling,
         exact: &HostMatch<'p>,
         disputed: &PathPattern,
         attempt: &mut dyn FnMut(&Head<'_>) -> Attempt<'p, T>,
@@ -245,13 +256,8 @@ impl<'c> Search<'c> {
                 conditions: Conditions::meeting(&[loose.spec, exact.spec, rival.spec]),
                 paths: Some(rival.path()),
             };
-            let found = self.find_in_host_prefixes(
-                loose,
-                Spelling::Exact,
-                &narrower,
-                &constraints,
-                attempt,
-            )?;
+            let found =
+                self.find_in_host_prefixes(loose, spelling, &narrower, &constraints, attempt)?;
             if found.is_some() {
                 return Ok(found);
             }
@@ -356,7 +362,9 @@ impl<'c> Search<'c> {
                 if let Attempt::TakenBy(other) = result
                     && let Some(spec) = other.route.spec().matches.get(other.index)
                 {
-                    if is_other_spelling(other, head.path) || !spec.methods.is_empty() {
+                    let is_respelled =
+                        is_other_spelling(other, head.path) || !loose.path().matches(head.path);
+                    if is_respelled || !spec.methods.is_empty() {
                         may_depend_on_method.set(true);
                     }
                     for variant in conditions.missing(spec) {

@@ -82,12 +82,10 @@ fn selects_values(test: &Tree, result: bool, text: &str) -> bool {
         // An empty text is often a value that was left out by accident.
         _ if children(test).into_iter().any(is_empty_text) => false,
         Form::Compare(Relation::NotEqual, _) => !result,
-        Form::Call {
-            name, arguments, ..
-        } => match (name.as_str(), arguments.last()) {
+        Form::Call { name, .. } => match (name.as_str(), children(test).last()) {
             // Everybody has `caller.subject`, but not `caller.claims.admin`.
-            ("has", Some(member)) => result && depth(member) > 2,
-            ("all" | "hasValue", _) => false,
+            ("has" | "hasValue", Some(member)) => result && depth(member) > 2,
+            ("all", _) => false,
             ("exists", Some(condition)) => result && requires(condition, true, text, &|_| true),
             _ => result,
         },
@@ -95,8 +93,13 @@ fn selects_values(test: &Tree, result: bool, text: &str) -> bool {
     }
 }
 
+/// True for `''`, and for a list with it.
 fn is_empty_text(tree: &Tree) -> bool {
-    matches!(&tree.form, Form::Literal(value) if value.as_text().is_some_and(|text| text.is_empty()))
+    match &tree.form {
+        Form::Literal(value) => value.as_text().is_some_and(|text| text.is_empty()),
+        Form::List(_) => children(tree).into_iter().any(is_empty_text),
+        _ => false,
+    }
 }
 
 /// Returns the number of names in `a.b.c`.

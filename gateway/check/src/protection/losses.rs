@@ -168,7 +168,7 @@ impl<'p> View<'p> {
     }
 }
 
-impl<'v> Routed<'v> {
+impl Routed<'_> {
     /// Returns what a client avoids of this request's protections if it is served as `open`.
     pub(crate) fn loss(self, open: Routed<'_>) -> Option<Unprotected> {
         let Self { view, matched, .. } = self;
@@ -236,20 +236,10 @@ impl<'v> Routed<'v> {
             let Some(successor) = Successor::find(matched, name, step, route) else {
                 continue;
             };
-            let old_names = view.affected.kinds.sort(step.policies.iter().collect());
-            let new_names = open
-                .view
-                .affected
-                .kinds
-                .sort(successor.policies().iter().collect());
-            let [old, new] =
-                [(view, &old_names), (open.view, &new_names)].map(|(view, names)| Chain {
-                    view,
-                    policies: names.iter().collect(),
-                    is_composed: false,
-                });
+            let old = Chain::for_step(view, &step.policies);
+            let new = Chain::for_step(open.view, successor.policies());
             lost.extend(step.policies.iter().filter(|policy| {
-                let mut kept = new_names.iter();
+                let mut kept = successor.policies().iter();
                 view.removes_members(policy)
                     && view.counts_policy(matched, &route.name, policy)
                     && (!kept.any(|own| replacements::replaces(open.view, own, view, policy))
@@ -261,15 +251,9 @@ impl<'v> Routed<'v> {
 
     /// True if the policy hides members of this request, and `open` moves them past it.
     fn is_undone_in(self, open: Routed<'_>, policy: &Name) -> bool {
-        self.view.removes_members(policy) && self.chain().is_undone_in(&open.chain(), policy)
-    }
-
-    fn chain(self) -> Chain<'v> {
-        Chain {
-            view: self.view,
-            policies: self.matched.policies().collect(),
-            is_composed: self.matched.route.spec().compose.is_some(),
-        }
+        self.view.removes_members(policy)
+            && Chain::for_request(self.view, self.matched)
+                .is_undone_in(&Chain::for_request(open.view, open.matched), policy)
     }
 
     /// True if `open` returns members that this route's composition leaves out.

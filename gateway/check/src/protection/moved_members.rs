@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use gateway_routes::Matched;
 use model::Name;
 use policy::{BodyMembers, Declaration};
 
@@ -11,20 +12,41 @@ use super::{losses::View, replacements::replaces};
 /// The policies of a route or a step in one version of the config, in the order in which they get a
 /// request.
 pub(super) struct Chain<'c> {
-    pub(super) view: &'c View<'c>,
-    pub(super) policies: Vec<&'c Name>,
+    view: &'c View<'c>,
+    policies: Box<[Name]>,
     /// True if a composition puts the responses of targets into a new body.
-    pub(super) is_composed: bool,
+    is_composed: bool,
 }
 
-impl Chain<'_> {
+impl<'c> Chain<'c> {
+    /// The order comes from the config, because a view has not compiled the changed policies.
+    pub(super) fn for_request(view: &'c View<'c>, matched: Matched<'_>) -> Self {
+        let route = matched.route;
+        let listed = view.compiled.config.policies_of(&route.name, route.spec());
+        let mut names = listed.names();
+        names.retain(|name| matched.runs(name));
+        Self {
+            view,
+            policies: view.affected.kinds.sort(names),
+            is_composed: route.spec().compose.is_some(),
+        }
+    }
+
+    pub(super) fn for_step(view: &'c View<'c>, names: &[Name]) -> Self {
+        Self {
+            view,
+            policies: view.affected.kinds.sort(names.iter().collect()),
+            is_composed: false,
+        }
+    }
+
     /// True if `new` moves a member past the successor of `policy`, and this chain does not.
     pub(super) fn is_undone_in(&self, new: &Chain<'_>, policy: &Name) -> bool {
         let Some(hider) = self.view.affected.policy(policy) else {
             return false;
         };
         let hider = hider.declaration();
-        let old_position = self.policies.iter().position(|own| *own == policy);
+        let old_position = self.policies.iter().position(|own| own == policy);
         let mut successors = new.policies.iter();
         let new_position = successors.position(|own| replaces(new.view, own, self.view, policy));
         let Some((old_position, new_position)) = old_position.zip(new_position) else {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use gateway_core::message::matcher::Head;
 use gateway_routes::CompiledConfig;
 use model::{
-    HostPattern,
+    HostPattern, Name,
     api::{LossCause, Unprotected},
 };
 
@@ -26,24 +26,17 @@ pub(crate) fn find<'p>(
     gone: &[HostMatch<'p>],
     search: &Search<'_>,
 ) -> Vec<Unprotected> {
-    // A route is renamed if a deleted route had one of its matches, on one of its hosts.
-    let mut deleted = BTreeMap::<_, Vec<_>>::new();
-    for former in gone
-        .iter()
-        .filter(|former| !new.compiled.routes.contains_key(&former.route.name))
-    {
-        deleted
-            .entry((former.host, former.path().text()))
-            .or_default()
-            .push(former);
+    // A new route counts as renamed if a deleted route had its path and its upstreams.
+    let mut deleted = BTreeMap::new();
+    for former in gone {
+        if !new.compiled.routes.contains_key(&former.route.name) {
+            deleted.insert(page_key(former, Some(former.host)), former.route);
+            deleted.insert(page_key(former, None), former.route);
+        }
     }
     let predecessor = |alias: &HostMatch<'p>| {
-        let keys = alias.route.hosts().map(|host| (host, alias.path().text()));
-        let mut candidates = keys.filter_map(|key| deleted.get(&key)).flatten();
-        let former = candidates.find(|former| {
-            former.spec == alias.spec && former.route.upstreams().eq(alias.route.upstreams())
-        })?;
-        Some(former.route)
+        let mut hosts = alias.route.hosts().map(Some).chain([None]);
+        hosts.find_map(|host| deleted.get(&page_key(alias, host)).copied())
     };
 
     let mut originals = Vec::new();
@@ -93,6 +86,15 @@ pub(crate) fn find<'p>(
         }
     }
     losses
+}
+
+/// Identifies the pages that a host match serves, on one host or on any.
+fn page_key<'p>(
+    host_match: &HostMatch<'p>,
+    host: Option<&'p str>,
+) -> (Option<&'p str>, &'p str, Vec<&'p Name>) {
+    let upstreams = host_match.route.upstreams().collect();
+    (host, host_match.path().text(), upstreams)
 }
 
 /// True if `guard` may get requests with which `original` would reach the same target.

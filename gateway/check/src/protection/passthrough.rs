@@ -2,7 +2,7 @@
 //! without policies and mTLS. Routes from Kubernetes can't take such a host, so they are left out.
 
 use std::{
-    cell::OnceCell,
+    cell::{LazyCell, OnceCell},
     collections::{BTreeMap, BTreeSet},
 };
 
@@ -11,6 +11,7 @@ use gateway_routes::Matched;
 use model::{
     Config, HostPattern, Kind, Name, Op,
     api::{LossKind, Unprotected},
+    route::Scheme,
     tcp_route::PROXY_TLS,
 };
 
@@ -75,20 +76,26 @@ pub(super) fn find<'p>(old: &View<'p>, new: &View<'p>, ops: &[Op]) -> Vec<Unprot
         }
     }
 
-    for (name, _) in &new.affected.routes {
-        let former = old
+    // A protection on a host that a TCP route has is a gap, which counts only if it is new.
+    let protected_hosts = LazyCell::new(|| {
+        let routes = old
             .compiled
             .routes
-            .get(*name)
+            .values()
             .filter(|route| route.may_protect());
-        let route = new.compiled.routes.get(*name).into_iter();
-        let mut parts: Vec<_> = route
-            .flat_map(|route| HostMatch::list(new.compiled, route))
-            .collect();
-        parts.retain(|part| {
-            !former.is_some_and(|route| route.hosts().any(|host| host == part.host))
-        });
-        add_losses(new, &parts, taker, &search, &mut losses);
+        BTreeSet::from_iter(routes.flat_map(|route| route.hosts()))
+    });
+    for (name, _) in &new.affected.routes {
+        let routes = new.compiled.routes.get(*name).into_iter();
+        for own in routes.flat_map(|route| HostMatch::list(new.compiled, route)) {
+            let mut parts = vec![own.clone()];
+            if own.host.starts_with('*') {
+                parts.extend(after.routes.keys().filter_map(|host| own.on_hosts(host)));
+            }
+            let gap_taker =
+                |host: &str| taker(host).filter(|_| !protected_hosts.contains(own.host));
+            add_losses(new, &parts, gap_taker, &search, &mut losses);
+        }
     }
 
     let unfinished = search.unfinished();
@@ -126,7 +133,8 @@ fn attempt<'p>(
     head: &Head<'_>,
     to: &Name,
 ) -> Attempt<'p, Unprotected> {
-    let Some(mut loss) = describe_loss(view, guarded, head.host, to) else {
+    let is_tls = head.arrival.scheme(head.headers) == Scheme::Https;
+    let Some(mut loss) = describe_loss(view, guarded, head.host, to).filter(|_| is_tls) else {
         return Attempt::Missed;
     };
     loss.examples.push(invented::describe(head));

@@ -106,7 +106,7 @@ impl<'p> HostMatch<'p> {
     fn rival(&self, head: &Head<'_>) -> Option<Matched<'p>> {
         let compiled = self.compiled;
         let winner = compiled.route(head)?;
-        let mut rivals = compiled.competing_spellings(head, winner, &Reading::default());
+        let mut rivals = compiled.competing_spellings(head, winner.stated(), &Reading::default());
         rivals.retain(|other| other.route.may_protect());
         [winner]
             .into_iter()

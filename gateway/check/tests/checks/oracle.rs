@@ -319,8 +319,13 @@ impl Trial {
         for (to, example) in after.bypasses(&sent_after) {
             // A bypass stays the same if another route gets its request.
             let is_old = |request: &Request<'_>| {
-                let mut examples = old_bypasses.values().flatten();
-                old_bypasses.contains_key(to) || examples.any(|old| old == request)
+                let had_bypass = |old: Outcome<'_>| {
+                    let new = after.rule(to).unwrap();
+                    old_bypasses.contains_key(&*old.rule.name)
+                        && old.rule.upstream == new.upstream
+                        && old.rule.target_path(request.path) == new.target_path(request.path)
+                };
+                old_bypasses.contains_key(to) || before.send(*request).is_ok_and(had_bypass)
             };
             if let Some(request) = example.filter(|request| !is_old(request)) {
                 if reported.iter().all(|loss| loss["to"] != to) {
@@ -474,10 +479,7 @@ impl Trial {
             return Some(PARENT_DIFFERS);
         }
         let had_plain_route = before.world.rules.iter().any(|rule| {
-            rule.is_unconditional()
-                && rule.status == 200
-                && before.fits(rule, request)
-                && !rule.path.text.ends_with(r"\.css")
+            rule.is_unconditional() && rule.status == 200 && before.fits(rule, request)
         });
         (!had_plain_route).then_some("for most clients, this spelling had no route at all")
     }

@@ -8,11 +8,12 @@ use crate::syntax::{Element, Form, Tree};
 /// The words of placeholders such as `[REDACTED]`.
 const MASK_WORDS: [&str; 6] = ["filtered", "hidden", "masked", "na", "redacted", "removed"];
 /// The functions that give a value another form, and leave nothing out.
-const CONVERSIONS: [&str; 8] = [
+const CONVERSIONS: [&str; 9] = [
     "double",
     "formatTime",
     "int",
     "lowerAscii",
+    "orValue",
     "round",
     "string",
     "trim",
@@ -298,6 +299,10 @@ fn named_paths(parent: &[String], arguments: &[Tree]) -> Option<Vec<Vec<String>>
 fn only_converts(tree: &Tree) -> bool {
     match &tree.form {
         Form::Literal(_) | Form::Name(_) | Form::Member { .. } => true,
+        Form::Choice(parts) => {
+            let mut branches = parts[1..].iter();
+            branches.all(|branch| only_converts(branch) && !is_placeholder(branch))
+        }
         Form::Call { name, .. } if !CONVERSIONS.contains(&name.as_str()) => false,
         Form::Call { .. } | Form::Chain(..) | Form::Negative(_) => {
             children(tree).into_iter().all(only_converts)

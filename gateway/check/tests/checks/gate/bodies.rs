@@ -142,7 +142,6 @@ fn another_policy_must_not_move_a_member_before_it_is_hidden() {
             let removal = json!({"edit": {"remove": ["user.ssn"]}});
             let before = config(&[
                 policy("hide", json!({"type": "transform", section: removal})),
-                policy("other", json!({"type": "transform", section: change})),
                 route("r", "/r", &["hide"]),
                 composed(json!({"policies": ["hide"]}), None),
             ]);
@@ -152,6 +151,7 @@ fn another_policy_must_not_move_a_member_before_it_is_hidden() {
                 (["hide", "other"], "response"),
             ] {
                 let ops = [
+                    policy("other", json!({"type": "transform", section: change})),
                     route("r", "/r", &order),
                     composed(json!({"policies": order}), None),
                 ];

@@ -85,6 +85,11 @@ fn a_new_protection_on_the_host_of_a_tcp_route_is_a_gap_and_an_old_one_is_not() 
     let before = empty.with_ops(&[raw]);
     assert_eq!(flag(&before, &[api(&["keys"])]), "api");
     assert_eq!(flag(&before, &[api(&[])]), "");
+    let wide = json!({"hosts": ["*.example"], "policies": ["keys"]});
+    assert_eq!(flag(&before, &[route_with("wide", wide)]), "wide");
+    let plain =
+        json!({"hosts": ["api.example"], "match": [{"scheme": "http"}], "policies": ["keys"]});
+    assert_eq!(flag(&before, &[route_with("plain", plain)]), "");
     let before = before.with_ops(&[api(&["keys"])]);
     assert_eq!(flag(&before, &[api(&["keys", "limit"])]), "");
 }

@@ -227,6 +227,8 @@ fn a_renamed_route_must_not_open_protected_pages_on_a_new_host() {
     let before = config(&[site("site", &["www.example"]), route_with("admin", admin)]);
     for (hosts, expected) in [
         (&["www.example", "new.example"][..], "keys"),
+        (&["new.example"], "keys"),
+        (&[], "keys"),
         (&["www.example"], ""),
     ] {
         let ops = [delete(Kind::Route, "site"), site("web", hosts)];
@@ -299,4 +301,75 @@ fn a_required_policy_is_lost_also_where_only_another_case_needs_it() {
     ]);
     let open = policy("office", json!({"type": "ip", "allow": ["0.0.0.0/0"]}));
     assert_eq!(flag(&before, &[open]), "web.site");
+}
+
+#[test]
+fn another_spelling_is_lost_also_for_only_some_methods_or_paths() {
+    let reads = json!({"match": [{"path": {"template": "/a/{p}"}, "methods": ["GET"]}]});
+    let before = only(&[
+        route("site", "/", &[]),
+        route("a", "/a", &["keys"]),
+        route_with("reads", reads),
+    ]);
+    let upper = at(
+        "upper",
+        Some("b.example"),
+        json!({"exact": "/A/b"}),
+        &[],
+        "u",
+    );
+    assert_eq!(flag(&before, &[upper]), "a");
+
+    // Only the paths of `files` had a route in lower case.
+    let before = only(&[
+        at(
+            "upper",
+            Some("*.example"),
+            json!({"prefix": "/A"}),
+            &["keys"],
+            "u",
+        ),
+        at("files", None, json!({"template": "/a/{p}/b"}), &[], "u"),
+    ]);
+    let lower = at(
+        "lower",
+        Some("b.example"),
+        json!({"prefix": "/a"}),
+        &[],
+        "u",
+    );
+    assert_eq!(flag(&before, &[lower]), "upper");
+}
+
+#[test]
+fn a_disputed_suffix_hides_no_loss() {
+    let styles = |host| {
+        at(
+            "styles",
+            host,
+            json!({"regex": r"/a/.*\.css"}),
+            &["twin"],
+            "u",
+        )
+    };
+    let required = json!({"for": ["/a"], "except": ["b.example"], "policies": ["keys"]});
+    let before = only(&[
+        put(Kind::Requirement, "a", &required),
+        policy("twin", json!({"type": "api-key"})),
+        route("site", "/", &[]),
+        styles(None),
+        at(
+            "upper",
+            None,
+            json!({"regex": "/A/[^/]+"}),
+            &["keys", "limit"],
+            "u",
+        ),
+    ]);
+    let ops = [styles(Some("a.example"))];
+    let losses = judge(&before, &ops, Owner::Platform, &Intent::default()).unwrap_err();
+    assert!(
+        losses.to_string().contains("would go to route site"),
+        "{losses}"
+    );
 }

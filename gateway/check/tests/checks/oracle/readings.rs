@@ -117,7 +117,7 @@ impl State {
             return None;
         }
         // Accepted: the host prefixes of teams respect case.
-        if plain.is_respelled && self.world.has_two_owners(request) {
+        if self.world.has_two_owners(request) {
             return None;
         }
 

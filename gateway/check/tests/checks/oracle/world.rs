@@ -155,7 +155,7 @@ impl Dice {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy)]
 pub(super) struct Request<'r> {
     pub(super) method: &'r str,
     pub(super) host: &'r str,
