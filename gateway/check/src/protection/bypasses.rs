@@ -362,10 +362,9 @@ fn invent_probes<'p>(
     });
     hosts.retain(|host| route.serves(compiled.router.owner_of(host, path)));
 
-    let mut probes = Vec::new();
-    for host in hosts {
+    let invent = |host: &'p str| {
         let name = example_host(host);
-        probes.extend(methods.iter().find_map(|method| {
+        methods.iter().find_map(|method| {
             let head = Head {
                 method,
                 host: &name,
@@ -384,9 +383,23 @@ fn invent_probes<'p>(
                 host,
                 path: path.to_owned(),
             })
-        }));
-    }
-    probes
+        })
+    };
+
+    // If a team takes the path on a wildcard, the route may still get it on another team's host.
+    let invent_within = |pattern: &str| {
+        if !pattern.starts_with('*') {
+            return None;
+        }
+        let teams = compiled.config.teams.values();
+        let owned = teams.flat_map(|team| team.spec.host_prefixes());
+        let mut inside = owned.filter(|owned| HostPattern::new(pattern).contains(owned.host));
+        inside.find_map(|owned| invent(owned.host))
+    };
+    let probes = hosts
+        .into_iter()
+        .map(|host| invent(host).or_else(|| invent_within(host)));
+    probes.flatten().collect()
 }
 
 /// Groups the requests that need a policy by the requirement and the policy.

@@ -364,24 +364,33 @@ impl<'p> Moves<'p> {
             if guard.has_all_paths() || !guard.may_overlap(host_match) {
                 continue;
             }
-            let has_third_route = || {
-                let routes = particular.overlapping(guard);
-                let is_affected = |third: &&HostMatch<'_>| {
-                    third.may_overlap(guard)
-                        && !(guard.outranks(host_match) && third.outranks(host_match))
-                };
-                search.spend(host_match.route, routes.len()) && routes.iter().any(is_affected)
-            };
+            let mut thirds = particular.overlapping(guard);
+            if !search.spend(host_match.route, thirds.len()) {
+                return;
+            }
+            thirds.retain(|third| {
+                third.may_overlap(guard)
+                    && !(guard.outranks(host_match) && third.outranks(host_match))
+            });
             let may_differ = tells_spellings_apart(host_match.path())
                 || tells_spellings_apart(guard.path())
-                || has_third_route();
+                || !thirds.is_empty();
             if !may_differ {
                 continue;
             }
-            search.find::<()>(guard, Spelling::Any, host_match, |head| {
-                self.compare_spellings(head, [guard, host_match], nearby);
-                guard.if_winner(head, |_| Attempt::Missed)
-            });
+
+            // A third route may have only some of the hosts.
+            let mut hosts: BTreeSet<&str> = thirds.iter().map(|third| third.host).collect();
+            hosts.retain(|host| !HostPattern::new(host).contains(host_match.host));
+            let parts = hosts
+                .into_iter()
+                .filter_map(|host| host_match.on_hosts(host));
+            for part in [host_match.clone()].into_iter().chain(parts) {
+                search.find::<()>(guard, Spelling::Any, &part, |head| {
+                    self.compare_spellings(head, [guard, &part], nearby);
+                    guard.if_winner(head, |_| Attempt::Missed)
+                });
+            }
         }
     }
 

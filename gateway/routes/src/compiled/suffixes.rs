@@ -72,6 +72,7 @@ impl CompiledConfig {
             // A maintenance page covers the suffixes too. An invalid rule of Kubernetes does not.
             return (status.is_client_error() || route.namespace().is_none())
                 && !guard.has_all_paths()
+                && (route.team().is_none() || !self.is_kept_from_teams(matched))
                 && route.serves(self.router.owner_of(head.host, head.path));
         }
 

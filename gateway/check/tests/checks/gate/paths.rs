@@ -373,3 +373,55 @@ fn a_disputed_suffix_hides_no_loss() {
         "{losses}"
     );
 }
+
+#[test]
+fn a_spelling_is_lost_on_the_host_of_a_third_route() {
+    let before = only(&[
+        at(
+            "folders",
+            Some("a.example"),
+            json!({"template": "/a/{p}/"}),
+            &[],
+            "u",
+        ),
+        at(
+            "styles",
+            None,
+            json!({"regex": r"/a/.*\.css"}),
+            &["keys"],
+            "u",
+        ),
+    ]);
+    let all = at(
+        "all",
+        Some("*.example"),
+        json!({"prefix": "/a"}),
+        &["keys"],
+        "u",
+    );
+    assert_eq!(flag(&before, &[all]), "styles");
+}
+
+#[test]
+fn a_bypass_is_found_on_a_host_that_the_owner_of_its_wildcard_lacks() {
+    let team = |host: &str| json!({"owns": [host], "uses": {"upstreams": ["u"]}});
+    let required = json!({"for": ["*.example/a/b"], "policies": ["keys"]});
+    let before = only(&[
+        put(Kind::Team, "pay", &team("*.example")),
+        put(Kind::Team, "web", &team("a.example")),
+        put(Kind::Requirement, "b", &required),
+        at(
+            "pay.a",
+            Some("*.example"),
+            json!({"prefix": "/a"}),
+            &[],
+            "u",
+        ),
+    ]);
+    let strip = json!({
+        "match": [{"path": {"prefix": "/a"}}],
+        "request": {"path": {"prefix": "/"}},
+        "upstream": "v",
+    });
+    assert_eq!(flag(&before, &[route_with("strip", strip)]), "keys");
+}

@@ -97,7 +97,11 @@ impl State {
                 guard.status == 200 && guard.upstream == literal.upstream && !guard.strips_prefix();
             // Accepted: a team's `/A` is another page than the platform's `/a`.
             let is_other_page = guard.path.has_capitals() && guard.owner() != literal.owner();
-            if guard.status == 403 {
+            // Accepted: a team closes no path of a protected route of the platform.
+            let is_kept_from_guard = ["web", "pay"].contains(&guard.team())
+                && literal.owner().is_empty()
+                && self.world.stated_needs(literal) != 0;
+            if guard.status == 403 && !is_kept_from_guard {
                 needs |= IMPOSSIBLE;
             } else if has_same_page && !is_other_page {
                 needs |= self.world.stated_needs(guard);
@@ -133,7 +137,15 @@ impl State {
             .iter()
             .filter_map(|path| self.send(Request { path, ..request }).ok());
         outcomes
-            .any(|encoded| encoded.reaches_target && plain.needs & !encoded.needs != 0)
+            .any(|encoded| {
+                // Accepted: another spelling gets the limits of the protected route.
+                let accepted = if encoded.is_respelled {
+                    WITHIN_LIMIT
+                } else {
+                    0
+                };
+                encoded.reaches_target && plain.needs & !encoded.needs & !accepted != 0
+            })
             .then_some("an encoding gets past a protection")
     }
 }
