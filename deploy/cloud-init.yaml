@@ -12,7 +12,6 @@ write_files:
       # The load balancer checks /readyz on this port. The delay lets it drain a stopping node.
       admin = "0.0.0.0:9000"
       shutdown_delay = "15s"
-      # Change this to "join" once the cluster runs, so that new machines never form a second one.
       bootstrap = "auto"
       join = "10.0.0.11:7000,10.0.0.12:7000,10.0.0.13:7000"
       join_secret_file = "/etc/phalanx/join-secret"

@@ -59,7 +59,6 @@ existingSecret: ""
 # Settings of all nodes, by their names in docs/reference/settings.md. Don't change `admin`,
 # because the probes use that port.
 settings: {}
-#  bootstrap: join  # once the cluster runs: pods with empty volumes never form a second one
 #  access_log: stdout
 #  log_format: json
 #  trusted_proxies: [10.0.0.0/8]

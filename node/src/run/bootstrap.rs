@@ -51,8 +51,8 @@ enum DiscoveryRound {
     MemberRefused,
     /// No member has answered.
     NoMember {
-        /// The number of other nodes that are in no cluster either.
-        without_cluster: usize,
+        /// The addresses that have not confirmed that they are in no cluster.
+        silent: Vec<String>,
     },
 }
 
@@ -323,16 +323,13 @@ impl Runner {
             && !rejoin::has_old_data(&settings.data);
 
         while self.node.cluster.get().is_none() {
-            // Only form a cluster if a majority, including this node, is in no cluster. So a
-            // single node that has lost its data forms no second cluster, even if it is
-            // partitioned.
-            let has_majority = match self.try_known_nodes(calls, &former_members).await {
+            let silent = match self.try_known_nodes(calls, &former_members).await {
                 DiscoveryRound::Joined => return,
-                DiscoveryRound::MemberRefused => false,
-                DiscoveryRound::NoMember { without_cluster } => {
-                    // The count excludes this node. With this node, it is more than half.
-                    without_cluster >= settings.join.len() / 2
+                DiscoveryRound::MemberRefused => {
+                    self.wait_for_next_round(calls).await;
+                    continue;
                 }
+                DiscoveryRound::NoMember { silent } => silent,
             };
             // An existing cluster that has moved to other addresses would connect to this node. So
             // listen for such a call before forming a new cluster.
@@ -343,7 +340,13 @@ impl Runner {
                 tracing::warn!(
                     "no cluster is formed while a flood on the peer port may hide an existing one"
                 );
-            } else if may_form && has_heard_no_cluster && has_majority {
+            } else if may_form && has_heard_no_cluster && !silent.is_empty() {
+                // Any of them may be the last member of an existing cluster.
+                tracing::warn!(
+                    silent = silent.join(","),
+                    "no cluster is formed until all nodes in `join` answer"
+                );
+            } else if may_form && has_heard_no_cluster {
                 match self.bootstrap_init().await {
                     Ok(()) => return,
                     Err(error) => tracing::warn!(%error, "no cluster was formed yet"),
@@ -372,7 +375,7 @@ impl Runner {
         let caller = calls.caller().filter(|caller| !configured.contains(caller));
         let invitation = Invitation::Secret(calls);
 
-        let mut without_cluster = 0;
+        let mut silent = Vec::new();
         let mut has_found_member = false;
         for address in caller.iter().chain(configured).chain(former_members) {
             if self.is_own_address(address) {
@@ -385,16 +388,19 @@ impl Runner {
             tracing::info!(%error, address, "not joined yet");
             // A node that is in no cluster answers `NotFound`.
             if error.code() == Code::NotFound {
-                without_cluster += 1;
-            } else if matches!(error, identity::Error::Refused { .. }) {
+                continue;
+            }
+            if matches!(error, identity::Error::Refused { .. }) {
                 has_found_member = true;
+            } else {
+                silent.push(address.clone());
             }
         }
 
         if has_found_member {
             DiscoveryRound::MemberRefused
         } else {
-            DiscoveryRound::NoMember { without_cluster }
+            DiscoveryRound::NoMember { silent }
         }
     }
 

@@ -205,6 +205,26 @@ fn new_nodes_form_no_cluster_beside_a_member_that_has_lost_its_majority() {
 }
 
 #[test]
+fn no_cluster_is_formed_until_all_nodes_in_join_answer() {
+    let mut installed = Installation::new(3);
+    for node in &mut installed.nodes[..2] {
+        node.start_in_background();
+    }
+    let third = installed.nodes[2].peer.to_string();
+    until_true("the first node waits for the third one", || {
+        let log = installed.nodes[0].log_text();
+        log.lines()
+            .any(|line| line.contains("until all nodes in `join` answer") && line.contains(&third))
+    });
+    assert!(!installed.nodes[0].admin.is_ready());
+
+    installed.nodes[2].start_in_background();
+    until_true("all nodes are in one cluster", || {
+        (0..3).all(|at| installed.voters(at) == 3)
+    });
+}
+
+#[test]
 fn new_nodes_at_the_addresses_in_join_find_a_cluster_that_has_moved() {
     let mut installed = Installation::new(2);
     let first = installed.nodes[0].peer.to_string();
@@ -226,7 +246,7 @@ fn new_nodes_at_the_addresses_in_join_find_a_cluster_that_has_moved() {
     installed.nodes[0].kill();
     std::fs::remove_dir_all(installed.dir.path().join("node0")).unwrap();
 
-    // No address in `join` leads to a member, and the new node alone is a majority of them.
+    // No address in `join` leads to a member, and the new node is the only one in that list.
     installed.nodes[0].start_in_background();
     until_true("the new node has joined", || {
         (0..2).all(|at| installed.voters(at) == 2)
