@@ -84,6 +84,7 @@ pub fn back_up_and_restore(admin: &Admin) -> Restored {
         &socket,
         "cluster",
         "backup",
+        "--no-encryption",
         &file.display().to_string(),
     ];
     let before = until("the config does not change during the backup", || {

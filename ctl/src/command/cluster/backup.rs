@@ -35,9 +35,12 @@ impl Backup {
 
         // Deriving a key from a passphrase takes a second. Do this before the download, so that the
         // node does not have to wait.
-        let encryptor = self.encryption.encryptor()?;
-        let is_encrypted = encryptor.is_some();
+        let mut encryptor = self.encryption.given_encryptor()?;
         let mut download = self.start_download(global).await?;
+        if encryptor.is_none() {
+            encryptor = self.encryption.default_encryptor(download.headers())?;
+        }
+        let is_encrypted = encryptor.is_some();
 
         let file = self.file.display();
         let failed = |error: std::io::Error| CommandError::refused(format!("{file}: {error}"));
@@ -129,11 +132,6 @@ fn describe_secrets(headers: &HeaderMap, is_encrypted: bool) -> String {
     // The node sent no usable list, but a backup always has secrets.
     if secrets.is_empty() {
         text.push_str("  the CA key and all other secrets of the cluster\n");
-    }
-    if !is_encrypted {
-        text.push_str(
-            "To encrypt a backup, use --encrypt-to PUBLIC-KEY or --passphrase-file FILE.\n",
-        );
     }
     text
 }

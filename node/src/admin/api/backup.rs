@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use backup_keys::PublicKey;
 use bytes::Bytes;
 use http::header;
 use http_body_util::{BodyExt, StreamBody};
@@ -84,10 +85,20 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
         .with_header("x-phalanx-revision", revision.0)
         .with_header("x-phalanx-traffic-days", traffic_days)
         .with_header("x-phalanx-silent", silent_nodes);
+    let reply = with_public_keys(reply, &node.settings.backup_encrypt_to);
     Ok(match base::header_value::from_text(secrets) {
         Ok(secrets) => reply.with_header("x-phalanx-secrets", secrets),
         Err(_) => reply,
     })
+}
+
+/// Adds the keys of the setting `backup_encrypt_to`. gwctl encrypts the backup to them by default.
+fn with_public_keys(reply: Reply<()>, keys: &[PublicKey]) -> Reply<()> {
+    let keys: Vec<String> = keys.iter().map(ToString::to_string).collect();
+    match base::header_value::from_text(keys.join(",")) {
+        Ok(value) if !keys.is_empty() => reply.with_header("x-phalanx-encrypt-to", value),
+        _ => reply,
+    }
 }
 
 /// Sends the backup in parts, until it ends, a read fails, or the client stalls.

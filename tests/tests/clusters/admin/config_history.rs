@@ -254,7 +254,7 @@ fn new_nodes_and_restored_clusters_know_the_history() {
     assert_eq!(seen["items"].as_array().unwrap().len(), 3, "{seen}");
 
     let backup = dir.path().join("backup").display().to_string();
-    gwctl.must(&format!("cluster backup {backup}"));
+    gwctl.must(&format!("cluster backup --no-encryption {backup}"));
     let restored = Cluster::restored(backup.as_ref());
     let admin = restored.admin(0);
     until_true("the restored node leads", || admin.is_ready());
@@ -305,7 +305,7 @@ fn the_audit_log_has_actions_and_refused_attempts_of_all_nodes() {
     apply(cluster.admin(0), "?wait=all", &[("a", 201)]);
     gwctl.must("token create --role viewer --label ben");
     gwctl.must(&format!(
-        "cluster backup {}",
+        "cluster backup --no-encryption {}",
         dir.path().join("backup").display()
     ));
 

@@ -161,7 +161,7 @@ fn a_backup_can_be_written_to_a_pipe() {
     let dir = tempfile::tempdir().unwrap();
     let (_cluster, gwctl) = formed(dir.path());
     let file = dir.path().join("backup");
-    let mut command = gwctl.command("cluster backup -");
+    let mut command = gwctl.command("cluster backup - --no-encryption");
     let output = command
         .current_dir(dir.path())
         .stdout(File::create(&file).unwrap())

@@ -70,7 +70,7 @@ fn a_backup_lists_its_secrets_and_only_its_owner_can_read_it() {
     });
     cluster.admin(0).must("PUT", "/v1/routes/orders", &route);
 
-    let (done, text) = backup(node, &file, &[]);
+    let (done, text) = backup(node, &file, &["--no-encryption"]);
     assert!(done && text.contains("NOT encrypted"), "{text}");
     let (is_valid, checked) = check(node, &file, &[]);
     assert!(is_valid, "{checked}");
@@ -244,6 +244,7 @@ fn a_backup_is_not_written_if_it_cannot_be_encrypted_as_asked() {
             "its first line is empty",
         ),
         (&["--passphrase-file", "/none"], "No such file"),
+        (&[], "the node names no key"),
         (
             &["--passphrase-file", "/none", "--encrypt-to", KEYS[0].0],
             "cannot be used with",
@@ -264,7 +265,7 @@ fn a_node_does_not_start_after_an_interrupted_restore() {
     let mut cluster = Cluster::form(1);
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("backup");
-    assert!(backup(&cluster.nodes[0], &file, &[]).0);
+    assert!(backup(&cluster.nodes[0], &file, &["--no-encryption"]).0);
 
     let node = &mut cluster.nodes[0];
     node.stop();
@@ -297,6 +298,32 @@ fn schedule(node: &mut Node, folder: &Path, every: &str) {
             .insert(format!("PHALANX_BACKUP_{name}"), value.to_owned());
     }
     node.start();
+}
+
+#[test]
+fn a_backup_is_encrypted_to_the_key_of_the_node_unless_the_user_chooses() {
+    let mut cluster = Cluster::form(1);
+    let dir = tempfile::tempdir().unwrap();
+    schedule(&mut cluster.nodes[0], dir.path(), "1h");
+    until_true("the node is ready again", || cluster.admin(0).is_ready());
+    let node = &cluster.nodes[0];
+    let key = dir.path().join("key");
+    fs::write(&key, KEYS[0].1).unwrap();
+    let with_key = ["--identity", key.to_str().unwrap()];
+
+    let by_default = dir.path().join("by-default");
+    let (done, text) = backup(node, &by_default, &[]);
+    assert!(done && text.contains("backup_encrypt_to"), "{text}");
+    assert!(!check(node, &by_default, &[]).0);
+    assert!(check(node, &by_default, &with_key).0);
+
+    let to_other = dir.path().join("to-other");
+    assert!(backup(node, &to_other, &["--encrypt-to", KEYS[1].0]).0);
+    assert!(!check(node, &to_other, &with_key).0);
+
+    let plain = dir.path().join("plain");
+    assert!(backup(node, &plain, &["--no-encryption"]).0);
+    assert!(check(node, &plain, &[]).0);
 }
 
 /// Returns the backups in a folder whose names begin with `prefix`, the oldest first.

@@ -14,7 +14,14 @@ fn backup(cluster: &Cluster, index: usize, file: &Path) {
     let socket = cluster.nodes[index].data.join("admin.sock");
     let socket = socket.to_str().expect("UTF-8");
     let file = file.to_str().expect("UTF-8");
-    cluster.gwctl(&["--socket", socket, "cluster", "backup", file]);
+    cluster.gwctl(&[
+        "--socket",
+        socket,
+        "cluster",
+        "backup",
+        "--no-encryption",
+        file,
+    ]);
 }
 
 fn wait_until_ready(cluster: &Cluster) {

@@ -118,7 +118,7 @@ fn a_registrar_adds_and_removes_targets_of_its_upstream_and_can_do_nothing_else(
 
     let backup = dir.path().join("backup");
     gwctl.must(&format!(
-        "--socket {} cluster backup {}",
+        "--socket {} cluster backup --no-encryption {}",
         cluster.admin(0).socket().display(),
         backup.display()
     ));

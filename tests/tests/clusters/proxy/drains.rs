@@ -115,7 +115,7 @@ fn a_drain_waits_for_all_nodes_and_survives_changes_restarts_and_backups() {
     let backup = dir.path().join("backup");
     gwctl.must(&line(
         &cluster,
-        &format!("cluster backup {}", backup.display()),
+        &format!("cluster backup --no-encryption {}", backup.display()),
     ));
     let restored = Cluster::restored(&backup);
     until_true("the restored node leads", || restored.admin(0).is_ready());

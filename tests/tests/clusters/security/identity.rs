@@ -85,7 +85,7 @@ fn secrets_appear_nowhere() {
     write
         .arg("--socket")
         .arg(node.data.join("admin.sock"))
-        .args(["cluster", "backup"])
+        .args(["cluster", "backup", "--no-encryption"])
         .arg(&backup);
 
     let mut check = Command::new(&node.program);

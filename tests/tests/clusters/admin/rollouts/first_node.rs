@@ -144,7 +144,10 @@ fn a_first_node_without_a_quorum_and_a_restored_backup_serve_the_old_config() {
     let traffic = shop.start_traffic();
     let revision = change_on(&shop, FIRST);
     let backup = shop.dir.path().join("backup");
-    shop.must(&format!("cluster backup {}", backup.display()));
+    shop.must(&format!(
+        "cluster backup --no-encryption {}",
+        backup.display()
+    ));
 
     let begun = Instant::now();
     shop.cluster.isolate(FIRST);
