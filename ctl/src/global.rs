@@ -3,11 +3,11 @@
 use std::{
     io::{self, IsTerminal},
     path::PathBuf,
-    sync::OnceLock,
+    sync::{Once, OnceLock},
     time::Duration,
 };
 
-use base::secret::Form;
+use base::{contexts::LocalSocket, secret::Form};
 use clap::Args;
 use model::{Name, api::WaitFor};
 
@@ -15,11 +15,11 @@ use crate::{
     client::{
         Client,
         context::{self, Context, Contexts},
-        local,
+        local, members,
     },
     error::CommandError,
     input::{clean_secret, read, secret},
-    output::Format,
+    output::{self, Format},
 };
 
 /// Options that all commands have.
@@ -49,7 +49,7 @@ pub(crate) struct Global {
     /// CA certificate of the cluster (a file, or PEM text) to use instead of the context's.
     #[arg(long, global = true, env = "PHALANX_CA", hide_env_values = true)]
     ca: Option<String>,
-    /// Use the local socket of a node on this machine, which needs no token.
+    /// Use the local socket of a node on this machine, which takes no token or CA.
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) socket: Option<PathBuf>,
     /// Act as this team: see and change only its objects. For `token create` and `login`, the team
@@ -84,6 +84,11 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// True if there is a value, and it is not the one of this environment variable.
+fn is_from_option(value: Option<&str>, variable: &str) -> bool {
+    value.is_some() && value != std::env::var(variable).ok().as_deref()
+}
+
 impl Global {
     /// Returns a client for the node or cluster that the options, environment variables and context
     /// select. If they select none, it uses the node on this machine.
@@ -96,7 +101,7 @@ impl Global {
     /// Like [`Global::client`], but ignores `--team`.
     pub(crate) fn client_without_team(&self) -> Result<Client, CommandError> {
         if let Some(socket) = &self.socket {
-            return Ok(Client::socket(socket.clone(), self.timeout));
+            return self.socket_client(socket.clone().into());
         }
         if !self.selects_a_cluster()
             && let Some(socket) = local::socket()
@@ -107,9 +112,45 @@ impl Global {
         let context = self.effective_context()?;
         let needs_network = !context.token.is_empty() || !self.address.is_empty();
         match context.socket {
-            Some(socket) if !needs_network => Ok(Client::socket(socket, self.timeout)),
+            Some(socket) if !needs_network => {
+                self.check_socket_ca(&context.ca)?;
+                Ok(Client::socket(socket, self.timeout))
+            }
             _ => Client::network(&context, self.timeout),
         }
+    }
+
+    /// Returns a client for a socket that the command line selects. A socket gives the role admin
+    /// and checks no CA, so this fails for options with credentials. Variables are often set for
+    /// other commands, and only cause a warning.
+    pub(crate) fn socket_client(&self, socket: LocalSocket) -> Result<Client, CommandError> {
+        static WARNING: Once = Once::new();
+
+        let has_option = self.token_file.is_some()
+            || is_from_option(self.token.as_deref(), "PHALANX_TOKEN")
+            || is_from_option(self.ca.as_deref(), "PHALANX_CA");
+        if has_option {
+            let text = "the local socket always gives the role admin, and checks no token or CA";
+            let hint = "leave out --token, --token-file and --ca, or use them with --address";
+            return Err(CommandError::usage(text).hint(hint));
+        }
+        if self.has_credentials() {
+            let text = "warning: the local socket ignores PHALANX_TOKEN and PHALANX_CA, and gives \
+                        the role admin";
+            WARNING.call_once(|| output::note(text));
+        }
+        Ok(Client::socket(socket, self.timeout))
+    }
+
+    /// Fails if a given CA belongs to another cluster than the socket of the selected context.
+    fn check_socket_ca(&self, ca: &str) -> Result<(), CommandError> {
+        if self.ca.is_none() || members::is_same_ca(ca, &self.stored_context()?.ca) {
+            return Ok(());
+        }
+        let text = "--ca or PHALANX_CA is not the CA of the local node that the context uses";
+        let hint = "for another cluster, also give its address and a token. If the CA was \
+                    replaced: gwctl context trust FILE";
+        Err(CommandError::conflict(text).hint(hint))
     }
 
     /// The name of the context that [`Global::client`] uses. `None` if other options select the
@@ -189,9 +230,14 @@ impl Global {
         if self.context.is_none() && self.missing_options().is_empty() {
             return self.override_context(Context::default());
         }
+        self.override_context(self.stored_context()?)
+    }
+
+    /// Returns the selected context without overrides.
+    fn stored_context(&self) -> Result<Context, CommandError> {
         let contexts = Contexts::load(&context::path()?)?;
         let (_, selected) = context::select(&contexts, self.context.as_deref())?;
-        self.override_context(selected.clone())
+        Ok(selected.clone())
     }
 
     /// Overrides parts of the context with the options and environment variables.

@@ -120,15 +120,15 @@ impl LocalNode {
 
     /// Returns a client for a node that is a member already. Outside its folder, the context of its
     /// join finds the node.
-    fn member_client(&self, global: &Global) -> Client {
+    fn member_client(&self, global: &Global) -> Result<Client, CommandError> {
         let is_selected = global.socket.is_some() || self.data.is_some() || local::has_data_dir();
         if !is_selected
             && let Ok(context) = global.effective_context()
             && let Some(socket) = context.socket
         {
-            return Client::socket(socket, global.timeout);
+            return global.socket_client(socket);
         }
-        Client::socket(self.socket(global), global.timeout)
+        global.socket_client(self.socket(global))
     }
 }
 
@@ -165,9 +165,9 @@ impl Command {
             Self::Wait { within } => status::wait(global, within).await,
             Self::Members => status::list_members(global).await,
             Self::Backup(backup) => backup.run(global).await,
-            Self::Leave(local) => removal::leave(&local.member_client(global)).await,
+            Self::Leave(local) => removal::leave(&local.member_client(global)?).await,
             Self::Reconnect { addresses, local } => {
-                reconnect(&local.member_client(global), addresses).await
+                reconnect(&local.member_client(global)?, addresses).await
             }
             Self::Remove { node } => removal::remove(global, &node).await,
             Self::Freeze { reason } => freeze(&global.client()?, reason).await,
