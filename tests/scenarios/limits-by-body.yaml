@@ -19,6 +19,7 @@ config:
       limit: {requests: 10, per: 1d}
     by-count:
       type: rate-limit
+      by: all
       cost: {expression: {value: "body.count", max: 10}}
       limit: {requests: 10, per: 1d}
   routes:

@@ -10,9 +10,9 @@ config:
     failing: {targets: [{address: <origin.failing>}], health: {passive: {failures: 0}}}
     dear: {targets: [{address: <origin.dear>}]}
   policies:
-    once: {type: quota, limit: {requests: 1, per: month}}
-    guard: {type: rate-limit, limit: {requests: 1, per: 1h}}
-    priced: {type: quota, cost: {response_header: {name: x-cost, max: 4}}, limit: {requests: 7, per: month}}
+    once: {type: quota, by: all, limit: {requests: 1, per: month}}
+    guard: {type: rate-limit, by: all, limit: {requests: 1, per: 1h}}
+    priced: {type: quota, by: all, cost: {response_header: {name: x-cost, max: 4}}, limit: {requests: 7, per: month}}
     stored: {type: cache}
   routes:
     dead: {match: [{path: {exact: /dead}}], policies: [once], upstream: dead}

@@ -35,7 +35,7 @@ config:
     once: {type: rate-limit, by: {header: authorization}, limit: {requests: 1, per: 1h}}
     web: {type: cors, origins: ["https://shop.example"]}
     shield: {type: waf, shadow: true}
-    busy: {type: concurrency, limit: 10}
+    busy: {type: concurrency, by: all, limit: 10}
     renew: {type: forward-auth, upstream: allow, client_headers: [set-cookie]}
     refuse: {type: forward-auth, upstream: deny}
   routes:
@@ -107,7 +107,7 @@ steps:
 
   # A stored page outlives a change of a limit, but not a change of the firewall.
   - {send: "GET /pages?q=%3Cscript%3E", host: shop.example, expect: {status: 200, seen: [{origin: blue}]}}
-  - apply: {version: 1, policies: {busy: {type: concurrency, limit: 20}}}
+  - apply: {version: 1, policies: {busy: {type: concurrency, by: all, limit: 20}}}
   - {send: "GET /pages?q=%3Cscript%3E", host: SHOP.example, expect: {status: 200, seen: []}}
   - apply: {version: 1, policies: {shield: {type: waf, shadow: false}}}
   - {send: "GET /pages?q=%3Cscript%3E", host: shop.example, expect: {status: 403}}

@@ -11,13 +11,13 @@ config:
     keys: {type: api-key}
     each: {type: rate-limit, by: consumer, limit: {requests: 2, per: 1d}}
     tenants: {type: rate-limit, by: {header: x-tenant}, limit: {requests: 1, per: 1d}, headers: false}
-    several: {type: rate-limit, limits: {few: {requests: 2, per: 12h}, many: {requests: 9, per: 1d}}, refusal: {detail: Ask for more.}}
-    watching: {type: rate-limit, shadow: true, limit: {requests: 1, per: 1d}}
-    dear: {type: rate-limit, cost: {response_header: {name: x-cost, max: 5}}, limit: {requests: 6, per: 1d}}
-    plenty: {type: rate-limit, limit: {requests: 9, per: 1d}}
-    one: {type: rate-limit, limit: {requests: 1, per: 1d}}
-    plan: {type: quota, limit: {requests: 2, per: month, time_zone: Europe/Berlin}}
-    plain: {type: rate-limit, limit: {requests: 1, per: 1d}, refusal: {status: 503, body: later, headers: {x-why: busy}}}
+    several: {type: rate-limit, by: all, limits: {few: {requests: 2, per: 12h}, many: {requests: 9, per: 1d}}, refusal: {detail: Ask for more.}}
+    watching: {type: rate-limit, by: all, shadow: true, limit: {requests: 1, per: 1d}}
+    dear: {type: rate-limit, by: all, cost: {response_header: {name: x-cost, max: 5}}, limit: {requests: 6, per: 1d}}
+    plenty: {type: rate-limit, by: all, limit: {requests: 9, per: 1d}}
+    one: {type: rate-limit, by: all, limit: {requests: 1, per: 1d}}
+    plan: {type: quota, by: all, limit: {requests: 2, per: month, time_zone: Europe/Berlin}}
+    plain: {type: rate-limit, by: all, limit: {requests: 1, per: 1d}, refusal: {status: 503, body: later, headers: {x-why: busy}}}
   routes:
     each: {match: [{path: {exact: /each}}], policies: [each, keys], upstream: blue}
     tenants: {match: [{path: {exact: /tenants}}], policies: [tenants], respond: {status: 200}}
@@ -72,7 +72,7 @@ steps:
   - apply:
       version: 1
       policies:
-        several: {type: rate-limit, limits: {few: {requests: 4, per: 12h}, many: {requests: 9, per: 1d}}}
+        several: {type: rate-limit, by: all, limits: {few: {requests: 4, per: 12h}, many: {requests: 9, per: 1d}}}
   - send: GET /several
     times: 2
     expect: {status: 200}

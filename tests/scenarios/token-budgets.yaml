@@ -41,6 +41,7 @@ config:
       cost: {response_body: {reserve: "int(request.query[?'n'].orValue('100'))", from: usage, value: usage.total_tokens}}
     watched:
       type: rate-limit
+      by: all
       shadow: true
       limit: {requests: 20, per: 1h}
       cost: {response_body: {reserve: body.n, from: usage, value: usage.total_tokens}}

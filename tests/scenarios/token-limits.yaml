@@ -14,7 +14,7 @@ config:
     keys: {type: api-key, in: bearer}
     llm-month: {type: quota, by: consumer, limit: {tokens: 1000, per: month}}
     llm-hour: {type: rate-limit, by: consumer, limit: {tokens: 100000, per: 1h}, headers: false}
-    llm-shadow: {type: rate-limit, limit: {tokens: 1, per: 1h}, shadow: true}
+    llm-shadow: {type: rate-limit, by: all, limit: {tokens: 1, per: 1h}, shadow: true}
   groups:
     llm-gold: {policies: {llm-month: {limit: {tokens: 5000, per: month}}}}
   consumers:

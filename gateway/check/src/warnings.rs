@@ -7,7 +7,6 @@ mod idle_policies;
 pub(crate) mod lost_hosts;
 mod removed_headers;
 mod shared_keys;
-mod shared_limits;
 mod target_hosts;
 pub(crate) mod unreachable;
 
@@ -98,7 +97,6 @@ fn policy_warnings(
     warnings.extend(capped(idle_caches::warnings(affected)));
     warnings.extend(capped(needs::missing_facts(affected, installed)));
     warnings.extend(capped(needs::missing_http2(affected, ops)));
-    warnings.extend(capped(shared_limits::warnings(affected, changed)));
     warnings.extend(capped(removed_headers::warnings(affected, view.compiled)));
     warnings.extend(capped(idle_policies::warnings(affected)));
     warnings.extend(capped(operations::bypassed_policies(affected)));

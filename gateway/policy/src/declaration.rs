@@ -143,9 +143,6 @@ pub struct Declaration {
     /// must not need the caller, and no client may use up the limit of others
     /// (docs/design/limits.md#early-limits).
     pub is_early_limit: bool,
-    /// True for a limit that counts the requests of all clients together. `apply` warns if it seems
-    /// to be meant for each caller.
-    pub is_shared_limit: bool,
     /// True for a limit whose refusal refunds the charges of earlier limits.
     pub refunds_earlier_limits: bool,
     /// The identity of the counts that the cluster stores for a quota. `apply` warns if a change

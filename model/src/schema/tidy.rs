@@ -128,8 +128,17 @@ fn merged_forms(variants: &[Value]) -> Option<Vec<Value>> {
             .get("description")
             .and_then(Value::as_str)
             .map(unwrap_paragraphs);
-        if variant.get(MARK).is_some() {
-            marked.push(variant.clone());
+        if let Some(level) = variant.get(MARK) {
+            // A marked word has the same form as the other words, which is all that tools read.
+            marked.push(match variant.get("const") {
+                Some(word) => json!({
+                    "type": "string",
+                    "enum": [word],
+                    "markdownEnumDescriptions": [description.unwrap_or_default()],
+                    MARK: level,
+                }),
+                None => variant.clone(),
+            });
         } else if let Some(word) = variant.get("const") {
             words.push(word.clone());
             descriptions.push(description.unwrap_or_default());

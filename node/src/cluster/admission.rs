@@ -469,7 +469,7 @@ mod tests {
         let catalog = policies_standard::standard();
         let compiled = CompiledConfig::new(catalog.clone());
         let name = Name::new("old").unwrap();
-        let limit = |value: &str| json!({"type": "concurrency", "limit": 1, "on_partition": value});
+        let limit = |value: &str| json!({"type": "concurrency", "by": "all", "limit": 1, "on_partition": value});
         let targets = json!([{"address": "10.0.0.1:80"}]);
         let upstream = |after: &str| json!({"targets": targets, "hedge": {"after": after}});
 
@@ -526,6 +526,11 @@ mod tests {
                 json!({"type": "ip", "allow": [], "deny": ["10.0.0.1"]}),
                 true,
             ),
+            (
+                Kind::Policy,
+                json!({"type": "concurrency", "limit": 1}),
+                true,
+            ),
             (Kind::Policy, json!({"type": "unknown"}), false),
             (Kind::Consumer, json!({"groups": ["deleted"]}), false),
         ] {
@@ -571,6 +576,19 @@ mod tests {
             for check in [Checks::check, Checks::recheck, Checks::check_undo] {
                 assert_eq!(check(&checks, &config, &change).is_ok(), is_inside);
             }
+        }
+    }
+
+    #[test]
+    fn only_the_word_all_in_a_limit_needs_level_4() {
+        let marks = Marks::new(&policies_standard::standard().schemas());
+        for (by, level) in [(json!("all"), 4), (json!(["all"]), 4), (json!("route"), 3)] {
+            let op = Op::Put {
+                kind: Kind::Policy,
+                name: Name::new("slots").unwrap(),
+                doc: document::canonical(&json!({"type": "concurrency", "by": by, "limit": 1})),
+            };
+            assert_eq!(marks.feature_level(&[op]).level, level, "{by}");
         }
     }
 

@@ -419,7 +419,7 @@ routes:
             "policies": {
                 "users": {"type": "basic", "users": {"secret": "htpasswd"}},
                 "contract": {"type": "validate", "schema": "shop"},
-                "slots": {"type": "concurrency", "limit": 1},
+                "slots": {"type": "concurrency", "by": "all", "limit": 1},
             },
         });
         for number in 0..PAIRS {

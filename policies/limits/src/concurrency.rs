@@ -10,7 +10,7 @@ use limits::{Bounds, Key, KeyName, LimitName, PolicyId, Request, Rule, Timeframe
 use model::{Code, Name};
 use policy::{
     BuildContext, BuildResult, Declaration, Exchange, Isolation, Policy, PolicyType, ProblemType,
-    Reason, Refusal, Stage, Verdict, Violations,
+    Reason, Refusal, Review, Stage, Verdict, Violations,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -54,7 +54,8 @@ pub(crate) struct Spec {
     adaptive: Option<AdaptiveSpec>,
     /// Count requests separately for each `consumer`, `group`, API `key`, `address`, `route`,
     /// `{header: NAME}`, `{network: {v4: 32, v6: 64}}` or `{expression: TEXT}`. With a list, each
-    /// combination has its own count. The default is all requests together.
+    /// combination has its own count. With `all`, all requests count together. Required with
+    /// `limit`.
     by: Option<By>,
     /// With `cluster`, all nodes share one limit. With `node`, each node has its own. The default
     /// is `cluster`.
@@ -143,6 +144,12 @@ impl PolicyType for Concurrency {
                 violations.add("", "needs either limit or adaptive".to_owned());
                 violations.require(None)
             }
+        }
+    }
+
+    fn review(spec: &Spec, review: &mut Review) {
+        if spec.limit.is_some() && spec.adaptive.is_none() {
+            partition::review(spec.by.as_ref(), review);
         }
     }
 

@@ -7,7 +7,7 @@ use expression::Program;
 use http::HeaderName;
 use model::Name;
 use policy::{
-    BodyUse, Declaration, Exchange, OneOrList, Violations,
+    BodyUse, Declaration, Exchange, OneOrList, Review, Violations,
     caller::CallerFact,
     facts::body_scope,
     message::reading::{Ambiguous, Reading},
@@ -90,6 +90,9 @@ pub(super) enum Word {
     Address,
     /// The route.
     Route,
+    /// Nothing: all requests share one count.
+    #[schemars(extend("x-level" = 4))]
+    All,
     /// The value of this header.
     Header(#[schemars(extend("x-text" = "plain"))] String),
     /// The value of this expression.
@@ -118,11 +121,31 @@ fn v6_default() -> u8 {
 /// The properties in the config: a single word, or a list of words.
 pub(super) type By = OneOrList<Word, PROPERTIES_MAX>;
 
-/// Compiles the properties. Errors are reported at this path.
+/// Refuses a limit without `by`, because one client could use it up for all others. A stored limit
+/// without `by` counts like one with `all`.
+pub(super) fn review(by: Option<&By>, review: &mut Review) {
+    if by.is_none_or(|by| by.0.is_empty()) {
+        review.refuse(
+            "by",
+            "is required: write consumer or address to give each client its own limit, or all for \
+             one limit that all clients share",
+        );
+    }
+}
+
+/// Compiles the properties, of which `all` has none. Errors are reported at this path.
 pub(super) fn compile(by: By, path: &str, violations: &mut Violations) -> Box<[Property]> {
+    let is_combination = by.0.len() > 1;
     let mut properties = Vec::with_capacity(by.0.len());
     for word in by.0 {
         let property = match word {
+            Word::All => {
+                if is_combination {
+                    let message = "can't combine all with other properties: remove it";
+                    violations.add(path.to_owned(), message.to_owned());
+                }
+                continue;
+            }
             Word::Consumer => Property::Consumer,
             Word::Group => Property::Group,
             Word::Key => Property::Key,

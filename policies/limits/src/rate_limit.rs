@@ -222,7 +222,6 @@ impl RateLimit {
         let counts_tokens = matches!(self.cost, Cost::Tokens);
         Declaration {
             response_headers,
-            is_shared_limit: self.by.is_empty(),
             is_early_limit: declaration.is_early_limit && !counts_tokens,
             parses_request_body: declaration.parses_request_body || counts_tokens,
             stored_counts: self.stored_counts(),

@@ -63,7 +63,7 @@ POLICIES = {
 }
 # So do these, and each is a row.
 LIMITS = {
-    "rate-limit-for-all": {"type": "rate-limit", "limit": limit()},
+    "rate-limit-for-all": {"type": "rate-limit", "by": "all", "limit": limit()},
     "rate-limit-by-address": BY_ADDRESS | {"limit": limit()},
     "rate-limit-without-headers": BY_ADDRESS | {"headers": False, "limit": limit()},
     "rate-limit-with-three-limits": BY_ADDRESS | {"limits": {unit: limit(f"1{unit}") for unit in "smd"}},

@@ -147,26 +147,26 @@ examples:
     - {type: authorize, allow: [{methods: [GET]}], deny: [{methods: [PUT]}]}
     - {type: authorize, deny: [{methods: [PUT]}], shadow: true}
     - {type: body-limit, max: 1MiB}
-    - {type: rate-limit, limit: {requests: 2, per: 1s}, refusal: {body: a1, content_type: text/plain}}
-    - {type: rate-limit, limit: {requests: 2, per: 1s}}
-    - {type: rate-limit, limits: {a1: {requests: 2, per: 1s}}}
-    - {type: rate-limit, limit: {tokens: 1000, per: 1s}}
-    - {type: rate-limit, limits: {a1: {tokens: 1000, per: 1s}}}
-    - {type: rate-limit, limit: {requests: 1000, per: 1s}, cost: {expression: {value: "1", max: 9}}}
-    - {type: rate-limit, limit: {requests: 1000, per: 1s}, cost: {request_header: {name: a1, max: 9}}}
-    - {type: rate-limit, limit: {requests: 1000, per: 1s}, cost: {response_header: {name: a1, max: 9}}}
-    - {type: rate-limit, limit: {requests: 1000, per: 1s}, cost: {response_body: {reserve: "1", from: [a1], value: "1"}}}
-    - {type: quota, limit: {requests: 2, per: day}, refusal: {body: a1, content_type: text/plain}}
-    - {type: quota, limit: {requests: 2, per: day}}
-    - {type: quota, limits: {a1: {requests: 2, per: day}}}
-    - {type: quota, limit: {tokens: 1000, per: day}}
-    - {type: quota, limits: {a1: {tokens: 1000, per: day}}}
-    - {type: quota, limit: {requests: 1000, per: day}, cost: {expression: {value: "1", max: 9}}}
-    - {type: quota, limit: {requests: 1000, per: day}, cost: {request_header: {name: a1, max: 9}}}
-    - {type: quota, limit: {requests: 1000, per: day}, cost: {response_header: {name: a1, max: 9}}}
-    - {type: quota, limit: {requests: 1000, per: day}, cost: {response_body: {reserve: "1", from: [a1], value: "1"}}}
-    - {type: concurrency, limit: 2, refusal: {body: a1, content_type: text/plain}}
-    - {type: concurrency, limit: 2}
+    - {type: rate-limit, by: all, limit: {requests: 2, per: 1s}, refusal: {body: a1, content_type: text/plain}}
+    - {type: rate-limit, by: all, limit: {requests: 2, per: 1s}}
+    - {type: rate-limit, by: all, limits: {a1: {requests: 2, per: 1s}}}
+    - {type: rate-limit, by: all, limit: {tokens: 1000, per: 1s}}
+    - {type: rate-limit, by: all, limits: {a1: {tokens: 1000, per: 1s}}}
+    - {type: rate-limit, by: all, limit: {requests: 1000, per: 1s}, cost: {expression: {value: "1", max: 9}}}
+    - {type: rate-limit, by: all, limit: {requests: 1000, per: 1s}, cost: {request_header: {name: a1, max: 9}}}
+    - {type: rate-limit, by: all, limit: {requests: 1000, per: 1s}, cost: {response_header: {name: a1, max: 9}}}
+    - {type: rate-limit, by: all, limit: {requests: 1000, per: 1s}, cost: {response_body: {reserve: "1", from: [a1], value: "1"}}}
+    - {type: quota, by: all, limit: {requests: 2, per: day}, refusal: {body: a1, content_type: text/plain}}
+    - {type: quota, by: all, limit: {requests: 2, per: day}}
+    - {type: quota, by: all, limits: {a1: {requests: 2, per: day}}}
+    - {type: quota, by: all, limit: {tokens: 1000, per: day}}
+    - {type: quota, by: all, limits: {a1: {tokens: 1000, per: day}}}
+    - {type: quota, by: all, limit: {requests: 1000, per: day}, cost: {expression: {value: "1", max: 9}}}
+    - {type: quota, by: all, limit: {requests: 1000, per: day}, cost: {request_header: {name: a1, max: 9}}}
+    - {type: quota, by: all, limit: {requests: 1000, per: day}, cost: {response_header: {name: a1, max: 9}}}
+    - {type: quota, by: all, limit: {requests: 1000, per: day}, cost: {response_body: {reserve: "1", from: [a1], value: "1"}}}
+    - {type: concurrency, by: all, limit: 2, refusal: {body: a1, content_type: text/plain}}
+    - {type: concurrency, by: all, limit: 2}
     - {type: concurrency, adaptive: {}}
     - {type: ext-proc, upstream: processor, timeout: 10ms, on_failure: open}
     - {type: cache, public: true, ttl: {"200": 1m}}

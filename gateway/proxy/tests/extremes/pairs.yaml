@@ -37,8 +37,8 @@ policies:
   - {type: ext-proc, upstream: processor, request: streamed, response: streamed, timeout: 1m, max: 1B}
   - {type: authorize, deny: [{methods: [DELETE]}]}
   - {type: rate-limit, by: {header: authorization}, limit: {requests: 100000, per: 1s}}
-  - {type: quota, limit: {requests: 100000, per: day}}
-  - {type: concurrency, limit: 100}
+  - {type: quota, by: all, limit: {requests: 100000, per: day}}
+  - {type: concurrency, by: all, limit: 100}
   - {type: waf, shadow: false}
   - {type: waf, shadow: false, rules: a1, responses: true}
   - {type: validate, schema: api, responses: true}

@@ -31,7 +31,7 @@ const WINDOW_MIN: Duration = Duration::from_millis(100);
 pub(crate) struct Spec<A> {
     /// Count requests separately for each `consumer`, `group`, API `key`, `address`, `route`,
     /// `{header: NAME}`, `{network: {v4: 32, v6: 64}}` or `{expression: TEXT}`. With a list, each
-    /// combination has its own count. The default is all requests together.
+    /// combination has its own count. With `all`, all requests count together. Required.
     #[serde(default)]
     by: By,
     /// With `cluster`, all nodes share one limit. With `node`, each node has its own. The default
@@ -226,8 +226,9 @@ impl Rate {
 }
 
 impl<A> Spec<A> {
-    /// Refuses a default cost that `max` would lower.
+    /// Refuses a missing `by`, and a default cost that `max` would lower.
     pub(super) fn review(&self, review: &mut Review) {
+        partition::review(Some(&self.by), review);
         self.cost.review(review);
     }
 

@@ -235,10 +235,10 @@ policies:
   key: {type: api-key}
   hook: {type: signature, format: github, secrets: [hook]}
   mtls: {type: client-certificate}
-  rate: {type: rate-limit, limit: {requests: 100000, per: 1s}}
+  rate: {type: rate-limit, by: all, limit: {requests: 100000, per: 1s}}
   quota: {type: quota, by: address, limit: {requests: 100000, per: month}}
-  slots: {type: concurrency, limit: 10}
-  own: {type: rate-limit, scope: node, limit: {requests: 100000, per: 1s}}
+  slots: {type: concurrency, by: all, limit: 10}
+  own: {type: rate-limit, by: all, scope: node, limit: {requests: 100000, per: 1s}}
   tokens: {type: token-issuer, host: auth.example, audience: [api]}
 routes:
   key: {match: [{path: {exact: /key}}], policies: [key], respond: {status: 200}}

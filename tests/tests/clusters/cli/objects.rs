@@ -327,9 +327,7 @@ fn run_examples(gwctl: &Gwctl, command: &str) {
             .expect("sh runs");
         let text =
             String::from_utf8([ran.stdout, ran.stderr].concat()).expect("the output is UTF-8");
-        let is_harmful = ["a protection", "has no `by`"]
-            .iter()
-            .any(|harm| text.contains(harm));
+        let is_harmful = text.contains("a protection");
         assert!(ran.status.success() && !is_harmful, "{example}: {text}");
     }
 }

@@ -26,7 +26,7 @@ fn apply_limits(cluster: &Cluster, origin: &Origin) {
                 "by": "address",
                 "limit": {"requests": 1_000_000, "per": "1d"},
             },
-            "fewer": {"type": "concurrency", "scope": "node", "limit": 1},
+            "fewer": {"type": "concurrency", "by": "all", "scope": "node", "limit": 1},
         },
         "routes": {
             "all": {"policies": ["daily", "few"], "upstream": "origin"},

@@ -199,7 +199,7 @@ fn a_refunded_request_never_uses_up_the_quota_at_another_node() {
         "upstreams": {
             "dead": {"targets": [{"address": phalanx_tests::node::free_port().to_string()}]},
         },
-        "policies": {"once": {"type": "quota", "limit": {"requests": 1, "per": "month"}}},
+        "policies": {"once": {"type": "quota", "by": "all", "limit": {"requests": 1, "per": "month"}}},
         "routes": {"all": {"policies": ["once"], "upstream": "dead"}},
     });
     cluster.admin(0).must(

@@ -9,7 +9,8 @@ const LIMIT: u32 = 90;
 
 /// Limits requests for `/`, but not for `/free`.
 fn apply_limit(cluster: &Cluster, requests: u32, more: &Value) {
-    let mut policy = json!({"type": "rate-limit", "limit": {"requests": requests, "per": "1d"}});
+    let mut policy =
+        json!({"type": "rate-limit", "by": "all", "limit": {"requests": requests, "per": "1d"}});
     for (field, value) in more.as_object().into_iter().flatten() {
         policy[field] = value.clone();
     }

@@ -206,8 +206,8 @@ fn configure(cluster: &Cluster, origin: &Origin, dir: &Path) {
             "full": {"targets": [up], "limits": {"requests": 1}, "timeout": {"response": "5m"}},
         },
         "policies": {
-            "few": {"type": "rate-limit", "limit": {"requests": 1, "per": "1s"}},
-            "watch": {"type": "rate-limit", "limit": {"requests": 1, "per": "1s"}, "shadow": true},
+            "few": {"type": "rate-limit", "by": "all", "limit": {"requests": 1, "per": "1s"}},
+            "watch": {"type": "rate-limit", "by": "all", "limit": {"requests": 1, "per": "1s"}, "shadow": true},
             "drill": {"type": "fault", "panic": {}},
         },
         "routes": {

@@ -443,7 +443,7 @@ fn a_route_cannot_change_the_format_of_a_body_that_a_required_policy_has_parsed(
         ),
         (
             "tokens",
-            json!({"type": "rate-limit", "limit": {"tokens": 1000, "per": "1s"}}),
+            json!({"type": "rate-limit", "by": "all", "limit": {"tokens": 1000, "per": "1s"}}),
         ),
         ("pay.label", transform("request", set("content-type"))),
         ("pay.convert", transform("request", converting)),

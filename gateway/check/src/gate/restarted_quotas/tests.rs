@@ -73,6 +73,16 @@ fn assert_loss(before: &Value, after: &Value, expected: &str) {
 }
 
 #[test]
+fn writing_all_into_a_stored_quota_without_by_is_no_loss() {
+    let [mut stored, all, by_key] =
+        ["all", "all", "key"].map(|by| document("api", "plan", &json!({"by": by})));
+    let quota = stored["policies"]["plan"].as_object_mut().unwrap();
+    quota.remove("by");
+    assert_loss(&stored, &all, "");
+    assert_loss(&stored, &by_key, "its `by` changes");
+}
+
+#[test]
 fn an_edit_is_a_loss_only_if_it_changes_the_counters() {
     let month = json!({"requests": 5, "per": "month"});
     let day = json!({"requests": 5, "per": "day"});

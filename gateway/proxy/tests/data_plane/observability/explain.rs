@@ -565,7 +565,7 @@ async fn nothing_is_counted_and_no_target_gets_a_request() {
             (
                 Kind::Policy,
                 "few",
-                json!({"type": "rate-limit", "limit": {"requests": 1, "per": "1h"}}),
+                json!({"type": "rate-limit", "by": "all", "limit": {"requests": 1, "per": "1h"}}),
             ),
             (
                 Kind::Route,

@@ -23,7 +23,7 @@ fn request(method: &str) -> TrialRequest {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_trial_shows_what_the_target_and_the_client_get() {
     let origin = Origin::with_response(|_| ok("{\"a\": 1}")).await;
-    let limited = json!({"type": "rate-limit", "limit": {"requests": 1, "per": "1m"}});
+    let limited = json!({"type": "rate-limit", "by": "all", "limit": {"requests": 1, "per": "1m"}});
     let transform = json!({"type": "transform", "response": {"edit": {"set": {"b": "2"}}}});
     let gateway = start(
         settings(),

@@ -324,7 +324,8 @@ async fn an_immediate_response_answers_the_client_in_each_phase() {
         ("streamed", Some(REQUEST_HEADERS), REQUEST_BODY),
         ("none", None, RESPONSE_HEADERS),
     ] {
-        let limit = json!({"type": "rate-limit", "limit": {"requests": 9, "per": "1m"}});
+        let limit =
+            json!({"type": "rate-limit", "by": "all", "limit": {"requests": 9, "per": "1m"}});
         let origin = Origin::with_body("pong").await;
         let max = if mode == "streamed" { "3B" } else { "4B" };
         let mut rig =

@@ -42,7 +42,7 @@ fn drilled(origin: &Origin, mut settings: Settings) -> TestGateway {
         (
             Kind::Policy,
             "one",
-            json!({"type": "concurrency", "limit": 1}),
+            json!({"type": "concurrency", "by": "all", "limit": 1}),
         ),
     ];
     for phase in PHASES {

@@ -7,7 +7,7 @@ const LOGIN: &str = "type: login, issuer: 'https://a.example', client: {id: a, s
 const CORS: &str = "type: cors, origins: ['https://a.example']";
 const FORWARD: &str = "type: forward-auth, upstream: u";
 const JWT: &str = "type: jwt, issuer: a, keys: {secret: s}";
-const LIMIT: &str = "type: rate-limit, limit: {requests: 9, per: 1s}";
+const LIMIT: &str = "type: rate-limit, by: all, limit: {requests: 9, per: 1s}";
 const CAPPED_COST: &str = "cost: {request_header: {name: a, default: 5, max: 2}}";
 
 fn change(config: &Config, yaml: &str) -> Change {
@@ -31,6 +31,28 @@ fn a_fault_whose_regex_now_matches_other_requests_causes_a_warning() {
             assert_eq!(warnings.len(), count, "{fields}");
         }
     }
+}
+
+#[test]
+fn a_fixed_limit_needs_by() {
+    for common in [
+        "type: rate-limit, limit: {requests: 9, per: 1s}",
+        "type: quota, limit: {requests: 9, per: day}",
+        "type: concurrency, limit: 9",
+    ] {
+        for (fields, expected) in [
+            ("scope: cluster", Some("policies.p.by")),
+            ("by: []", Some("policies.p.by")),
+            ("by: all", None),
+            ("by: address", None),
+        ] {
+            let refusals = review(common, fields).refusals;
+            let path = refusals.first().map(|refusal| refusal.path.as_str());
+            assert_eq!(path, expected, "{common}, {fields}");
+        }
+    }
+    let adaptive = review("type: concurrency", "adaptive: {min: 1}");
+    assert!(adaptive.refusals.is_empty());
 }
 
 #[test]

@@ -325,3 +325,23 @@ fn a_name_shows_no_part_of_a_hidden_credential() {
         }
     }
 }
+
+#[test]
+fn by_all_continues_the_counts_of_a_stored_limit_without_by() {
+    let mut node = Node::new();
+    for mut spec in each_type(&json!({"by": "all"})) {
+        let explicit = build(&spec);
+        spec.as_object_mut().unwrap().remove("by");
+        let stored = build(&spec);
+        let is_shared = share_a_counter(&mut node, [&stored, &explicit], ["x-a=1", "x-a=2"]);
+        assert!(is_shared, "{spec}");
+    }
+}
+
+#[test]
+fn all_is_not_combined_with_other_properties() {
+    for (by, is_valid) in [(json!(["all"]), true), (json!(["all", "route"]), false)] {
+        let spec = rate_limit(&json!({"by": by})).to_string();
+        assert_eq!(KIT.policy(&spec).is_ok(), is_valid, "{spec}");
+    }
+}

@@ -18,13 +18,13 @@ pub(super) fn with(mut spec: Value, fields: &Value) -> Value {
 
 /// Returns a rate limit of one request in a minute, with these fields.
 pub(super) fn rate_limit(fields: &Value) -> Value {
-    let spec = json!({"type": "rate-limit", "limit": {"requests": 1, "per": "1m"}});
+    let spec = json!({"type": "rate-limit", "by": "all", "limit": {"requests": 1, "per": "1m"}});
     with(spec, fields)
 }
 
 /// Returns a quota of one request in a day, with these fields.
 pub(super) fn quota(fields: &Value) -> Value {
-    let spec = json!({"type": "quota", "limit": {"requests": 1, "per": "day"}});
+    let spec = json!({"type": "quota", "by": "all", "limit": {"requests": 1, "per": "day"}});
     with(spec, fields)
 }
 

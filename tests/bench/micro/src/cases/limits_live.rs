@@ -38,7 +38,7 @@ fn limit(cluster: &Cluster, requests: u32, windows: Windows) {
     let per = format!("{}ms", windows.length_us / 1_000);
     let document = json!({
         "version": 1,
-        "policies": {"all": {"type": "rate-limit", "limit": {"requests": requests, "per": per}}},
+        "policies": {"all": {"type": "rate-limit", "by": "all", "limit": {"requests": requests, "per": per}}},
         "routes": {"all": {"policies": ["all"], "respond": {"status": 200}}},
     });
     cluster.admin(0).must(
