@@ -20,6 +20,7 @@ mod health;
 mod overlap;
 mod ownership;
 mod path;
+mod plaintext;
 mod references;
 mod regexes;
 mod registry;
@@ -178,6 +179,7 @@ pub fn check_applied(
         }
     }
 
+    plaintext::check(before, after, change, catalog, &mut violations);
     check_relations(after, change, catalog, &mut violations);
     violations.list
 }

@@ -134,6 +134,10 @@ pub struct Upstream {
     /// Encrypts the connections to targets with TLS. The default is off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Box<UpstreamTls>>,
+    /// Allows targets with port 443 without `tls`. The default is `false`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("x-level" = 4))]
+    pub plaintext: bool,
     /// Headers for all requests to the targets, also for health checks. They replace the client's
     /// and the route's. A value is a text without expressions, or `{secret: NAME}`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

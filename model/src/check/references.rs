@@ -311,6 +311,28 @@ pub(super) fn find(
     found
 }
 
+/// Returns the kinds of the objects that refer to an upstream.
+pub(super) fn kinds_using(
+    config: &Config,
+    upstream: &Name,
+    catalog: &dyn PolicyCatalog,
+) -> BTreeSet<Kind> {
+    let candidates = BTreeSet::from([(Kind::Upstream, upstream.clone())]);
+    let references_of_policy = |policy: &Policy| policy_references(policy, catalog, &candidates);
+    let mut kinds = BTreeSet::new();
+    for &kind in referring_kinds(Kind::Upstream) {
+        let collect = |_: &Name, references: Vec<Reference>| {
+            for reference in references {
+                if reference.kind == Kind::Upstream && reference.name == *upstream {
+                    kinds.insert(kind);
+                }
+            }
+        };
+        for_each_reference(config, kind, None, &references_of_policy, collect);
+    }
+    kinds
+}
+
 /// Returns the references to objects that documents can't contain, such as secrets. Each `field` is
 /// the whole path, such as `policies.hooks.secrets[0]`.
 pub fn outside_references(config: &Config, catalog: &dyn PolicyCatalog) -> Vec<Reference> {

@@ -2,6 +2,7 @@ mod empty_lists;
 mod no_effect;
 mod overlaps;
 mod owners;
+mod plaintext;
 mod references;
 mod replaced;
 mod routes;

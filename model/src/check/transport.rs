@@ -17,6 +17,11 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
     }
     if let Some(tls) = &upstream.tls {
         check_tls(tls, violations);
+        violations.refuse_fields(
+            "",
+            &[("plaintext", upstream.plaintext)],
+            "can't be used together with tls: remove one of them",
+        );
     }
 }
 

@@ -205,7 +205,7 @@ fn an_empty_key_that_would_open_access_is_refused() {
         );
     }
     assert_refused(
-        "upstreams: {u: {targets: [{address: '10.0.0.1:443'}], tls: ~}}",
+        "upstreams: {u: {targets: [{address: '10.0.0.1:8443'}], tls: ~}}",
         "upstreams.u.tls",
     );
     assert_refused(
