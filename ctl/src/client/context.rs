@@ -2,8 +2,8 @@
 
 pub(crate) mod line;
 
-use base::contexts::Error;
 pub(crate) use base::contexts::{Context, Contexts, path};
+use base::{command_line::shell_quote, contexts::Error};
 
 use super::local;
 use crate::error::CommandError;
@@ -14,7 +14,7 @@ impl From<Error> for CommandError {
         match error {
             Error::NoPath => Self::usage(text).hint("set PHALANX_CONTEXT"),
             Error::NotPrivate(path) => {
-                Self::refused(text).hint(format!("chmod 600 {}", path.display()))
+                Self::refused(text).hint(format!("chmod 600 {}", shell_quote(path)))
             }
             Error::File(..) => Self::refused(text),
         }

@@ -2,7 +2,7 @@
 
 use std::{io::IsTerminal, path::Path};
 
-use base::secret::Form;
+use base::{command_line::shell_quote, secret::Form};
 use clap::Subcommand;
 use serde_json::json;
 
@@ -107,7 +107,8 @@ fn add(
     name: &str,
 ) -> Result<(), CommandError> {
     if contexts.contexts.contains_key(name) {
-        let hint = format!("choose another name, or run `gwctl context delete {name}` first");
+        let word = shell_quote(name);
+        let hint = format!("choose another name, or run `gwctl context delete {word}` first");
         return Err(
             CommandError::conflict(format!("the context {name:?} already exists")).hint(hint),
         );
@@ -125,7 +126,8 @@ fn add(
     let text = if contexts.current.as_ref() == Some(&name) {
         format!("Context {name} was added and selected. Try: gwctl cluster status\n")
     } else {
-        format!("Context {name} was added. To select it: gwctl context use {name}\n")
+        let word = shell_quote(&name);
+        format!("Context {name} was added. To select it: gwctl context use {word}\n")
     };
     output::write(&text)
 }

@@ -1,6 +1,6 @@
 //! Rules that the command lines of both binaries share.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 
 use clap::{
     Command, Error,
@@ -20,6 +20,18 @@ pub fn without_empty_variables(command: Command) -> Command {
             }
         })
         .mut_subcommands(without_empty_variables)
+}
+
+/// Quotes a name or a path for the shell, if necessary. Use it in each command that a message asks
+/// the user to run.
+pub fn shell_quote(word: impl AsRef<OsStr>) -> String {
+    let word = word.as_ref().to_string_lossy();
+    let is_simple = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+:@%#".contains(&byte);
+    // `#` begins a comment only at the start of a word.
+    if word.is_empty() || word.starts_with('#') || !word.bytes().all(is_simple) {
+        return format!("'{}'", word.replace('\'', "'\\''"));
+    }
+    word.into_owned()
 }
 
 /// Returns the innermost subcommand of a command line. Options and values are skipped.
@@ -62,4 +74,20 @@ pub fn suggest_option(command: &Command, synonyms: &[(&str, &str)], error: &mut 
     );
     // The usage line repeats the option that clap has found similar.
     error.remove(ContextKind::Usage);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_words_that_a_shell_would_change_are_quoted() {
+        for word in ["/var/lib/a-b_c.d", "10.0.0.1:7000", "gw#4"] {
+            assert_eq!(shell_quote(word), word);
+        }
+        for word in ["", "#4", "a b", "a;b", "$a", "~", "*", "[::1]:80"] {
+            assert_eq!(shell_quote(word), format!("'{word}'"));
+        }
+        assert_eq!(shell_quote("it's"), r"'it'\''s'");
+    }
 }

@@ -15,6 +15,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use base::{
+    command_line::shell_quote,
     contexts,
     file::{create_private, write_atomically},
 };
@@ -389,7 +390,7 @@ fn print_instructions(nodes: &[Node], leader_index: usize, key: &str) -> anyhow:
         .with_file_name("gwctl");
     let is_built = gwctl.exists();
     let gwctl = if is_built {
-        gwctl.display().to_string()
+        shell_quote(gwctl)
     } else {
         "cargo run --bin gwctl --".to_owned()
     };

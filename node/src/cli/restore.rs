@@ -10,6 +10,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
+use base::command_line::shell_quote;
 use gateway_proxy::Catalog;
 use jiff::Timestamp;
 use journal::DataDir;
@@ -182,11 +183,7 @@ async fn restore(
 
 /// Prints what the admin must do after a restore. Changes after the event `cutoff` are lost.
 fn print_next_steps(data: &DataDir, identity: &NodeIdentity, revision: Revision, cutoff: &str) {
-    let socket = data
-        .path()
-        .join(crate::os::data_dir::SOCKET_FILE)
-        .display()
-        .to_string();
+    let socket = shell_quote(data.path().join(crate::os::data_dir::SOCKET_FILE));
     let _ = writeln!(
         io::stdout(),
         "{} is now the data directory of node {} in the restored cluster, with epoch {} and \
@@ -207,7 +204,7 @@ fn print_next_steps(data: &DataDir, identity: &NodeIdentity, revision: Revision,
         data.path().display(),
         identity.node_id,
         identity.epoch,
-        data.path().display(),
+        shell_quote(data.path()),
     );
 }
 

@@ -2,6 +2,7 @@
 
 use std::{sync::LazyLock, time::Duration};
 
+use base::command_line::shell_quote;
 use gateway_proxy::Catalog;
 use model::{
     Config, NodeId,
@@ -268,7 +269,7 @@ fn newest_survivor(cluster: &ClusterHandle, status: &Status) -> NodeId {
 /// Returns the end of the advice for a node that may be beyond repair. A removal needs a quorum.
 pub(super) fn removal_advice(name: &str, has_quorum: bool) -> String {
     if has_quorum {
-        format!(", or remove it: gwctl cluster remove {name}")
+        format!(", or remove it: gwctl cluster remove {}", shell_quote(name))
     } else {
         format!(". If most voters are permanently lost, follow {RECOVERY_RECIPE}")
     }
@@ -412,6 +413,7 @@ mod tests {
     #[test]
     fn a_removal_is_only_advised_with_a_quorum() {
         assert!(removal_advice("b", true).ends_with("gwctl cluster remove b"));
+        assert!(removal_advice("b; c", true).ends_with("gwctl cluster remove 'b; c'"));
         let advice = removal_advice("b", false);
         assert!(
             advice.contains(RECOVERY_RECIPE) && !advice.contains("remove"),

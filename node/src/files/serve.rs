@@ -6,7 +6,10 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use anyhow::{anyhow, bail, ensure};
-use base::contexts::{self, Context};
+use base::{
+    command_line::shell_quote,
+    contexts::{self, Context},
+};
 use gateway_proxy::{Catalog, Gateway};
 use journal::DataDir;
 use model::{
@@ -183,7 +186,7 @@ pub(crate) async fn run((node, files): (Arc<Node>, Files)) {
         Err(error) => tracing::info!(
             target: LOG_TARGET,
             "gwctl gets no context ({error:#}). Use `gwctl --socket {}`",
-            node.socket_path().display()
+            shell_quote(node.socket_path())
         ),
     }
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::Context;
-use base::{clock::Timestamp, file::write_atomically};
+use base::{clock::Timestamp, command_line::shell_quote, file::write_atomically};
 use futures::future::BoxFuture;
 use model::{
     Code,
@@ -151,7 +151,7 @@ impl Runner {
             let reason = format!(
                 "this node is in a cluster already. If you have no admin token for it: gwctl \
                  --socket {} token create",
-                self.node.socket_path().display()
+                shell_quote(self.node.socket_path())
             );
             return Err(Error::refused(Code::Conflict, reason));
         }

@@ -8,6 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use base::command_line::shell_quote;
 use clap::Args;
 use http::HeaderMap;
 use model::{api::GetBackup, secrets::StoredSecrets};
@@ -58,7 +59,8 @@ impl Backup {
             return Ok(());
         }
         output::write(&format!(
-            "{file}: {summary}To check the file: gwnode restore --check {file}{}\n",
+            "{file}: {summary}To check the file: gwnode restore --check {}{}\n",
+            shell_quote(&self.file),
             self.encryption.restore_option()
         ))
     }

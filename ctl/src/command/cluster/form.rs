@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use base::secret::Form;
+use base::{command_line::shell_quote, secret::Form};
 use clap::Args;
 use model::api::{
     CheckReadiness, ClusterStatus, GetCluster, InitCluster, InitRequest, JoinCluster, JoinRequest,
@@ -90,24 +90,14 @@ pub(super) fn join_command(address: &str, token: &str) -> String {
         "On a new machine, start gwnode, and then run{conditions}:\n\n\
          echo {} | {sudo}gwctl cluster join {} --token-file -\n\n\
          If you have chosen a data directory for the new node, add `--data DIR`.\n",
-        shell_quote(&sanitize(token)),
-        shell_quote(&sanitize(address)),
+        shell_quote(sanitize(token)),
+        shell_quote(sanitize(address)),
     );
     if client::is_loopback(address) {
         text += "Other machines can't reach this address. For them, restart this node with \
                  `--advertise ADDRESS:7000`, and create a new token.\n";
     }
     text
-}
-
-/// Quotes a word for the shell, if necessary.
-fn shell_quote(word: &str) -> String {
-    let is_simple = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+:@%".contains(&byte);
-    if word.bytes().all(is_simple) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', "'\\''"))
-    }
 }
 
 impl Init {
@@ -199,7 +189,7 @@ impl Join {
             Err(error) => output::warn(&[format!(
                 "no context was saved ({}). Use `gwctl --socket {}`",
                 error.text,
-                socket.path.display()
+                shell_quote(&socket.path)
             )]),
         }
     }

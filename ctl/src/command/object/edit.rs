@@ -2,6 +2,7 @@
 
 use std::{io::Write, process::Command};
 
+use base::command_line::shell_quote;
 use clap::Args;
 use model::{
     Kind,
@@ -171,7 +172,7 @@ fn save_edits(
         }
     };
 
-    let apply = format!("gwctl {set_command} -f {path}");
+    let apply = format!("gwctl {set_command} -f {}", shell_quote(&path));
     if error.is_unprotected()
         && let Some(add_flag) = &error.hint
     {

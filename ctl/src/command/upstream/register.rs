@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use base::command_line::shell_quote;
 use clap::Args;
 use model::{
     Name,
@@ -279,6 +280,7 @@ impl LeasedTarget {
             "may still be registered"
         };
         let text = format!("{target} {state} after {}", duration::format(limit));
+        let target = shell_quote(target);
         let hint =
             format!("to wait longer: gwctl upstream deregister {upstream} {target} --timeout 10m");
         CommandError::unknown(text).hint(hint)

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use base::command_line::shell_quote;
 use model::{
     Kind, Name, Upstream,
     api::{
@@ -72,7 +73,8 @@ async fn undrain(node: Arc<Node>, call: Call<UndrainTarget>) -> Answer<UndrainRe
         .filter_map(|row| row.drain);
     match drains.find(|drained_as| has_drain(cluster, &upstream, drained_as)) {
         Some(drained_as) => Err(ApiError::invalid(format!(
-            "{address} was drained as {drained_as}: gwctl upstream undrain {upstream} {drained_as}"
+            "{address} was drained as {drained_as}: gwctl upstream undrain {upstream} {}",
+            shell_quote(&drained_as)
         ))),
         None => reply::json(&UndrainResult { was_drained: false }),
     }

@@ -2,7 +2,7 @@
 
 use age::{Encryptor, Recipient, secrecy::SecretString};
 use backup_keys::{Error, PublicKey};
-use base::secret::Form;
+use base::{command_line::shell_quote, secret::Form};
 use clap::Args;
 use http::HeaderMap;
 
@@ -66,7 +66,7 @@ impl Encryption {
     /// Returns the `gwnode restore` option that decrypts the backup, with a leading space.
     pub(super) fn restore_option(&self) -> String {
         match &self.passphrase_file {
-            Some(file) => format!(" --passphrase-file {file}"),
+            Some(file) => format!(" --passphrase-file {}", shell_quote(file)),
             None if self.no_encryption => String::new(),
             None => " --identity PRIVATE-KEY-FILE".to_owned(),
         }
