@@ -15,6 +15,7 @@ mod admit;
 pub(crate) mod authorize;
 mod background;
 mod candidates;
+mod catch_up;
 pub(crate) mod client_body;
 mod compose;
 mod decoded_size;
@@ -120,6 +121,12 @@ pub(crate) async fn handle(
         is_websocket: head.extensions.get::<websocket::Key>().is_some(),
         is_http2_head: head.method == Method::HEAD && ending.stream.is_some(),
     };
+
+    let freshness = &services.settings.freshness;
+    if freshness.is_catching_up() && catch_up::must_wait(services, connection, &head) {
+        // Boxing keeps this rare step out of the future of every request.
+        Box::pin(freshness.caught_up()).await;
+    }
 
     let compiled = services.compiled_config();
     let mut flow = Flow::new(services, connection, &compiled, &id, ending);

@@ -3,6 +3,7 @@
 use std::{
     sync::{Arc, mpsc},
     thread::JoinHandle,
+    time::Duration,
 };
 
 use anyhow::Context;
@@ -23,6 +24,10 @@ use crate::{
     tokens,
     traffic::{self, Traffic},
 };
+
+/// How long after a start requests with credentials wait for the newest config. Without a quorum,
+/// the stored config decides after that.
+const CATCH_UP_MAX: Duration = Duration::from_secs(3);
 
 /// A running data plane, with the state that it shares with the control plane.
 pub(super) struct DataPlane {
@@ -80,8 +85,11 @@ impl DataPlane {
             HealthGossip::new(proxy.checks.clone(), registry).context("metrics of checks")?;
 
         let rollouts = Arc::new(Rollouts::new(storage.past()));
+        freshness.begin_catch_up(CATCH_UP_MAX);
         let gateway = Gateway::start(proxy, process.catalog.clone(), rollouts.served(), registry)
             .context("serve clients")?;
+        // The time to compile a large config does not count.
+        freshness.begin_catch_up(CATCH_UP_MAX);
         log_listeners(&gateway, storage);
 
         let collector = traffic::start(

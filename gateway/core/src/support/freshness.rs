@@ -7,11 +7,16 @@
 //! CLOCK_BOOTTIME, which continues while the machine sleeps.
 
 use std::{
-    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    sync::atomic::{
+        AtomicBool, AtomicU64,
+        Ordering::{Acquire, Relaxed, Release},
+    },
     time::Duration,
 };
 
 use rustix::time::{ClockId, clock_gettime};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 /// A time on CLOCK_BOOTTIME, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,13 +38,48 @@ pub struct ConfigFreshness {
     /// Milliseconds on CLOCK_BOOTTIME, or 0 before the first confirmation.
     confirmed_ms: AtomicU64,
     is_removed: AtomicBool,
+    /// The end of the wait for the first confirmation, in milliseconds on CLOCK_BOOTTIME.
+    catch_up_end_ms: AtomicU64,
+    /// Cancelled by the first confirmation.
+    first_confirmation: CancellationToken,
 }
 
 impl ConfigFreshness {
     /// Records a confirmation by a majority that was requested at `sent`. This node must already
     /// serve everything that was committed at that time.
     pub fn confirm(&self, sent: Moment) {
-        self.confirmed_ms.fetch_max(sent.0, Relaxed);
+        self.confirmed_ms.fetch_max(sent.0, Release);
+        self.first_confirmation.cancel();
+    }
+
+    /// Makes [`Self::caught_up`] wait for the first confirmation, for at most `limit` from now.
+    pub fn begin_catch_up(&self, limit: Duration) {
+        let limit_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
+        let end_ms = Moment::now().0.saturating_add(limit_ms);
+        self.catch_up_end_ms.store(end_ms, Relaxed);
+    }
+
+    /// True while a node that has just started waits for its first confirmation.
+    #[inline]
+    pub fn is_catching_up(&self) -> bool {
+        self.confirmed_ms.load(Acquire) == 0 && !self.catch_up_time_left().is_zero()
+    }
+
+    /// Returns after the first confirmation, or when the time for it is over.
+    pub async fn caught_up(&self) {
+        while self.is_catching_up() {
+            let confirmed = self.first_confirmation.cancelled();
+            if timeout(self.catch_up_time_left(), confirmed).await.is_ok() {
+                return;
+            }
+        }
+    }
+
+    fn catch_up_time_left(&self) -> Duration {
+        match self.catch_up_end_ms.load(Relaxed) {
+            0 => Duration::ZERO,
+            end_ms => Duration::from_millis(end_ms.saturating_sub(Moment::now().0)),
+        }
     }
 
     /// Returns how long ago the latest confirmation was requested, or `None` before the first
@@ -79,6 +119,25 @@ impl ConfigFreshness {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn catching_up_ends_with_a_confirmation_or_at_its_limit() {
+        let freshness = ConfigFreshness::default();
+        assert!(!freshness.is_catching_up());
+
+        freshness.begin_catch_up(Duration::from_millis(1));
+        freshness.caught_up().await;
+        assert!(!freshness.is_catching_up());
+
+        freshness.begin_catch_up(Duration::from_secs(3_600));
+        assert!(freshness.is_catching_up());
+        let confirming = async {
+            tokio::task::yield_now().await;
+            freshness.confirm(Moment::now());
+        };
+        tokio::join!(freshness.caught_up(), confirming);
+        assert!(!freshness.is_catching_up());
+    }
 
     #[test]
     fn the_age_counts_from_the_latest_confirmed_request() {

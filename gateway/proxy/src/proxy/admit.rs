@@ -5,6 +5,7 @@
 use std::{borrow::Cow, sync::Arc};
 
 use gateway_core::{
+    client::connection::Connection,
     message::{
         authority::{self, RequestHost},
         changed_body,
@@ -16,11 +17,29 @@ use gateway_core::{
     observe::access::LogRule,
     support::limits::Limit,
 };
-use gateway_routes::{CompiledRoute, Matched, paths::Unrouted};
+use gateway_routes::{CompiledConfig, CompiledRoute, Matched, paths::Unrouted};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, request::Parts};
 use model::Name;
 
 use super::{Flow, Rejection, client_address};
+
+/// Moves the headers that clients may not send to upstreams to `removed`.
+#[inline]
+pub(super) fn clean_headers(
+    compiled: &CompiledConfig,
+    connection: &Connection,
+    headers: &mut HeaderMap,
+    removed: &mut Vec<(HeaderName, HeaderValue)>,
+) -> headers::HopInfo {
+    let trust = Trust {
+        addresses: connection.trusted,
+        identity: connection.is_identity_trusted,
+    };
+    // A trusted proxy needs no exception, and `drop_set_headers` must not see its headers.
+    let protected = &compiled.protected_headers;
+    let is_exception = |name: &HeaderName| !trust.identity && protected.is_exception(name);
+    headers::clean_request_into(headers, trust, is_exception, removed)
+}
 
 impl<'a> Flow<'a> {
     /// Checks the head of the request, and moves the headers that clients may not send to
@@ -37,14 +56,7 @@ impl<'a> Flow<'a> {
 
         authority::encode_url(&mut head.uri)?;
         let host = authority::read(head, limits.target_bytes_max, &self.connection.host)?;
-        let trust = Trust {
-            addresses: self.connection.trusted,
-            identity: self.connection.is_identity_trusted,
-        };
-        // A trusted proxy needs no exception, and `drop_set_headers` must not see its headers.
-        let protected = &self.compiled.protected_headers;
-        let is_exception = |name: &HeaderName| !trust.identity && protected.is_exception(name);
-        let hop = headers::clean_request_into(&mut head.headers, trust, is_exception, removed);
+        let hop = clean_headers(self.compiled, self.connection, &mut head.headers, removed);
         if hop.has_unknown_expectation {
             // `Expect` has a value other than `100-continue`.
             return Err(ErrorResponse::expectation().into());

@@ -114,7 +114,8 @@ impl CompiledConfig {
             || (guard.route.reaches_target() && matched.policies().any(decides_by_path))
     }
 
-    pub(super) fn decides_access(&self, policy: &Name) -> bool {
+    /// True if the policy decides who has access, and is not in shadow mode.
+    pub fn decides_access(&self, policy: &Name) -> bool {
         PolicyKinds::new(&self.catalog, &self.config)
             .enforcing_stage(policy)
             .is_some_and(Stage::decides_access)

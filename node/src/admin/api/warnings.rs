@@ -3,7 +3,7 @@
 //! that were not waited for.
 
 use model::{
-    Config, Kind, Op, Route, TcpRoute, block, cluster::Cluster, requirement::HostPrefix,
+    Config, Kind, NodeId, Op, Route, TcpRoute, block, cluster::Cluster, requirement::HostPrefix,
     tcp_route::PROXY_TLS, team::HostPrefixes,
 };
 
@@ -103,6 +103,19 @@ pub(super) fn stopped_members(cluster: &Cluster) -> Vec<String> {
             )
         })
         .collect()
+}
+
+/// Returns a warning for each member that may lack a revocation: it is `late` or stopped.
+pub(super) fn missed_revocation(cluster: &Cluster, late: &[NodeId]) -> Vec<String> {
+    let mut warnings = stopped_members(cluster);
+    for id in late.iter().filter(|id| !cluster.is_stopped(**id)) {
+        let name = cluster.name_of(*id);
+        warnings.push(format!(
+            "node {name} has not confirmed the revocation, and may grant access until it catches up"
+        ));
+    }
+    warnings.truncate(WARNINGS_MAX);
+    warnings
 }
 
 /// Returns a warning for each listener that these operations need and this node lacks.

@@ -416,7 +416,9 @@ async fn commit_and_wait(
         // Followers learn of a commit only after the leader. If the leader failed right after its
         // answer, they would accept the revoked credential until the next election has ended
         // (docs/design/authentication.md#revocations).
-        wait::briefly(cluster, goal(revision), REVOCATION_WAIT).await;
+        let late = wait::briefly(cluster, goal(revision), REVOCATION_WAIT).await;
+        let cluster_state = cluster.consensus.cluster();
+        warnings.extend(warnings::missed_revocation(&cluster_state.borrow(), &late));
     }
     options.timeout = allowance.extend(options.timeout);
 

@@ -148,3 +148,28 @@ fn a_paused_node_checks_its_freshness_before_it_responds() {
     let status = request.join().expect("the thread does not panic");
     assert!([401, 503].contains(&status), "{status}");
 }
+
+#[test]
+fn a_revocation_names_a_node_that_is_down_and_the_node_catches_up_before_it_responds() {
+    let mut cluster = Cluster::form(3);
+    let origin = Origin::start();
+    let (key, id) = apply_config(&cluster, &origin);
+    let leader = cluster.leader();
+    let down = (leader + 1) % 3;
+    cluster.nodes[down].kill();
+
+    let target = format!("/v1/keys/{id}");
+    let result = cluster.admin(leader).must("DELETE", &target, &Value::Null);
+    let warnings = result["warnings"].to_string();
+    assert!(
+        warnings.contains("not confirmed the revocation"),
+        "{result}"
+    );
+
+    cluster.nodes[down].start_in_background();
+    let proxy = cluster.nodes[down].proxy;
+    let first = until("the node responds", || {
+        http::get(proxy, "/open", &[("x-api-key", key.as_str())]).ok()
+    });
+    assert_eq!(first.status, 401);
+}

@@ -743,6 +743,36 @@ async fn errors_for_grpc_clients_use_grpc() {
 }
 
 #[tokio::test]
+async fn only_requests_that_need_credentials_wait_while_a_node_catches_up() {
+    let settings = settings();
+    let freshness = settings.freshness.clone();
+    freshness.begin_catch_up(Duration::from_secs(3_600));
+    let public = json!({"match": [{"path": {"prefix": "/public"}}], "respond": {"status": 200}});
+    let private = json!({"respond": {"status": 200}, "policies": ["keys"]});
+    let keys = json!({"type": "api-key", "on_partition": "deny"});
+    let gateway = start(
+        settings,
+        &[
+            (Kind::Policy, "keys", keys),
+            (Kind::Route, "private", private),
+            (Kind::Route, "public", public),
+        ],
+    );
+
+    let mut waiting = gateway.client().await;
+    waiting
+        .write("GET / HTTP/1.1\r\nHost: a\r\nX-Api-Key: k\r\n\r\n")
+        .await;
+    let mut other = gateway.client().await;
+    other.write("GET /public HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    assert_eq!(other.response().await.status, 200);
+
+    // Before the confirmation, the policy would have answered 503.
+    freshness.confirm(gateway_proxy::Moment::now());
+    assert_eq!(waiting.response().await.status, 401);
+}
+
+#[tokio::test]
 async fn a_removed_node_closes_the_connection_with_its_503() {
     let settings = settings();
     settings.freshness.set_removed(true);
