@@ -92,6 +92,17 @@ pub fn is_credential(name: &str) -> bool {
     false
 }
 
+/// Returns true if the value of an expression may contain a credential: it has a name that
+/// [`is_credential`] knows, such as `request.cookies`, or reads the whole query or body as text.
+///
+/// Only the text is needed, so this also works for the stored usage of a deleted policy.
+pub fn reads_credential(expression: &str) -> bool {
+    // `caller.key` is the public id of an API key.
+    expression.split("caller.key").any(is_credential)
+        || expression.contains("query_string")
+        || expression.contains("raw_body")
+}
+
 fn contains_ignoring_case(text: &str, part: &str) -> bool {
     text.as_bytes()
         .windows(part.len())

@@ -5,6 +5,7 @@
 //! counts of these few seconds are lost. If at least one node survives, it knows the last counts of
 //! the others from gossip and reports them.
 
+mod erasure;
 pub(crate) mod room;
 
 use std::{sync::Arc, time::Duration};
@@ -22,7 +23,10 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval_at},
 };
 
-use self::room::{INVENTED_KEYS_MAX, Room};
+use self::{
+    erasure::Erasure,
+    room::{INVENTED_KEYS_MAX, Room},
+};
 use crate::cluster::{
     clocks::Clocks,
     counters::View,
@@ -49,20 +53,28 @@ pub(crate) async fn report_periodically(
     // The interval includes the time that a round takes.
     let mut ticks = interval_at(Instant::now() + INTERVAL, INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut erasure = Erasure::default();
     loop {
         ticks.tick().await;
-        let round = Box::pin(run_round(&cluster, &clocks));
+        let round = Box::pin(run_round(&cluster, &clocks, &mut erasure));
         panics::contain(panics::Operation::Background, round).await;
     }
 }
 
-async fn run_round(cluster: &ClusterHandle, clocks: &watch::Receiver<Clocks>) {
+async fn run_round(
+    cluster: &ClusterHandle,
+    clocks: &watch::Receiver<Clocks>,
+    erasure: &mut Erasure,
+) {
     let clocks = clocks.borrow().clone();
     if cluster.leading_term().is_some() {
         let committed = cluster.consensus.usage().borrow().clone();
         let keys = expired(&committed, &clocks, Timestamp::now());
         if let Err(error) = delete(&cluster.consensus, &keys, TIMEOUT).await {
             tracing::debug!(%error, "the usage of old periods is deleted later");
+        }
+        if let Err(error) = erasure.run(cluster).await {
+            tracing::debug!(%error, "credentials in the usage of quotas are erased later");
         }
     }
 

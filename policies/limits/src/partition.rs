@@ -455,7 +455,10 @@ fn describe_value(value: Value<'_>, exchange: &Exchange<'_>) -> String {
         Value::Header(name, value) => {
             format!("{name} {}", quote_value(&String::from_utf8_lossy(&value)))
         }
-        Value::Computed(expression, value) if reveals_credential(value.as_bytes(), exchange) => {
+        Value::Computed(expression, value)
+            if model::credential::reads_credential(expression)
+                || reveals_credential(value.as_bytes(), exchange) =>
+        {
             format!("{expression} (hidden)")
         }
         Value::Computed(expression, value) => format!("{expression} {}", quote_value(&value)),

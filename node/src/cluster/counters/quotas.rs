@@ -9,7 +9,7 @@ use limits::{
 use model::{
     NodeId, Usage,
     api::KeySelection,
-    usage::{Count, NodeProcess, QuotaUsage},
+    usage::{Count, NodeProcess, QuotaUsage, hide_credentials},
 };
 use serde::{Deserialize, Serialize};
 
@@ -168,6 +168,8 @@ impl View {
             (process, count)
         });
         QuotaUsage {
+            // A report must not bring back a text that the leader has just erased.
+            by: hide_credentials(&described.by),
             resets: usage.resets,
             counts: counts.collect(),
             ..described

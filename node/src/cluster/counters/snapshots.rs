@@ -7,7 +7,10 @@ use std::sync::Arc;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use journal::DataDir;
 use limits::{Key, KeyDebt, KeyName, LimitName, Reader, ShortNodeId, Timestamp};
-use model::{NodeId, usage::NodeProcess};
+use model::{
+    NodeId,
+    usage::{NodeProcess, hide_credentials},
+};
 use serde::{Deserialize, Serialize};
 
 use super::{View, to_boot};
@@ -109,6 +112,8 @@ impl View {
         } in snapshot.names
         {
             let limit = Arc::new(LimitName { policy, limit });
+            // The name may come from a file or a member of an earlier release.
+            let by = hide_credentials(&by).into();
             self.limiter.set_name(key, KeyName { limit, by });
         }
     }

@@ -302,6 +302,29 @@ fn each_type_names_its_keys() {
 }
 
 #[test]
+fn a_name_hides_the_value_of_an_expression_that_reads_a_credential() {
+    let mut node = Node::new();
+    for (expression, request, shown) in [
+        (
+            "request.headers['authorization']",
+            "authorization=a",
+            "(hidden)",
+        ),
+        ("request.cookies.id", "cookie=id=a", "(hidden)"),
+        ("request.headers['x-team']", "x-team=a", "a"),
+        ("caller.key", "key=a", "a"),
+    ] {
+        node.clear();
+        node.send(
+            &build(&quota(&json!({"by": {"expression": expression}}))),
+            request,
+        );
+        let named = node.keys().remove(0).1.unwrap();
+        assert_eq!(&*named.by, format!("{expression} {shown}"));
+    }
+}
+
+#[test]
 fn a_name_shows_no_part_of_a_hidden_credential() {
     let mut node = Node::new();
     for (by, subject) in [
