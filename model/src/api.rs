@@ -231,7 +231,7 @@ pub struct RevocationRequest {
     pub issuer: String,
     /// Which tokens of the issuer are refused.
     pub tokens: RevokedTokens,
-    /// How long the revocation lasts, for example `12h`. By default, 30 days.
+    /// How long the revocation lasts, for example `12h`. By default, until it is deleted.
     pub ttl: Option<String>,
 }
 

@@ -18,8 +18,13 @@ pub const LOGOUTS_MAX: usize = 80_000;
 /// The allowed clock skew of issuers. A revocation also covers tokens whose issue time
 /// is up to this long after it was created.
 pub const CLOCK_DIFFERENCE: Duration = Duration::from_secs(30);
-/// How long a revocation lasts by default: 30 days. By then, most tokens have expired.
-pub const DEFAULT_DURATION: Duration = Duration::from_hours(30 * 24);
+/// The margin in place of [`CLOCK_DIFFERENCE`] if the cluster is the issuer. It covers the tokens
+/// of the current second.
+pub const OWN_ISSUER_MARGIN: Duration = Duration::from_secs(1);
+/// The end of a permanent revocation: the last second of the year 9999.
+pub const NEVER_S: u64 = 253_402_300_799;
+/// The duration that releases up to 0.4.0 stored if nobody chose one: 30 days.
+const OLD_DEFAULT_S: u64 = 30 * 86_400;
 
 /// Refuses tokens and sessions that were issued before a time. A later login is accepted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -31,7 +36,8 @@ pub struct Revocation {
     pub tokens: RevokedTokens,
     /// Only tokens that were issued before this time are refused, in seconds since the Unix epoch.
     pub issued_before_s: u64,
-    /// When the revocation is removed, in seconds since the Unix epoch.
+    /// When the revocation is removed, in seconds since the Unix epoch. A permanent one has the
+    /// last second of the year 9999.
     pub ends_at_s: u64,
 }
 
@@ -56,4 +62,23 @@ impl Revocation {
     pub fn has_expired(&self, now: Timestamp) -> bool {
         self.ends_at_s <= now.as_secs()
     }
+
+    /// Returns the same revocation with an end that somebody has chosen.
+    #[must_use]
+    pub fn ending_at(self, ends_at_s: u64) -> Self {
+        // One more second tells a chosen end from the old default, which is read as permanent.
+        let is_ambiguous = is_old_default(self.issued_before_s, ends_at_s);
+        Self {
+            ends_at_s: ends_at_s + u64::from(is_ambiguous),
+            ..self
+        }
+    }
+}
+
+/// True if a revocation with these times ends exactly 30 days after its creation.
+pub(crate) fn is_old_default(issued_before_s: u64, ends_at_s: u64) -> bool {
+    let span_s = ends_at_s.saturating_sub(issued_before_s);
+    [CLOCK_DIFFERENCE, OWN_ISSUER_MARGIN]
+        .iter()
+        .any(|margin| span_s == OLD_DEFAULT_S - margin.as_secs())
 }

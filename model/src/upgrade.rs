@@ -13,13 +13,13 @@
 //! an object that it can't compile.
 //!
 //! A step moves a field, replaces a value, or removes a field that protects nothing, such as
-//! `hedge`.
+//! `hedge`. A revocation with the old default of 30 days becomes permanent.
 
 use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-use crate::{Kind, canonical::canonical};
+use crate::{Kind, canonical::canonical, revocation};
 
 /// What changes in one field of older objects.
 struct Step {
@@ -91,6 +91,10 @@ const STEPS: &[Step] = &[
 
 /// Returns the document in the form of this version, or `None` if no step changes it.
 pub(crate) fn upgrade(kind: Kind, doc: &[u8]) -> Option<Arc<[u8]>> {
+    if kind == Kind::Revocation {
+        return upgrade_revocation(doc);
+    }
+
     // Most documents lack the names of all fields, and need not be parsed.
     let text = str::from_utf8(doc).ok()?;
     let mut steps = STEPS.iter().filter(|step| step.objects.kind() == kind);
@@ -108,9 +112,27 @@ pub(crate) fn upgrade(kind: Kind, doc: &[u8]) -> Option<Arc<[u8]>> {
     (object != original).then(|| canonical(&object))
 }
 
+/// Makes a revocation of exactly 30 days permanent, because its tokens may be valid for longer.
+fn upgrade_revocation(doc: &[u8]) -> Option<Arc<[u8]>> {
+    let mut object: Value = serde_json::from_slice(doc).ok()?;
+    let issued_before_s = object["issued_before_s"].as_u64()?;
+    let ends_at_s = object["ends_at_s"].as_u64()?;
+    if !revocation::is_old_default(issued_before_s, ends_at_s) {
+        return None;
+    }
+
+    object["ends_at_s"] = revocation::NEVER_S.into();
+    Some(canonical(&object))
+}
+
 /// Returns the top-level fields that [`upgrade`] changes in a new object, each with what to write
 /// instead. Such an object is refused, because the previous release may not be able to serve it.
 pub(crate) fn outdated_fields(kind: Kind, doc: &[u8]) -> Vec<(String, String)> {
+    // A node of the previous release writes such revocations, and none may fail.
+    if kind == Kind::Revocation {
+        return Vec::new();
+    }
+
     let parse = |doc: &[u8]| serde_json::from_slice::<Map<String, Value>>(doc).unwrap_or_default();
     let Some(upgraded) = upgrade(kind, doc) else {
         return Vec::new();

@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use model::{
     Kind,
     api::{Object, RevocationRequest, RevokeTokens},
-    revocation::RevokedTokens,
+    revocation::{NEVER_S, RevokedTokens},
 };
 
 use crate::{
@@ -32,9 +32,9 @@ Examples:
         issuer: String,
         #[command(flatten)]
         tokens: Tokens,
-        /// Time until the revocation expires, such as `12h`. It must outlast the tokens.
-        #[arg(long, value_name = "DURATION", default_value = "30d")]
-        ttl: String,
+        /// Time until the revocation expires, such as `12h`. By default, it never expires.
+        #[arg(long, value_name = "DURATION")]
+        ttl: Option<String>,
         #[command(flatten)]
         write_options: WriteOptions,
     },
@@ -100,7 +100,7 @@ impl Command {
                 let request = RevocationRequest {
                     issuer,
                     tokens: tokens.into(),
-                    ttl: Some(ttl),
+                    ttl,
                 };
                 let call = Call::new(
                     &RevokeTokens {},
@@ -134,11 +134,9 @@ fn table(items: &[Object]) -> String {
             Some((claim, value)) => format!("{claim} {}", value.as_str().unwrap_or_default()),
             None => "all".to_owned(),
         };
-        let date = |field: &str| {
-            item.spec[field]
-                .as_u64()
-                .map(format_date)
-                .unwrap_or_default()
+        let date = |field: &str| match item.spec[field].as_u64() {
+            Some(NEVER_S) => "never".to_owned(),
+            time_s => time_s.map(format_date).unwrap_or_default(),
         };
         let issuer = item.spec["issuer"].as_str().unwrap_or_default().to_owned();
         table.row([
@@ -167,7 +165,10 @@ mod tests {
             );
             serde_json::from_str(&object).unwrap()
         };
-        let text = table(&[item(r#"{"subject":"7f"}"#), item(r#""all""#)]);
+        let mut permanent = item(r#"{"subject":"7f"}"#);
+        permanent.spec["ends_at_s"] = NEVER_S.into();
+        let text = table(&[permanent, item(r#""all""#)]);
+        assert!(text.lines().nth(1).unwrap().ends_with("never"), "{text}");
         let cells: Vec<Vec<&str>> = text
             .lines()
             .map(|line| line.split("  ").collect())

@@ -192,3 +192,29 @@ fn a_new_object_in_an_old_form_is_refused_with_what_to_write() {
         assert_eq!(texts, [expected]);
     }
 }
+
+#[test]
+fn only_a_revocation_with_the_old_default_of_30_days_becomes_permanent() {
+    let stored_end_s = |revocation: &crate::Revocation| {
+        let doc = canonical(&serde_json::json!(revocation));
+        assert!(outdated_fields(Kind::Revocation, &doc).is_empty());
+        let upgraded = upgrade(Kind::Revocation, &doc).unwrap_or(doc);
+        let read: crate::Revocation = serde_json::from_slice(&upgraded).unwrap();
+        read.ends_at_s
+    };
+
+    let old_end_s = 1_000 + 30 * 86_400;
+    for margin_s in [1, 30] {
+        let old = crate::Revocation {
+            issuer: "i".to_owned(),
+            tokens: revocation::RevokedTokens::All,
+            issued_before_s: 1_000 + margin_s,
+            ends_at_s: old_end_s,
+        };
+        assert_eq!(stored_end_s(&old), revocation::NEVER_S);
+
+        let chosen = |ends_at_s| stored_end_s(&old.clone().ending_at(ends_at_s));
+        assert_eq!(chosen(old_end_s - 1), old_end_s - 1);
+        assert_eq!(chosen(old_end_s), old_end_s + 1);
+    }
+}

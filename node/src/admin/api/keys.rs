@@ -27,7 +27,7 @@ use crate::{
 
 endpoints!(issue, rotate);
 
-/// The longest validity of a key, in seconds: ten years.
+/// The longest `ttl` of a key or a revocation, in seconds: ten years.
 const TTL_S_MAX: u64 = 10 * 365 * 86_400;
 /// Minimum key length for storing the last characters as a hint, which helps to tell keys apart.
 const HINTED_BYTES_MIN: usize = 16;
@@ -128,7 +128,7 @@ async fn check_consumer(
     Ok(())
 }
 
-fn parse_ttl_s(text: &str) -> Result<u64, ApiError> {
+pub(super) fn parse_ttl_s(text: &str) -> Result<u64, ApiError> {
     let ttl = model::duration::parse(text).map_err(ApiError::invalid)?;
     if !(1..=TTL_S_MAX).contains(&ttl.as_secs()) {
         return Err(ApiError::invalid("ttl must be from 1s to 3650d"));

@@ -11,7 +11,7 @@ use model::{
 };
 use serde_json::json;
 
-use super::{objects, write};
+use super::{keys, objects, write};
 use crate::{
     admin::server::{Answer, ApiError, Call, reply},
     node::Node,
@@ -21,8 +21,6 @@ use crate::{
 
 endpoints!(add, rotate_issuer);
 
-/// The longest duration of a revocation, in seconds.
-const DURATION_S_MAX: u64 = 3_650 * 86_400;
 /// The maximum number of issuers that an error lists.
 const ISSUERS_SHOWN_MAX: usize = 10;
 
@@ -32,29 +30,25 @@ async fn add(node: Arc<Node>, call: Call<RevokeTokens>) -> Answer<Created> {
         body: request,
         ..
     } = call;
-    let duration = match &request.ttl {
-        Some(text) => model::duration::parse(text).map_err(ApiError::invalid)?,
-        None => revocation::DEFAULT_DURATION,
-    };
-    let duration_s = duration.as_secs();
-    if !(1..=DURATION_S_MAX).contains(&duration_s) {
-        return Err(ApiError::invalid("ttl must be from 1s to 3650d"));
-    }
+    let ttl_s = request.ttl.as_deref().map(keys::parse_ttl_s).transpose()?;
 
     let config = objects::config(&node, &call).await?;
     let issuer = find_issuer(&node.catalog, &config, &request.issuer)?;
     let now_s = Timestamp::now().as_secs();
-    // The margin covers tokens from the current second and, for an external issuer, clock skew.
-    let margin_s = if issuer.is_own {
-        1
+    let margin = if issuer.is_own {
+        revocation::OWN_ISSUER_MARGIN
     } else {
-        revocation::CLOCK_DIFFERENCE.as_secs()
+        revocation::CLOCK_DIFFERENCE
     };
-    let revocation = Revocation {
+    let permanent = Revocation {
         issuer: issuer.address,
         tokens: request.tokens,
-        issued_before_s: now_s + margin_s,
-        ends_at_s: now_s + duration_s,
+        issued_before_s: now_s + margin.as_secs(),
+        ends_at_s: revocation::NEVER_S,
+    };
+    let revocation = match ttl_s {
+        Some(ttl_s) => permanent.ending_at(now_s + ttl_s),
+        None => permanent,
     };
 
     let id = tokens::object_id('v');

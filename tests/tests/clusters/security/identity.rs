@@ -210,12 +210,19 @@ fn a_revocation_needs_an_issuer_that_a_policy_has() {
         .collect();
     assert_eq!(issuers, [issuer, issuer]);
 
-    // It lasts for 30 days, and also covers an issuer whose clock is 30 s ahead.
+    // Without a `ttl`, it lasts until the end of the year 9999.
     let revocation = &listed["items"][0]["spec"];
     assert_eq!(revocation["tokens"], json!({"subject": "7f"}));
+    assert_eq!(revocation["ends_at_s"], 253_402_300_799_u64);
+
+    // A chosen end stays. The revocation also covers an issuer whose clock is 30 s ahead.
+    let request = json!({"issuer": issuer, "tokens": "all", "ttl": "30d"});
+    let created = admin.must("POST", "/v1/revocations?wait=all", &request);
+    let stored = list(&cluster, "revocations");
+    let chosen = stored.iter().find(|one| one["name"] == created["id"]);
     assert_eq!(
-        seconds(revocation, "issued_before_s", "ends_at_s"),
-        30 * DAY_S - 30
+        seconds(&chosen.unwrap()["spec"], "issued_before_s", "ends_at_s"),
+        30 * DAY_S + 1 - 30
     );
     for ttl in ["0s", "3651d"] {
         let request = json!({"issuer": issuer, "tokens": "all", "ttl": ttl});
