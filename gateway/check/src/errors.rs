@@ -149,6 +149,9 @@ fn find_violations(
     let affected = Affected::new(PolicyKinds::new(catalog, after), &change.ops, None)
         .with_routes_moved_by_teams(config);
     certificates::check(config, &affected, change, &mut violations);
+    if input == Input::New {
+        certificates::validity::check(config, after, change, &mut violations);
+    }
     combinations::check(config, &affected, &mut violations);
     undone_policies::check(config, &affected, &change.ops, &mut violations);
     if violations.is_empty() && input == Input::New {

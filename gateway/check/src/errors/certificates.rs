@@ -8,6 +8,7 @@ pub(crate) mod hosts;
 mod mtls;
 #[cfg(test)]
 mod tests;
+pub(crate) mod validity;
 
 use base::clock::Timestamp;
 use gateway_core::{
@@ -111,7 +112,7 @@ pub fn certificate_warnings(catalog: &Catalog, before: &Config, ops: &[Op]) -> V
         let becomes_default = new.spec.default && old.is_none_or(|old| !old.spec.default);
         if becomes_default && let Some(other) = find_default(before) {
             warnings.push(format!(
-                "certificate {other} is a default too: clients get the one that expires last"
+                "certificate {other} is a default too: clients get only one of them"
             ));
         }
 

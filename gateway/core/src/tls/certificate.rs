@@ -96,6 +96,16 @@ impl CertificateInfo {
         Ok(leaf)
     }
 
+    /// True if the validity has begun at this time, and has not ended.
+    pub fn is_valid_at(&self, now: Timestamp) -> bool {
+        (self.not_before_s..=self.not_after_s).contains(&now.as_secs())
+    }
+
+    /// True if the certificate names itself as its issuer.
+    pub(super) fn is_self_signed(&self) -> bool {
+        self.subject == self.issuer
+    }
+
     /// Reads a certificate in DER format.
     pub(crate) fn from_der(der: &CertificateDer<'_>) -> Result<Self, ReadCertificateError> {
         let (_, leaf) = X509Certificate::from_der(der).map_err(ReadCertificateError::Der)?;
@@ -139,8 +149,12 @@ pub struct ServerCertificate {
     pub(crate) hosts: Vec<String>,
     /// True if clients get this certificate when no host matches.
     pub(crate) default: bool,
+    /// The beginning of the validity, in seconds since the Unix epoch.
+    pub(crate) not_before_s: u64,
     /// The end of the validity, in seconds since the Unix epoch.
     pub(crate) not_after_s: u64,
+    /// True if the certificate names itself as its issuer.
+    pub(crate) is_self_signed: bool,
     /// The chain with its private key.
     pub key: Arc<CertifiedKey>,
     /// The requirements for client certificates.
@@ -172,6 +186,11 @@ impl ServerCertificate {
         self.chain.as_ref()?.find_fault(hosts, now)
     }
 
+    /// True if the validity has begun at this time, and has not ended.
+    pub(crate) fn is_valid_at(&self, now: Timestamp) -> bool {
+        (self.not_before_s..=self.not_after_s).contains(&now.as_secs())
+    }
+
     /// True if the server requests a client certificate.
     pub(crate) fn requests_client_certificate(&self) -> bool {
         self.context != ClientAuthContext::NO_CLIENT
@@ -198,6 +217,7 @@ pub fn compile(
     tickets: &Arc<Tickets>,
 ) -> Result<ServerCertificate, Vec<Violation>> {
     let (leaf, key) = read_certified_key(name, spec)?;
+    let is_self_signed = leaf.is_self_signed();
     let hosts = if spec.hosts.is_empty() {
         leaf.hosts
     } else {
@@ -229,7 +249,9 @@ pub fn compile(
         name: name.clone(),
         hosts,
         default: spec.default,
+        not_before_s: leaf.not_before_s,
         not_after_s: leaf.not_after_s,
+        is_self_signed,
         key,
         context: mtls.map_or(ClientAuthContext::NO_CLIENT, |mtls| mtls.context),
         requires_client,

@@ -43,7 +43,8 @@ const DEFAULT_SPECIFICITY: Specificity = 0;
 const NEVER_REQUESTED: u64 = 0;
 
 /// The certificates for one host; never empty. The user-managed ones come before the generated
-/// ones. Each of these groups is sorted by latest expiry, and then by name.
+/// ones. In each of these groups, the self-signed ones come last. Then the latest expiry decides,
+/// and then the name.
 type Candidates = Arc<[Arc<ServerCertificate>]>;
 
 /// A host, or a wildcard, whose last certificate was replaced or removed while this process ran.
@@ -178,7 +179,7 @@ impl Certificates {
 
     /// Returns the certificate for a client: the one for the exact host in its ClientHello,
     /// otherwise the one for a matching wildcard (RFC 9525, section 6.3), otherwise the default. If
-    /// there are several, it returns one with a signature algorithm that the client supports.
+    /// there are several, it prefers one that the client supports, and that is valid now.
     ///
     /// If the host is lost, this also records that a client has asked for it.
     pub fn for_client(&self, hello: &ClientHello<'_>) -> Option<&Arc<ServerCertificate>> {
@@ -186,7 +187,7 @@ impl Certificates {
             .server_name()
             .and_then(|name| self.find_or_record_miss(&name.to_ascii_lowercase()));
         let candidates = candidates.or(self.defaults())?;
-        choose_by_signature_scheme(candidates, hello.signature_schemes())
+        choose(candidates, hello.signature_schemes(), Timestamp::now())
     }
 
     /// Returns the certificates for the host of a handshake. Records the time if the host is lost.
@@ -286,7 +287,7 @@ impl Certificates {
     /// Returns the name of the certificate that most clients get for this host.
     pub fn name_for(&self, host: &str) -> Option<&Name> {
         let candidates = self.for_host(host).or(self.defaults())?;
-        candidates.first().map(|certificate| &certificate.name)
+        first_valid(candidates.iter(), Timestamp::now()).map(|certificate| &certificate.name)
     }
 
     /// Returns how the certificate for this SNI name matches.
@@ -398,10 +399,11 @@ fn preferred(candidates: &[Arc<ServerCertificate>]) -> &[Arc<ServerCertificate>]
     }
 }
 
-/// Returns the first candidate whose key fits the client's signature schemes, or else the first.
-fn choose_by_signature_scheme<'c>(
+/// Returns the best candidate whose key fits the client's signature schemes, or else the first.
+fn choose<'c>(
     candidates: &'c [Arc<ServerCertificate>],
     schemes: &[SignatureScheme],
+    now: Timestamp,
 ) -> Option<&'c Arc<ServerCertificate>> {
     let fits = |certificate: &&Arc<ServerCertificate>| {
         let signing_key = &certificate.key.key;
@@ -409,8 +411,16 @@ fn choose_by_signature_scheme<'c>(
     };
     match candidates {
         [only] => Some(only),
-        several => several.iter().find(fits).or(several.first()),
+        several => first_valid(several.iter().filter(fits), now).or(several.first()),
     }
+}
+
+/// Returns the first candidate that is valid at this time, or else the first.
+fn first_valid<'c>(
+    candidates: impl Iterator<Item = &'c Arc<ServerCertificate>>,
+    now: Timestamp,
+) -> Option<&'c Arc<ServerCertificate>> {
+    candidates.min_by_key(|certificate| !certificate.is_valid_at(now))
 }
 
 /// Returns the candidates with one more certificate, in the order of [`Candidates`].
@@ -430,6 +440,7 @@ fn with_candidate(
         let is_generated = candidate.name.belongs_to_controller();
         (
             is_generated,
+            candidate.is_self_signed,
             Reverse(candidate.not_after_s),
             candidate.name.clone(),
         )
@@ -452,15 +463,14 @@ mod tests {
     use super::*;
     use crate::tls::certificate::{compile, tests::self_signed};
 
+    const SCHEMES: &[SignatureScheme] = &[SignatureScheme::ECDSA_NISTP256_SHA256];
+
     fn name_for(certificates: &Certificates, host: Option<&str>) -> Option<String> {
         let candidates = host
             .and_then(|host| certificates.for_host(host))
             .or(certificates.defaults());
-        Some(
-            choose_by_signature_scheme(candidates?, &[SignatureScheme::ECDSA_NISTP256_SHA256])?
-                .name
-                .to_string(),
-        )
+        let chosen = choose(candidates?, SCHEMES, Timestamp::now())?;
+        Some(chosen.name.to_string())
     }
 
     #[test]
@@ -597,5 +607,40 @@ mod tests {
         assert_eq!(name_for(&all, Some("a.example")).as_deref(), Some("b"));
         all.remove(&Name::new("b").unwrap());
         assert_eq!(name_for(&all, Some("a.example")).as_deref(), Some("c"));
+    }
+
+    #[test]
+    fn a_valid_certificate_is_preferred_and_then_one_from_a_ca() {
+        let mut all = Certificates::new(Tickets::off(), RandomState::new());
+        for (name, not_before_s, not_after_s, is_self_signed) in [
+            ("own", 0, 90, true),
+            ("current", 10, 30, false),
+            ("next", 20, 50, false),
+        ] {
+            let name = Name::new(name).unwrap();
+            let certificate =
+                compile(&name, &self_signed(&["a.example"], false), &Tickets::off()).unwrap();
+            assert!(certificate.is_self_signed);
+            all.insert(Arc::new(ServerCertificate {
+                not_before_s,
+                not_after_s,
+                is_self_signed,
+                ..certificate
+            }));
+        }
+
+        let candidates = all.for_host("a.example").unwrap();
+        for (now_s, name) in [
+            (9, "own"),
+            (10, "current"),
+            (19, "current"),
+            (20, "next"),
+            (50, "next"),
+            (51, "own"),
+            (91, "next"),
+        ] {
+            let chosen = choose(candidates, SCHEMES, Timestamp::from_secs(now_s)).unwrap();
+            assert_eq!(chosen.name.as_str(), name, "{now_s}");
+        }
     }
 }

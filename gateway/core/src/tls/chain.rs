@@ -58,7 +58,7 @@ impl ChainInfo {
             other.subject == self.leaf.issuer && other.not_after_s >= now.as_secs()
         };
         // A chain without any intermediates may be correct, so only `find_risk` mentions it.
-        let should_have_issuer = !self.intermediates.is_empty() && !self.is_self_signed();
+        let should_have_issuer = !self.intermediates.is_empty() && !self.leaf.is_self_signed();
         if should_have_issuer && !self.intermediates.iter().any(is_issuer) {
             return Some(format!(
                 "its issuer {} is missing from the chain, or has expired",
@@ -84,18 +84,14 @@ impl ChainInfo {
             Some("it has expired")
         } else if !self.is_for_servers && old.is_some_and(|old| old.is_for_servers) {
             Some("its extended key usage lacks serverAuth")
-        } else if self.is_self_signed() {
-            let was_issued_by_ca = old.is_some_and(|old| !old.is_self_signed());
+        } else if self.leaf.is_self_signed() {
+            let was_issued_by_ca = old.is_some_and(|old| !old.leaf.is_self_signed());
             was_issued_by_ca.then_some("it is self-signed, unlike the one before")
         } else if self.intermediates.is_empty() && needs_issuer {
             Some("its chain has no intermediate certificate. Use fullchain.pem, not cert.pem")
         } else {
             None
         }
-    }
-
-    fn is_self_signed(&self) -> bool {
-        self.leaf.subject == self.leaf.issuer
     }
 
     fn covers(&self, host: &str) -> bool {

@@ -9,7 +9,7 @@ use gateway_core::tls::{CertificateInfo, client};
 use model::{Certificate, Config, HostPattern, Name, Route, certificate::ClientMode};
 
 /// Stands for all hosts that get a default certificate.
-const DEFAULT_HOST: &str = "*";
+pub(super) const DEFAULT_HOST: &str = "*";
 
 /// A certificate, with its requirements for clients.
 pub(crate) struct HostCertificate<'c> {

@@ -386,14 +386,6 @@ fn a_chain_that_clients_may_refuse_gets_a_warning() {
             "issuer CN=middle is missing",
         ),
         (
-            renew(|leaf| leaf.not_after = rcgen::date_time_ymd(2000, 1, 1)),
-            "has expired",
-        ),
-        (
-            renew(|leaf| leaf.not_before = rcgen::date_time_ymd(4000, 1, 1)),
-            "not valid yet",
-        ),
-        (
             renew(|leaf| {
                 leaf.extended_key_usages
                     .push(rcgen::ExtendedKeyUsagePurpose::ClientAuth)
@@ -407,6 +399,39 @@ fn a_chain_that_clients_may_refuse_gets_a_warning() {
         ),
     ] {
         expect(&config, op, Warned(warning));
+    }
+}
+
+#[test]
+fn a_chain_that_is_not_valid_now_displaces_no_valid_one() {
+    let issue = |name: &str, host: &str, [from, until]: [i32; 2]| {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::new([host.to_owned()]).unwrap();
+        params.not_before = rcgen::date_time_ymd(from, 1, 1);
+        params.not_after = rcgen::date_time_ymd(until, 1, 1);
+        let chain = params.self_signed(&key).unwrap().pem();
+        let spec = json!({"chain": chain, "key": key.serialize_pem()});
+        put(Kind::Certificate, name, &spec)
+    };
+    let valid = [2000, 4000];
+    let config = Config::default().with_ops(&[issue("shop", "*.example", valid)]);
+    expect(&config, issue("shop", "*.example", valid), Quiet);
+
+    for (years, fault) in [
+        ([2000, 2001], "has expired"),
+        ([4000, 4001], "not valid yet"),
+    ] {
+        expect(&config, issue("shop", "*.example", years), Refused(fault));
+        expect(
+            &config,
+            issue("exact", "a.example", years),
+            Refused("would displace the valid certificate shop"),
+        );
+
+        // Clients keep the valid certificate, or have none.
+        expect(&config, issue("next", "*.example", years), Warned(fault));
+        let other = expect(&config, issue("other", "a.other", years), Warned(fault));
+        expect(&other, issue("other", "a.other", years), Warned(fault));
     }
 }
 
