@@ -272,6 +272,9 @@ pub struct NewKey {
     /// The credential. Empty for an imported key.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub key: String,
+    /// After a rotation: when both keys expire.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotation: Option<KeyRotation>,
     /// Reasons why the key has no effect, in sentences.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -280,6 +283,16 @@ pub struct NewKey {
     /// With `wait`: the nodes that did not install the key in time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lagging: Vec<NodeId>,
+}
+
+/// When the two keys of a rotation expire, in seconds since the Unix epoch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct KeyRotation {
+    /// When the new key expires; missing if it never does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub new_expires_at_s: Option<u64>,
+    /// When the old key expires.
+    pub old_expires_at_s: u64,
 }
 
 /// An error response of the admin API (problem document, RFC 9457).

@@ -7,7 +7,8 @@ use clap::{Args, Subcommand};
 use model::{
     Kind, Name,
     api::{
-        GetObject, IssueKey, KeyRequest, ListObjects, NewKey, Object, RotateKey, RotateKeyRequest,
+        GetObject, IssueKey, KeyRequest, KeyRotation, ListObjects, NewKey, Object, RotateKey,
+        RotateKeyRequest,
     },
 };
 use serde_json::Value;
@@ -265,9 +266,10 @@ async fn print_new_key(
 ) -> Result<(), CommandError> {
     output::print(global.output, issued, |issued| {
         format!(
-            "id:  {}\nkey: {}\nThe key is only shown once.\n",
+            "id:  {}\nkey: {}\nThe key is only shown once.\n{}",
             issued.id,
-            sanitize(&issued.key)
+            sanitize(&issued.key),
+            issued.rotation.map(describe_rotation).unwrap_or_default()
         )
     })?;
     if global.output == Format::Table {
@@ -275,6 +277,20 @@ async fn print_new_key(
     }
     output::warn(&issued.warnings);
     check_lagging(&issued.lagging)
+}
+
+/// Returns the line that says when both keys of a rotation expire.
+fn describe_rotation(rotation: KeyRotation) -> String {
+    let describe = |expires_at_s: Option<u64>| match expires_at_s {
+        None => "never expires".to_owned(),
+        Some(at_s) if at_s <= Timestamp::now().as_secs() => "has expired".to_owned(),
+        Some(at_s) => format!("expires {}", format_expiry(at_s.saturating_mul(1_000))),
+    };
+    format!(
+        "The new key {}. The old key {}.\n",
+        describe(rotation.new_expires_at_s),
+        describe(Some(rotation.old_expires_at_s))
+    )
 }
 
 /// Prints where the `api-key` policies expect a key. Prints nothing if they can't be listed,

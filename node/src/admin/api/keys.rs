@@ -4,15 +4,19 @@
 //! The *credential* is the secret that clients send. The config stores only its digest, which is
 //! keyed with the cluster's secret *pepper*.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use base::clock::Timestamp;
 use gateway_proxy::Catalog;
 use http::StatusCode;
 use model::{
-    Config, Kind, Name, NodeId, Op, PolicyCatalog,
-    api::{IssueKey, NewKey, Object, RotateKey, WriteResult},
-    config::Secrets,
+    Config, Kind, Name, NodeId, Op, PolicyCatalog, Revision,
+    api::{IssueKey, KeyRotation, NewKey, Object, RotateKey, WriteResult},
+    config::{Secrets, StoredObject},
     document, key,
 };
 use raft::Expect;
@@ -76,6 +80,7 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
         let existing = NewKey {
             id,
             key: String::new(),
+            rotation: None,
             warnings: unused_key_warnings(&node.catalog, &config, &request.consumer),
             revision: config.revision,
             lagging: Vec::new(),
@@ -104,6 +109,7 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
         } else {
             credential
         },
+        rotation: None,
         warnings: unused_key_warnings(&node.catalog, &config, &key.consumer),
         revision: written.revision,
         lagging: written.lagging,
@@ -169,10 +175,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
     })?;
     let credential = tokens::issue_key();
 
-    // The new key is valid for as long as the old one was.
-    let ttl_s = old_key
-        .expires_at_s
-        .map(|expires_s| expires_s.saturating_sub(old_key.issued_at_s));
+    let ttl_s = issued_ttl_s(&config, &old_id, &old_key, &entry)?;
     let replacement = new_key(
         &secrets,
         &credential,
@@ -183,7 +186,8 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
 
     // The old key expires at the end of the overlap, unless it expires earlier anyway.
     let overlap_end_s = replacement.issued_at_s + overlap_s;
-    old_key.expires_at_s = Some(overlap_end_s.min(old_key.expires_at_s.unwrap_or(u64::MAX)));
+    let old_expires_at_s = overlap_end_s.min(old_key.expires_at_s.unwrap_or(u64::MAX));
+    old_key.expires_at_s = Some(old_expires_at_s);
 
     let id = tokens::object_id(ID_PREFIX);
     let ops = vec![put_op(&id, &replacement), put_op(&old_id, &old_key)];
@@ -199,10 +203,57 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
     respond(&NewKey {
         id,
         key: credential,
+        rotation: Some(KeyRotation {
+            new_expires_at_s: replacement.expires_at_s,
+            old_expires_at_s,
+        }),
         warnings: unused_key_warnings(&node.catalog, &config, &replacement.consumer),
         revision,
         lagging,
     })
+}
+
+/// Returns the lifetime with which a key was issued, or `None` if it was to last for ever.
+///
+/// Only a rotation changes a key, and it overwrites the expiry. The same revision creates the
+/// successor, which inherits the lifetime.
+///
+/// # Errors
+/// If the key was rotated, and its successor is deleted.
+fn issued_ttl_s(
+    config: &Config,
+    id: &Name,
+    key: &model::Key,
+    stored: &StoredObject,
+) -> Result<Option<u64>, ApiError> {
+    let ttl_s = |key: &model::Key| Some(key.expires_at_s?.saturating_sub(key.issued_at_s));
+    if key.expires_at_s.is_none() || stored.changed <= stored.created {
+        return Ok(ttl_s(key));
+    }
+
+    let by_creation: BTreeMap<Revision, StoredObject> = config
+        .keys
+        .iter()
+        .filter(|other| other.consumer == key.consumer)
+        .filter_map(|other| config.get(Kind::Key, &other.name()))
+        .map(|other| (other.created, other))
+        .collect();
+    // A successor may have been rotated too.
+    let mut successor = by_creation.get(&stored.changed);
+    while let Some(rotated) = successor.filter(|other| other.changed > other.created) {
+        successor = by_creation.get(&rotated.changed);
+    }
+
+    let Some(Ok(newest)) = successor.map(|other| serde_json::from_slice::<model::Key>(&other.doc))
+    else {
+        let text = format!(
+            "the key {id} was rotated before, and its successor is deleted, so its lifetime is \
+             unknown. Issue a new key: gwctl key create --consumer {}",
+            key.consumer
+        );
+        return Err(ApiError::from_code(model::Code::Conflict, text));
+    };
+    Ok(ttl_s(&newest))
 }
 
 /// Returns the stored form of a credential.
@@ -400,10 +451,10 @@ mod tests {
     }
 
     fn insert_key(config: &mut Config, id: &str, key: &model::Key) {
-        let stored = model::config::StoredObject::new(
+        let stored = StoredObject::new(
             Kind::Key,
-            model::Revision(1),
-            model::Revision(1),
+            Revision(1),
+            Revision(1),
             document::canonical(&serde_json::json!(key)),
         );
         config.insert(Kind::Key, name(id), stored);

@@ -292,11 +292,33 @@ fn check_rotation_of_api_keys(cluster: &Cluster) {
     assert_eq!([status(&old), status(&new)], [200, 200]);
 
     // A second rotation can shorten the life of the old key, but not extend it.
-    rotate(&old, json!({"overlap": "100d"}));
+    let second = rotate(&old, json!({"overlap": "100d"}));
     assert_eq!(spec(&old)["expires_at_s"], overlap_end_s);
-    rotate(&old, json!({"overlap": "0s"}));
+    let third = rotate(&old, json!({"overlap": "0s"}));
     phalanx_tests::until_true("the old key is refused", || status(&old) == 401);
     assert_eq!(status(&new), 200);
+
+    // Each new key gets the lifetime with which the old key was issued.
+    for key in [&second, &third] {
+        let stored = spec(key);
+        assert_eq!(seconds(&stored, "issued_at_s", "expires_at_s"), 30 * DAY_S);
+        assert_eq!(key["rotation"]["new_expires_at_s"], stored["expires_at_s"]);
+    }
+    assert_eq!(second["rotation"]["old_expires_at_s"], overlap_end_s);
+
+    // That also holds without an expiry, and after a rotation of the successor.
+    let endless = admin.must("POST", "/v1/keys?wait=all", &json!({"consumer": "acme"}));
+    let successor = rotate(&endless, json!({}));
+    rotate(&successor, json!({}));
+    let repeated = rotate(&endless, json!({"overlap": "1h"}));
+    assert_eq!(spec(&repeated)["expires_at_s"], Value::Null);
+
+    // Without the successor, the lifetime is unknown.
+    let path = |key: &Value| format!("/v1/keys/{}", key["id"].as_str().unwrap());
+    admin.must("DELETE", &path(&repeated), &Value::Null);
+    let rotation = format!("{}/rotate", path(&endless));
+    let refused = admin.ask("POST", &rotation, &json!({})).unwrap();
+    assert_eq!(refused.json()["code"], "conflict");
 }
 
 fn check_rotation_of_signing_keys(cluster: &Cluster) {
