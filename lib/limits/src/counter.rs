@@ -15,11 +15,12 @@ use std::{sync::Arc, time::Duration};
 use base::clock::micros;
 use base::random::{mix_bits, scaled};
 
-use self::{debt::Debt, pushes::PushState};
 pub(crate) use self::{
+    debt::Charging,
     holds::HoldSize,
     pushes::{PAUSE, Priority},
 };
+use self::{debt::Debt, pushes::PushState};
 use crate::{
     Key, NodeBoot, Request, Rule, Scope, ShortNodeId, Timeframe, Timestamp,
     log::{Entry, EntryId, Kind, Log},
@@ -127,6 +128,7 @@ pub(crate) struct Counter {
     /// How much this node may hold without asking its peers: see [`holds`].
     pub(crate) allowance: u32,
     pub(crate) push: PushState,
+    charging: Charging,
     /// Allocated once the key reaches its limit, which few keys do.
     overload: Option<Box<Overload>>,
 }
@@ -154,6 +156,7 @@ impl Counter {
             resets: 0,
             allowance: 0,
             push: PushState::new(),
+            charging: Charging::OnAdmission,
             overload: None,
         }
     }
@@ -370,6 +373,7 @@ impl Counter {
             }
         }
         if cost > charged {
+            self.set_charging(Charging::OnResponse);
             self.add(Kind::Charge, cost - charged, context.now, context);
         }
     }

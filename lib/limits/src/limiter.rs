@@ -28,7 +28,7 @@ use parking_lot::{Mutex, RwLock};
 use crate::{
     Decision, Evictions, Key, KeyName, NodeBoot, Receipt, Request, Rule, Scope, ShortNodeId,
     Shortage, Timestamp, UsageStore,
-    counter::{Context, Counter, HoldSize, PAUSE, Priority},
+    counter::{Charging, Context, Counter, HoldSize, PAUSE, Priority},
     log::Kind,
     table::{self, Table},
     wire::Record,
@@ -159,8 +159,18 @@ impl Limiter {
 
     /// Charges a request to a rate limit or quota, if it fits according to this node's counts.
     pub fn acquire(&self, request: Request, now: Timestamp) -> Decision {
+        self.charge(request, Charging::OnAdmission, now)
+    }
+
+    /// Like [`Self::acquire`], for a key that many clients share. Its excess creates no debt.
+    pub fn acquire_shared(&self, request: Request, now: Timestamp) -> Decision {
+        self.charge(request, Charging::Shared, now)
+    }
+
+    fn charge(&self, request: Request, charging: Charging, now: Timestamp) -> Decision {
         let context = self.context(now);
         self.update_refreshed(request, context, |counter| {
+            counter.set_charging(charging);
             counter.decide(request, Kind::Charge, context)
         })
     }
@@ -364,6 +374,9 @@ impl Limiter {
             counter.refresh(record.key, record.rule, context);
             let used_before = counter.log.used();
             for entry in entries {
+                if entry.is_hold() {
+                    counter.set_charging(Charging::OnResponse);
+                }
                 counter.log.merge(entry);
             }
             counter.discard_late(record.key, context);

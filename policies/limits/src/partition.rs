@@ -375,6 +375,16 @@ pub(super) fn group_with_own_counters(by: &[Property], group: Option<&Name>) -> 
     if is_per_caller { None } else { group.cloned() }
 }
 
+/// True if none of these properties identifies a client. Many clients can have one address.
+pub(super) fn is_shared(by: &[Property]) -> bool {
+    !by.iter().any(|property| {
+        matches!(
+            property,
+            Property::Consumer | Property::Key | Property::Header(_) | Property::Expression(_)
+        )
+    })
+}
+
 /// Adds these properties to the declaration of a limit.
 pub(super) fn declare(by: &[Property], mut declaration: Declaration) -> Declaration {
     for property in by {

@@ -140,6 +140,8 @@ pub struct Cluster {
     now: Duration,
     timeline: Timeline<Event>,
     is_udp_blocked: bool,
+    /// The pairs of nodes between which no datagram arrives, in both orders.
+    cut_links: Vec<(usize, usize)>,
     /// The latest version of the Raft store.
     store: Store,
     requests: Requests,
@@ -155,6 +157,7 @@ impl Cluster {
             now: Duration::ZERO,
             timeline: Timeline::new(),
             is_udp_blocked: false,
+            cut_links: Vec::new(),
             store: Store::default(),
             requests: Requests::new(),
             datagrams: 0,
@@ -264,7 +267,8 @@ impl Cluster {
 
     /// True if datagrams from one node can arrive at another.
     fn can_gossip(&self, from: usize, to: usize) -> bool {
-        from != to && !self.is_udp_blocked && self.are_connected(from, to)
+        let is_blocked = self.is_udp_blocked || self.cut_links.contains(&(from, to));
+        from != to && !is_blocked && self.are_connected(from, to)
     }
 
     /// Starts a process with the counts from the disk of its node. It has heard no peer yet.

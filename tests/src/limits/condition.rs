@@ -25,6 +25,8 @@ pub enum Condition {
     LostMajority,
     /// One node is isolated.
     Isolation,
+    /// No datagram arrives between two nodes. The others are bystanders, and hear both.
+    CutLink,
     /// No datagram arrives.
     BlockedUdp,
     /// Three nodes stop gracefully and start again, one after the other.
@@ -45,10 +47,11 @@ pub enum Condition {
 
 impl Condition {
     /// All conditions.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Healthy,
         Self::LostMajority,
         Self::Isolation,
+        Self::CutLink,
         Self::BlockedUdp,
         Self::Restarts,
         Self::Crashes,
@@ -65,6 +68,7 @@ impl Condition {
             Self::Healthy => "healthy",
             Self::LostMajority => "a majority is killed, and returns",
             Self::Isolation => "one node is isolated",
+            Self::CutLink => "the link between two nodes is cut",
             Self::BlockedUdp => "all UDP is blocked",
             Self::Restarts => "rolling restart",
             Self::Crashes => "three nodes crash in turn",
@@ -100,6 +104,7 @@ impl Condition {
                 }
             }
             Self::Isolation => between(Fault::Isolate(0), Fault::Heal),
+            Self::CutLink => between(Fault::CutLink(1, 2), Fault::Heal),
             Self::BlockedUdp => between(Fault::BlockUdp, Fault::Heal),
             Self::ClockSteps => {
                 between(

@@ -21,7 +21,7 @@
 //! - Queries are gossip datagrams, and not gRPC calls. So the protocol is in this crate, and the
 //!   simulation runs all of it.
 
-use super::{Context, Counter, Decision, Receipt};
+use super::{Charging, Context, Counter, Decision, Receipt};
 use crate::{
     Request,
     log::{Entry, Kind},
@@ -43,6 +43,7 @@ impl Counter {
         size: HoldSize,
         context: Context,
     ) -> Option<Decision> {
+        self.set_charging(Charging::OnResponse);
         if self.fits(request.cost) {
             if request.cost > self.allowance && self.needs_allowance(size, context) {
                 return None;

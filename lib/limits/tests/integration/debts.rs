@@ -193,3 +193,56 @@ fn a_clock_that_is_set_back_prolongs_no_debt_beyond_its_maximum() {
     cluster.nodes[0].clock = START - HOUR;
     assert_eq!(cluster.acquire(0, request).refill_after, Some(101 * SECOND));
 }
+
+#[test]
+fn a_burst_on_all_nodes_creates_a_debt_but_not_if_pushes_were_lost() {
+    for (apart, admitted) in [(10 * MILLISECOND, 0), (SECOND, 100)] {
+        let mut cluster = Cluster::new(3);
+        let request = rate(100, MINUTE);
+        cluster.admit(1, request.with_cost(100));
+        let packets = cluster.poll();
+        for packet in packets.iter().filter(|packet| packet.to == 0) {
+            cluster.deliver(packet);
+        }
+        cluster.advance(apart);
+        cluster.admit(2, request.with_cost(100));
+
+        cluster.run(MINUTE);
+        for node in 0..3 {
+            assert_eq!(cluster.exhaust(node, request), admitted, "{apart:?}");
+        }
+    }
+}
+
+#[test]
+fn late_responses_on_several_nodes_create_a_debt() {
+    let mut cluster = Cluster::new(3);
+    let request = rate(100, MINUTE);
+    let receipts = [0, 1, 2].map(|node| cluster.reserve(node, request).unwrap());
+    for (node, receipt) in receipts.into_iter().enumerate() {
+        cluster.run(SECOND);
+        cluster.settle(node, receipt, 90);
+    }
+
+    cluster.run(MINUTE + SECOND);
+    for node in 0..3 {
+        assert_eq!(cluster.reserve(node, request), None, "{node}");
+    }
+}
+
+#[test]
+fn a_burst_on_a_shared_key_creates_no_debt() {
+    let mut cluster = Cluster::new(3);
+    let request = rate(100, MINUTE).with_cost(100);
+    let is_admitted = |cluster: &Cluster, node: usize| {
+        let member = &cluster.nodes[node];
+        let decision = member.limiter.acquire_shared(request, member.clock);
+        decision.admission.is_some()
+    };
+    assert!(is_admitted(&cluster, 0) && is_admitted(&cluster, 1));
+    cluster.run(MINUTE);
+
+    // Node 2 has had no request, so it does not know yet that the key is shared.
+    cluster.restore(0, &cluster.snapshot(2, Reader::Peer(&[])));
+    assert!((0..3).all(|node| is_admitted(&cluster, node)));
+}

@@ -8,7 +8,7 @@ use policy::{Declaration, Exchange, Policy, Refusal, ResponseHook, Verdict};
 use super::{RateLimit, charges::Charges, cost::Cost, fields::LimitHeader, refill_after};
 use crate::{
     decision_time,
-    partition::Partition,
+    partition::{self, Partition},
     reservation::{Reserving, hold_with_receipt},
 };
 
@@ -75,7 +75,11 @@ impl ChargingLimit {
             let is_provisional =
                 request.rule.period().is_some() || matches!(policy.cost, Cost::Response(_));
             if !is_provisional {
-                let decision = limiter.acquire(request, now);
+                let decision = if partition::is_shared(&policy.by) {
+                    limiter.acquire_shared(request, now)
+                } else {
+                    limiter.acquire(request, now)
+                };
                 self.record(&mut progress, request, decision, exchange)?;
                 continue;
             }

@@ -26,6 +26,8 @@ pub enum Fault {
     Isolate(usize),
     /// No datagram arrives anywhere. Raft and snapshots still work.
     BlockUdp,
+    /// No datagram arrives between these two nodes. All others still hear both.
+    CutLink(usize, usize),
     /// The network works again.
     Heal,
     /// The clock of the node jumps forward.
@@ -60,6 +62,7 @@ impl Cluster {
             }
             Fault::Isolate(node) => self.machines[node].side = node + 1,
             Fault::BlockUdp => self.is_udp_blocked = true,
+            Fault::CutLink(one, other) => self.cut_links.extend([(one, other), (other, one)]),
             Fault::Heal => self.heal(),
             Fault::StepForward(node, step) => self.step_clock(node, step, Duration::ZERO),
             Fault::StepBack(node, step) => self.step_clock(node, Duration::ZERO, step),
@@ -80,6 +83,7 @@ impl Cluster {
 
     fn heal(&mut self) {
         self.is_udp_blocked = false;
+        self.cut_links.clear();
         for machine in &mut self.machines {
             machine.side = 0;
         }

@@ -170,6 +170,32 @@ fn a_client_cant_take_an_excess_in_every_window() {
 }
 
 #[test]
+fn a_fault_of_the_network_leaves_no_debt_on_any_node() {
+    let window = 10 * SECOND;
+    let call = Call::charge(rate(40, window), 1);
+    for fault in [Fault::CutLink(1, 2), Fault::Isolate(0), Fault::BlockUdp] {
+        for length_s in [8, 45] {
+            let mut cluster = Cluster::new(Setup::new(3, 1));
+            cluster.inject(fault);
+            for number in 0..15 * length_s {
+                cluster.send_at(SECOND / 15 * number, number as usize % 3, call);
+            }
+            cluster.run_until(SECOND * length_s);
+            cluster.inject(Fault::Heal);
+            cluster.run_for(window + SECOND);
+
+            let refused = cluster.count(key(0), Status::Refused);
+            for number in 0..36 {
+                cluster.send(number % 3, call);
+                cluster.run_for(SECOND * 2 / 3);
+            }
+            let later = cluster.count(key(0), Status::Refused) - refused;
+            assert_eq!(later, 0, "{fault:?} for {length_s} s");
+        }
+    }
+}
+
+#[test]
 fn each_side_of_a_partition_admits_the_limit_once() {
     for rule in [per_second(100), per_minute(100), quota(100)] {
         for (condition, sides) in [(Condition::Isolation, 2.0), (Condition::BlockedUdp, 3.0)] {
