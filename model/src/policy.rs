@@ -127,8 +127,8 @@ impl Reference {
 pub struct CredentialUse {
     /// True if clients can authenticate with the API keys of consumers.
     pub accepts_api_keys: bool,
-    /// True if the policy accepts the API keys of all consumers, because it has no list of callers.
-    pub accepts_all_consumers: bool,
+    /// True if the policy accepts API keys, and its field `allow` does not say whose.
+    pub lacks_allow: bool,
     /// The issuer (`iss`) of the tokens that the policy accepts or issues, as used in revocations.
     pub issuer: Option<String>,
     /// True if the policy itself issues these tokens, to consumers.

@@ -93,7 +93,7 @@ def set_up():
     """Returns the key of a consumer that has sent some requests."""
     apply({
         "upstreams": {"shop": {"targets": [{"address": CLUSTER["origin"]}]}},
-        "policies": {"keys": {"type": "api-key", "in": {"header": "x-api-key"}},
+        "policies": {"keys": {"type": "api-key", "allow": "all", "in": {"header": "x-api-key"}},
                      "limit": {"type": "rate-limit", "by": "consumer", "limit": {"requests": 1000, "per": "1h"}}},
         "groups": {"partners": {}},
         "consumers": {"acme": {"groups": ["partners"]}},
@@ -340,19 +340,20 @@ def adds_policies_from_examples(ana):
     apply_reviewed(ana, "+ type: waf")
     ana.close_dialog()
     expect(ana.page).to_have_title("shield – Phalanx")
-    # An example is valid, or names an object that the user has to add first.
+    # An example is valid, lacks `allow`, or names an object that the user has to add first.
     schemas = json.loads(shell("gwctl schema config"))["$defs"]
     for kind, plural in ("Policy", "policies"), ("Upstream", "upstreams"):
         for example in schemas[kind]["defaultSnippets"]:
             document = json.dumps({"version": 1, plural: {"example": example["body"]}})
             output = shell("gwctl apply -f - --dry-run 2>&1 || echo REFUSED", document)
-            assert "REFUSED" not in output or "there is no" in output, output
+            assert "REFUSED" not in output or "there is no" in output or "`allow: all`" in output, output
 
 
 def protects_a_route_and_tunes_its_policies(ana, key):
     ana.open("?page=route&name=cart", "cart")
     ana.begin("Edit")
     ana.press("Require an API key", "checkbox")
+    ana.write("Allow", "all")
     ana.write("Limit to", "500", "spinbutton")
     ana.press("shield waf", "checkbox")
     ana.press("Review")

@@ -7,9 +7,9 @@ config:
   groups: {gold: {}}
   consumers: {acme: {groups: [gold]}, basic: {}, sleeping: {}}
   policies:
-    header: {type: api-key}
-    query: {type: api-key, in: {query: key}}
-    bearer: {type: api-key, in: bearer, hide: false}
+    header: {type: api-key, allow: all}
+    query: {type: api-key, allow: all, in: {query: key}}
+    bearer: {type: api-key, allow: all, in: bearer, hide: false}
     gold: {type: api-key, allow: {groups: [gold]}}
   routes:
     header: {match: [{path: {exact: /header}}], policies: [header], upstream: blue}

@@ -6,9 +6,9 @@ config:
   upstreams: {blue: {targets: [{address: <origin.blue>}]}}
   consumers: {acme: {}}
   policies:
-    token: {type: api-key, in: {header: x-auth-token}}
-    key: {type: api-key, in: {header: x-auth-key}}
-    trial: {type: api-key, in: {header: x-auth-key}, shadow: true}
+    token: {type: api-key, allow: all, in: {header: x-auth-token}}
+    key: {type: api-key, allow: all, in: {header: x-auth-key}}
+    trial: {type: api-key, allow: all, in: {header: x-auth-key}, shadow: true}
   routes:
     token: {match: [{path: {exact: /token}}], policies: [token], upstream: blue}
     key:

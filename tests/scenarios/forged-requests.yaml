@@ -6,11 +6,11 @@ config:
   upstreams: {blue: {targets: [{address: <origin.blue>}]}}
   consumers: {acme: {}}
   policies:
-    cookie: {type: api-key, in: {cookie: key}}
-    header: {type: api-key}
+    cookie: {type: api-key, allow: all, in: {cookie: key}}
+    header: {type: api-key, allow: all}
     either: {type: any-of, policies: [header, cookie]}
-    basic: {type: basic}
-    tokens: {type: token-issuer, host: app.example, audience: [shop]}
+    basic: {type: basic, allow: all}
+    tokens: {type: token-issuer, allow: all, host: app.example, audience: [shop]}
     token: {type: jwt, issuer: {policy: tokens}, audience: [shop], in: [bearer, {cookie: token}]}
     friends: {type: cors, origins: ["https://friend.example"], credentials: true}
     public: {type: cors, origins: ["*"]}

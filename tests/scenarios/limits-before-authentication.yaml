@@ -14,11 +14,11 @@ config:
   consumers: {acme: {}, gold: {groups: [gold]}}
   policies:
     pages: {type: cors, origins: ["https://shop.example"]}
-    keys: {type: api-key}
+    keys: {type: api-key, allow: all}
     strict: {type: forward-auth, upstream: strict}
     lenient: {type: forward-auth, upstream: lenient}
     firewall: {type: waf, shadow: false}
-    tokens: {type: token-issuer, host: localhost, audience: [shop]}
+    tokens: {type: token-issuer, allow: all, host: localhost, audience: [shop]}
     each: {type: rate-limit, by: [address, route], limit: {requests: 2, per: 1d}}
     daily: {type: quota, by: address, limit: {requests: 1, per: day}}
     shared: {type: rate-limit, by: route, limit: {requests: 1, per: 1d}}

@@ -6,8 +6,8 @@ config:
   upstreams: {blue: {targets: [{address: <origin.blue>}]}}
   consumers: {acme: {}}
   policies:
-    keys: {type: api-key}
-    query-key: {type: api-key, in: {query: key}, hide: false}
+    keys: {type: api-key, allow: all}
+    query-key: {type: api-key, allow: all, in: {query: key}, hide: false}
     tenant: {type: authorize, allow: [{when: "request.query.tenant == 'a'"}]}
     denied:
       type: authorize

@@ -69,7 +69,7 @@ impl Keys {
     pub fn create_route(admin: &Admin) {
         let document = json!({
             "version": 1,
-            "policies": {"keys": {"type": "api-key"}},
+            "policies": {"keys": {"type": "api-key", "allow": {"consumers": ["ann"]}}},
             "consumers": {"ann": {}},
             "routes": {
                 "keyed": {

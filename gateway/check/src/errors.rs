@@ -6,6 +6,7 @@ mod closed_policies;
 pub(crate) mod combinations;
 pub(crate) mod needs;
 mod passed_canary;
+mod shared_keys;
 mod sinks;
 pub(crate) mod takeovers;
 pub(crate) mod undone_policies;
@@ -57,6 +58,8 @@ pub enum Input {
     New,
     /// The config or its history has them, so they may use policies that can't be served.
     Stored,
+    /// An undo puts them back. Like `Stored`, and they may also leave open whom a policy accepts.
+    Restored,
 }
 
 /// Like [`check`], where `after` is `config` with the change applied.
@@ -154,6 +157,9 @@ fn find_violations(
     }
     combinations::check(config, &affected, &mut violations);
     undone_policies::check(config, &affected, &change.ops, &mut violations);
+    if input != Input::Restored {
+        shared_keys::check(catalog, config, after, &change.ops, &mut violations);
+    }
     if violations.is_empty() && input == Input::New {
         closed_policies::check(config, &affected, &change.ops, &mut violations);
     }
@@ -411,11 +417,11 @@ mod tests {
             put(
                 Kind::Policy,
                 "keys",
-                r#"{"type":"api-key","in":{"header":"a b"}}"#,
+                r#"{"type":"api-key","allow":"all","in":{"header":"a b"}}"#,
             ),
             put(Kind::Policy, "limit", r#"{"type":"nope"}"#),
             put(Kind::Policy, "more", r#"{"type":"api-key","inn":1}"#),
-            put(Kind::Policy, "good", r#"{"type":"api-key"}"#),
+            put(Kind::Policy, "good", r#"{"type":"api-key","allow":"all"}"#),
             put(
                 Kind::Group,
                 "gold",

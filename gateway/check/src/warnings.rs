@@ -6,7 +6,6 @@ mod idle_caches;
 mod idle_policies;
 pub(crate) mod lost_hosts;
 mod removed_headers;
-mod shared_keys;
 mod target_hosts;
 pub(crate) mod unreachable;
 
@@ -87,7 +86,6 @@ fn policy_warnings(
     let affected = &view.affected;
     let after = affected.kinds.config;
     let mut warnings = BTreeSet::new();
-    warnings.extend(shared_keys::warnings(&installed.catalog, after, changed));
     let review = installed.catalog.review(after, ops);
     warnings.extend(review.warnings.iter().map(ToString::to_string));
     warnings.extend(expressions::warnings(&installed.catalog, after, ops));

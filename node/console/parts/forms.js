@@ -130,6 +130,7 @@ function shortcuts(hasKeys) {
     follow(/** @type {HTMLInputElement} */ (event.target).checked);
   return [
     !hasKeys && checkbox("Require an API key", { name: "key", oninput }),
+    !hasKeys && field("Allow", input("allow", { placeholder: "groups whose keys to accept, or all" })),
     h(
       "div",
       { class: "row" },
@@ -146,7 +147,13 @@ function shortcuts(hasKeys) {
 /** The policies that `shortcuts` add to a route, with their commands. @param {string} route @param {FormData} data @param {boolean} hasKeys */
 function newPolicies(route, data, hasKeys) {
   const [requests, per, by] = [Number(textOf(data, "requests")), textOf(data, "per"), textOf(data, "by")];
-  const keys = { name: `${route}-keys`, spec: { type: "api-key" }, set: [] };
+  const groups = wordsOf(data, "allow");
+  const isAll = groups.join() === "all";
+  const keys = {
+    name: `${route}-keys`,
+    spec: { type: "api-key", ...(groups.length > 0 && { allow: isAll ? "all" : { groups } }) },
+    set: groups.length > 0 ? [isAll ? "allow=all" : `allow.groups=${groups.join()}`] : [],
+  };
   const limit = {
     name: `${route}-limit`,
     spec: { type: "rate-limit", by, limit: { requests, per } },

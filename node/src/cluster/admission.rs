@@ -87,7 +87,7 @@ impl Admission for Checks {
             }
 
             let mut violations =
-                gateway_check::check_applied(&self.catalog, config, after, change, Input::Stored);
+                gateway_check::check_applied(&self.catalog, config, after, change, Input::Restored);
             // An undo may restore objects that a review would refuse as new. But a truncated list
             // is kept unchanged, because it may lack the errors that would prevent the
             // installation.

@@ -49,7 +49,8 @@ pub(crate) struct Spec {
     /// `{header: x-api-key}`.
     #[serde(rename = "in", default = "source_default")]
     source: SourceSpec,
-    /// Accept only these callers. By default, all callers with a valid key.
+    /// The callers to accept: `{groups: […], consumers: […]}`, or `all`.
+    /// Required if another policy accepts API keys too. The default is `all`.
     #[schemars(extend("x-access" = "allow"))]
     allow: Option<Allow>,
 }
@@ -107,7 +108,7 @@ impl PolicyType for ApiKey {
     fn credentials(_: &Name, WithShared(spec, _): &Self::Spec) -> CredentialUse {
         CredentialUse {
             accepts_api_keys: true,
-            accepts_all_consumers: spec.allow.is_none(),
+            lacks_allow: spec.allow.is_none(),
             ..CredentialUse::default()
         }
     }

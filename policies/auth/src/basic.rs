@@ -45,7 +45,8 @@ pub(crate) struct Spec {
     /// Users whose passwords are valid only for this policy. The policy then accepts no API keys.
     #[schemars(extend("x-access" = "check"))]
     users: Option<UsersSpec>,
-    /// Accept only the API keys of these callers. By default, all valid keys.
+    /// The callers whose API keys to accept: `{groups: […], consumers: […]}`, or `all`.
+    /// Required if another policy accepts API keys too. The default is `all`.
     #[schemars(extend("x-access" = "allow"))]
     allow: Option<Allow>,
 }
@@ -109,10 +110,10 @@ impl PolicyType for Basic {
 
     fn credentials(_: &Name, WithShared(spec, _): &Self::Spec) -> CredentialUse {
         let accepts_api_keys = spec.users.is_none();
-        let accepts_all_consumers = accepts_api_keys && spec.allow.is_none();
+        let lacks_allow = accepts_api_keys && spec.allow.is_none();
         CredentialUse {
             accepts_api_keys,
-            accepts_all_consumers,
+            lacks_allow,
             ..CredentialUse::default()
         }
     }

@@ -68,7 +68,7 @@ impl PolicyType for TokenIssuer {
     fn credentials(name: &Name, spec: &Spec) -> CredentialUse {
         CredentialUse {
             accepts_api_keys: true,
-            accepts_all_consumers: spec.allow.is_none(),
+            lacks_allow: spec.allow.is_none(),
             issuer: Some(issuer(&spec.host, name)),
             issues_tokens: true,
             rotating_keys: Some(spec.key_algorithm()),

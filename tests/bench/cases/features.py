@@ -56,7 +56,7 @@ POLICIES = {
                 "response": {"body": "body.items.map(i, {'sku': i.id, 'title': i.name, 'cost': i.price})"}},
     "xml": {"type": "transform", "request": {"to": "json", "xml": {"lists": ["item"]}}},
     "validate": {"type": "validate", "schema": "order"},
-    "key": {"type": "api-key"},
+    "key": {"type": "api-key", "allow": "all"},
     "jwt": {"type": "jwt", "issuer": {"policy": "tokens"}, "audience": ["bench"]},
     "cache": {"type": "cache", "ttl": {"200": "1h"}},
     "waf": {"type": "waf", "shadow": False},
@@ -72,7 +72,7 @@ LIMITS = {
     "concurrency-adaptive": {"type": "concurrency", "adaptive": {"min": 1000, "max": 10**6}},
 }
 OTHER_POLICIES = {
-    "tokens": {"type": "token-issuer", "host": "issuer.test", "audience": ["bench"], "lifetime": "24h"},
+    "tokens": {"type": "token-issuer", "allow": "all", "host": "issuer.test", "audience": ["bench"], "lifetime": "24h"},
     "limit": {"type": "rate-limit", "by": "consumer", "headers": False, "limit": limit()},
     "rules": {"type": "authorize", "allow": [*({"scopes": [f"s{n}"]} for n in range(19)), {"methods": ["GET"]}]},
     "transcode": {"type": "transcode", "schema": "grpc"},

@@ -70,8 +70,8 @@ BROWSER = {
     "Cookie": "visit=" + "a" * 200,
 }
 POLICIES = {
-    "key": {"type": "api-key"},
-    "tokens": {"type": "token-issuer", "host": "issuer.test", "audience": ["api"], "lifetime": "24h"},
+    "key": {"type": "api-key", "allow": "all"},
+    "tokens": {"type": "token-issuer", "allow": "all", "host": "issuer.test", "audience": ["api"], "lifetime": "24h"},
     "jwt": {"type": "jwt", "issuer": {"policy": "tokens"}, "audience": ["api"], "consumer": "claims.sub"},
     "limit": {"type": "rate-limit", "by": "consumer", "limit": {"requests": LIMIT_PER_S, "per": "1s"}},
     "quota": {"type": "quota", "by": "consumer", "limit": {"requests": QUOTA_PER_MONTH, "per": "month"}},

@@ -65,7 +65,7 @@ class MixedCluster:
             "rule set": ("rule_sets", [{"files": {"a.conf": 'SecRule ARGS "@contains a" "id:1,phase:2,deny"'}}]),
             "certificate": ("certificates", [{"chain": chain.read_text(), "key": key.read_text()}]),
             "upstream": ("upstreams", [UPSTREAM]),
-            "policy": ("policies", [{"type": "api-key"}, {"type": "cache"}]),
+            "policy": ("policies", [{"type": "api-key", "allow": {"groups": ["a"]}}, {"type": "cache"}]),
             "group": ("groups", [{}]),
             "consumer": ("consumers", [{}]),
         }

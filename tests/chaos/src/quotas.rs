@@ -62,9 +62,12 @@ impl QuotaRoutes {
         apply(json!({"version": 1, "consumers": consumers}));
 
         let mut api_keys = BTreeMap::new();
-        for name in names {
+        for name in &names {
             let issued = admin.must("POST", "/v1/keys", &json!({"consumer": name}));
-            api_keys.insert(name, issued["key"].as_str().expect("a key").to_owned());
+            api_keys.insert(
+                name.clone(),
+                issued["key"].as_str().expect("a key").to_owned(),
+            );
         }
 
         // The routes come last, so a node that has them also has the keys.
@@ -77,7 +80,7 @@ impl QuotaRoutes {
             "version": 1,
             "upstreams": {"counting": {"targets": [{"address": target.address.to_string()}]}},
             "policies": {
-                "quota-keys": {"type": "api-key"},
+                "quota-keys": {"type": "api-key", "allow": {"consumers": names}},
                 CONSUMER_QUOTA: {"type": "quota", "by": "consumer", "limit": monthly},
                 TENANT_QUOTA: {"type": "quota", "by": by_tenant, "limit": monthly},
                 TENANT_RATE_LIMIT: {"type": "rate-limit", "by": by_tenant, "limit": hourly},

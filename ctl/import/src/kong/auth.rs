@@ -67,7 +67,8 @@ impl Kong<'_> {
             }
             let policy_name = format!("key-in-{source}");
             for name in &names {
-                let policy = json!({"type": "api-key", "in": {source: name}, "hide": hide});
+                let policy =
+                    json!({"type": "api-key", "in": {source: name}, "allow": "all", "hide": hide});
                 let policy = self
                     .output
                     .share(Kind::Policy, &policy_name, policy, position);
@@ -95,7 +96,7 @@ impl Kong<'_> {
         auth_plugins: &mut AuthPlugins,
     ) {
         let hide = config.is_on("hide_credentials");
-        let policy = json!({"type": "basic", "hide": hide});
+        let policy = json!({"type": "basic", "allow": "all", "hide": hide});
         let policy = self.output.share(Kind::Policy, "basic", policy, position);
         auth_plugins.add(vec![policy], config);
         auth_plugins.api_key_plugins.push("basic-auth");

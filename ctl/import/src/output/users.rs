@@ -45,7 +45,7 @@ impl Output {
         };
         self.report(Effect::Step, position, &text, rule);
 
-        let basic = json!({"type": "basic", "hide": hide});
+        let basic = json!({"type": "basic", "allow": "all", "hide": hide});
         self.attach(rule, "basic", basic, position);
         let members_only = json!({"type": "authorize", "allow": [{"groups": [group]}]});
         self.attach(rule, &format!("only-{group}"), members_only, position);

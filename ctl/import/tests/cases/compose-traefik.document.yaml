@@ -22,6 +22,7 @@ upstreams:
 policies:
   # compose-traefik.yml:9
   basic:
+    allow: all
     hide: false
     type: basic
   # compose-traefik.yml:9

@@ -121,12 +121,14 @@ policies:
     type: jwt
   # kong.yml:8
   key-in-header:
+    allow: all
     hide: true
     in:
       header: apikey
     type: api-key
   # kong.yml:8
   key-in-query:
+    allow: all
     hide: true
     in:
       query: apikey

@@ -55,6 +55,7 @@ upstreams:
 policies:
   # nginx.conf:27
   basic:
+    allow: all
     hide: false
     type: basic
   # nginx.conf:2

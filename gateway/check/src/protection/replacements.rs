@@ -1,7 +1,7 @@
 //! Decides whether a policy keeps out all callers that another policy keeps out.
 
 use base::cidr::Cidr;
-use model::{AccessList, Kind, Name, PolicyCatalog};
+use model::{AccessList, Kind, Name, ObjectSchema, PolicyCatalog};
 use policy::Stage;
 use serde_json::Value;
 
@@ -90,8 +90,12 @@ fn is_as_strict(
 
     let is_edit = new_name == old_name;
     let keeps_fields = old.body.keys().chain(new.body.keys()).all(|field| {
-        let [new_list, old_list] = [new, old].map(|spec| {
-            let value = spec.body.get(field)?;
+        let values = [new, old].map(|spec| {
+            let value = spec.body.get(field);
+            value.filter(|value| !allows_all(schema, field, value))
+        });
+        let [new_list, old_list] = values.map(|value| {
+            let value = value?;
             Some((schema.access_list(field, value)?, value))
         });
         match (new_list, old_list) {
@@ -103,10 +107,8 @@ fn is_as_strict(
             (Some(_), None) => true,
             (None, Some(_)) => false,
             (None, None) => {
-                let [new, old] = [new, old].map(|spec| {
-                    let value = spec.body.get(field);
-                    value.filter(|value| !schema.is_default(field, value))
-                });
+                let [new, old] =
+                    values.map(|value| value.filter(|value| !schema.is_default(field, value)));
                 is_edit || new == old
             }
         }
@@ -116,6 +118,11 @@ fn is_as_strict(
     let kind = new_view.compiled.catalog.get(&new.kind);
     let is_weakened = || kind.is_some_and(|kind| (kind.is_weakened)(old, new));
     keeps_fields && !new.is_shadow() && !becomes_optional() && !is_weakened()
+}
+
+/// True for `allow: all`, which keeps out as few callers as no list.
+fn allows_all(schema: &ObjectSchema, field: &str, value: &Value) -> bool {
+    value.as_str() == Some("all") && schema.access_list(field, value) == Some(AccessList::Allow)
 }
 
 fn requires_caller(view: &View<'_>, name: &Name) -> bool {

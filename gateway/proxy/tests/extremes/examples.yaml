@@ -12,9 +12,9 @@ shared:
     next: {targets: [{address: "$ORIGIN"}]}
     processor: {protocol: http2, targets: [{address: "127.0.0.1:1"}]}
   policies:
-    a1: {type: api-key}
+    a1: {type: api-key, allow: all}
     cached: {type: cache}
-    tokens: {type: token-issuer, host: b1, audience: [a1]}
+    tokens: {type: token-issuer, allow: all, host: b1, audience: [a1]}
     limited: {type: body-limit, max: 1MiB}
   groups:
     a1: {}
@@ -111,7 +111,7 @@ examples:
     - type: client-certificate
       allow: {fingerprints: [aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa]}
     - {type: basic, users: {secret: users}}
-    - {type: token-issuer, host: a1, audience: [a1]}
+    - {type: token-issuer, allow: all, host: a1, audience: [a1]}
     - {type: jwt, issuer: a1, audience: [a1], keys: {secret: a1}, resource: "https://a1/a"}
     - {type: jwt, issuer: {policy: tokens}, audience: [a1]}
     - {type: jwt, issuer: a1, audience: [a1], keys: {url: "http://$ORIGIN"}, tls: {ca: $CA}}
@@ -137,8 +137,8 @@ examples:
       issuer: http://$ORIGIN
       client: {id: a1, secret: a1}
       session: {idle: 1h, lifetime: 365d}
-    - {type: api-key}
-    - {type: api-key, on_partition: deny, partition_after: 1m}
+    - {type: api-key, allow: all}
+    - {type: api-key, allow: all, on_partition: deny, partition_after: 1m}
     - {type: any-of, policies: [a1]}
     - {type: forward-auth, upstream: a1}
     - {type: forward-auth, upstream: a1, send: [a1], cache: {by: [a1], ttl: 1m}}

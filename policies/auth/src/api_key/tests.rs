@@ -104,6 +104,8 @@ fn only_valid_keys_of_permitted_consumers_pass() {
     let named = r#"{"type":"api-key","allow":{"consumers":["plain"]}}"#;
     let with = |doc: &str, key: &str| run(&compiled, doc, &[("x-api-key", key)]);
     assert_eq!(with(any, &credential(1)), Ok(()));
+    let all = r#"{"type":"api-key","allow":"all"}"#;
+    assert_eq!(with(all, &credential(3)), Ok(()));
     assert_eq!(with(gold, &credential(1)), Ok(()));
     assert_eq!(with(named, &credential(3)), Ok(()));
     assert_eq!(
@@ -330,5 +332,20 @@ fn a_list_of_allowed_callers_must_name_somebody() {
             .policy(&format!(r#"{{{fields},"allow":{{}}}}"#))
             .unwrap_err();
         assert_eq!(violations[0].path, "policies.p.allow", "{fields}");
+    }
+}
+
+#[test]
+fn allow_is_the_word_all_or_lists_of_callers() {
+    for (allow, path, advice) in [
+        (r#""gold""#, "policies.p.allow", "must be all, or callers"),
+        (r#"["all"]"#, "policies.p.allow", "must be all, or callers"),
+        (r#"{"grups":["a"]}"#, "policies.p.allow.grups", "groups"),
+    ] {
+        let violations = KIT
+            .policy(&format!(r#"{{"type":"api-key","allow":{allow}}}"#))
+            .unwrap_err();
+        assert_eq!(violations[0].path, path, "{allow}");
+        assert!(violations[0].message.contains(advice), "{violations:?}");
     }
 }

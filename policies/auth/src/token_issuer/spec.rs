@@ -24,7 +24,8 @@ pub(crate) struct Spec {
     /// The services for which the tokens are (`aud`).
     #[schemars(length(min = 1, max = 64), extend("x-text" = "plain"))]
     pub(super) audience: Vec<String>,
-    /// Give tokens only to these callers. The default is all callers with a valid key.
+    /// The callers who get tokens: `{groups: […], consumers: […]}`, or `all`.
+    /// Required if another policy accepts API keys too. The default is `all`.
     #[schemars(extend("x-access" = "allow"))]
     pub(super) allow: Option<Allow>,
     /// The scopes that clients can get. They get all of them if they don't ask for some.

@@ -232,14 +232,14 @@ const ONE_POLICY_EACH: &str = "
 version: 1
 consumers: {acme: {}}
 policies:
-  key: {type: api-key}
+  key: {type: api-key, allow: all}
   hook: {type: signature, format: github, secrets: [hook]}
   mtls: {type: client-certificate}
   rate: {type: rate-limit, by: all, limit: {requests: 100000, per: 1s}}
   quota: {type: quota, by: address, limit: {requests: 100000, per: month}}
   slots: {type: concurrency, by: all, limit: 10}
   own: {type: rate-limit, by: all, scope: node, limit: {requests: 100000, per: 1s}}
-  tokens: {type: token-issuer, host: auth.example, audience: [api]}
+  tokens: {type: token-issuer, allow: all, host: auth.example, audience: [api]}
 routes:
   key: {match: [{path: {exact: /key}}], policies: [key], respond: {status: 200}}
   hook: {match: [{path: {exact: /hook}}], policies: [hook], respond: {status: 200}}

@@ -234,10 +234,15 @@ fn a_revocation_needs_an_issuer_that_a_policy_has() {
 #[test]
 fn rotations_and_revocations_end_credentials_at_the_requested_time() {
     let cluster = Cluster::form(1);
-    let issuer = json!({"type": "token-issuer", "host": "api.example", "audience": ["a"]});
+    let issuer =
+        json!({"type": "token-issuer", "allow": "all", "host": "api.example", "audience": ["a"]});
     let document = json!({
         "version": 1,
-        "policies": {"keys": {"type": "api-key"}, "other": issuer, "tokens": issuer},
+        "policies": {
+            "keys": {"type": "api-key", "allow": "all"},
+            "other": issuer,
+            "tokens": issuer,
+        },
         "consumers": {"acme": {}},
         "routes": {"r": {"policies": ["keys"], "respond": {"status": 200}}},
     });

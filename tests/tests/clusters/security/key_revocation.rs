@@ -27,8 +27,13 @@ fn apply_config(cluster: &Cluster, origin: &Origin) -> (String, String) {
         "version": 1,
         "upstreams": {"origin": {"targets": [{"address": origin.address.to_string()}]}},
         "policies": {
-            "closed": {"type": "api-key", "on_partition": "deny", "partition_after": "5s"},
-            "open": {"type": "api-key"},
+            "closed": {
+                "type": "api-key",
+                "allow": "all",
+                "on_partition": "deny",
+                "partition_after": "5s",
+            },
+            "open": {"type": "api-key", "allow": "all"},
         },
         "consumers": {"ann": {}},
         "routes": {

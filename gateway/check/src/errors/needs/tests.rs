@@ -76,8 +76,8 @@ fn config(more: &[Value]) -> Config {
         "consumers": {"acme": {}},
         "groups": {"gold": {"policies": {"tiers": {"limit": {"requests": 9, "per": "1s"}}}}},
         "policies": {
-            "keys": {"type": "api-key"},
-            "shadow-keys": {"type": "api-key", "shadow": true},
+            "keys": {"type": "api-key", "allow": "all"},
+            "shadow-keys": {"type": "api-key", "allow": "all", "shadow": true},
             "people": jwt("hide", true.into()),
             "apps": jwt("consumer", "claims.azp".into()),
             "teams": jwt("groups", "claims.groups".into()),

@@ -63,10 +63,10 @@ fn base() -> Config {
     let copy = json!({"headers": {"set": {"x-a": "{body.ssn}"}}});
     for (name, spec) in [
         ("staff", jwt),
-        ("keys", json!({"type": "api-key"})),
+        ("keys", json!({"type": "api-key", "allow": "all"})),
         (
             "partners",
-            json!({"type": "api-key", "in": {"header": "x-partner"}}),
+            json!({"type": "api-key", "allow": "all", "in": {"header": "x-partner"}}),
         ),
         ("id", json!({"type": "request-id"})),
         ("proc", json!({"type": "ext-proc", "upstream": "grpc"})),

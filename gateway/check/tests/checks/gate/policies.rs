@@ -244,6 +244,21 @@ fn an_edit_that_ends_a_check_is_a_loss_and_one_that_adds_it_is_not() {
 }
 
 #[test]
+fn allow_all_is_a_loss_only_in_place_of_a_list() {
+    for plain in [json!({"type": "api-key"}), json!({"type": "basic"})] {
+        let [listed, all] = [json!({"groups": ["a"]}), json!("all")].map(|allow| {
+            let mut spec = plain.clone();
+            spec["allow"] = allow;
+            spec
+        });
+        assert_eq!(flag_for_edit(&listed, &all), "r", "{plain}");
+        for (old, new) in [(&plain, &all), (&all, &plain), (&all, &listed)] {
+            assert_eq!(flag_for_edit(old, new), "", "{old} to {new}");
+        }
+    }
+}
+
+#[test]
 fn a_policy_under_another_name_may_be_stricter_or_spell_out_its_defaults() {
     let keys = |allow: Value| json!({"type": "api-key", "allow": allow});
     let wide = keys(json!({"groups": ["a"], "consumers": ["b"]}));
@@ -252,6 +267,10 @@ fn a_policy_under_another_name_may_be_stricter_or_spell_out_its_defaults() {
     for (old, new, expected) in [
         (&wide, &narrow, ""),
         (&narrow, &wide, "r"),
+        (&narrow, &keys(json!("all")), "r"),
+        (&keys(json!("all")), &narrow, ""),
+        (&plain, &keys(json!("all")), ""),
+        (&keys(json!("all")), &plain, ""),
         (&plain, &json!({"type": "api-key", "hide": true}), ""),
         (&plain, &json!({"type": "api-key", "hide": false}), "r"),
     ] {

@@ -11,10 +11,10 @@ sinks:
   syslog: {type: syslog, upstream: syslog, logs: {headers: [x-user]}}
 consumers: {acme: {}}
 policies:
-  key: {type: api-key}
-  key-in-query: {type: api-key, in: {query: key}}
-  key-in-cookie: {type: api-key, in: {cookie: key}}
-  basic: {type: basic}
+  key: {type: api-key, allow: all}
+  key-in-query: {type: api-key, allow: all, in: {query: key}}
+  key-in-cookie: {type: api-key, allow: all, in: {cookie: key}}
+  basic: {type: basic, allow: all}
   certificate: {type: client-certificate, allow: {subjects: ["CN=alice"]}}
   jwt:
     type: jwt
@@ -22,7 +22,7 @@ policies:
     audience: [shop]
     in: [bearer, {query: token}, {cookie: token}, {subprotocol: {base64url: jwt.}}, {subprotocol: {after: jwt}}]
     resource: "https://a.test/private/jwt"
-  issuer: {type: token-issuer, host: a.test, audience: [shop], scopes: [read]}
+  issuer: {type: token-issuer, allow: all, host: a.test, audience: [shop], scopes: [read]}
   issued: {type: jwt, issuer: {policy: issuer}, audience: [shop]}
   introspect: {type: introspect, issuer: "http://BACKEND/idp", client: {id: gateway, secret: idp}}
   login: {type: login, issuer: "http://BACKEND/idp", client: {id: gateway, secret: idp}}

@@ -65,9 +65,10 @@ fn document(consumers: &[String], routes: usize) -> Value {
     let mut document = json!({
         "version": 1,
         "policies": {
-            "key": {"type": "api-key"},
+            "key": {"type": "api-key", "allow": "all"},
             "tokens": {
                 "type": "token-issuer",
+                "allow": "all",
                 "host": ISSUER_HOST,
                 "audience": ["api"],
                 "lifetime": "24h",

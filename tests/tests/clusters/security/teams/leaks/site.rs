@@ -159,8 +159,8 @@ fn sections(prefix: &str, segment: &str, upstream: &Value) -> Value {
         "groups": {&cards: {}, &spare: {}},
         "consumers": {&cards: {"groups": [cards]}, &spare: {}},
         "policies": {
-            &cards: {"type": "api-key"},
-            &spare: {"type": "api-key"},
+            &cards: {"type": "api-key", "allow": "all"},
+            &spare: {"type": "api-key", "allow": "all"},
             &monthly: quota(),
             &hourly: {
                 "type": "rate-limit",
