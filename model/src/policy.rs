@@ -131,6 +131,8 @@ pub struct CredentialUse {
     pub lacks_allow: bool,
     /// The issuer (`iss`) of the tokens that the policy accepts or issues, as used in revocations.
     pub issuer: Option<String>,
+    /// True if anybody can get a token of this issuer, and the policy requires no consumer.
+    pub accepts_strangers: bool,
     /// True if the policy itself issues these tokens, to consumers.
     pub issues_tokens: bool,
     /// The keys that the cluster must create and rotate for the policy.

@@ -6,6 +6,7 @@ mod closed_policies;
 pub(crate) mod combinations;
 pub(crate) mod needs;
 mod passed_canary;
+mod public_issuers;
 mod shared_keys;
 mod sinks;
 pub(crate) mod takeovers;
@@ -58,7 +59,7 @@ pub enum Input {
     New,
     /// The config or its history has them, so they may use policies that can't be served.
     Stored,
-    /// An undo puts them back. Like `Stored`, and they may also leave open whom a policy accepts.
+    /// An undo puts them back. Like `Stored`, and they may also leave open who has access.
     Restored,
 }
 
@@ -159,6 +160,7 @@ fn find_violations(
     undone_policies::check(config, &affected, &change.ops, &mut violations);
     if input != Input::Restored {
         shared_keys::check(catalog, config, after, &change.ops, &mut violations);
+        public_issuers::check(config, &affected, &mut violations);
     }
     if violations.is_empty() && input == Input::New {
         closed_policies::check(config, &affected, &change.ops, &mut violations);

@@ -66,6 +66,9 @@ pub struct Declaration {
     /// The facts among `needs` without which a rule lets all requests pass. If the policy
     /// [controls access](crate::Stage::controls_access), `apply` refuses a route that lacks one.
     pub denies_by: Vec<CallerFact>,
+    /// True if the policy names the callers that may pass, or states that everybody may. A route
+    /// needs such a policy if anybody can get a token of its identity provider.
+    pub selects_callers: bool,
     /// The variables that the policy's expressions read. Members of `caller` count as `needs`. The
     /// request headers among them are not dropped for an underscore in their name.
     pub variables: Vec<expression::Name>,

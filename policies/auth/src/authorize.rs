@@ -3,6 +3,7 @@
 //! The rules fail closed. A target may act on another method than the one in the request line, for
 //! example because of a method override, so the rules must allow each of these methods.
 
+mod callers;
 mod decide;
 mod edits;
 mod explain;
@@ -79,6 +80,8 @@ pub(crate) struct Authorize {
     allow: Option<Box<[Rule]>>,
     /// True if a rule depends on the method.
     reads_method: bool,
+    /// See [`Declaration::selects_callers`].
+    selects_callers: bool,
 }
 
 /// A compiled [`RuleSpec`]. A field that is `None` or empty matches every request.
@@ -108,6 +111,7 @@ impl PolicyType for Authorize {
         }
 
         let scope = context.scope_with_secrets(body_scope());
+        let selects_callers = callers::are_selected(&spec, &scope);
         let deny = compile_rules(spec.deny, "deny", &scope, &mut violations);
         let allow = spec
             .allow
@@ -122,6 +126,7 @@ impl PolicyType for Authorize {
             deny,
             allow,
             reads_method,
+            selects_callers,
         }))
     }
 
@@ -430,6 +435,7 @@ impl Policy for Authorize {
         Declaration {
             needs,
             denies_by,
+            selects_callers: self.selects_callers,
             variables,
             reads_content,
             reads_path_only_in_expressions: true,

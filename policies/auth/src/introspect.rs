@@ -50,8 +50,10 @@ struct Introspect {
     identity: Identity,
     /// The expected `iss`, if the provider sends one.
     issuer: Box<str>,
-    /// The accepted audiences. If it is empty, the audience is not checked.
+    /// The accepted audiences.
     audience: Box<[Box<str>]>,
+    /// False if a token without `aud` is valid for any audience.
+    requires_audience: bool,
     sources: Box<[CredentialSource]>,
     provider: Arc<Provider>,
     /// The introspection endpoint, if the config has one.
@@ -75,7 +77,7 @@ pub(crate) struct IntrospectPolicy(Arc<Introspect>);
 impl PolicyType for IntrospectPolicy {
     const NAME: &'static str = "introspect";
     const EXAMPLE: &'static str =
-        r#"{issuer: "https://idp.example", client: {id: gateway, secret: idp}}"#;
+        r#"{issuer: "https://idp.example", audience: [api], client: {id: gateway, secret: idp}}"#;
     const STAGE: Stage = Stage::Authenticate;
     type Spec = WithShared<Spec>;
 
@@ -91,17 +93,23 @@ impl PolicyType for IntrospectPolicy {
         shared.refuses_in()
     }
 
-    fn review(WithShared(_, shared): &Self::Spec, review: &mut Review) {
+    fn review(WithShared(spec, shared): &Self::Spec, review: &mut Review) {
+        spec.review(review);
         shared.review(review);
+    }
+
+    fn is_weakened(WithShared(old, _): &Self::Spec, WithShared(new, _): &Self::Spec) -> bool {
+        old.is_weakened_by(new)
     }
 
     fn references(WithShared(spec, _): &Self::Spec) -> Vec<Reference> {
         vec![spec.client.reference()]
     }
 
-    fn credentials(_: &Name, WithShared(spec, _): &Self::Spec) -> CredentialUse {
+    fn credentials(_: &Name, WithShared(spec, shared): &Self::Spec) -> CredentialUse {
         CredentialUse {
             issuer: Some(spec.issuer.clone()),
+            accepts_strangers: shared.accepts_strangers(&spec.issuer),
             ..CredentialUse::default()
         }
     }
@@ -330,7 +338,11 @@ impl Introspect {
         if token::is_refresh_or_event(claims) {
             return Some(reasons::TOKEN_UNSUPPORTED);
         }
-        if self.audience.is_empty() {
+        // Only a stored policy can require an audience and list none. It accepts every audience.
+        if self.requires_audience && self.audience.is_empty() {
+            return None;
+        }
+        if !self.requires_audience && claims.member("aud").is_none() {
             return None;
         }
 
@@ -397,6 +409,9 @@ impl Introspect {
             reasons::TOKEN_UNSUPPORTED => "it is a refresh token, and no access token".to_owned(),
             reasons::TOKEN_ISSUER => {
                 format!("the token has another issuer than {}", quoted(&self.issuer))
+            }
+            reasons::TOKEN_AUDIENCE if self.audience.is_empty() => {
+                "the token is valid, but has an `aud`, and the policy lists no audience".to_owned()
             }
             reasons::TOKEN_AUDIENCE => {
                 let accepted = list(self.audience.iter().map(|audience| quoted(audience)), "or");

@@ -145,9 +145,13 @@ impl PolicyType for JwtPolicy {
         spec.references()
     }
 
-    fn credentials(_: &Name, WithShared(spec, _): &Self::Spec) -> CredentialUse {
+    fn credentials(_: &Name, WithShared(spec, shared): &Self::Spec) -> CredentialUse {
+        let issuer = spec.other_issuer();
         CredentialUse {
-            issuer: spec.other_issuer(),
+            accepts_strangers: issuer
+                .as_deref()
+                .is_some_and(|issuer| shared.accepts_strangers(issuer)),
+            issuer,
             ..CredentialUse::default()
         }
     }

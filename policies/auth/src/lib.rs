@@ -7,6 +7,7 @@
 //! - `token`: JSON Web Tokens and key sets.
 //! - `identity`: the shared config fields, and the caller that a credential names.
 //! - `credential_source` and `csrf`: where a request has its credential, and whether it may use it.
+//! - `public_issuers`: the providers at which anybody can get a token.
 //! - `digest_cache`: the cache for tokens and for the answers of other servers.
 //! - `routes` and `sentence`: routes for the endpoints of policies, and texts for `route explain`.
 
@@ -28,6 +29,7 @@ mod introspect;
 mod jwt;
 mod login;
 mod provider;
+mod public_issuers;
 mod reasons;
 mod routes;
 mod sentence;

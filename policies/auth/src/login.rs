@@ -166,9 +166,10 @@ impl PolicyType for LoginPolicy {
         vec![spec.client.reference()]
     }
 
-    fn credentials(_: &Name, WithShared(spec, _): &Self::Spec) -> CredentialUse {
+    fn credentials(_: &Name, WithShared(spec, shared): &Self::Spec) -> CredentialUse {
         CredentialUse {
             issuer: Some(spec.issuer.clone()),
+            accepts_strangers: shared.accepts_strangers(&spec.issuer),
             rotating_keys: Some(KeyAlgorithm::Session),
             ..CredentialUse::default()
         }

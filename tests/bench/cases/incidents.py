@@ -88,7 +88,8 @@ class Site:
             policies={
                 "keys": {"type": "api-key"},
                 "limit": {"type": "rate-limit", "by": "route", "limit": {"requests": 200, "per": "1s"}},
-                "users": {"type": "introspect", "issuer": issuer, "client": {"id": "gateway", "secret": "idp"}}},
+                "users": {"type": "introspect", "issuer": issuer, "audience": ["shop"],
+                          "client": {"id": "gateway", "secret": "idp"}}},
             routes={"shop": route("/shop", upstream="shop"), "pay": route("/pay", upstream="pay"),
                     "orders": route("/orders", upstream="orders", policies=["limit"]),
                     "account": route("/account", upstream="shop", policies=["users"])})
@@ -108,7 +109,7 @@ class Site:
     async def introspect(self, request):
         issuer = f"http://{request.headers['host']}"
         discovery = {"issuer": issuer, "introspection_endpoint": f"{issuer}/introspect"}
-        answer = {"active": b"token=user" in request.body, "sub": "user"} if request.body else discovery
+        answer = {"active": b"token=user" in request.body, "sub": "user", "aud": "shop"} if request.body else discovery
         return 200, AS_JSON, json.dumps(answer).encode()
 
     def send(self, path, token):

@@ -120,6 +120,7 @@ examples:
       audience: [a1]
       keys: {set: {keys: [{kty: OKP, crv: Ed25519, x: 11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo}]}}
     - type: introspect
+      audience: [a1]
       issuer: http://$ORIGIN
       url: http://$ORIGIN
       client: {id: a1, secret: a1}
@@ -130,7 +131,7 @@ examples:
       scopes: [a1, openid]
       tls: {ca: $CA}
     - {type: jwt, issuer: "https://a1", internal_url: "http://$ORIGIN", audience: [a1]}
-    - {type: introspect, issuer: "https://a1", internal_url: "http://$ORIGIN", client: {id: a1, secret: a1}}
+    - {type: introspect, audience: [a1], issuer: "https://a1", internal_url: "http://$ORIGIN", client: {id: a1, secret: a1}}
     - {type: login, issuer: "https://a1", internal_url: "http://$ORIGIN", client: {id: a1, secret: a1}}
     - {type: login, issuer: "http://$ORIGIN", client: {id: a1, secret: a1}, session: {domain: a1.example}}
     - type: login

@@ -11,6 +11,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 
 use super::Identity;
+use crate::public_issuers;
 
 /// The config fields that all authentication policies share.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -113,6 +114,11 @@ impl SharedFields {
                 "has no effect: set `on_partition: deny`, or remove it",
             );
         }
+    }
+
+    /// True if anybody can get a token of this issuer, and the caller need not be a consumer.
+    pub(crate) fn accepts_strangers(&self, issuer: &str) -> bool {
+        self.consumer.is_none() && public_issuers::is_public(issuer)
     }
 
     /// Returns the isolation in which the policy refuses all requests.

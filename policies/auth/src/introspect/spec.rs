@@ -4,7 +4,7 @@ use std::{sync::atomic::AtomicBool, time::Duration};
 
 use base::log_limit::LogLimit;
 use policy::{
-    BuildContext, Violations,
+    BuildContext, Review, Violations,
     message::oauth::{check_internal_url, resolve_url},
 };
 use schemars::JsonSchema;
@@ -29,10 +29,16 @@ pub(crate) struct Spec {
     /// HTTP.
     #[schemars(extend("x-text" = "plain"))]
     internal_url: Option<String>,
-    /// The accepted values of `aud`. Without them, the provider alone decides for whom a token is.
+    /// The accepted values of `aud`. A token without `aud` needs such a value as its `client_id`.
     #[serde(default)]
     #[schemars(extend("x-text" = "plain", "x-not-empty" = true, "x-access" = "check"))]
     audience: Vec<String>,
+    /// With `false`, tokens without `aud` pass too, and `audience` may be left out. Use this only
+    /// if the issuer serves no other API: every service that gets such a token can use it here. A
+    /// token with another `aud` is still refused.
+    #[serde(default = "require_audience_default")]
+    #[schemars(extend("x-level" = 4))]
+    require_audience: bool,
     /// Where clients send the token: `bearer` for `Authorization: Bearer`, `{header: NAME}`,
     /// `{cookie: NAME}`, `{query: NAME}`, `{subprotocol: …}`, or a list of them. The default is
     /// `bearer`.
@@ -49,6 +55,10 @@ pub(crate) struct Spec {
     /// How long answers are cached.
     #[serde(default)]
     cache: CacheSpec,
+}
+
+fn require_audience_default() -> bool {
+    true
 }
 
 /// How long the answers of the provider are cached.
@@ -83,6 +93,23 @@ impl Default for CacheSpec {
 impl OwnFields for Spec {}
 
 impl Spec {
+    /// Refuses a policy that does not say for whom its tokens are.
+    pub(super) fn review(&self, review: &mut Review) {
+        if self.audience.is_empty() && self.require_audience {
+            review.refuse(
+                "audience",
+                "is missing, so tokens for other services would pass: list the values of `aud` \
+                 for this API. If the provider's answers have no `aud`, and it serves no other \
+                 API, write `require_audience: false`",
+            );
+        }
+    }
+
+    /// True if tokens without `aud` begin to pass.
+    pub(super) fn is_weakened_by(&self, new: &Self) -> bool {
+        !self.audience.is_empty() && self.require_audience && !new.require_audience
+    }
+
     /// Compiles the config. Returns `None` if there are violations.
     pub(super) fn compile(
         self,
@@ -118,6 +145,7 @@ impl Spec {
             identity,
             issuer: self.issuer.into(),
             audience: self.audience.into_iter().map(Box::from).collect(),
+            requires_audience: self.require_audience,
             sources,
             provider: providers.watch(source),
             url: self.url.map(Box::from),

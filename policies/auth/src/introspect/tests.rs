@@ -122,6 +122,22 @@ fn the_answer_of_the_provider_must_fit_the_policy_and_the_time() {
 }
 
 #[test]
+fn an_optional_audience_may_be_missing_but_not_wrong() {
+    let foreign = Err(reasons::TOKEN_AUDIENCE);
+    for (audience, aud, want) in [
+        (json!(["shop"]), json!("shop"), Ok(())),
+        (json!(["shop"]), json!(null), Ok(())),
+        (json!(["shop"]), json!("wiki"), foreign),
+        (json!([]), json!(null), Ok(())),
+        (json!([]), json!("wiki"), foreign),
+    ] {
+        let mut rig = Rig::new(&json!({"audience": audience, "require_audience": false}));
+        let got = rig.send("a", answer(200, &json!({"aud": aud})));
+        assert_eq!(got, want, "{audience} {aud}");
+    }
+}
+
+#[test]
 fn a_policy_without_an_audience_still_checks_the_issuer_and_the_type() {
     let mut rig = Rig::new(&json!({"audience": []}));
     for (changes, want) in [

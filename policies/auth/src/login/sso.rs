@@ -9,28 +9,10 @@ use model::{
 use policy::{Violations, support::read_trusted};
 
 use super::{admins::source, spec::check_scopes};
-use crate::identity::claims_scope;
-
-/// The issuers that sign tokens for the pipelines of all their customers, with any audience.
-const SHARED_ISSUERS: [&str; 2] = [
-    "https://token.actions.githubusercontent.com",
-    "https://gitlab.com",
-];
-/// The claims of these issuers that another customer can't get with the same value.
-const OWNER_CLAIMS: [&str; 12] = [
-    "sub",
-    "repository",
-    "repository_id",
-    "repository_owner",
-    "repository_owner_id",
-    "workflow_ref",
-    "enterprise",
-    "enterprise_id",
-    "project_id",
-    "project_path",
-    "namespace_id",
-    "namespace_path",
-];
+use crate::{
+    identity::claims_scope,
+    public_issuers::{OWNER_CLAIMS, SHARED_ISSUERS},
+};
 
 /// Checks what the schema of an `sso` can't express.
 pub(super) fn check(name: &Name, sso: &Sso, violations: &mut Violations) {

@@ -33,7 +33,7 @@ fn secrets_appear_nowhere() {
     let document = json!({
         "version": 1,
         "policies": {
-            "opaque": {"type": "introspect", "issuer": issuer, "client": client},
+            "opaque": {"type": "introspect", "issuer": issuer, "audience": ["a"], "client": client},
             "tokens": {"type": "token-issuer", "host": "api.example", "audience": ["a"]},
         },
         "upstreams": {"u": {

@@ -221,6 +221,11 @@ fn an_edit_that_ends_a_check_is_a_loss_and_one_that_adds_it_is_not() {
         (&jwt, &none, &json!({"require_audience": false})),
         (&introspect, &consumer, &none),
         (&introspect, &json!({"audience": ["a"]}), &none),
+        (
+            &introspect,
+            &json!({"audience": ["a"]}),
+            &json!({"audience": ["a"], "require_audience": false}),
+        ),
         (&login, &consumer, &none),
         (&certificate, &json!({"consumer": "common-name"}), &none),
         (&certificate, &names("uri:spiffe://a/*"), &names("uri:*")),

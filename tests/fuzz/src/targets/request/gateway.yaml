@@ -24,7 +24,7 @@ policies:
     resource: "https://a.test/private/jwt"
   issuer: {type: token-issuer, allow: all, host: a.test, audience: [shop], scopes: [read]}
   issued: {type: jwt, issuer: {policy: issuer}, audience: [shop]}
-  introspect: {type: introspect, issuer: "http://BACKEND/idp", client: {id: gateway, secret: idp}}
+  introspect: {type: introspect, issuer: "http://BACKEND/idp", audience: [shop], client: {id: gateway, secret: idp}}
   login: {type: login, issuer: "http://BACKEND/idp", client: {id: gateway, secret: idp}}
   forward-auth: {type: forward-auth, upstream: plain, path: /forward-auth, take: [x-auth-user]}
   github: {type: signature, format: github, secrets: [hook]}
