@@ -33,6 +33,7 @@ mod stored;
 mod targets;
 mod teams;
 mod unprotected;
+mod unsafe_traffic;
 
 use std::{
     collections::BTreeMap,
@@ -105,7 +106,7 @@ impl CheckContext<'_> {
 }
 
 /// All checks of a single node.
-const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 24] = [
+const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 25] = [
     members::check,
     members::check_voters,
     members::check_crash,
@@ -123,6 +124,7 @@ const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 24] = [
     refusals::check_connections,
     limit_keys::check,
     unprotected::check,
+    unsafe_traffic::check,
     canaries::check,
     sinks::check,
     certificates::check,

@@ -23,6 +23,18 @@ steps:
   - send: GET /elsewhere
     headers: {x-forwarded-for: 10.0.0.1, x-real-ip: 10.0.0.1, forwarded: for=10.0.0.1}
     expect: {status: 403, problem: denied, seen: []}
+  # This peer is no trusted proxy. Its report can refuse a request, but can't admit one.
+  - send: GET /here
+    headers: {x-forwarded-for: 203.0.113.9}
+    expect: {status: 403, problem: denied, seen: []}
+  - send: GET /here
+    headers: {x-forwarded-for: 10.0.0.1, x-real-ip: 203.0.113.9}
+    expect: {status: 403, problem: denied, seen: []}
+  - {send: GET /here, headers: {x-forwarded-for: 10.0.0.1}, expect: {status: 200}}
+  - send: GET /not-elsewhere
+    headers: {x-forwarded-for: 10.0.0.1}
+    expect: {status: 403, problem: denied, seen: []}
+  - {send: GET /not-elsewhere, headers: {x-forwarded-for: 203.0.113.9}, expect: {status: 200}}
   # Policies run in the order of the catalog: the address is checked before the key, whatever their
   # order in the route.
   - {send: GET /both, expect: {status: 403, problem: denied, seen: []}}

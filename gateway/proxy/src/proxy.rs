@@ -41,7 +41,10 @@ use std::{borrow::Cow, net::IpAddr, pin::pin, rc::Rc, sync::Arc};
 
 use gateway_core::{
     client::{
-        client_address::ClientAddress, connection::Connection, incoming::Incoming, streams::Stream,
+        client_address::{ClientAddress, reported_by},
+        connection::Connection,
+        incoming::Incoming,
+        streams::Stream,
         upload::Upload,
     },
     message::{
@@ -177,6 +180,8 @@ struct Flow<'a> {
     call: Option<Call>,
     /// The client's address, set once the policies run. `None` if many clients may share it.
     client: Option<IpAddr>,
+    /// The client that the peer reports, although it is no trusted proxy.
+    reported_client: Option<IpAddr>,
     /// The route, once its policies or expressions have run.
     matched: Option<Matched<'a>>,
     /// The version that gets the request, once it is chosen. Only routes with a canary have one.
@@ -236,6 +241,7 @@ impl<'a> Flow<'a> {
             upload: None,
             call: None,
             client: None,
+            reported_client: None,
             hooks: HookQueue::default(),
             matched: None,
             variant: Variant::None,
@@ -317,6 +323,9 @@ impl<'a> Flow<'a> {
         let route = matched.route;
         gateway_routes::test_faults::trigger_while_serving(&route.name);
 
+        if !removed_headers.is_empty() && route.needs_exchange() {
+            self.reported_client = reported_by(self.connection.peer.ip(), &removed_headers);
+        }
         let received = route
             .keeps_received_request()
             .then(|| copy_received(&head, removed_headers));
@@ -355,7 +364,7 @@ impl<'a> Flow<'a> {
     fn record_client(&mut self, headers: &HeaderMap) -> ClientAddress {
         let client = client_address(self.services, self.connection, headers);
         self.ending.record.summary.client = Some(client.nearest());
-        client
+        client.with_reported(self.reported_client)
     }
 }
 

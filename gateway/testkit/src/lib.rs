@@ -173,6 +173,11 @@ pub fn unreadable_client_address() -> ClientAddress {
     ClientAddress::behind(IpAddr::from([127, 0, 0, 1]), &headers, &[])
 }
 
+/// Returns the address of a client that 10.0.0.5 reports, which is no trusted proxy.
+pub fn behind_unlisted_proxy(reported: [u8; 4]) -> ClientAddress {
+    ClientAddress::from(IpAddr::from([10, 0, 0, 5])).with_reported(Some(reported.into()))
+}
+
 /// The state of a process that policies use besides the config.
 #[derive(Default)]
 pub struct World {

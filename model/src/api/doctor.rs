@@ -78,6 +78,8 @@ problems! {
     ErrorsUp "Errors, 4xx, redirects or slow responses have replaced the successful responses of \
               routes.";
     LimitRefuses "A limit refuses most requests of a route, or most new connections of a node.";
+    UnsafeTraffic "Routes refuse traffic that would be unsafe to serve, until a setting, a route \
+                   or a client is corrected.";
     RouteBypassed "Requests get past the protection of a route, a requirement or mTLS.";
     CanaryFailed "The canary of a route was worse than its upstream, or was aborted.";
     CanaryWaits "A step of a canary has lasted three times as long as planned.";

@@ -46,6 +46,7 @@ const TITLES = {
     }`,
   LimitRefuses: (policy) =>
     policy ? `Policy ${policy} refuses most requests` : "A node refuses most new connections",
+  UnsafeTraffic: (reason) => `Routes refuse unsafe traffic: ${reason}`,
   RouteBypassed: (route) => `Route ${route} takes protected requests`,
   CanaryFailed: (route) => `The canary of ${route} has failed`,
   CanaryWaits: (route) => `The canary of ${route} does not advance`,

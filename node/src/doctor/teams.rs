@@ -113,6 +113,8 @@ fn has_own_subject(
             Some(("route" | "upstream" | "policy" | "consumer", name)) => visibility.includes(name),
             _ => false,
         },
+        // The subject is a reason, which belongs to no owner.
+        ProblemKind::UnsafeTraffic => Reason::all().any(|reason| reason.as_str() == subject),
         ProblemKind::ConfigStuck => config.is_visible_path(visibility, subject),
         _ => false,
     }
@@ -134,6 +136,7 @@ fn summarize_routes(problem: &FoundProblem, own_revision: Option<Revision>) -> F
     let (fault, command) = match problem.problem {
         ProblemKind::ErrorsUp => ("errors or latency have risen", "gwctl requests"),
         ProblemKind::LimitRefuses => ("a limit refuses most requests", "gwctl requests"),
+        ProblemKind::UnsafeTraffic => ("unsafe traffic is refused", "gwctl requests"),
         ProblemKind::TargetsOut => ("targets are unavailable", "gwctl requests"),
         ProblemKind::NameUnresolved => ("the name of a target can't be resolved", "gwctl targets"),
         ProblemKind::ProviderDown => ("an identity provider fails", "gwctl requests"),

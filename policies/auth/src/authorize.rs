@@ -8,7 +8,7 @@ mod decide;
 mod edits;
 mod explain;
 
-use std::{collections::BTreeSet, str, sync::Arc};
+use std::{collections::BTreeSet, net::IpAddr, str, sync::Arc};
 
 use base::cidr::Cidr;
 use expression::{EvalError, Program, Scope};
@@ -304,6 +304,11 @@ impl Rule {
         self.methods.is_some() || names.any(|name| name.as_str() == "request.method")
     }
 
+    fn reads_address(&self) -> bool {
+        let mut names = self.when.iter().flat_map(Program::names);
+        self.addresses.is_some() || names.any(|name| name.as_str() == "request.address")
+    }
+
     /// True if `methods` or `when` mentions HEAD.
     fn names_head(&self) -> bool {
         if let Some(methods) = &self.methods
@@ -326,11 +331,13 @@ impl Rule {
         }
     }
 
-    /// Returns the first field except `scopes` that the request does not match with this method.
+    /// Returns the first field except `scopes` that the request does not match with this method
+    /// and this client address.
     fn mismatch(
         &self,
         exchange: &Exchange<'_>,
         method: &str,
+        address: Option<IpAddr>,
         if_undecidable: IfUndecidable,
     ) -> Option<Mismatch> {
         let method = self.effective_method(exchange, method);
@@ -350,7 +357,7 @@ impl Rule {
             return Some(Mismatch::Consumers);
         }
         if let Some(ranges) = &self.addresses {
-            let is_within = match exchange.client.exact() {
+            let is_within = match address {
                 Some(client) => ranges.iter().any(|range| range.contains(client)),
                 None => if_undecidable == IfUndecidable::Matches,
             };
@@ -364,7 +371,7 @@ impl Rule {
         }
         // Without `when`, all fields have matched.
         let when = self.when.as_ref()?;
-        match exchange.access_condition(when, method) {
+        match exchange.access_condition(address, when, method) {
             Ok(Ok(true)) => None,
             Ok(Ok(false)) => Some(Mismatch::When),
             Ok(Err(error)) => Some(Mismatch::Failed(error)),
@@ -496,6 +503,7 @@ fn refuse(exchange: &mut Exchange<'_>, denial: &Denial<'_>) -> Refusal {
     let reason = match denial {
         Denial::Deny(_, Some(Mismatch::Failed(_))) => reasons::RULE_FAILED,
         Denial::Scopes(..) => Reason::ScopeMissing,
+        Denial::UnlistedProxy(_) => Reason::ProxyUnlisted,
         _ => Reason::RuleDenied,
     };
     let mut refusal = identity::denied(reason);

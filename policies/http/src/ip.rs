@@ -1,6 +1,6 @@
 //! Policy `ip`: accepts or refuses requests by the client's address.
 
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 
 use base::cidr::Cidr;
 use model::Code;
@@ -107,29 +107,31 @@ impl Policy for Ip {
             ));
         };
 
-        let is_within = |ranges: &[Cidr]| ranges.iter().any(|range| range.contains(client));
-        let is_allowed = self.allow.is_empty() || is_within(&self.allow);
-        if !is_allowed || is_within(&self.deny) {
-            let text = "Requests from this address are not allowed.";
-            return Err(Refusal::new(Code::Denied, reasons::ADDRESS_DENIED, text));
-        }
-        Ok(Verdict::Pass)
+        let is_denied = |address: IpAddr| self.deny.iter().any(|range| range.contains(address));
+        let reason = if is_denied(client) || exchange.client.reported().is_some_and(is_denied) {
+            reasons::ADDRESS_DENIED
+        } else if self.allow.is_empty() {
+            return Ok(Verdict::Pass);
+        } else if exchange.client.is_hidden() {
+            Reason::ProxyUnlisted
+        } else if self.allow.iter().any(|range| range.contains(client)) {
+            return Ok(Verdict::Pass);
+        } else {
+            reasons::ADDRESS_DENIED
+        };
+        let text = "Requests from this address are not allowed.";
+        Err(Refusal::new(Code::Denied, reason, text))
     }
 
     fn explain(&self, exchange: &Exchange<'_>, refused: Option<Reason>) -> Option<String> {
         // Only refusals need an explanation.
         refused?;
-        Some(match exchange.client.exact() {
-            Some(client) => format!("the client's address is {client}"),
-            None => "the client's address can't be read".to_owned(),
-        })
+        Some(exchange.client.describe())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::net::IpAddr;
-
     use testkit::run;
 
     use super::*;
@@ -173,6 +175,27 @@ mod tests {
             exchange.client = testkit::unreadable_client_address()
         });
         assert_eq!(ran.unwrap_err().reason, reasons::ADDRESS_UNREADABLE);
+    }
+
+    #[test]
+    fn the_report_of_an_unlisted_proxy_can_refuse_but_not_admit() {
+        const OFFICE: &str = r#"{"type":"ip","allow":["10.0.0.0/8"]}"#;
+        const PARTNER: &str = r#"{"type":"ip","allow":["203.0.113.9"]}"#;
+        const BLOCKED: &str = r#"{"type":"ip","deny":["203.0.113.9","10.6.6.6"]}"#;
+        for (spec, reported, reason) in [
+            (OFFICE, [203, 0, 113, 9], Some(Reason::ProxyUnlisted)),
+            (OFFICE, [10, 0, 0, 7], None),
+            (PARTNER, [203, 0, 113, 9], Some(Reason::ProxyUnlisted)),
+            (BLOCKED, [203, 0, 113, 9], Some(reasons::ADDRESS_DENIED)),
+            (BLOCKED, [10, 6, 6, 6], Some(reasons::ADDRESS_DENIED)),
+            (BLOCKED, [203, 0, 113, 8], None),
+        ] {
+            let ran = run(&KIT.policy(spec).unwrap(), |exchange| {
+                exchange.client = testkit::behind_unlisted_proxy(reported);
+            });
+            let refused = ran.err().map(|refusal| refusal.reason);
+            assert_eq!(refused, reason, "{spec} {reported:?}");
+        }
     }
 
     #[test]

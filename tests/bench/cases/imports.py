@@ -46,8 +46,9 @@ UNSHARE = "unshare", "--user", "--map-root-user", "--net", "--mount"
 # Gateways disagree about these paths and headers.
 DOT_SEGMENTS = "/a/../b", "/a/./b", "/a/%2e%2e/b"
 SPELLINGS = "/a%2Fb", "/a%252Fb", "/a%5Cb", "/%41", "/a%20b", "/a%40b", "/a//b", "/a;v=1/b", *DOT_SEGMENTS
-REQUEST_HEADERS = {"X_Under": "1", "X.Dot": "1", "Forwarded": "for=192.0.2.1", "X-Forwarded-For": "192.0.2.1",
-                   "X-Forwarded-Proto": "https", "X-Real-IP": "192.0.2.1", "User-Agent": "bench"}
+# With another address than loopback, the client would look like an unlisted proxy to the policy `ip`.
+REQUEST_HEADERS = {"X_Under": "1", "X.Dot": "1", "Forwarded": "for=127.0.2.1", "X-Forwarded-For": "127.0.2.1",
+                   "X-Forwarded-Proto": "https", "X-Real-IP": "127.0.2.1", "User-Agent": "bench"}
 RESPONSE_HEADERS = {"server": "target", "date": "Mon, 01 Jan 2024 00:00:00 GMT", "x-accel-buffering": "no",
                     "x_under": "1", "content-type": "text/plain"}
 # These describe a connection or the comparison, and not the message.

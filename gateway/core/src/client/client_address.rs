@@ -1,11 +1,15 @@
 //! The address of the client that sent a request, as the trusted proxies in between report it.
+//!
+//! A peer with a private address that reports a client is probably an *unlisted proxy*: a load
+//! balancer that `trusted_proxies` lacks. Its report may be forged, so it can only refuse a
+//! request, and never admit one.
 
 use std::net::IpAddr;
 
 use base::cidr::Cidr;
-use http::{HeaderMap, HeaderName, header};
+use http::{HeaderMap, HeaderName, HeaderValue, header};
 
-use crate::message::forwarded::X_FORWARDED_FOR;
+use crate::message::{forwarded::X_FORWARDED_FOR, headers::list_elements};
 
 /// Alternatives to `X-Forwarded-For` that some proxies use. The gateway ignores them, because a
 /// proxy that sets such a header may forward the remaining headers unchanged from the client.
@@ -37,6 +41,8 @@ pub struct ClientAddress {
     is_exact: bool,
     /// True if the address is a trusted proxy, which is shared by many clients.
     is_proxy: bool,
+    /// The client that `nearest` reports as an unlisted proxy.
+    reported: Option<IpAddr>,
 }
 
 impl From<IpAddr> for ClientAddress {
@@ -45,6 +51,7 @@ impl From<IpAddr> for ClientAddress {
             nearest: address.to_canonical(),
             is_exact: true,
             is_proxy: false,
+            reported: None,
         }
     }
 }
@@ -60,11 +67,11 @@ impl ClientAddress {
         };
 
         let lines = headers.get_all(X_FORWARDED_FOR);
-        let nearest_first = lines
+        let mut nearest_first = lines
             .iter()
             .rev()
             .flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));
-        for node in nearest_first {
+        while let Some(node) = nearest_first.next() {
             let Some(address) = parse_node(node) else {
                 client.is_exact = false;
                 return client;
@@ -72,6 +79,7 @@ impl ClientAddress {
             client.nearest = address;
             if !trusted_proxies.iter().any(|range| range.contains(address)) {
                 client.is_proxy = false;
+                client.reported = find_reported(address, nearest_first);
                 return client;
             }
         }
@@ -86,10 +94,36 @@ impl ClientAddress {
         client
     }
 
+    /// Adds the result of [`reported_by`] for a peer that is no trusted proxy.
+    #[must_use]
+    pub fn with_reported(self, reported: Option<IpAddr>) -> Self {
+        Self {
+            reported: reported.or(self.reported),
+            ..self
+        }
+    }
+
     /// Returns the client's address, or `None` if a trusted proxy reports something that is not an
-    /// address. A check that allows or denies requests by address must deny the request then.
+    /// address. A check that denies requests by address must deny the request then, and must also
+    /// look at [`reported`](Self::reported).
     pub fn exact(self) -> Option<IpAddr> {
         self.is_exact.then_some(self.nearest)
+    }
+
+    /// Returns the address by which a check may allow a request, or `None` if it is unknown.
+    pub fn allowable(self) -> Option<IpAddr> {
+        self.exact().filter(|_| !self.is_hidden())
+    }
+
+    /// Returns the client that an unlisted proxy reports.
+    pub fn reported(self) -> Option<IpAddr> {
+        self.reported
+    }
+
+    /// True if an unlisted proxy reports a public client, who must not get the rights of the
+    /// proxy's private address.
+    pub fn is_hidden(self) -> bool {
+        self.reported.is_some_and(|address| !is_private(address))
     }
 
     /// Returns the address if it identifies a single client, or `None` for a trusted proxy that
@@ -102,6 +136,84 @@ impl ClientAddress {
     /// can't be read. For logs, limits and balancing.
     pub fn nearest(self) -> IpAddr {
         self.nearest
+    }
+
+    /// Says what is known of the address, to explain a refusal.
+    pub fn describe(self) -> String {
+        match (self.exact(), self.reported) {
+            (None, _) => "the client's address can't be read".to_owned(),
+            (Some(client), None) => format!("the client's address is {client}"),
+            (Some(proxy), Some(client)) => {
+                format!("{proxy} reports the client {client}, but is not in `trusted_proxies`")
+            }
+        }
+    }
+}
+
+/// Returns the client that `peer` reports as an unlisted proxy. `removed` has the headers that the
+/// peer was not trusted to send, in their order.
+pub fn reported_by(peer: IpAddr, removed: &[(HeaderName, HeaderValue)]) -> Option<IpAddr> {
+    let in_chain = removed.iter().filter(|(name, _)| *name == X_FORWARDED_FOR);
+    let in_others = removed
+        .iter()
+        .filter(|(name, _)| IGNORED_HEADERS.contains(name));
+    let nearest_first = in_chain
+        .rev()
+        .chain(in_others.rev())
+        .flat_map(|(name, line)| {
+            let is_forwarded = *name == header::FORWARDED;
+            list_elements(line).rev().filter_map(move |element| {
+                if is_forwarded {
+                    for_parameter(element)
+                } else {
+                    Some(element)
+                }
+            })
+        });
+    find_reported(peer, nearest_first)
+}
+
+/// Returns the value of `for` in an element of `Forwarded` (RFC 7239, section 5.2).
+fn for_parameter(element: &[u8]) -> Option<&[u8]> {
+    element
+        .split(|byte| *byte == b';')
+        .filter_map(|pair| pair.trim_ascii().split_at_checked("for=".len()))
+        .find_map(|(name, value)| name.eq_ignore_ascii_case(b"for=").then_some(value))
+}
+
+/// Returns the nearest public address that a private `sender` reports, or else the nearest private
+/// one. A loopback address is the sender itself.
+fn find_reported<'h>(
+    sender: IpAddr,
+    nearest_first: impl Iterator<Item = &'h [u8]>,
+) -> Option<IpAddr> {
+    if !is_private(sender) {
+        return None;
+    }
+
+    let mut nearest_private = None;
+    for address in nearest_first.filter_map(parse_node) {
+        if !is_private(address) {
+            return Some(address);
+        }
+        if !address.is_loopback() {
+            nearest_private = nearest_private.or(Some(address));
+        }
+    }
+    nearest_private
+}
+
+/// True for an address of the same machine or of a private network.
+pub fn is_private(address: IpAddr) -> bool {
+    match address.to_canonical() {
+        IpAddr::V4(address) => {
+            // 100.64.0.0/10 (RFC 6598) is common in clouds and VPNs.
+            let is_shared = matches!(address.octets(), [100, 64..=127, ..]);
+            address.is_loopback() || address.is_private() || address.is_link_local() || is_shared
+        }
+        IpAddr::V6(address) => {
+            address.is_loopback() || address.is_unique_local() || address.is_unicast_link_local()
+        }
     }
 }
 
@@ -155,9 +267,71 @@ fn is_port(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use http::HeaderValue;
-
     use super::*;
+
+    #[test]
+    fn only_a_private_peer_counts_as_an_unlisted_proxy() {
+        const CHAIN: &str = "x-forwarded-for";
+        const PUBLIC: Option<&str> = Some("203.0.113.9");
+        for (peer, lines, reported) in [
+            ("10.0.0.5", &[(CHAIN, "203.0.113.9")][..], PUBLIC),
+            ("::ffff:10.0.0.5", &[(CHAIN, "203.0.113.9:1")], PUBLIC),
+            ("fd00::5", &[(CHAIN, "192.0.2.6, 203.0.113.9")], PUBLIC),
+            ("::1", &[(CHAIN, "203.0.113.9, unknown, 10.0.0.2")], PUBLIC),
+            (
+                "100.64.0.5",
+                &[(CHAIN, "192.0.2.6"), (CHAIN, "203.0.113.9")],
+                PUBLIC,
+            ),
+            (
+                "10.0.0.5",
+                &[(CHAIN, "10.0.0.2"), ("x-real-ip", "203.0.113.9")],
+                PUBLIC,
+            ),
+            (
+                "10.0.0.5",
+                &[("forwarded", "by=192.0.2.6; For=\"203.0.113.9:1\"")],
+                PUBLIC,
+            ),
+            (
+                "10.0.0.5",
+                &[(CHAIN, "10.0.0.3, 10.0.0.2")],
+                Some("10.0.0.2"),
+            ),
+            ("10.0.0.5", &[(CHAIN, "127.0.0.1, unknown")], None),
+            ("10.0.0.5", &[("x-forwarded-host", "203.0.113.9")], None),
+            ("192.0.2.6", &[(CHAIN, "203.0.113.9")], None),
+        ] {
+            let removed: Vec<_> = lines
+                .iter()
+                .map(|&(name, line)| {
+                    let name = HeaderName::from_static(name);
+                    (name, HeaderValue::from_static(line))
+                })
+                .collect();
+            let peer: IpAddr = peer.parse().unwrap();
+            let client = ClientAddress::from(peer).with_reported(reported_by(peer, &removed));
+
+            let want = reported.map(|address| address.parse::<IpAddr>().unwrap());
+            assert_eq!(client.reported(), want, "{peer} {lines:?}");
+            assert_eq!(client.allowable().is_none(), reported == PUBLIC);
+            assert_eq!(client.exact(), Some(peer.to_canonical()));
+        }
+    }
+
+    #[test]
+    fn an_unlisted_proxy_is_found_behind_a_trusted_one() {
+        for (line, is_hidden) in [
+            ("203.0.113.9, 10.0.0.5", true),
+            ("203.0.113.9, 192.0.2.6", false),
+            ("10.0.0.5", false),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert(X_FORWARDED_FOR, HeaderValue::from_static(line));
+            let client = ClientAddress::behind([10, 0, 0, 1].into(), &headers, &[]);
+            assert_eq!(client.is_hidden(), is_hidden, "{line}");
+        }
+    }
 
     #[test]
     fn an_address_is_read_in_every_form_that_proxies_write() {

@@ -187,7 +187,7 @@ fn accepts_trailers(headers: &HeaderMap) -> bool {
 /// Returns the elements of a comma-separated list, without the white space around them. Quotes have
 /// no special meaning.
 #[inline]
-pub(crate) fn list_elements(value: &HeaderValue) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn list_elements(value: &HeaderValue) -> impl DoubleEndedIterator<Item = &[u8]> {
     value
         .as_bytes()
         .split(|byte| *byte == b',')

@@ -114,6 +114,12 @@ reasons! {
     /// The host requires a client certificate, but the request has come over plain HTTP.
     /// Next: Use HTTPS, or give the route `https_redirect`.
     MtlsRequired "mtls_required" "denied" Client,
+    /// The request has come through a proxy that the node does not trust, so the client's address
+    /// is unknown.
+    /// Next: If a load balancer is in front of the nodes, add it to the setting `trusted_proxies`.
+    /// See docs/reference/settings.md#trusted-proxies-and-the-client-ip-address.
+    /// Teams: Ask the platform.
+    ProxyUnlisted "proxy_unlisted" "denied" Client,
     /// The request has passed through such gateways eight times.
     /// Next: Look for an upstream that leads back to the gateway.
     Loop "loop" "loop" Client,

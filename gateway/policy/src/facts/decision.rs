@@ -3,6 +3,8 @@
 //! A reading is one way in which a target may interpret a request: in `?role=user&role=admin`, some
 //! servers see the first value, and others the last. A decision holds only if all readings agree.
 
+use std::net::IpAddr;
+
 use expression::{COST_ON_WORKER, EvalError, Facts, Name, Program, Value};
 use gateway_core::message::{
     path,
@@ -147,22 +149,35 @@ impl Exchange<'_> {
     }
 
     /// Like [`Self::condition`], for a rule that admits or refuses requests. Its regexes also read
-    /// the other spellings of the path.
+    /// the other spellings of the path. `address` is the value of `request.address`.
     ///
     /// # Errors
     /// See [`Decision::condition`].
-    pub fn access_condition(&self, program: &Program, method: &str) -> UnambiguousResult<bool> {
+    pub fn access_condition(
+        &self,
+        address: Option<IpAddr>,
+        program: &Program,
+        method: &str,
+    ) -> UnambiguousResult<bool> {
+        let request = RequestView {
+            address,
+            ..self.view()
+        };
         self.decide(Decision {
             method,
             decides_access: true,
-            ..Decision::new(program, self.view())
+            ..Decision::new(program, request)
         })
     }
 
     fn decide(&self, mut decision: Decision<'_>) -> UnambiguousResult<bool> {
         decision.reading = Reading::new(self.body.is_some()).with_one_method();
         let cost_max = self.cost_max(decision.program);
-        let outcome = decision.condition(&ExchangeFacts::new(self), cost_max);
+        let facts = ExchangeFacts {
+            head: MessageFacts::head(decision.request),
+            exchange: self,
+        };
+        let outcome = decision.condition(&facts, cost_max);
         self.withhold_trailers(&mut decision.reading);
         outcome
     }

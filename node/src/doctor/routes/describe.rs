@@ -83,11 +83,11 @@ impl Incident {
     }
 
     fn is_explained_by(&self, problem: &FoundProblem) -> bool {
-        // The refusals of a limit are client errors, whatever their status. A bypass causes no
-        // errors, and its text would reach a team without the route of the other owner.
+        // Refusals are client errors, whatever their status. A bypass causes no errors, and its
+        // text would reach a team without the route of the other owner.
         if matches!(
             problem.problem,
-            ProblemKind::LimitRefuses | ProblemKind::RouteBypassed
+            ProblemKind::LimitRefuses | ProblemKind::UnsafeTraffic | ProblemKind::RouteBypassed
         ) {
             return false;
         }

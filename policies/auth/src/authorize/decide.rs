@@ -1,5 +1,7 @@
 //! Applies the rules to a request.
 
+use std::net::IpAddr;
+
 use expression::EvalError;
 use policy::{BodyUse, Exchange, message::reading::Ambiguous};
 
@@ -23,6 +25,8 @@ pub(super) enum Denial<'p> {
     Scopes(usize, &'p [Box<str>]),
     /// No rule of `allow` matches. Has the first rule whose `when` has failed.
     NotAllowed(Option<(usize, EvalError)>),
+    /// A rule of `allow` would match the address of an unlisted proxy, or the one that it reports.
+    UnlistedProxy(usize),
     /// The request has too many method overrides to check them all.
     TooManyMethods,
 }
@@ -31,21 +35,29 @@ impl Authorize {
     /// Checks the request as if it had this method. The first matching rule decides, so the body is
     /// only needed if the request gets as far as a rule that uses it.
     pub(super) fn check(&self, exchange: &Exchange<'_>, method: &str) -> Result<(), Objection<'_>> {
-        self.check_deny(exchange, method)?;
+        self.check_deny(exchange, method, exchange.client.exact(), |_| true)?;
+        if let Some(reported) = exchange.client.reported() {
+            self.check_deny(exchange, method, Some(reported), Rule::reads_address)?;
+        }
         self.check_allow(exchange, method)
     }
 
-    /// Fails if a rule of `deny` matches, or can't be decided.
-    fn check_deny(&self, exchange: &Exchange<'_>, method: &str) -> Result<(), Objection<'_>> {
+    /// Fails if a selected rule of `deny` matches with this client address, or can't be decided.
+    fn check_deny(
+        &self,
+        exchange: &Exchange<'_>,
+        method: &str,
+        address: Option<IpAddr>,
+        is_selected: impl Fn(&Rule) -> bool,
+    ) -> Result<(), Objection<'_>> {
         for (index, rule) in self.deny.iter().enumerate() {
-            if !rule.matches_scopes(exchange) {
+            if !is_selected(rule) || !rule.matches_scopes(exchange) {
                 continue;
             }
-            let undecided_field = match rule.compare(exchange, method, IfUndecidable::Matches)? {
+            let mismatch = rule.compare(exchange, method, address, IfUndecidable::Matches)?;
+            let undecided_field = match mismatch {
                 // The rule has only matched because the client's address is unknown.
-                None if rule.addresses.is_some() && exchange.client.exact().is_none() => {
-                    Some(Mismatch::Addresses)
-                }
+                None if rule.addresses.is_some() && address.is_none() => Some(Mismatch::Addresses),
                 None => None,
                 Some(field @ (Mismatch::Failed(_) | Mismatch::AmbiguousHead(_))) => Some(field),
                 Some(_) => continue,
@@ -61,6 +73,7 @@ impl Authorize {
             return Ok(());
         };
 
+        let address = exchange.client.allowable();
         // For the refusal: the first rule that only lacks scopes, and the first whose `when` fails.
         let mut missing_scopes = None;
         let mut first_error = None;
@@ -69,7 +82,7 @@ impl Authorize {
             if !has_scopes && missing_scopes.is_some() {
                 continue;
             }
-            match rule.compare(exchange, method, IfUndecidable::Differs)? {
+            match rule.compare(exchange, method, address, IfUndecidable::Differs)? {
                 None if has_scopes => return Ok(()),
                 None => missing_scopes = Some(Denial::Scopes(index, &rule.scopes)),
                 Some(Mismatch::Failed(error)) => first_error = first_error.or(Some((index, error))),
@@ -77,22 +90,41 @@ impl Authorize {
             }
         }
 
-        Err(Objection::Denied(
-            missing_scopes.unwrap_or(Denial::NotAllowed(first_error)),
-        ))
+        let denial = allow
+            .iter()
+            .position(|rule| rule.lacks_only_trust(exchange, method))
+            .map(Denial::UnlistedProxy)
+            .or(missing_scopes)
+            .unwrap_or(Denial::NotAllowed(first_error));
+        Err(Objection::Denied(denial))
     }
 }
 
 impl Rule {
+    /// True if the rule would match the address of an unlisted proxy, or the one that it reports.
+    fn lacks_only_trust(&self, exchange: &Exchange<'_>, method: &str) -> bool {
+        let client = exchange.client;
+        if !client.is_hidden() || !self.reads_address() || !self.matches_scopes(exchange) {
+            return false;
+        }
+        [client.exact(), client.reported()]
+            .into_iter()
+            .any(|address| {
+                self.mismatch(exchange, method, address, IfUndecidable::Differs)
+                    .is_none()
+            })
+    }
+
     /// Returns the first field except `scopes` that the request does not match. Fails if the body
     /// prevents a decision.
     fn compare(
         &self,
         exchange: &Exchange<'_>,
         method: &str,
+        address: Option<IpAddr>,
         if_undecidable: IfUndecidable,
     ) -> Result<Option<Mismatch>, Objection<'_>> {
-        match self.mismatch(exchange, method, if_undecidable) {
+        match self.mismatch(exchange, method, address, if_undecidable) {
             Some(Mismatch::UnreadBody) => Err(Objection::UnreadBody(self.body)),
             Some(Mismatch::AmbiguousBody(ambiguous)) => Err(Objection::AmbiguousBody(ambiguous)),
             mismatch => Ok(mismatch),

@@ -73,7 +73,8 @@ impl Authorize {
 impl Rule {
     /// Explains why the rule does not match a request, or returns `None` if it does.
     fn explain_mismatch(&self, exchange: &Exchange<'_>, method: &str) -> Option<String> {
-        if let Some(mismatch) = self.mismatch(exchange, method, IfUndecidable::Differs) {
+        let address = exchange.client.allowable();
+        if let Some(mismatch) = self.mismatch(exchange, method, address, IfUndecidable::Differs) {
             return Some(mismatch.describe(exchange, method));
         }
 
@@ -104,10 +105,7 @@ impl Mismatch {
                 Some(consumer) => format!("the caller is `{consumer}`"),
                 None => "the caller is no consumer".to_owned(),
             },
-            Self::Addresses => match exchange.client.exact() {
-                Some(client) => format!("the client's address is {client}"),
-                None => "the client's address can't be read".to_owned(),
-            },
+            Self::Addresses => exchange.client.describe(),
             Self::UnreadBody => "`when` needs the body".to_owned(),
             Self::AmbiguousBody(ambiguous) | Self::AmbiguousHead(ambiguous) => {
                 ambiguous.to_string()
@@ -149,6 +147,10 @@ impl fmt::Display for Denial<'_> {
                     "no rule of `allow` matches, and `allow[{index}].when` has failed: {error}"
                 )
             }
+            Self::UnlistedProxy(index) => write!(
+                f,
+                "`allow[{index}]` needs the client's address, but its proxy is not trusted"
+            ),
             Self::TooManyMethods => f.write_str("the request has too many method overrides"),
         }
     }

@@ -175,6 +175,38 @@ fn an_unknown_caller_or_address_is_never_allowed() {
 }
 
 #[test]
+fn the_report_of_an_unlisted_proxy_can_refuse_but_not_admit() {
+    const PUBLIC: [u8; 4] = [203, 0, 113, 9];
+    let office = json!({"addresses": ["10.0.0.0/8"]});
+    let office_when = json!({"when": "request.address.startsWith('10.')"});
+    let client = json!({"addresses": ["203.0.113.9"]});
+    let client_when = json!({"when": "request.address == '203.0.113.9'"});
+    let reading = json!({"methods": ["GET"]});
+    let writing = json!({"addresses": ["10.0.0.0/8"], "methods": ["POST"]});
+    let unlisted = Err(Reason::ProxyUnlisted);
+    let denied = Err(Reason::RuleDenied);
+    for (rules, reported, want) in [
+        (json!({"allow": [office]}), PUBLIC, unlisted),
+        (json!({"allow": [office_when]}), PUBLIC, unlisted),
+        (json!({"allow": [client]}), PUBLIC, unlisted),
+        (json!({"allow": [client_when]}), PUBLIC, unlisted),
+        (json!({"allow": [office]}), [10, 0, 0, 7], Ok(())),
+        (json!({"allow": [office, reading]}), PUBLIC, Ok(())),
+        (json!({"allow": [writing]}), PUBLIC, denied),
+        (json!({"deny": [office]}), PUBLIC, denied),
+        (json!({"deny": [client]}), PUBLIC, denied),
+        (json!({"deny": [client_when]}), PUBLIC, denied),
+        (json!({"deny": [client]}), [203, 0, 113, 8], Ok(())),
+        (json!({"deny": [client_when]}), [203, 0, 113, 8], Ok(())),
+    ] {
+        let decision = decide(rules.clone(), |exchange| {
+            exchange.client = testkit::behind_unlisted_proxy(reported);
+        });
+        assert_eq!(decision, want, "{rules} {reported:?}");
+    }
+}
+
+#[test]
 fn the_rules_must_allow_each_method_that_a_target_might_use() {
     let deny = |method: &str| json!({"type": "authorize", "deny": [{"methods": [method]}]});
     let allow = |method: &str| json!({"type": "authorize", "allow": [{"methods": [method]}]});

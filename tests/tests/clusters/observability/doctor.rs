@@ -299,3 +299,24 @@ fn a_slow_disk_a_lost_node_and_blocked_datagrams_are_found() {
         || subjects("NodeDown") == [json!(lost)] && subjects("LimitsCutOff").contains(&blocked),
     );
 }
+
+#[test]
+fn a_refusal_behind_an_unlisted_proxy_names_the_setting() {
+    let cluster = Cluster::form(1);
+    let document = json!({
+        "version": 1,
+        "policies": {"office": {"type": "ip", "allow": ["127.0.0.0/8"]}},
+        "routes": {"admin": {"policies": ["office"], "respond": {"status": 200}}},
+    });
+    let body = json!({"document": document.to_string()});
+    cluster.admin(0).must("POST", "/v1/apply?wait=all", &body);
+
+    let mut stream = phalanx_tests::http::connect(cluster.nodes[0].proxy).unwrap();
+    let headers = [("x-forwarded-for", "203.0.113.9")];
+    let response = phalanx_tests::http::exchange(&mut stream, "GET", "/", &headers, b"").unwrap();
+    assert_eq!(response.status, 403);
+
+    let report = until_found(&cluster, &["UnsafeTraffic"]);
+    let next = report["problems"][0]["next"].as_str().unwrap();
+    assert!(next.contains("trusted_proxies"), "{next}");
+}

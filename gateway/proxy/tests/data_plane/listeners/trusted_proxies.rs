@@ -82,23 +82,23 @@ async fn clients_with_an_invalid_address_are_refused() {
     let allowing = behind_proxies(&origin, json!({"type": "ip", "allow": ["127.0.0.0/8"]}));
     let denying = behind_proxies(&origin, json!({"type": "ip", "deny": ["203.0.113.7"]}));
     for gateway in [&allowing, &denying] {
-        for headers in [
-            "X-Forwarded-For: unknown\r\n",
-            "X-Forwarded-For: _hidden\r\n",
-            "X-Forwarded-For: 203.0.113.7,\r\n",
-            "X-Forwarded-For: 203.0.113.7 1\r\n",
-            "Forwarded: for=203.0.113.7\r\n",
-            "X-Real-IP: 203.0.113.7\r\n",
+        for (headers, if_unlisted) in [
+            ("X-Forwarded-For: unknown\r\n", "200"),
+            ("X-Forwarded-For: _hidden\r\n", "200"),
+            ("X-Forwarded-For: 203.0.113.7,\r\n", "403"),
+            ("X-Forwarded-For: 203.0.113.7 1\r\n", "200"),
+            ("Forwarded: for=203.0.113.7\r\n", "403"),
+            ("X-Real-IP: 203.0.113.7\r\n", "403"),
         ] {
             assert_eq!(
                 status(&ask(gateway, PROXY, headers).await),
                 "403",
                 "{headers}"
             );
-            // These headers are ignored if they come from other addresses.
+            // From other peers, these headers only count if they have an address.
             assert_eq!(
                 status(&ask(gateway, "127.0.0.1", headers).await),
-                "200",
+                if_unlisted,
                 "{headers}"
             );
         }
@@ -141,7 +141,7 @@ async fn clients_behind_a_proxy_have_separate_limits() {
 #[tokio::test]
 async fn only_some_trusted_proxies_can_set_the_identity() {
     let origin = Origin::with_body("").await;
-    let gateway = behind_proxies(&origin, json!({"type": "ip", "allow": ["0.0.0.0/0"]}));
+    let gateway = behind_proxies(&origin, json!({"type": "ip", "deny": ["192.0.2.1"]}));
     let identity = [
         "X-Consumer",
         "X-Auth-User",

@@ -1,0 +1,129 @@
+//! Checks whether routes refuse traffic because it would be unsafe to serve.
+//!
+//! The config does not show these faults. The analysis of traffic in `routes` misses them if they
+//! harm few requests, or if the route has never worked on this node.
+
+use base::clock::Timestamp;
+use gateway_proxy::Reason;
+use model::{
+    Name,
+    api::{FoundProblem, ProblemKind},
+};
+use traffic::History;
+
+use super::{CheckContext, list_names};
+
+/// How long a refusal is reported, in seconds. The history of a busy route forgets it sooner.
+const WINDOW_S: u64 = 300;
+/// The reasons for which a single refusal is a problem.
+const REASONS: [Reason; 1] = [Reason::ProxyUnlisted];
+
+/// Reports each of the [`REASONS`] that this node has given recently.
+pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let from = Timestamp::from_secs((context.now_ms / 1_000).saturating_sub(WINDOW_S));
+    let traffic = &context.node.traffic;
+    let routes: Vec<Name> = traffic
+        .history()
+        .routes(from)
+        .filter_map(|name| Name::new(name).ok())
+        .collect();
+
+    // The history is locked for one route at a time.
+    let mut refusals = Vec::new();
+    for route in routes {
+        let reasons = find_reasons(&traffic.history(), &route, from);
+        refusals.extend(reasons.into_iter().map(|reason| (reason, route.clone())));
+    }
+    REASONS
+        .into_iter()
+        .filter_map(|reason| describe(reason, &refusals))
+        .collect()
+}
+
+/// Returns those of the [`REASONS`] that a route has given since this time.
+fn find_reasons(history: &History, route: &Name, from: Timestamp) -> Vec<Reason> {
+    let Some(series) = history.series(route.as_str()) else {
+        return Vec::new();
+    };
+    let recent = series.since(from);
+    REASONS
+        .into_iter()
+        .filter(|reason| {
+            let mut failures = recent.failures();
+            failures.any(|(failure, _)| failure.reason.as_deref() == Some(reason.as_str()))
+        })
+        .collect()
+}
+
+/// Describes the routes that have given this reason, if there are any.
+fn describe(reason: Reason, refusals: &[(Reason, Name)]) -> Option<FoundProblem> {
+    let mut routes: Vec<Name> = refusals
+        .iter()
+        .filter(|(given, _)| *given == reason)
+        .map(|(_, route)| route.clone())
+        .collect();
+    routes.sort_unstable();
+    let example = routes.first()?;
+
+    let names: Vec<String> = routes.iter().map(ToString::to_string).collect();
+    let noun = if names.len() == 1 { "route" } else { "routes" };
+    let help = reason.help();
+    let what = format!(
+        "requests to {noun} {} are refused ({})",
+        list_names(&names),
+        help.reason
+    );
+    let clients = format!("they get an error. {}", help.meaning.trim_end_matches('.'));
+    let next = format!("gwctl requests --route {example}. {}", help.next);
+
+    let problem = FoundProblem::new(ProblemKind::UnsafeTraffic, help.reason, what, clients, next);
+    Some(FoundProblem { routes, ..problem })
+}
+
+#[cfg(test)]
+mod tests {
+    use traffic::{Fault, Record, Recorder};
+
+    use super::*;
+
+    /// Returns the reported reasons of a route that has refused one request at second 3,000.
+    fn reasons_after(reason: &'static str, from_s: u64) -> Vec<Reason> {
+        let mut recorder = Recorder::new(&[reason]);
+        let refusal = Record {
+            route: recorder.route_id("shop"),
+            status: 403,
+            code: 1,
+            fault: Some(Fault::Client),
+            ..Record::default()
+        };
+        recorder.record(recorder.epoch(), refusal);
+        let mut history = History::default();
+        history.add(Timestamp::from_secs(3_000), Some(&recorder.take()));
+        history.flush();
+
+        let route = Name::new("shop").unwrap();
+        find_reasons(&history, &route, Timestamp::from_secs(from_s))
+    }
+
+    #[test]
+    fn one_recent_refusal_is_enough() {
+        for reason in REASONS {
+            assert_eq!(reasons_after(reason.as_str(), 2_990), [reason]);
+            assert_eq!(reasons_after(reason.as_str(), 3_010), []);
+        }
+        assert_eq!(reasons_after("address_denied", 2_990), []);
+    }
+
+    #[test]
+    fn the_problem_names_the_routes_and_the_remedy() {
+        let reason = Reason::ProxyUnlisted;
+        let refusals = ["shop", "admin"].map(|route| (reason, Name::new(route).unwrap()));
+        let problem = describe(reason, &refusals).unwrap();
+        assert_eq!(
+            problem.what,
+            "requests to routes admin, shop are refused (proxy_unlisted)"
+        );
+        assert!(problem.next.contains("trusted_proxies"), "{problem:?}");
+        assert_eq!(describe(reason, &[]), None);
+    }
+}
