@@ -18,6 +18,7 @@ pub mod headers;
 pub mod host;
 pub mod http2;
 pub mod matcher;
+pub mod navigation;
 pub mod oauth;
 pub mod path;
 pub mod pattern;

@@ -6,6 +6,7 @@ pub mod new_body;
 pub use gateway_core::message::{
     body::{BodyStream, FramePoll, Unframed},
     error::X_REQUEST_ID,
+    navigation::is_navigation,
     pattern::{Address, PathPattern},
     provenance::Provenance,
     query_changes::{ChangedQuery, CompiledQuery},

@@ -24,6 +24,7 @@ mod forward;
 mod outbound;
 mod outer_caches;
 pub(crate) mod owned_streams;
+mod plain_http;
 mod processed_headers;
 mod public_urls;
 mod record;
@@ -323,8 +324,13 @@ impl<'a> Flow<'a> {
         let route = matched.route;
         gateway_routes::test_faults::trigger_while_serving(&route.name);
 
-        if !removed_headers.is_empty() && route.needs_exchange() {
-            self.reported_client = reported_by(self.connection.peer.ip(), &removed_headers);
+        if route.needs_exchange() {
+            if !removed_headers.is_empty() {
+                self.reported_client = reported_by(self.connection.peer.ip(), &removed_headers);
+            }
+            if let Some(reason) = self.needs_https(&head, matched, &target) {
+                return self.refuse_plain_http(&head, &removed_headers, matched, &target, reason);
+            }
         }
         let received = route
             .keeps_received_request()

@@ -16,7 +16,7 @@ use super::{CheckContext, list_names};
 /// How long a refusal is reported, in seconds. The history of a busy route forgets it sooner.
 const WINDOW_S: u64 = 300;
 /// The reasons for which a single refusal is a problem.
-const REASONS: [Reason; 1] = [Reason::ProxyUnlisted];
+const REASONS: [Reason; 2] = [Reason::ProxyUnlisted, Reason::CredentialUnencrypted];
 
 /// Reports each of the [`REASONS`] that this node has given recently.
 pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
@@ -112,6 +112,7 @@ mod tests {
             assert_eq!(reasons_after(reason.as_str(), 3_010), []);
         }
         assert_eq!(reasons_after("address_denied", 2_990), []);
+        assert_eq!(reasons_after("https_required", 2_990), []);
     }
 
     #[test]

@@ -317,7 +317,7 @@ impl Authenticator for Login {
     }
 
     fn asks_to_log_in(&self, exchange: &Exchange<'_>) -> bool {
-        site::is_navigation(exchange)
+        policy::message::is_navigation(exchange.method, exchange.headers)
     }
 }
 
@@ -445,7 +445,7 @@ impl Login {
         exchange: &mut Exchange<'_>,
         problem: SessionProblem,
     ) -> Result<Verdict, Refusal> {
-        if !self.is_shadow && site::is_navigation(exchange) {
+        if !self.is_shadow && policy::message::is_navigation(exchange.method, exchange.headers) {
             return self.ask_to_log_in(exchange, problem);
         }
 

@@ -16,7 +16,8 @@ from .client import encode_request, insecure_tls
 from .processes import check
 
 TIMEOUT_S = 30
-HOST = "localhost"
+# The certificate must not have this name, or keys would need TLS.
+HOST = "bench.test"
 # RFC 9113, sections 3.4 and 4.1.
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 FRAME_HEAD_BYTES = 9

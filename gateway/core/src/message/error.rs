@@ -93,6 +93,16 @@ impl ErrorResponse {
         }
     }
 
+    /// The route authenticates, so it does not accept plain HTTP.
+    pub fn https_required(reason: Reason) -> Self {
+        Self::new(
+            StatusCode::FORBIDDEN,
+            Code::Denied,
+            reason,
+            "This request needs HTTPS",
+        )
+    }
+
     /// The request violates a rule of HTTP that matters for security. The connection is closed
     /// after the response.
     pub fn bad_request(detail: impl Into<Cow<'static, str>>) -> Self {

@@ -189,6 +189,15 @@ pub fn reports_only_https(headers: &HeaderMap) -> bool {
         .all(|name| parse_scheme(name) == Some(Scheme::Https))
 }
 
+/// True if these headers, which a peer was not trusted to send, report HTTPS.
+pub fn claims_https(removed: &[(HeaderName, HeaderValue)]) -> bool {
+    removed
+        .iter()
+        .filter(|(name, _)| *name == X_FORWARDED_PROTO)
+        .flat_map(|(_, line)| list_elements(line))
+        .any(|name| parse_scheme(name) == Some(Scheme::Https))
+}
+
 fn parse_scheme(name: &[u8]) -> Option<Scheme> {
     if name.eq_ignore_ascii_case(b"https") || name.eq_ignore_ascii_case(b"wss") {
         Some(Scheme::Https)

@@ -114,8 +114,16 @@ reasons! {
     /// The host requires a client certificate, but the request has come over plain HTTP.
     /// Next: Use HTTPS, or give the route `https_redirect`.
     MtlsRequired "mtls_required" "denied" Client,
+    /// The route authenticates and its host has a certificate, but the request has come over plain
+    /// HTTP.
+    /// Next: Use HTTPS. To accept plain HTTP, give the route a match with `scheme: http`.
+    HttpsRequired "https_required" "denied" Client,
+    /// A client has sent its credential over plain HTTP, although the host has a certificate.
+    /// Next: Let the client use HTTPS, and replace its credential. To accept plain HTTP, give the
+    /// route a match with `scheme: http`. See docs/reference/tls.md#credentials-need-https.
+    CredentialUnencrypted "credential_unencrypted" "denied" Client,
     /// The request has come through a proxy that the node does not trust, so the client's address
-    /// is unknown.
+    /// or its use of HTTPS is unknown.
     /// Next: If a load balancer is in front of the nodes, add it to the setting `trusted_proxies`.
     /// See docs/reference/settings.md#trusted-proxies-and-the-client-ip-address.
     /// Teams: Ask the platform.

@@ -238,6 +238,11 @@ impl Certificates {
             .any(|certificate| certificate.context == context)
     }
 
+    /// True if a certificate has this host, or a wildcard for it. Being the default is not enough.
+    pub fn names(&self, host: &str) -> bool {
+        self.for_host(host).is_some()
+    }
+
     /// True if every handshake for this host needs a client certificate.
     pub fn requires_client(&self, host: &str) -> bool {
         let candidates = self.mtls_candidates(host);

@@ -218,6 +218,9 @@ impl CompiledConfig {
         } else if self.bypasses_mtls(&request.head(), matched) {
             explanation.refused = Some("the host needs HTTPS with a client certificate".to_owned());
             explanation.reason = Some(Reason::MtlsRequired.as_str().to_owned());
+        } else if let Some(reason) = self.needs_https(&request.head(), matched) {
+            explanation.refused = Some("the route authenticates, so it needs HTTPS".to_owned());
+            explanation.reason = Some(reason.as_str().to_owned());
         } else {
             explanation.policies = self.unchecked_policies(matched, &request.host, path);
             explanation.action = Some(route.describe_action(role));

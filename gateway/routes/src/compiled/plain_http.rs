@@ -1,9 +1,21 @@
-//! Keeps plain HTTP away from the hosts that require a client certificate.
+//! Keeps plain HTTP away from the hosts that require a client certificate, and from the routes
+//! that authenticate at a host with a certificate.
 
-use gateway_core::message::{forwarded, matcher::Head};
-use model::route::{Listener, Scheme};
+use std::sync::Arc;
 
-use crate::compiled::{Action, CompiledConfig, Matched};
+use gateway_core::message::{
+    forwarded,
+    matcher::{Head, parameter},
+    reason::Reason,
+};
+use http::header;
+use model::{
+    route::{Listener, Scheme},
+    tcp_route::PROXY_TLS,
+};
+use policy::{Stage, credential_source::CredentialSource};
+
+use crate::compiled::{Action, CompiledConfig, Matched, route::PolicyKinds};
 
 /// The path of HTTP-01 challenges, before the token (RFC 8555, section 8.3).
 const CHALLENGE_PREFIX: &str = "/.well-known/acme-challenge/";
@@ -24,6 +36,66 @@ impl CompiledConfig {
         };
         let redirects = matches!(matched.route.action, Action::Redirect(_));
         !is_safe && !redirects && !is_challenge(head.path, matched)
+    }
+
+    /// Returns why a request must not reach the policies of its route: it has come over plain HTTP,
+    /// they authenticate, and the client could use HTTPS.
+    pub fn needs_https(&self, head: &Head<'_>, matched: Matched<'_>) -> Option<Reason> {
+        let has_tls = || {
+            let listeners = self.listeners.as_ref();
+            listeners.is_some_and(|names| names.contains(PROXY_TLS))
+        };
+        if head.arrival.scheme(head.headers) == Scheme::Https
+            || !has_tls()
+            || !self.certificates.names(head.host)
+            || is_for_plain_http(matched)
+        {
+            return None;
+        }
+
+        // Of the routes that policies add, only endpoints take credentials. The others complete or
+        // end a login, and a refused logout would keep a session alive.
+        let configured = self.routes.get(&matched.route.name);
+        let is_configured = configured.is_some_and(|route| Arc::ptr_eq(route, matched.route));
+        let stage = if is_configured {
+            Stage::Authenticate
+        } else {
+            Stage::Endpoint
+        };
+        let kinds = PolicyKinds::new(&self.catalog, &self.config);
+        let mut policies = matched.policies();
+        if !policies.any(|name| kinds.enforcing_stage(name) == Some(stage)) {
+            return None;
+        }
+
+        // Scanners send no credentials, so a reason of its own shows operators the real clients.
+        let mut sources = self
+            .declarations(matched)
+            .flat_map(|declaration| &declaration.credentials);
+        if !is_configured || sources.any(|source| may_have_credential(head, source)) {
+            Some(Reason::CredentialUnencrypted)
+        } else {
+            Some(Reason::HttpsRequired)
+        }
+    }
+}
+
+/// True if the match asks for plain HTTP in so many words.
+fn is_for_plain_http(matched: Matched<'_>) -> bool {
+    let spec = matched.route.spec().matches.get(matched.index);
+    spec.is_some_and(|spec| {
+        spec.scheme == Some(Scheme::Http) || spec.listener == Some(Listener::Proxy)
+    })
+}
+
+/// True if the request has the header or the parameter of this source.
+fn may_have_credential(head: &Head<'_>, source: &CredentialSource) -> bool {
+    match source {
+        CredentialSource::Query(name) => parameter(head.query, name).is_some(),
+        CredentialSource::Cookie(_) => head.headers.contains_key(header::COOKIE),
+        _ => source
+            .header()
+            .is_some_and(|name| head.headers.contains_key(name)),
     }
 }
 

@@ -1,13 +1,10 @@
-//! Derives the site and the kind of request from a browser's headers.
+//! Derives the site from a browser's headers.
 
-use http::{HeaderName, Method, header};
 use model::route::Scheme;
 use policy::{
     Exchange,
     message::{forwarded, host, oauth::is_loopback},
 };
-
-const SEC_FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 
 /// The site that a browser has asked for.
 #[derive(Debug, Clone)]
@@ -33,21 +30,5 @@ impl Site {
             host,
             origin: format!("{scheme}://{authority}"),
         })
-    }
-}
-
-fn header_text<'e>(exchange: &'e Exchange<'_>, name: HeaderName) -> Option<&'e str> {
-    exchange.headers.get(name)?.to_str().ok()
-}
-
-/// True for a page navigation. False for requests from scripts, and for subresources.
-pub(super) fn is_navigation(exchange: &Exchange<'_>) -> bool {
-    match header_text(exchange, SEC_FETCH_MODE) {
-        Some(mode) => mode == "navigate",
-        None => {
-            *exchange.method == Method::GET
-                && header_text(exchange, header::ACCEPT)
-                    .is_some_and(|types| types.contains("text/html"))
-        }
     }
 }

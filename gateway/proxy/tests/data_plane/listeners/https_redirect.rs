@@ -167,3 +167,100 @@ async fn each_address_is_served_with_its_own_port() {
         assert_eq!(status(&String::from_utf8(response).unwrap()), want);
     }
 }
+
+/// Starts a gateway whose default certificate has `a.example`, with routes that authenticate.
+fn start_with_passwords(
+    certificate: &crate::client::TestCertificate,
+    configure: impl FnOnce(&mut gateway_proxy::Settings),
+) -> TestGateway {
+    let mut settings = settings();
+    settings.listen_tls = vec!["127.0.0.1:0".parse().unwrap()];
+    configure(&mut settings);
+
+    let route = |matching: Value, policy: &str| {
+        json!({
+            "match": [matching],
+            "policies": [policy],
+            "respond": {"status": 200},
+        })
+    };
+    let path = |path: &str| json!({"path": {"exact": path}});
+    let legacy = json!({"path": {"exact": "/legacy"}, "scheme": "http"});
+    let trial = json!({"type": "api-key", "shadow": true});
+    let local = json!({"type": "ip", "allow": ["127.0.0.1"]});
+    let objects = [
+        (Kind::Certificate, "c", certificate.default()),
+        (Kind::Policy, "passwords", json!({"type": "basic"})),
+        (Kind::Policy, "trial", trial),
+        (Kind::Policy, "local", local),
+        (Kind::Route, "private", route(path("/"), "passwords")),
+        (Kind::Route, "legacy", route(legacy, "passwords")),
+        (Kind::Route, "trial", route(path("/trial"), "trial")),
+        (Kind::Route, "local", route(path("/local"), "local")),
+    ];
+    start(settings, &objects)
+}
+
+#[tokio::test]
+async fn a_route_that_authenticates_takes_no_plain_http_at_a_host_with_a_certificate() {
+    const PAGE: &str = "Accept: text/html\r\n";
+    const PAGE_BEHIND_PROXY: &str = "Accept: text/html\r\nX-Forwarded-Proto: https\r\n";
+    let certificate = self_signed(&["a.example"]);
+    let gateway = start_with_passwords(&certificate, |_| ());
+    for (request, headers, want) in [
+        ("GET /", "", "403"),
+        ("GET /", "Authorization: Basic YTpi\r\n", "403"),
+        ("GET /", PAGE, "308"),
+        ("GET /", PAGE_BEHIND_PROXY, "403"),
+        ("GET /legacy", "", "401"),
+        ("GET /trial", "", "200"),
+        ("GET /local", "", "200"),
+    ] {
+        let response = ask(&gateway, None, request, headers).await;
+        assert_eq!(status(&response), want, "{request} {headers}");
+        let has_challenge = header(&response, "www-authenticate").is_some();
+        assert_eq!(has_challenge, want == "401", "{response}");
+    }
+
+    let redirected = ask(&gateway, None, "GET /?a=b", PAGE).await;
+    assert_eq!(
+        header(&redirected, "location"),
+        Some("https://a.example/?a=b")
+    );
+    let over_tls = ask(&gateway, Some(&certificate), "GET /", "").await;
+    assert_eq!(status(&over_tls), "401");
+    let other_host = "GET / HTTP/1.1\r\nHost: b.example\r\nConnection: close\r\n\r\n";
+    assert_eq!(status(&gateway.send(other_host).await), "401");
+}
+
+#[tokio::test]
+async fn plain_http_may_authenticate_behind_a_trusted_proxy_or_without_a_tls_listener() {
+    let certificate = self_signed(&["a.example"]);
+    let behind_proxy = start_with_passwords(&certificate, |settings| {
+        settings.options.trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
+    });
+    for (scheme, want) in [("https", "401"), ("http", "403")] {
+        let headers = format!("X-Forwarded-Proto: {scheme}\r\n");
+        let response = ask(&behind_proxy, None, "GET /", &headers).await;
+        assert_eq!(status(&response), want, "{scheme}");
+    }
+
+    let without_tls = start_with_passwords(&certificate, |settings| settings.listen_tls.clear());
+    assert_eq!(status(&ask(&without_tls, None, "GET /", "").await), "401");
+}
+
+#[tokio::test]
+async fn the_reason_says_whether_a_credential_has_come_over_plain_http() {
+    use crate::observability::explain::explain;
+
+    let gateway = start_with_passwords(&self_signed(&["a.example"]), |_| ());
+    let route = json!({"policies": ["passwords"], "respond": {"status": 200}});
+    gateway.put(&[(Kind::Route, "private", route)]).await;
+    for (name, reason) in [
+        ("authorization", "credential_unencrypted"),
+        ("user-agent", "https_required"),
+    ] {
+        let explanation = explain(&gateway, &[("host", "a.example"), (name, "Basic YTpi")]).await;
+        assert_eq!(explanation.reason.as_deref(), Some(reason));
+    }
+}

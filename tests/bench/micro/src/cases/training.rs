@@ -158,6 +158,12 @@ fn document(origins: [SocketAddr; 2]) -> Value {
             "upstream": "origin",
         })
     };
+    // A route that authenticates accepts plain HTTP only if a match says so.
+    let with_both_schemes = |path: &str, policies: &[&str]| {
+        let matches =
+            ["http", "https"].map(|scheme| json!({"path": {"prefix": path}, "scheme": scheme}));
+        json!({"match": matches, "policies": policies, "upstream": "origin"})
+    };
     json!({
         "version": 1,
         "upstreams": {
@@ -210,7 +216,7 @@ fn document(origins: [SocketAddr; 2]) -> Value {
                 "match": [{"path": {"exact": "/fixed"}}],
                 "respond": {"status": 200, "body": "fixed"},
             },
-            "keys": prefix("/keys", &["keys"]),
+            "keys": with_both_schemes("/keys", &["keys"]),
             "limited": prefix("/limited", &["limited"]),
             "cors": prefix("/cors", &["cors"]),
             "ids": prefix("/ids", &["ids"]),
@@ -219,7 +225,7 @@ fn document(origins: [SocketAddr; 2]) -> Value {
             "office": prefix("/office", &["office"]),
             "pages": prefix("/pages", &["pages"]),
             "small": prefix("/form", &["small"]),
-            "every": prefix(
+            "every": with_both_schemes(
                 "/all",
                 &["keys", "limited", "cors", "ids", "compressed", "few", "office", "small"],
             ),

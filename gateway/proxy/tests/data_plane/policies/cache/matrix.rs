@@ -154,7 +154,7 @@ async fn gateway(provider: &Provider, staff: &Issuer, ca: &Ca) -> (TestGateway, 
         (
             Kind::Route,
             "login",
-            json!({"upstream": "u", "policies": ["shop"]}),
+            json!({"match": [{"scheme": "http"}], "upstream": "u", "policies": ["shop"]}),
         ),
     ]);
 
