@@ -16,8 +16,9 @@ pub use gateway_core::message::{
 /// The headers of messages whose body a policy changes.
 pub mod changed_body {
     pub use gateway_core::message::changed_body::{
-        AddedPrivate, ContentKind, DIGEST_HEADERS, NotShared, counts_bytes, has_whole_body,
-        is_byte_range, make_private, map_tags, remove_byte_range, remove_charset, version,
+        AddedPrivate, ContentKind, DIGEST_HEADERS, FixedBody, NotShared, OriginalType,
+        counts_bytes, has_whole_body, is_byte_range, make_private, map_tags, remove_byte_range,
+        remove_charset, version,
     };
 }
 

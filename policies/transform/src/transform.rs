@@ -3,6 +3,7 @@
 //! The `request` and `response` sections each compile to a [`Mapping`]. This module runs the
 //! mapping of requests, and [`TransformResponse`] runs the mapping of responses.
 
+mod body_type;
 mod error;
 mod format;
 mod hook;
@@ -136,6 +137,8 @@ pub(super) fn compile(
     let removals = spec.removals();
     let removes_members = !removals.is_empty();
     let members = removals.declare();
+    // `soap` unwraps or refuses every response anyway.
+    let hiding = removals.response_edit().filter(|_| soap.is_none());
     let secrets = context
         .config
         .map(|config| config.secrets.clone())
@@ -166,7 +169,7 @@ pub(super) fn compile(
     Ok(Arc::new(Transform {
         name: context.name.clone(),
         request: request.map(Arc::new),
-        response: response.map(Arc::new),
+        response: response.map(|mapping| Arc::new(mapping.with_hiding(hiding))),
         versions: Versions::new(&context.fields_json()),
         soap: soap.map(Arc::new),
         is_shadow: context.is_shadow,

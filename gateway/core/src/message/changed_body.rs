@@ -7,7 +7,7 @@
 use base::{header_value, media_type};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 
-use super::decoding;
+use super::{changes::CompiledHeaders, decoding, header_map::AppendLine};
 
 /// Digests and signatures of a body (RFC 9530 and 9421; `Digest` and `Content-MD5` are obsolete).
 /// They are wrong after a change.
@@ -30,6 +30,36 @@ pub static CDN_DIRECTIVES: [HeaderName; 3] = [
 
 /// The number of hexadecimal digits in a [`version`].
 const VERSION_DIGITS: usize = 8;
+
+/// A response extension with the `Content-Type` that a body had before the config changed it.
+/// Another label must not hide the body from a policy that removes members.
+#[derive(Debug, Clone)]
+pub struct OriginalType(pub HeaderMap);
+
+impl OriginalType {
+    /// Records the type of a response before `changes` apply, if they can change it.
+    #[inline]
+    pub fn record<B>(response: &mut Response<B>, changes: &CompiledHeaders) {
+        let mut changed = changes.written().chain(changes.removed());
+        if !changed.any(|name| name == header::CONTENT_TYPE)
+            || response.extensions().get::<Self>().is_some()
+        {
+            return;
+        }
+
+        let lines = response.headers().get_all(header::CONTENT_TYPE);
+        let mut original = HeaderMap::new();
+        for line in &lines {
+            original.append_line(header::CONTENT_TYPE, line.clone());
+        }
+        response.extensions_mut().insert(Self(original));
+    }
+}
+
+/// A response extension that marks a fixed response of a route, whose body has no data of a target.
+/// It is only set if a hook reads bodies.
+#[derive(Debug, Clone, Copy)]
+pub struct FixedBody;
 
 /// The kind of content in a body, by its `Content-Type`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

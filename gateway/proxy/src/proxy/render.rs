@@ -33,6 +33,7 @@ impl Flow<'_> {
         changes: &CompiledHeaders,
         response: &mut Response<ResponseBody>,
     ) {
+        changed_body::OriginalType::record(response, changes);
         let status = response.status();
         changes.apply(response.headers_mut(), |changes, headers| {
             self.render(changes, Some((status, headers)))

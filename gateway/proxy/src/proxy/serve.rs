@@ -6,7 +6,7 @@ use gateway_core::{
     client::client_address::ClientAddress,
     message::{
         body::ResponseBody,
-        changed_body::{NotShared, has_byte_range},
+        changed_body::{FixedBody, NotShared, has_byte_range},
         error::ErrorResponse,
         reason::Reason,
         redirect::CompiledRedirect,
@@ -170,6 +170,9 @@ impl<'a> Flow<'a> {
     ) -> Response<ResponseBody> {
         self.ending.record.summary.is_fixed_response = true;
         let mut response = Response::new(ResponseBody::full(fixed.body.clone()));
+        if self.hooks.needs_whole_body(None) {
+            response.extensions_mut().insert(FixedBody);
+        }
         *response.status_mut() = fixed.status;
         *response.headers_mut() = fixed.headers.clone();
 

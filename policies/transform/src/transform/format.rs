@@ -168,42 +168,6 @@ impl Format {
     }
 }
 
-/// True if a body may hold the data of a JSON document in another format, such as CSV or YAML.
-/// That is any type except media, web pages, downloads and events.
-pub(super) fn is_data(headers: &HeaderMap) -> bool {
-    const NON_DATA_TEXT_SUBTYPES: [&str; 7] = [
-        "css",
-        "event-stream",
-        "html",
-        "javascript",
-        "markdown",
-        "plain",
-        "vtt",
-    ];
-    const FILE_SUFFIXES: [&str; 6] = [
-        "javascript",
-        "octet-stream",
-        "pdf",
-        "wasm",
-        "xhtml+xml",
-        "zip",
-    ];
-    const STREAM_SUFFIXES: [&str; 3] = ["dash+xml", "mpegurl", "ogg"];
-
-    let content_type = media_type::from_headers(headers);
-    let essence = media_type::lowercase_essence(content_type.unwrap_or_default());
-    match essence.split_once('/') {
-        Some(("audio" | "font" | "image" | "video", _)) => false,
-        Some(("text", subtype)) => !NON_DATA_TEXT_SUBTYPES.contains(&subtype),
-        Some(("application", subtype)) if subtype.starts_with("grpc") => false,
-        Some(("application", subtype)) => !FILE_SUFFIXES
-            .iter()
-            .chain(&STREAM_SUFFIXES)
-            .any(|suffix| subtype.ends_with(suffix)),
-        _ => true,
-    }
-}
-
 impl XmlSpec {
     fn compile(&self, path: &str, violations: &mut Violations) -> Xml {
         // `Xml::new` is called only for its message about an empty name.

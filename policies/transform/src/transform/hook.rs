@@ -12,17 +12,24 @@ use policy::{
     ResponseHook,
     facts::{MessageFacts, RequestCopy},
     helper,
-    message::{changed_body, new_body::ChangeVersion, vary},
+    message::{
+        changed_body::{self, FixedBody, OriginalType},
+        new_body::ChangeVersion,
+        vary,
+    },
     stats::PolicyStats,
 };
 
 use super::{
     Transform,
+    body_type::{complete_length, may_be_json},
     error::MappingError,
     format::Format,
-    mapping::{Applicability, Changes, InputBody, Mapping},
+    mapping::{Applicability, Changes, InputBody, Mapping, Treatment},
     soap,
+    spec::Otherwise,
 };
+use crate::reasons;
 
 /// Changes the response to one request.
 #[derive(Debug)]
@@ -39,6 +46,8 @@ pub(super) struct TransformResponse {
     output_format: Option<Format>,
     /// The result of `prepare`, which `respond` applies. `None` if the mapping has not run.
     outcome: Option<Result<Changes, MappingError>>,
+    /// True if a failure only costs the response its body. A redirect or an error keeps its status.
+    drops_body_on_failure: bool,
 }
 
 impl TransformResponse {
@@ -59,6 +68,7 @@ impl TransformResponse {
             version,
             output_format,
             outcome: None,
+            drops_body_on_failure: false,
         }
     }
 
@@ -68,7 +78,9 @@ impl TransformResponse {
         let status = response.status();
         if !self.mapping.has_condition() {
             // SOAP faults have status 500.
-            return status.is_success() || self.mapping.formats.reads_envelopes();
+            return status.is_success()
+                || self.mapping.formats.reads_envelopes()
+                || self.only_hides(response);
         }
         if status == StatusCode::SWITCHING_PROTOCOLS {
             return false;
@@ -78,28 +90,71 @@ impl TransformResponse {
         self.mapping.decide(&facts) == Applicability::MayApply
     }
 
+    /// True if the response may have members that the mapping keeps from the client.
+    fn may_reveal_members(&self, response: &Response<ResponseBody>) -> bool {
+        self.mapping.hides_members() && response.extensions().get::<FixedBody>().is_none()
+    }
+
+    /// True if the mapping is for successes, and only hides members of this redirect or error.
+    fn only_hides(&self, response: &Response<ResponseBody>) -> bool {
+        let status = response.status();
+        !self.mapping.has_condition()
+            && status.as_u16() >= 300
+            && status != StatusCode::NOT_MODIFIED
+            && self.may_reveal_members(response)
+    }
+
+    fn treatment(&self, response: &Response<ResponseBody>) -> Treatment {
+        if self.may_reveal_members(response) {
+            let original = response.extensions().get::<OriginalType>();
+            self.mapping.strict_treatment(response.headers(), original)
+        } else {
+            self.mapping.treatment(response.headers())
+        }
+    }
+
     /// True if the response has a body that the mapping reads.
     fn has_input_body(&self, response: &Response<ResponseBody>) -> bool {
         self.mapping.reads_body
             && changed_body::has_whole_body(&self.method, response)
-            && self.is_readable(response.headers())
+            && matches!(
+                self.treatment(response),
+                Treatment::Parse(_) | Treatment::Probe(_)
+            )
             && self.may_apply(response)
     }
 
-    /// True if the mapping can parse a body with these headers.
-    fn is_readable(&self, headers: &HeaderMap) -> bool {
-        self.mapping.formats.readable_format(headers).is_some()
+    /// True if a range with these headers would get around the treatment of its whole body.
+    fn is_evaded_by_range(&self, treatment: Treatment, headers: &HeaderMap) -> bool {
+        match treatment {
+            Treatment::Pass => false,
+            // A longer body passes anyway, so large downloads can be resumed.
+            Treatment::Probe(Otherwise::Pass) => {
+                complete_length(headers).is_none_or(|length| length <= self.mapping.bytes_max)
+            }
+            Treatment::Parse(_) | Treatment::Probe(Otherwise::Refuse) | Treatment::Refuse => true,
+        }
     }
 
-    /// Returns the buffered body, or `None` if it is empty, or too large and may pass unchanged.
+    /// Returns the buffered body, or `None` if it is empty, or may pass unchanged. `unless_json` is
+    /// set if the body is probed.
     fn buffered_body(
         &self,
         response: &Response<ResponseBody>,
+        unless_json: Option<Otherwise>,
     ) -> Result<Option<Bytes>, MappingError> {
+        let not_json = || match unless_json {
+            Some(Otherwise::Pass) => Ok(None),
+            _ => Err(MappingError::UnsupportedType),
+        };
         match response.body().content() {
             Ok(body) if body.is_empty() => Ok(None),
+            Ok(body) if unless_json.is_some() && !may_be_json(response.headers(), body) => {
+                not_json()
+            }
             Ok(body) => Ok(Some(body.clone())),
             Err(BufferError::TooLarge) if self.mapping.passes_larger => Ok(None),
+            Err(BufferError::TooLarge) if unless_json.is_some() => not_json(),
             Err(BufferError::TooLarge) => Err(MappingError::TooLarge(self.mapping.bytes_max)),
             Err(BufferError::NoMemory) => Err(MappingError::NoMemory),
             // The truncated body may contain members that the mapping must remove.
@@ -109,24 +164,34 @@ impl TransformResponse {
 
     /// Returns the body that the mapping reads, if the response has one.
     fn input_body(&self, response: &Response<ResponseBody>) -> Result<InputBody, MappingError> {
+        let headers = response.headers();
+        let treatment = self.treatment(response);
+        let has_body = changed_body::has_whole_body(&self.method, response)
+            && !response.body().is_end_stream();
+        // Such a range only gets here if the config has changed its type.
+        let is_evading = self.may_reveal_members(response)
+            && changed_body::is_byte_range(response.status(), headers)
+            && self.is_evaded_by_range(treatment, headers);
+        if is_evading || (has_body && treatment == Treatment::Refuse) {
+            return Err(MappingError::UnsupportedType);
+        }
+
+        let (format, unless_json) = match treatment {
+            Treatment::Parse(format) => (Some(format), None),
+            Treatment::Probe(otherwise) => (Some(Format::Json), Some(otherwise)),
+            Treatment::Refuse | Treatment::Pass => (None, None),
+        };
         let body = if self.has_input_body(response) {
-            self.buffered_body(response)?
+            self.buffered_body(response, unless_json)?
         } else {
             None
         };
 
-        let format = self.mapping.formats.readable_format(response.headers());
-        let has_body = changed_body::has_whole_body(&self.method, response)
-            && !response.body().is_end_stream();
-        if has_body && self.mapping.refuses_response(response.headers()) {
-            return Err(MappingError::UnsupportedType);
-        }
-        Ok(InputBody::new(
-            response.headers(),
-            format,
-            self.output_format,
-            body,
-        ))
+        let mut input = InputBody::new(headers, format, self.output_format, body);
+        input.unless_json = unless_json;
+        input.may_reveal_members = self.may_reveal_members(response);
+        input.only_hides = self.only_hides(response);
+        Ok(input)
     }
 }
 
@@ -151,7 +216,12 @@ impl ResponseHook for TransformResponse {
     /// A range can't be mapped, and must not bypass the refusal of its type either.
     fn needs_whole_body(&self, partial: Option<&HeaderMap>) -> bool {
         let is_mapped_or_refused = |headers: &HeaderMap| {
-            self.is_readable(headers) || self.mapping.refuses_response(headers)
+            let treatment = if self.mapping.hides_members() {
+                self.mapping.strict_treatment(headers, None)
+            } else {
+                self.mapping.treatment(headers)
+            };
+            self.is_evaded_by_range(treatment, headers)
         };
         self.mapping.reads_body && partial.is_none_or(is_mapped_or_refused)
     }
@@ -166,6 +236,7 @@ impl ResponseHook for TransformResponse {
             return None;
         }
         let status = response.status();
+        self.drops_body_on_failure = !status.is_success() && self.may_reveal_members(response);
         let input = match self.input_body(response) {
             Ok(input) => input,
             Err(error) => {
@@ -208,6 +279,9 @@ impl ResponseHook for TransformResponse {
             %error,
             "a response can't be transformed"
         );
+        if self.drops_body_on_failure && !matches!(error, MappingError::Ambiguous(_)) {
+            return None;
+        }
 
         // A response that can't be transformed is an error also in shadow mode.
         let is_shadow = false;
@@ -225,6 +299,9 @@ impl ResponseHook for TransformResponse {
                 None,
             ),
             MappingError::SoapFault(fault) => soap::problem(fault),
+            MappingError::UnsupportedType if self.mapping.hides_members() => {
+                ErrorResponse::from_target(reasons::RESPONSE_NOT_JSON)
+            }
             _ => ErrorResponse::from_target(Reason::TransformFailed),
         })
     }
@@ -239,14 +316,25 @@ impl ResponseHook for TransformResponse {
         }
 
         let may_apply = self.may_apply(response);
+        let is_readable = matches!(self.treatment(response), Treatment::Parse(_));
+        let output_format = self.output_format.filter(|_| !self.only_hides(response));
         let changes = match self.outcome.take() {
             Some(Ok(changes)) => changes,
-            _ => Changes::default(),
+            Some(Err(_)) => {
+                response.headers_mut().remove(header::CONTENT_TYPE);
+                let mut changes = if self.mapping.has_condition() {
+                    self.mapping.removals()
+                } else {
+                    Changes::default()
+                };
+                changes.body = Some(Vec::new());
+                changes
+            }
+            None => Changes::default(),
         };
         if self.mapping.changes_body()
             && let Some(version) = self.version
         {
-            let is_readable = self.is_readable(response.headers());
             match changes.body {
                 Some(body) => {
                     version.correct_response(response.headers_mut(), Some(body.len()));
@@ -261,7 +349,7 @@ impl ResponseHook for TransformResponse {
                     // Otherwise the server would announce the length of an unchanged body that the
                     // gateway has generated.
                     *response.body_mut() = ResponseBody::omitted();
-                    if let Some(format) = self.output_format {
+                    if let Some(format) = output_format {
                         set_content_type(response, format);
                     }
                 }
@@ -277,6 +365,7 @@ impl ResponseHook for TransformResponse {
         if self.mapping.dependence != Dependence::None {
             changed_body::make_private(response);
         }
+        self.mapping.record_type(response);
         changes.headers.apply(response.headers_mut());
         if let Some(status) = changes.status {
             set_status(response, status);
@@ -285,6 +374,7 @@ impl ResponseHook for TransformResponse {
 }
 
 fn set_content_type(response: &mut Response<ResponseBody>, format: Format) {
+    response.extensions_mut().remove::<OriginalType>();
     response
         .headers_mut()
         .insert(header::CONTENT_TYPE, format.content_type());

@@ -10,14 +10,14 @@ use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use expression::{COST_ON_HELPER, COST_ON_WORKER, Edit, Program, Reason, Value};
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, Response, StatusCode};
 use policy::{
     DIAGNOSTIC, Dependence, FieldNames, Memory,
     facts::{Decision, FactSet, MessageFacts},
     helper::{Expensive, Waiter},
     message::{
         AddedSecrets, ChangedQuery, CompiledQuery,
-        changed_body::ContentKind,
+        changed_body::{ContentKind, OriginalType},
         changes::{CompiledHeaders, RenderedHeaders},
         decoding::BodyEncoding,
         reading,
@@ -26,8 +26,9 @@ use policy::{
 };
 
 use super::{
+    body_type::BodyType,
     error::MappingError,
-    format::{Converter, Format, ParsedBody, is_data},
+    format::{Converter, Format, ParsedBody},
     metrics::MappingCounts,
     spec::Otherwise,
 };
@@ -43,6 +44,9 @@ pub(super) struct Mapping {
     when: Option<Condition>,
     pub(super) formats: Converter,
     body: BodyChange,
+    /// Set if the mapping keeps members of responses from the client. The edit only removes the
+    /// members that `edit` removes or masks.
+    hiding: Option<Edit>,
     status: Option<Program>,
     headers: CompiledHeaders,
     pub(super) query: CompiledQuery,
@@ -117,6 +121,17 @@ enum BodyChange {
     Replace(Program),
 }
 
+/// What a mapping does with the body of a response, as far as its head shows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Treatment {
+    /// The body has a format that the mapping reads.
+    Parse(Format),
+    /// The body is changed if it turns out to be JSON. Otherwise it is refused, or passes.
+    Probe(Otherwise),
+    Refuse,
+    Pass,
+}
+
 /// The input body of a mapping.
 #[derive(Debug)]
 pub(super) struct InputBody {
@@ -130,6 +145,12 @@ pub(super) struct InputBody {
     is_assumed_json: bool,
     /// True if the `Content-Type` is ambiguous, so that receivers could assume different formats.
     is_type_ambiguous: bool,
+    /// Set if the type of the body is not JSON. It says what happens if the content isn't either.
+    pub(super) unless_json: Option<Otherwise>,
+    /// True if the body may have members that the mapping keeps from the client.
+    pub(super) may_reveal_members: bool,
+    /// True if members are only hidden, and the mapping's other changes don't apply.
+    pub(super) only_hides: bool,
 }
 
 /// The changes that a mapping makes to one message.
@@ -166,6 +187,9 @@ impl InputBody {
             output_format,
             is_assumed_json,
             is_type_ambiguous,
+            unless_json: None,
+            may_reveal_members: false,
+            only_hides: false,
         }
     }
 
@@ -183,6 +207,21 @@ impl InputBody {
 }
 
 impl Mapping {
+    /// Sets the edit that hides members of responses, if the mapping hides any.
+    pub(super) fn with_hiding(self, hiding: Option<Edit>) -> Self {
+        Self { hiding, ..self }
+    }
+
+    /// True if the mapping keeps members of responses from the client.
+    pub(super) fn hides_members(&self) -> bool {
+        self.hiding.is_some()
+    }
+
+    /// Records the type of a response before the mapping changes its headers.
+    pub(super) fn record_type<B>(&self, response: &mut Response<B>) {
+        OriginalType::record(response, &self.headers);
+    }
+
     /// Records the secrets that the mapping adds to requests.
     pub(super) fn record_secrets(&self, added: &mut AddedSecrets) {
         added.record(&self.headers, &self.query);
@@ -215,13 +254,51 @@ impl Mapping {
         is_strict && self.changes_body() && format.is_none()
     }
 
-    /// Like [`refuses`](Self::refuses), for a response. By default, data in another format is
-    /// refused, because a client can choose it by `Accept` to get the members that the mapping
-    /// hides.
-    pub(super) fn refuses_response(&self, headers: &HeaderMap) -> bool {
-        let format = self.formats.readable_format(headers);
+    /// Returns the treatment of a response. By default, data in another format is refused, because
+    /// a client can choose it by `Accept`.
+    pub(super) fn treatment(&self, headers: &HeaderMap) -> Treatment {
+        if let Some(format) = self.formats.readable_format(headers) {
+            return Treatment::Parse(format);
+        }
         let refuses_data = self.other.is_none() && !matches!(self.body, BodyChange::None);
-        self.refuses(format) || (refuses_data && format.is_none() && is_data(headers))
+        let is_data = || BodyType::from_headers(headers) == BodyType::Data;
+        if self.refuses(None) || (refuses_data && is_data()) {
+            Treatment::Refuse
+        } else {
+            Treatment::Pass
+        }
+    }
+
+    /// Like [`treatment`](Self::treatment), for a response that may have members to hide. By
+    /// default, only media and downloads pass unchanged.
+    pub(super) fn strict_treatment(
+        &self,
+        headers: &HeaderMap,
+        original: Option<&OriginalType>,
+    ) -> Treatment {
+        let original = original.map(|original| &original.0);
+        let mut body_type = BodyType::from_headers(headers);
+        if let Some(format) = self.formats.readable_format(headers) {
+            return Treatment::Parse(format);
+        }
+        match original {
+            // A route often gives a type to the files of a target that sends none.
+            Some(original) if original.is_empty() => body_type = body_type.max(BodyType::Download),
+            Some(original) => match self.formats.readable_format(original) {
+                Some(format) => return Treatment::Parse(format),
+                None => body_type = body_type.max(BodyType::from_headers(original)),
+            },
+            None => {}
+        }
+
+        match (body_type, self.other) {
+            (_, Some(Otherwise::Refuse)) | (BodyType::Events | BodyType::Data, None) => {
+                Treatment::Refuse
+            }
+            (BodyType::Text, None) => Treatment::Probe(Otherwise::Refuse),
+            (BodyType::Text | BodyType::Download, _) => Treatment::Probe(Otherwise::Pass),
+            (BodyType::Media | BodyType::Events | BodyType::Data, _) => Treatment::Pass,
+        }
     }
 
     pub(super) fn changes_status(&self) -> bool {
@@ -341,6 +418,9 @@ impl Mapping {
             body: value,
             ..facts
         };
+        if input.only_hides {
+            return self.hide_members(input, body.as_ref(), &facts, cost_max);
+        }
         if let Some(when) = &self.when {
             let result = Decision::new(&when.program, facts.request).condition(&facts, cost_max);
             match result.map_err(MappingError::Ambiguous)? {
@@ -370,6 +450,28 @@ impl Mapping {
             body: new_body,
             format: new_format.or(needs_type.then_some(input.format)),
             ..self.head_changes(&facts, cost_max)?
+        })
+    }
+
+    /// Hides members of a body, which keeps its format.
+    fn hide_members(
+        &self,
+        input: &InputBody,
+        original: Option<&ParsedBody>,
+        facts: &MessageFacts<'_>,
+        cost_max: u64,
+    ) -> Result<Changes, MappingError> {
+        let json = match (&self.body, &self.hiding, original) {
+            (BodyChange::Replace(program), _, Some(_)) => program.run_json(facts, cost_max)?,
+            (_, Some(edit), Some(original)) => edit.apply(&original.value, facts, cost_max)?,
+            _ => return Ok(Changes::default()),
+        };
+        let body =
+            self.formats
+                .write(input.format, json, original, self.bytes_max, facts.budget)?;
+        Ok(Changes {
+            body: Some(body),
+            ..Changes::default()
         })
     }
 
@@ -447,6 +549,15 @@ impl Mapping {
         })
     }
 
+    /// True if a body without a `Content-Type` passes if it is not JSON.
+    fn passes_untyped(&self, input: &InputBody) -> bool {
+        if input.may_reveal_members {
+            self.other == Some(Otherwise::Pass)
+        } else {
+            !self.refuses(None)
+        }
+    }
+
     /// Parses the body. Returns `None` if there is none, or if it can't be read and may pass. The
     /// other changes still apply then, so that clients can't bypass them.
     fn parse_body(
@@ -458,18 +569,27 @@ impl Mapping {
             return Ok(None);
         };
 
-        let passes_other_types = !self.refuses(None);
-        let passes_invalid = self.passes_invalid || (input.is_assumed_json && passes_other_types);
+        let unless_json = input.unless_json;
+        let passes_larger = self.passes_larger || unless_json == Some(Otherwise::Pass);
+        let passes_invalid = match unless_json {
+            Some(otherwise) => otherwise == Otherwise::Pass,
+            None => self.passes_invalid || (input.is_assumed_json && self.passes_untyped(input)),
+        };
         let parsed = self
             .formats
             .read(input.format, &input.encoding, body, self.bytes_max, budget);
         match parsed {
             Ok(body) => Ok(Some(body)),
-            Err(MappingError::TooLarge(_)) if self.passes_larger => Ok(None),
+            Err(MappingError::TooLarge(_)) if passes_larger => Ok(None),
             Err(MappingError::Encoding | MappingError::Json(_) | MappingError::Xml(_))
                 if passes_invalid =>
             {
                 Ok(None)
+            }
+            Err(MappingError::Encoding | MappingError::Json(_))
+                if input.may_reveal_members && (unless_json.is_some() || input.is_assumed_json) =>
+            {
+                Err(MappingError::UnsupportedType)
             }
             Err(error) => Err(error),
         }

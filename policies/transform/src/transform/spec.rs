@@ -87,8 +87,8 @@ pub(crate) struct RequestSpec {
 #[serde(deny_unknown_fields)]
 #[schemars(inline)]
 pub(crate) struct MappingSpec {
-    /// A condition (an expression). Other responses pass unchanged. By default, only responses with
-    /// 2xx.
+    /// A condition (an expression). Other responses pass unchanged. By default, responses with 2xx
+    /// are changed, and the others only lose removed members.
     #[schemars(extend("x-text" = "expression"))]
     pub(super) when: Option<String>,
     /// The format of bodies for clients: `json`, `xml`, `form`, or a list from which `Accept`
@@ -131,8 +131,8 @@ pub(crate) struct MappingSpec {
     #[serde(default)]
     pub(super) invalid: Otherwise,
     /// What happens to bodies that have another type than JSON, if `edit` or `body` would change
-    /// them: `refuse` them with 502, or let them `pass`. The default is `pass` for media, web pages
-    /// and events, and `refuse` for data such as XML or CSV.
+    /// them: `refuse` them with 502, or let them `pass`. By default, data such as XML or CSV is
+    /// refused, and so are pages, text and events if the policy removes members.
     pub(super) other: Option<Otherwise>,
 }
 

@@ -194,7 +194,7 @@ async fn errors_of_the_gateway_and_other_types_are_not_changed() {
         _ => json_response("{}", ""),
     })
     .await;
-    let policy = json!({"type": "transform", "response": {"body": "{'a': 1}"}});
+    let policy = json!({"type": "transform", "response": {"edit": {"set": {"a": "1"}}}});
     let gateway = with_route(
         &origin,
         &[("p", policy)],
@@ -434,7 +434,7 @@ async fn no_target_reads_the_json_of_a_mapping_as_a_form() {
 async fn unchanged_files_of_the_route_can_be_validated_and_personal_responses_are_private() {
     let origin = Origin::with_response(|got| match header(&got.head, "if-none-match") {
         Some("\"1\"") => "HTTP/1.1 304 Not Modified\r\nETag: \"1\"\r\n\r\n".to_owned(),
-        _ => "HTTP/1.1 200 OK\r\nContent-Type: text/css\r\nAccept-Ranges: bytes\r\nETag: \"1\"\r\n\
+        _ => "HTTP/1.1 200 OK\r\nContent-Type: font/ttf\r\nAccept-Ranges: bytes\r\nETag: \"1\"\r\n\
               Cache-Control: public, max-age=9\r\nContent-Length: 2\r\n\r\n{}"
             .to_owned(),
     })
@@ -569,24 +569,34 @@ async fn a_client_can_not_choose_a_format_that_escapes_an_edit() {
         "application/yaml",
         "application/cbor",
     ];
-    let others = [
+    let texts = [
         "text/html; charset=utf-8",
-        "image/svg+xml",
-        "video/mp4",
+        "text/plain",
+        "application/javascript",
         "text/event-stream",
     ];
+    let files = ["image/svg+xml", "video/mp4", "application/octet-stream"];
     let edit = json!({"remove": ["secret"]});
-    for (response, of_data, of_others) in [
-        (json!({"edit": edit}), 502, 200),
-        (json!({"body": "body.id"}), 502, 200),
-        (json!({"edit": edit, "other": "pass"}), 200, 200),
-        (json!({"edit": edit, "other": "refuse"}), 502, 502),
-        (json!({"status": "body.code"}), 200, 200),
+    for (response, statuses) in [
+        (json!({"edit": edit}), [502, 502, 200]),
+        (
+            json!({"edit": {"set": {"secret": "'***'"}}}),
+            [502, 502, 200],
+        ),
+        (json!({"body": "body.id"}), [502, 502, 200]),
+        (json!({"edit": edit, "other": "pass"}), [200, 200, 200]),
+        (json!({"edit": edit, "other": "refuse"}), [502, 502, 502]),
+        (json!({"edit": {"set": {"a": "1"}}}), [502, 200, 200]),
+        (json!({"body": "{'data': body}"}), [502, 200, 200]),
+        (json!({"status": "body.code"}), [200, 200, 200]),
     ] {
         let policy = json!({"type": "transform", "response": response});
         let gateway = with_route(&origin, &[("p", policy)], json!({}));
         let mut client = gateway.client().await;
-        for (kinds, status) in [(&data[..], of_data), (&others[..], of_others)] {
+        for (kinds, status) in [&data[..], &texts[..], &files[..]]
+            .into_iter()
+            .zip(statuses)
+        {
             for kind in kinds {
                 client
                     .write(format!(

@@ -77,6 +77,7 @@ impl Mapping {
             when: when.map(Condition::from),
             formats,
             body,
+            hiding: None,
             status,
             headers,
             query,

@@ -1,12 +1,9 @@
 //! Decides whether a policy removes members of bodies, and whether an edit of the policy ends that.
 
-use expression::{Comparer, MemberUse, ParsedExpression, Step, parse_path};
+use expression::{Comparer, Edit, MemberUse, ParsedExpression, Step, parse_path};
 use policy::BodyMembers;
 
 use super::{EditSpec, FormatsSpec, MappingSpec, Otherwise, RequestSpec};
-
-/// The condition of a `response` without `when`. Responses with 1xx are never changed.
-const IS_SUCCESS: &str = "response.status < 300";
 
 /// The members that a policy removes from requests and from responses.
 pub(crate) struct Removals<'s> {
@@ -28,7 +25,6 @@ impl<'s> Removals<'s> {
             request.reads_xml_and_forms = true;
         }
         if let Some(response) = &mut self.response {
-            response.default_when = "true";
             response.other = Some(Otherwise::Refuse);
         }
         self
@@ -39,6 +35,26 @@ impl<'s> Removals<'s> {
             .iter()
             .chain(&self.response)
             .all(Removal::is_empty)
+    }
+
+    /// Returns an edit that removes the members which `edit` of responses removes or masks, or
+    /// `None` if responses keep all members.
+    pub(crate) fn response_edit(&self) -> Option<Edit> {
+        let removal = self
+            .response
+            .as_ref()
+            .filter(|removal| !removal.is_empty())?;
+        let hidden = removal.hidden_paths();
+        let mut edit = Edit::default();
+        if let Some(spec) = removal.edit {
+            for member in spec.remove.iter().chain(spec.set.keys()) {
+                if parse_path(member).is_ok_and(|path| hidden.contains(&path)) {
+                    // The policy is refused anyway if a path is invalid.
+                    edit.remove(member).ok()?;
+                }
+            }
+        }
+        Some(edit)
     }
 
     /// Returns the declarations for requests and for responses.
@@ -67,7 +83,6 @@ fn is_kept(old: Option<&Removal<'_>>, new: Option<&Removal<'_>>) -> bool {
 struct Removal<'s> {
     is_request: bool,
     when: Option<&'s str>,
-    default_when: &'static str,
     edit: Option<&'s EditSpec>,
     body: Option<ParsedExpression<'s>>,
     /// The members in `edit.set`, with their expressions.
@@ -76,7 +91,7 @@ struct Removal<'s> {
     max: u64,
     larger: Otherwise,
     invalid: Otherwise,
-    /// `None` refuses data such as CSV, and passes other types.
+    /// `None` passes only media and downloads.
     other: Option<Otherwise>,
 }
 
@@ -85,7 +100,6 @@ impl<'s> Removal<'s> {
         Self {
             is_request: true,
             when: spec.when.as_deref(),
-            default_when: "true",
             edit: spec.edit.as_ref(),
             body: spec.body.as_deref().and_then(ParsedExpression::new),
             values: parse_values(spec.edit.as_ref()),
@@ -102,7 +116,6 @@ impl<'s> Removal<'s> {
         Self {
             is_request: false,
             when: spec.when.as_deref(),
-            default_when: IS_SUCCESS,
             edit: spec.edit.as_ref(),
             body: spec.body.as_deref().and_then(ParsedExpression::new),
             values: parse_values(spec.edit.as_ref()),
@@ -207,8 +220,9 @@ impl<'s> Removal<'s> {
         paths
     }
 
+    /// Without `when`, members are removed from all messages, whatever their status.
     fn condition(&self) -> Option<ParsedExpression<'s>> {
-        ParsedExpression::new(self.when.unwrap_or(self.default_when))
+        ParsedExpression::new(self.when.unwrap_or("true"))
     }
 
     /// True if this condition holds for all messages that `old` changes.
@@ -326,14 +340,14 @@ mod tests {
     }
 
     #[test]
-    fn an_absent_condition_means_all_requests_but_only_successful_responses() {
+    fn an_absent_condition_means_all_messages() {
         let always = removing_ssn(json!({"when": "true"}));
         let successes = removing_ssn(json!({"when": "response.status < 300"}));
         let absent = removing_ssn(json!({}));
-        assert!(is_loss::<Transform>("response", &always, &absent));
+        assert!(!is_loss::<Transform>("response", &always, &absent));
         assert!(!is_loss::<Transform>("request", &always, &absent));
         assert!(!is_loss::<Transform>("response", &absent, &always));
-        assert!(!is_loss::<Transform>("response", &absent, &successes));
+        assert!(is_loss::<Transform>("response", &absent, &successes));
         assert!(!is_loss::<Transform>("response", &successes, &absent));
     }
 

@@ -86,8 +86,14 @@ async fn only_a_type_that_a_policy_reads_loses_its_range() {
         (206, "secret", 1)
     );
     assert_eq!(header(&video.head, "accept-ranges"), Some("bytes"));
-    let json = get(&mut client, "/application/json", "Range: bytes=2-7\r\n").await;
-    assert_eq!((json.status, &*json.body), (200, "{}"));
+    for path in [
+        "/application/json",
+        "/application/octet-stream",
+        "/text/plain",
+    ] {
+        let json = get(&mut client, path, "Range: bytes=2-7\r\n").await;
+        assert_eq!((json.status, &*json.body), (200, "{}"), "{path}");
+    }
 }
 
 /// A target that pages a list as PostgREST does. It takes any `Range` for the second row.
