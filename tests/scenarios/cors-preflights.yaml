@@ -26,6 +26,14 @@ config:
     trial: {match: [{path: {prefix: /trial}, methods: [PUT]}], policies: [trial], upstream: blue}
     site: {match: [{path: {prefix: /site}}], upstream: blue}
     site-admin: {match: [{path: {prefix: /site/admin}, methods: [PUT]}], policies: [keys, writers], upstream: blue}
+    app: {match: [{path: {prefix: /app}}], policies: [readers], upstream: blue}
+    app-admin: {match: [{path: {prefix: /app/admin}, methods: [POST, DELETE]}], upstream: blue}
+    beta:
+      match:
+        - {path: {prefix: /site/beta}, headers: {x-beta: {exact: "1"}}}
+        - {path: {prefix: /site/beta}, methods: [OPTIONS]}
+      policies: [writers]
+      upstream: blue
 steps:
   # Each preflight is answered by the policy of its method.
   - send: OPTIONS /cart
@@ -93,3 +101,28 @@ steps:
   - send: OPTIONS /site/other
     headers: {origin: "https://shop.example", access-control-request-method: PUT}
     expect: {status: 200, seen: [{origin: blue, method: OPTIONS}]}
+  # Browsers cache an answer for the URL, so it allows only the methods that have its policy.
+  - send: OPTIONS /cart
+    headers: {origin: "https://shop.example", access-control-request-method: GET}
+    expect: {status: 204, headers: {access-control-allow-methods: null}}
+  - send: OPTIONS /cart
+    headers: {origin: "https://shop.example", access-control-request-method: PUT}
+    expect: {status: 204, headers: {access-control-allow-methods: PUT}}
+  - send: OPTIONS /app/other
+    headers: {origin: "https://shop.example", access-control-request-method: DELETE, access-control-request-headers: x-a}
+    expect: {status: 204, headers: {access-control-allow-methods: "PUT, PATCH, DELETE", access-control-max-age: "1"}}
+  # A cached permission for a header would also hold for POST.
+  - send: OPTIONS /app/admin
+    headers: {origin: "https://shop.example", access-control-request-method: PUT, access-control-request-headers: x-a}
+    expect: {status: 204, headers: {access-control-allow-methods: "PUT, PATCH", access-control-max-age: "0"}}
+  # No policy allows the request of a route without one.
+  - send: OPTIONS /app/admin
+    headers: {origin: "https://shop.example", access-control-request-method: DELETE}
+    expect: {status: 204, seen: [], headers: {access-control-allow-methods: null}}
+  - send: OPTIONS /app/admin
+    headers: {origin: "https://shop.example", access-control-request-method: POST, access-control-request-headers: content-type}
+    expect: {status: 204, seen: [], headers: {access-control-allow-headers: null}}
+  # A route that matches by headers answers by its match for OPTIONS.
+  - send: OPTIONS /site/beta
+    headers: {origin: "https://shop.example", access-control-request-method: PUT, access-control-request-headers: x-beta}
+    expect: {status: 204, seen: [], headers: {access-control-allow-methods: PUT}}

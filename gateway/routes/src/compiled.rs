@@ -9,6 +9,7 @@ pub mod new_path;
 pub mod own_routes;
 pub mod paths;
 mod plain_http;
+mod preflights;
 pub mod protected_headers;
 mod protection;
 pub mod required;

@@ -448,6 +448,9 @@ impl Allowed {
 impl CorsSettings {
     /// Adds the headers that answer a preflight request.
     fn answer_preflight(&self, preflight: &Preflight, response: &mut HeaderMap) {
+        if preflight.is_for_other_route() {
+            return;
+        }
         self.methods.answer(
             &header::ACCESS_CONTROL_REQUEST_METHOD,
             Some(&preflight.method),
@@ -471,6 +474,7 @@ impl CorsSettings {
             );
         }
         response.insert(header::ACCESS_CONTROL_MAX_AGE, self.max_age.clone());
+        preflight.restrict(response);
     }
 }
 

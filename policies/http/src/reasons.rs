@@ -13,7 +13,8 @@ policy::declare_reasons! {
     ADDRESS_UNREADABLE "address_unreadable" "denied" Client,
     /// A preflight asks for a method that the policy of type `cors` does not allow. It gets 204,
     /// and the browser does not send the request.
-    /// Next: Add the method to `methods` of the policy.
+    /// Next: Add the method to `methods` of the policy. If the method has another route, add the
+    /// policy to that route.
     CORS_METHOD_DENIED "cors_method_denied" "denied" Client,
     /// A preflight asks for a header that the policy of type `cors` does not allow. It gets 204,
     /// and the browser does not send the request.

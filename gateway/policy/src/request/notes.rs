@@ -1,7 +1,7 @@
 //! The values that built-in policies leave in [`Hooks::notes`](crate::Hooks::notes), for
 //! policies of other crates and for the proxy.
 
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue, Method};
 
 /// The CORS access that the route grants the request's origin.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -13,6 +13,17 @@ pub enum OriginAccess {
     WithoutCredentials,
     /// Its pages may also use the credentials of the browser.
     WithCredentials,
+}
+
+/// The host's note on a preflight: what its answer may allow. Browsers apply an answer to all
+/// requests for the URL, whichever routes these take.
+#[derive(Debug, Clone, Default)]
+pub struct PreflightScope {
+    /// The methods for which the answering policy decides.
+    pub methods: Vec<Method>,
+    /// True if GET, HEAD or POST takes a route without this policy. Browsers need no permission for
+    /// these methods, so a cached permission for headers would reach that route.
+    pub is_url_shared: bool,
 }
 
 /// The response may be compressed, so a cache can keep its compressed forms.

@@ -105,6 +105,10 @@ fn explain_policies(
         return;
     }
 
+    if let Some(scope) = compiled.preflight_scope(&parsed.head(), matched) {
+        hooks.notes.insert(scope);
+    }
+
     let path = matched.path_for_policies(&path).into_owned();
     for name in compiled.drop_set_headers(matched, &mut parsed.headers) {
         explanation.add_dropped_header(name.as_str(), DropReason::SetByConfig.describe());

@@ -125,6 +125,10 @@ impl<'a> Flow<'a> {
             upload.withhold_trailers(&reading.take_headers());
         }
 
+        if let Some(scope) = self.compiled.preflight_scope(&request, matched) {
+            self.hooks.notes.insert(scope);
+        }
+
         self.sample_routed(&request, &matched.route.name);
         self.record_route(matched.route, &head.headers);
         if self.compiled.bypasses_mtls(&request, matched) {

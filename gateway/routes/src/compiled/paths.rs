@@ -27,7 +27,7 @@ use model::Owner;
 use crate::compiled::{Action, CompiledConfig, CompiledRoute, Matched};
 
 /// The time after which no further regex searches a request. Other requests wait for the worker.
-const REGEX_TIME_MAX: Duration = Duration::from_millis(250);
+pub(super) const REGEX_TIME_MAX: Duration = Duration::from_millis(250);
 
 /// The same limit for a request that is already refused, and whose route is only recorded.
 const REFUSED_REGEX_TIME_MAX: Duration = Duration::from_millis(1);
@@ -246,7 +246,7 @@ impl CompiledConfig {
         })
     }
 
-    fn find_in_all_readings<'h>(
+    pub(super) fn find_in_all_readings<'h>(
         &self,
         head: &Head<'_>,
         sent: &'h str,

@@ -2,7 +2,7 @@
 //! "CORS-preflight fetch").
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
-use policy::{Exchange, Reason, message::preflight::requested_method};
+use policy::{Exchange, Reason, message::preflight::requested_method, notes::PreflightScope};
 
 use super::CorsSettings;
 use crate::reasons;
@@ -14,11 +14,15 @@ pub(super) struct Preflight {
     pub(super) headers: Option<HeaderValue>,
     /// The headers that other policies of the route read, such as `x-api-key`.
     pub(super) policy_headers: Vec<HeaderName>,
+    /// What the routes of the URL let the answer allow. `None` sets no limit.
+    scope: Option<PreflightScope>,
 }
 
 /// The part of a preflight that the policy does not allow.
 pub(super) enum Objection {
     Origin,
+    /// The request would take a route without the policy.
+    OtherRoute,
     Method(String),
     Header(String),
 }
@@ -40,7 +44,43 @@ impl Preflight {
             method,
             headers,
             policy_headers,
+            scope: exchange.hooks.notes.get::<PreflightScope>().cloned(),
         })
+    }
+
+    /// True if the announced request would take a route without the policy.
+    pub(super) fn is_for_other_route(&self) -> bool {
+        !self.may_allow(self.method.as_bytes())
+    }
+
+    fn may_allow(&self, method: &[u8]) -> bool {
+        self.scope.as_ref().is_none_or(|scope| {
+            let mut methods = scope.methods.iter();
+            methods.any(|own| own.as_str().as_bytes() == method)
+        })
+    }
+
+    /// Takes out of an answer what browsers would apply to the requests of other routes.
+    pub(super) fn restrict(&self, answer: &mut HeaderMap) {
+        let Some(scope) = &self.scope else { return };
+        if scope.is_url_shared && answer.contains_key(header::ACCESS_CONTROL_ALLOW_HEADERS) {
+            answer.insert(
+                header::ACCESS_CONTROL_MAX_AGE,
+                HeaderValue::from_static("0"),
+            );
+        }
+
+        let listed = answer.remove(header::ACCESS_CONTROL_ALLOW_METHODS);
+        let mut methods: Vec<&[u8]> = split_list(listed.as_ref()).collect();
+        if methods.contains(&b"*".as_slice()) {
+            methods = vec![self.method.as_bytes()];
+        }
+        methods.retain(|method| self.may_allow(method));
+        if let Ok(methods) = HeaderValue::from_bytes(&methods.join(b", ".as_slice()))
+            && !methods.is_empty()
+        {
+            answer.insert(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
+        }
     }
 
     /// Returns why the browser will not send its request, or `None` if it will.
@@ -51,6 +91,9 @@ impl Preflight {
     ) -> Option<Objection> {
         if !is_origin_allowed {
             return Some(Objection::Origin);
+        }
+        if self.is_for_other_route() {
+            return Some(Objection::OtherRoute);
         }
         let mut answer = HeaderMap::new();
         settings.answer_preflight(self, &mut answer);
@@ -82,7 +125,7 @@ impl Objection {
     pub(super) fn reason(&self) -> Reason {
         match self {
             Self::Origin => Reason::OriginDenied,
-            Self::Method(_) => reasons::CORS_METHOD_DENIED,
+            Self::OtherRoute | Self::Method(_) => reasons::CORS_METHOD_DENIED,
             Self::Header(_) => reasons::CORS_HEADER_DENIED,
         }
     }
@@ -90,6 +133,7 @@ impl Objection {
     pub(super) fn describe(&self) -> String {
         let cause = match self {
             Self::Origin => "its origin is not in `origins`".to_owned(),
+            Self::OtherRoute => "its route has no `cors` policy".to_owned(),
             Self::Method(method) => format!("{method} is not in `methods`"),
             Self::Header(name) => format!("{name} is not in `headers`"),
         };
