@@ -187,7 +187,7 @@ impl CompiledUpstream {
             has_pending_source,
             targets_changed_at,
             endpoints,
-            fingerprints: Fingerprinter::new(name, spec).weighted(&spec.targets),
+            fingerprints: Fingerprinter::new(name, spec, &context.secrets).weighted(&spec.targets),
             drained,
             hold,
             affinity,

@@ -22,6 +22,17 @@ use crate::{
 /// The secrets of a config.
 pub type Secrets = Objects<NamedSecret>;
 
+/// Returns the revisions that have last changed these secrets. They stand for the values in a
+/// version of the config, so that a cache drops the responses that an old value has fetched.
+pub fn revisions<'n>(
+    names: impl Iterator<Item = &'n model::Name>,
+    stored: &Secrets,
+) -> Vec<model::Revision> {
+    names
+        .filter_map(|name| Some(stored.get(name)?.changed))
+        .collect()
+}
+
 /// The maximum size of a secret in a request, with its prefix.
 const BYTES_MAX: usize = 16 * 1024;
 

@@ -18,7 +18,7 @@ use gateway_core::{
         header_map,
         matcher::CompiledMatch,
         redirect::CompiledRedirect,
-        secrets::AddedSecrets,
+        secrets::{self, AddedSecrets, Secrets},
     },
     observe::access::{Condition, LogRule},
     support::violations::Violations,
@@ -177,7 +177,8 @@ impl CompiledRoute {
         // `rare` is allocated only if the route needs one of its fields.
         let policy_types = || policies.iter().filter_map(|name| kinds.get(name));
         if policy_types().any(|kind| kind.stage == Stage::Cache) {
-            rare.get_or_insert_default().version = hash_response_config(spec, &route_policies);
+            rare.get_or_insert_default().version =
+                hash_response_config(spec, &route_policies, secrets);
         }
         if policy_types().any(|kind| kind.reads_received_request) {
             rare.get_or_insert_default().keeps_received_request = true;
@@ -461,7 +462,7 @@ fn compile_matches(
 }
 
 /// Hashes everything in a route that can change its responses.
-fn hash_response_config(spec: &Route, policies: &RoutePolicies<'_>) -> u64 {
+fn hash_response_config(spec: &Route, policies: &RoutePolicies<'_>, stored: &Secrets) -> u64 {
     let required: Vec<_> = policies
         .requirements
         .iter()
@@ -496,7 +497,9 @@ fn hash_response_config(spec: &Route, policies: &RoutePolicies<'_>) -> u64 {
         &spec.respond,
         &spec.compose,
     );
-    let json = serde_json::to_vec(&(&*spec.request, &*spec.response, action, required))
+    let references = spec.secret_references();
+    let revisions = secrets::revisions(references.iter().map(|secret| &secret.name), stored);
+    let json = serde_json::to_vec(&(&*spec.request, &*spec.response, action, required, revisions))
         .unwrap_or_default();
     SipHasher13::new().hash(&json)
 }

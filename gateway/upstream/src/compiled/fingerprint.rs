@@ -6,7 +6,10 @@ use std::{
     hash::{Hash, Hasher},
 };
 
-use gateway_core::message::provenance::TargetFingerprint;
+use gateway_core::message::{
+    provenance::TargetFingerprint,
+    secrets::{self, Secrets},
+};
 use model::{Name, Upstream, upstream::Target};
 use siphasher::sip::SipHasher13;
 
@@ -14,10 +17,11 @@ use siphasher::sip::SipHasher13;
 pub(super) struct Fingerprinter(SipHasher13);
 
 impl Fingerprinter {
-    /// Hashes the settings that can change the responses of all targets. Secrets count by their
-    /// names, so that a rotation keeps the cache.
-    pub(super) fn new(name: &Name, spec: &Upstream) -> Self {
-        let settings = (name, &spec.headers, &spec.token, &spec.tls);
+    /// Hashes the settings and secrets that can change the responses of all targets.
+    pub(super) fn new(name: &Name, spec: &Upstream, stored: &Secrets) -> Self {
+        let references = spec.secret_references();
+        let revisions = secrets::revisions(references.iter().map(|secret| &secret.name), stored);
+        let settings = (name, &spec.headers, &spec.token, &spec.tls, revisions);
         let mut hasher = SipHasher13::new();
         hasher.write(&serde_json::to_vec(&settings).unwrap_or_default());
         Self(hasher)
@@ -52,7 +56,8 @@ mod tests {
     fn fingerprint(name: &str, target: &str, upstream: &str) -> TargetFingerprint {
         let text = format!(r#"{{"targets":[{{{target}}}]{upstream}}}"#);
         let spec: Upstream = serde_json::from_str(&text).unwrap();
-        Fingerprinter::new(&Name::new(name).unwrap(), &spec).fingerprint(&spec.targets[0])
+        Fingerprinter::new(&Name::new(name).unwrap(), &spec, &Secrets::default())
+            .fingerprint(&spec.targets[0])
     }
 
     #[test]

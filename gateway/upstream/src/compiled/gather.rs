@@ -130,7 +130,7 @@ impl<'c> Collector<'c> {
         Self {
             upstream,
             context,
-            fingerprinter: Fingerprinter::new(upstream, spec),
+            fingerprinter: Fingerprinter::new(upstream, spec, &context.secrets),
             previous,
             discovered: HashSet::new(),
             endpoints: Vec::with_capacity(spec.targets.len()),

@@ -174,6 +174,10 @@ impl<'r, 'k> Reader<'r, 'k> {
         Some((name, text))
     }
 
+    pub(super) fn stored_secrets(&self) -> &secrets::Secrets {
+        &self.kinds.config.secrets
+    }
+
     /// Returns the prefix and the value of a secret. `path` is its path in the config.
     pub(super) fn secret(&mut self, path: &str, secret: &SecretText) -> Option<String> {
         secrets::text(secret, &self.kinds.config.secrets, path, self.violations)

@@ -3,7 +3,11 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use expression::{Program, Template, Value};
-use gateway_core::message::{changes::HeaderText, path, secrets::AddedSecrets};
+use gateway_core::message::{
+    changes::HeaderText,
+    path,
+    secrets::{self, AddedSecrets, Secrets},
+};
 use http::{HeaderName, Method, Uri};
 use model::{Name, TextOrSecret, cluster::Secret, compose::Step, template};
 use siphasher::sip::SipHasher13;
@@ -202,17 +206,20 @@ impl PlannedStep {
             writes: !spec.is_safe(),
             policies,
             chosen_headers,
-            version: hash_config(name, spec),
+            version: hash_config(name, spec, reader.stored_secrets()),
         })
     }
 }
 
 /// Computes [`PlannedStep::version`].
-fn hash_config(name: &str, spec: &Step) -> u64 {
+fn hash_config(name: &str, spec: &Step, stored: &Secrets) -> u64 {
     if spec.policies.is_empty() {
         return 0;
     }
-    SipHasher13::new().hash(&serde_json::to_vec(&(name, spec)).unwrap_or_default())
+    let values = spec.headers.values().chain(spec.query.values());
+    let names = values.filter_map(|value| Some(&value.secret()?.secret));
+    let revisions = secrets::revisions(names, stored);
+    SipHasher13::new().hash(&serde_json::to_vec(&(name, spec, revisions)).unwrap_or_default())
 }
 
 fn added_secrets(spec: &Step) -> AddedSecrets {

@@ -77,6 +77,43 @@ async fn a_response_is_used_while_the_config_has_its_target() {
 }
 
 #[tokio::test]
+async fn a_response_is_used_while_its_secrets_keep_their_values() {
+    let origin = cacheable(1).await;
+    let plain = json!({"targets": [target(&origin, 1)]});
+    let headers = json!({"x-key": {"secret": "used"}});
+    let with_secret = json!({"targets": [target(&origin, 1)], "headers": headers});
+    let secret = |name, value: &str| (Kind::Secret, name, json!({"value": value}));
+
+    let mut cases = Vec::new();
+    for mut route in routes() {
+        cases.push((with_secret.clone(), route.clone()));
+        if route.get("compose").is_some() {
+            route["compose"]["steps"]["a"]["headers"]["x-key"] = headers["x-key"].clone();
+        } else {
+            route["request"] = json!({"headers": {"set": headers}});
+        }
+        cases.push((plain.clone(), route));
+    }
+
+    for (upstream, route) in cases {
+        let objects = [
+            secret("used", "first"),
+            (Kind::Upstream, "u", upstream),
+            (Kind::Route, "r", route.clone()),
+        ];
+        let gateway = cached_with(&origin, json!({}), &objects);
+        let mut client = gateway.client().await;
+        assert_eq!(get(&mut client, "/", "").await.status, 200);
+        for (name, is_kept) in [("unused", true), ("used", false)] {
+            let before = origin.count();
+            gateway.put(&[secret(name, "second")]).await;
+            assert_eq!(get(&mut client, "/", "").await.status, 200);
+            assert_eq!(origin.count() == before, is_kept, "{route} {name}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn removing_a_target_keeps_the_responses_of_the_others() {
     let old = cacheable(1).await;
     let new = cacheable(2).await;
