@@ -7,6 +7,7 @@ origins:
   page: {status: 200, headers: {content-type: text/html}, body: <p>ssn</p>}
   events: {status: 200, headers: {content-type: text/event-stream}, body: "data: ssn\n\n"}
   conflict: {status: 409, headers: {content-type: application/json}, body: '{"id":1,"ssn":2}'}
+  message: {status: 404, headers: {content-type: application/json}, body: '{"error":"none"}'}
   error-page: {status: 409, headers: {content-type: text/html}, body: <p>ssn</p>}
   attachment: {headers: {content-type: text/plain, content-disposition: attachment}, body: ssn}
 config:
@@ -19,6 +20,7 @@ config:
     page: {targets: [{address: <origin.page>}]}
     events: {targets: [{address: <origin.events>}]}
     conflict: {targets: [{address: <origin.conflict>}]}
+    message: {targets: [{address: <origin.message>}]}
     error-page: {targets: [{address: <origin.error-page>}]}
     attachment: {targets: [{address: <origin.attachment>}]}
   policies:
@@ -26,6 +28,8 @@ config:
     lax: {type: transform, response: {edit: {remove: [ssn]}, other: pass}}
     mask: {type: transform, response: {edit: {set: {ssn: "'***'", a: "1"}, rename: {id: key}}}}
     omit: {type: transform, response: {body: "body.omit('ssn')"}}
+    pick: {type: transform, response: {body: "body.pick('id')"}}
+    build: {type: transform, response: {body: "{'key': body.id}"}}
     successes: {type: transform, response: {when: "response.status < 300", edit: {remove: [ssn]}}}
     rename: {type: transform, response: {edit: {rename: {id: key}}}}
     missing: {type: transform, response: {status: "404"}}
@@ -45,6 +49,9 @@ config:
     conflict: {match: [{path: {exact: /conflict}}], policies: [hide], upstream: conflict}
     masked-conflict: {match: [{path: {exact: /masked-conflict}}], policies: [mask], upstream: conflict}
     omitted-conflict: {match: [{path: {exact: /omitted-conflict}}], policies: [omit], upstream: conflict}
+    picked-conflict: {match: [{path: {exact: /picked-conflict}}], policies: [pick], upstream: conflict}
+    picked-message: {match: [{path: {exact: /picked-message}}], policies: [pick], upstream: message}
+    built-message: {match: [{path: {exact: /built-message}}], policies: [build], upstream: message}
     error-page: {match: [{path: {exact: /error-page}}], policies: [hide], upstream: error-page}
     lax-error-page: {match: [{path: {exact: /lax-error-page}}], policies: [lax], upstream: error-page}
     successes: {match: [{path: {exact: /successes}}], policies: [successes], upstream: conflict}
@@ -88,6 +95,12 @@ steps:
     expect: {status: 409, body: '{"id":1}'}
   - send: GET /omitted-conflict
     expect: {status: 409, body: '{"id":1}'}
+  - send: GET /picked-conflict
+    expect: {status: 409, body: '{"id":1}'}
+  - send: GET /picked-message
+    expect: {status: 404, body: '{"error":"none"}'}
+  - send: GET /built-message
+    expect: {status: 404, body: '{"error":"none"}'}
   - send: GET /error-page
     expect: {status: 409, body: ""}
   - send: GET /lax-error-page

@@ -461,10 +461,21 @@ impl Mapping {
         facts: &MessageFacts<'_>,
         cost_max: u64,
     ) -> Result<Changes, MappingError> {
-        let json = match (&self.body, &self.hiding, original) {
-            (BodyChange::Replace(program), _, Some(_)) => program.run_json(facts, cost_max)?,
-            (_, Some(edit), Some(original)) => edit.apply(&original.value, facts, cost_max)?,
-            _ => return Ok(Changes::default()),
+        let Some((edit, parsed)) = self.hiding.as_ref().zip(original) else {
+            return Ok(Changes::default());
+        };
+        // An error without the members that `body` selects is another object, with a message.
+        let selected = match &self.body {
+            BodyChange::Replace(program) => match program.run_json(facts, cost_max) {
+                Ok(json) => Some(json).filter(|json| json != b"{}"),
+                Err(failure) if failure.is_cost() => return Err(MappingError::TooMuchWork),
+                Err(_) => None,
+            },
+            _ => None,
+        };
+        let json = match selected {
+            Some(json) => json,
+            None => edit.apply(&parsed.value, facts, cost_max)?,
         };
         let body =
             self.formats

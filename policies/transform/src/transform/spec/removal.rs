@@ -37,8 +37,8 @@ impl<'s> Removals<'s> {
             .all(Removal::is_empty)
     }
 
-    /// Returns an edit that removes the members which `edit` of responses removes or masks, or
-    /// `None` if responses keep all members.
+    /// Returns an edit that removes the members which responses remove, omit or mask, or `None` if
+    /// responses keep all members.
     pub(crate) fn response_edit(&self) -> Option<Edit> {
         let removal = self
             .response
@@ -52,6 +52,12 @@ impl<'s> Removals<'s> {
                     // The policy is refused anyway if a path is invalid.
                     edit.remove(member).ok()?;
                 }
+            }
+        }
+        if let Some(body) = &removal.body {
+            for names in body.omitted_members("body") {
+                // A name that no path can express is still left out by `body` itself.
+                let _ = edit.remove(&names.join("."));
             }
         }
         Some(edit)
