@@ -24,7 +24,7 @@ REQUESTS = 3
 SERVED = """
 version: 1
 policies:
-  keys: {type: api-key}
+  keys: {type: api-key, allow: all}
   staff: {type: basic, users: {secret: users}}
   monthly: {type: quota, by: consumer, limit: {requests: 1000, per: month}}
 consumers:
@@ -124,7 +124,7 @@ def fill(proxy):
 
 def back_up(_proxy):
     """Writes the backup, and returns the feature level of the build."""
-    gwctl("cluster backup backup")
+    gwctl("cluster backup backup --no-encryption")
     return gwctl_json("cluster status")["members"][0]["feature_level"]
 
 

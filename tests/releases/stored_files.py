@@ -36,7 +36,7 @@ sinks:
   logs: {type: otlp, upstream: logs, logs: {when: "path == '/logged'"}, spool: 1MiB}
   chat: {type: webhook, upstream: chat}
 policies:
-  daily: {type: rate-limit, limit: {requests: 1, per: 1d}}
+  daily: {type: rate-limit, by: all, limit: {requests: 1, per: 1d}}
   tokens: {type: jwt, issuer: "http://$SERVICES", audience: [a1]}
   people: {type: login, issuer: "http://$SERVICES", client: {id: a1, secret: a1}}
 routes:
@@ -107,7 +107,7 @@ def record_past(node: Node) -> None:
         with moving.start(join):
             wait_until("the node knows of its removal", lambda: moving.has("removed-*"))
             moving.wait_until_ready()
-        gwctl("cluster backup first-backup", data=first.data)
+        gwctl("cluster backup first-backup --no-encryption", data=first.data)
 
     node.environment = preload(days_ago=2)
     run("env", *map("=".join, node.environment.items()), "gwnode", "restore", "first-backup", *node.options())
