@@ -14,12 +14,26 @@ config:
     guard: {type: rate-limit, by: all, limit: {requests: 1, per: 1h}}
     priced: {type: quota, by: all, cost: {response_header: {name: x-cost, max: 4}}, limit: {requests: 7, per: month}}
     stored: {type: cache}
+    each: {type: quota, by: route, limit: {requests: 1, per: month}}
+    outage: {type: fault, abort: {status: 503}}
+    teapot: {type: fault, abort: {status: 418}}
   routes:
     dead: {match: [{path: {exact: /dead}}], policies: [once], upstream: dead}
     failing: {match: [{path: {exact: /failing}}], policies: [once], upstream: failing}
     guarded: {match: [{path: {exact: /guarded}}], policies: [guard], upstream: dead}
     priced: {match: [{path: {exact: /priced}}], policies: [priced, stored], upstream: dear}
+    closed: {match: [{path: {exact: /closed}}], policies: [each], respond: {status: 503}}
+    gone: {match: [{path: {exact: /gone}}], policies: [each], respond: {status: 410}}
+    outage: {match: [{path: {exact: /outage}}], policies: [each, outage], upstream: dear}
+    teapot: {match: [{path: {exact: /teapot}}], policies: [each, teapot], upstream: dear}
 steps:
+  # A 5xx that the config produces is free, but a 4xx is not.
+  - {send: GET /closed, times: 3, expect: {status: 503}}
+  - {send: GET /outage, times: 3, expect: {status: 503}}
+  - {send: GET /gone, expect: {status: 410}}
+  - {send: GET /gone, expect: {status: 429}}
+  - {send: GET /teapot, expect: {status: 418}}
+  - {send: GET /teapot, expect: {status: 429}}
   - {send: GET /dead, times: 2, expect: {status: 502}}
   # An error of the target counts.
   - {send: GET /failing, expect: {status: 502, body: failing}}

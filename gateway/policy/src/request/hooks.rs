@@ -130,8 +130,9 @@ pub struct ResponseFacts<'a> {
     /// True if a policy has answered the request, and not the action of the route. This includes
     /// a response with which a hook has replaced another one.
     pub is_from_policy: bool,
-    /// True if the action of the route has failed, and the response is the gateway's own 5xx. False
-    /// if a policy has refused the request or the target's response.
+    /// True if the response is the gateway's own 5xx: the action of the route has failed or is a
+    /// fixed 5xx, or a policy has refused the request with one. False if a policy has refused the
+    /// target's response.
     pub is_failure: bool,
     /// Reads the clock.
     pub now: &'a dyn Fn() -> Timestamp,

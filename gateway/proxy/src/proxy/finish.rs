@@ -59,8 +59,10 @@ impl Flow<'_> {
             self.record_broken_rule(error);
         }
 
-        let mut is_failure = outcome.as_ref().is_err_and(Rejection::is_failure);
-        let is_refused = outcome.is_err() && !is_failure;
+        let mut is_failure = self.is_own_server_error(&outcome);
+        let is_refused = outcome
+            .as_ref()
+            .is_err_and(|rejection| !rejection.is_failure());
         let (mut response, mut reported) = self.outcome_to_response(outcome, form);
         if reported.reason.is_some() {
             self.ending.record.summary.verdict = if is_refused {
@@ -128,6 +130,24 @@ impl Flow<'_> {
         }
         self.ending.reason = reported.reason;
         response
+    }
+
+    /// True if the outcome is a 5xx that no target has sent: a failure of the action, a fixed
+    /// response, or a policy's refusal of the request.
+    fn is_own_server_error(&self, outcome: &Result<Response<ResponseBody>, Rejection>) -> bool {
+        let verdict = self.ending.record.summary.verdict;
+        match outcome {
+            Ok(response) if self.is_from_policy => {
+                self.ending.denial.is_some() && response.status().is_server_error()
+            }
+            // The status of a fixed response is 200 by now if the client uses gRPC.
+            Ok(_) => verdict == Verdict::Failed,
+            Err(Rejection::Refusal(refusal)) if verdict == Verdict::Refused => {
+                let status = refusal.form.as_ref().and_then(|form| form.status);
+                status.map_or(refusal.code.http_status(), |status| status.as_u16()) >= 500
+            }
+            Err(rejection) => rejection.is_failure(),
+        }
     }
 
     /// Records which rule an invalid request breaks. Every other reason stands for a single rule.

@@ -169,6 +169,9 @@ impl<'a> Flow<'a> {
         split: Option<&SplitChanges>,
     ) -> Response<ResponseBody> {
         self.ending.record.summary.is_fixed_response = true;
+        if fixed.status.is_server_error() {
+            self.ending.record.summary.verdict = Verdict::Failed;
+        }
         let mut response = Response::new(ResponseBody::full(fixed.body.clone()));
         if self.hooks.needs_whole_body(None) {
             response.extensions_mut().insert(FixedBody);

@@ -30,7 +30,7 @@ fn only_admitted_requests_are_billed_and_each_failure_has_its_part() {
             "orders": {"match": on("/orders"), "policies": ["keys", "plan"], "upstream": "up"},
             "broken": {"match": on("/broken"), "policies": ["keys"], "upstream": "down"},
             "text": {"match": on("/text"), "policies": ["keys", "json"], "upstream": "up"},
-            "closed": {"match": on("/closed"), "respond": {"status": 503}},
+            "closed": {"match": on("/closed"), "policies": ["keys"], "respond": {"status": 503}},
         },
     });
     cluster.admin(0).must(
@@ -70,7 +70,7 @@ fn only_admitted_requests_are_billed_and_each_failure_has_its_part() {
         "labels": {"customer": "=4711"},
         "admitted": 2,
         "refused": 3,
-        "failed": 2,
+        "failed": 3,
     });
     let idle = json!({"consumer": "idle", "admitted": 0, "refused": 0, "failed": 0});
     assert_eq!(ask("/admitted?since=1h")["items"], json!([acme, idle]));
@@ -104,7 +104,7 @@ fn only_admitted_requests_are_billed_and_each_failure_has_its_part() {
     }
 
     for (filter, requests) in [
-        ("consumer=acme", 7),
+        ("consumer=acme", 8),
         ("upstream=up", 3),
         ("consumer=acme&route=broken", 1),
     ] {
