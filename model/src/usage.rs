@@ -62,9 +62,14 @@ pub fn period_key(counter: u64, period: u32) -> u64 {
     counter ^ u64::from(period).wrapping_mul(GOLDEN_RATIO)
 }
 
-/// Returns the consumer in the description of a key, such as `consumer acme, route orders`. Quoted
-/// values come from clients, and are skipped.
+/// Returns the consumer in the description of a key, such as `consumer acme, route orders`.
 pub fn consumer_in(by: &str) -> Option<&str> {
+    property_in(by, "consumer")
+}
+
+/// Returns the value of a property, such as `route`, in the description of a key. Quoted values
+/// come from clients, and are skipped.
+pub fn property_in<'b>(by: &'b str, property: &str) -> Option<&'b str> {
     let mut is_quoted = false;
     let mut is_escaped = false;
     let is_separator = |character: char| {
@@ -73,7 +78,7 @@ pub fn consumer_in(by: &str) -> Option<&str> {
         character == ',' && !is_quoted
     };
     by.split(is_separator)
-        .find_map(|part| part.trim_start().strip_prefix("consumer "))
+        .find_map(|part| part.trim_start().strip_prefix(property)?.strip_prefix(' '))
 }
 
 /// The usage of one key in one period. For a rate limit that was reset, it has only the name and

@@ -1,5 +1,7 @@
 //! Reports the usage of quotas.
 
+mod present_limits;
+
 use std::{
     cmp::Ordering,
     collections::{BTreeMap, HashMap},
@@ -14,6 +16,7 @@ use model::{
     usage::{QuotaUsage, period_key},
 };
 
+use self::present_limits::PresentLimits;
 use super::{content, limits};
 use crate::{
     admin::server::{Answer, Call, reply},
@@ -55,12 +58,19 @@ async fn report(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
         )),
     );
 
+    let present = PresentLimits::new(&config);
     let mut items = Vec::new();
     let mut begins_s = None;
     for period in latest_periods(&known.usage, &call.caller.visibility, &selection, now_s) {
         let period_begins_s = period.usage.begins_at().as_secs();
         begins_s = Some(period_begins_s.min(begins_s.unwrap_or(u64::MAX)));
-        items.push(to_quota_item(&period, &known, now_s, &config));
+        let mut item = to_quota_item(&period, &known, now_s, &config);
+        if !item.over
+            && let Some(requests) = present.find(period.usage)
+        {
+            item.requests = requests;
+        }
+        items.push(item);
     }
     items.sort_by(most_used_first);
 

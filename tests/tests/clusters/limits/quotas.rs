@@ -160,6 +160,17 @@ fn usage_is_shared_and_survives_a_restart_of_all_nodes() {
 }
 
 #[test]
+fn the_usage_shows_a_new_limit_before_the_next_request() {
+    let cluster = Cluster::form(1);
+    apply_quota(&cluster, QUOTA);
+    assert_eq!(admits(&cluster, 0, "a", 3), 3);
+
+    apply_quota(&cluster, 2 * QUOTA);
+    let shown = usage(&cluster, 0, "a").expect("the tenant has a usage");
+    assert_eq!(shown["requests"], 2 * QUOTA, "{shown}");
+}
+
+#[test]
 fn the_others_report_the_usage_of_a_dead_node() {
     let mut cluster = Cluster::form(3);
     apply_quota(&cluster, QUOTA);
