@@ -272,7 +272,7 @@ impl Runner {
         admin::api::add_responders(responders, node);
         traffic::add_responders(responders, &node.traffic, &node.cluster);
         clocks::add_responders(responders);
-        responders.add(&node.cluster, crate::tasks::quotas::respond);
+        crate::tasks::quotas::removal::add_responders(responders, node);
         counters::add_responders(responders, &counters.view());
         acme::add_responders(responders, challenges, node.settings.options.connector());
     }

@@ -8,6 +8,8 @@ use model::Revision;
 use raft::Consensus;
 use tokio::sync::watch;
 
+use super::quotas::removal::LEASE;
+
 /// The time between two confirmations: a fraction of the lowest maximum age that a policy can set.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The backoff after a failed confirmation.
@@ -56,6 +58,7 @@ pub(crate) async fn renew_periodically(
 
 /// Notifies the policies once this node was removed from its cluster. They keep working for
 /// `shutdown_delay` after the last confirmation, so that a load balancer can notice the removal.
+/// Only quotas stop at once, because nobody would get their counts.
 pub(crate) async fn follow_removal(
     consensus: Consensus,
     freshness: Arc<ConfigFreshness>,
@@ -63,6 +66,9 @@ pub(crate) async fn follow_removal(
 ) {
     let mut cluster = consensus.cluster();
     loop {
+        if consensus.was_removed_itself() {
+            freshness.begin_leaving(LEASE);
+        }
         let is_removed = consensus.was_removed_itself() && !freshness.holds_for(shutdown_delay);
         if is_removed && !freshness.is_removed() {
             tracing::warn!(

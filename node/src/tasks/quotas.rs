@@ -6,18 +6,18 @@
 //! the others from gossip and reports them.
 
 mod erasure;
+pub(crate) mod removal;
 pub(crate) mod room;
 
 use std::{sync::Arc, time::Duration};
 
 use base::clock::Timestamp;
 use model::{
-    Config, NodeId, Usage,
+    Config, Usage,
     cluster::ClusterChange,
     usage::{KEYS_MAX, QuotaUsage},
 };
 use raft::Consensus;
-use serde::{Deserialize, Serialize};
 use tokio::{
     sync::watch,
     time::{Instant, MissedTickBehavior, interval_at},
@@ -27,12 +27,7 @@ use self::{
     erasure::Erasure,
     room::{INVENTED_KEYS_MAX, Room},
 };
-use crate::cluster::{
-    clocks::Clocks,
-    counters::View,
-    handle::{ClusterHandle, Membership},
-    queries::{BoxError, PeerQuery},
-};
+use crate::cluster::{clocks::Clocks, counters::View, handle::ClusterHandle, queries::BoxError};
 
 /// The time between two reports. It leaves time to commit a count within 5 s.
 const INTERVAL: Duration = Duration::from_millis(4_900);
@@ -111,33 +106,6 @@ async fn delete(consensus: &Consensus, keys: &[u64], timeout: Duration) -> Resul
             .await?;
     }
     Ok(())
-}
-
-/// Asks a member to hand over its counts, because it is about to be removed.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct HandOverCounts;
-
-impl PeerQuery for HandOverCounts {
-    const NAME: &'static str = "hand_over_counts";
-    type Answer = ();
-}
-
-/// Answers [`HandOverCounts`].
-pub(crate) async fn respond(membership: Membership, _: HandOverCounts) -> Result<(), BoxError> {
-    let cluster = membership.require()?;
-    hand_over(&cluster, &Clocks::default()).await
-}
-
-/// Lets a running member hand over its counts. Returns false if it has not answered.
-pub(crate) async fn hand_over_before_removal(cluster: &ClusterHandle, node: NodeId) -> bool {
-    let cluster_state = cluster.consensus.cluster().borrow().clone();
-    if !cluster_state.nodes.contains_key(&node) || cluster_state.is_stopped(node) {
-        return true;
-    }
-    cluster
-        .ask_one(node, &HandOverCounts, LAST_TIMEOUT)
-        .await
-        .is_ok()
 }
 
 /// Pushes the last counts to the peers, and stores the usage of quotas.

@@ -42,7 +42,7 @@ use crate::{
     partition::{self, Partition, Property},
     reasons,
     refused::CustomRefusal,
-    scope::PartitionRule,
+    scope::{self, PartitionRule},
 };
 
 /// Marks the counter kind of a limit of tokens, so that counting starts again when the unit of a
@@ -249,6 +249,16 @@ impl RateLimit {
             is_per_route: self.by.contains(&Property::Route),
             group: self.group.clone(),
         })
+    }
+
+    /// Refuses a request that this node can't count. The cluster accepts no usage of quotas from a
+    /// former member, so a node admits none once it hands over its counts.
+    fn check_can_count(&self, exchange: &Exchange<'_>) -> Result<(), Refusal> {
+        let is_quota = |limit: &Limit| matches!(limit.timeframe, LimitTimeframe::Calendar(_));
+        if exchange.freshness.is_leaving() && self.limits.iter().any(is_quota) {
+            return Err(scope::unavailable());
+        }
+        self.on_partition.check(exchange)
     }
 
     /// Returns the partition of a request, and the cost to charge now.

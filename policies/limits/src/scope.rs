@@ -83,9 +83,14 @@ impl PartitionRule {
             self.on_partition == OnPartition::Deny && exchange.rates.limiter().is_isolated();
         let is_removed = self.scope == Scope::Cluster && exchange.freshness.is_removed();
         if is_denied || is_removed {
-            let text = "Rate limits can't be checked at the moment. Try again later.";
-            return Err(Refusal::new(Code::Unavailable, reasons::PARTITIONED, text));
+            return Err(unavailable());
         }
         Ok(())
     }
+}
+
+/// Returns the refusal of a node that can't count together with the others.
+pub(super) fn unavailable() -> Refusal {
+    let text = "Rate limits can't be checked at the moment. Try again later.";
+    Refusal::new(Code::Unavailable, reasons::PARTITIONED, text)
 }

@@ -30,6 +30,14 @@ pub const TENANT_QUOTA: &str = "tenant-quota";
 /// A rate limit of 10 per hour for each value of `x-tenant`.
 pub const TENANT_RATE_LIMIT: &str = "tenant-rate";
 
+/// A route with [`CONSUMER_QUOTA`] and a fixed 200.
+const GREETING: &str = "greeting";
+/// A route with [`CONSUMER_QUOTA`] and a fixed 503, whose body is this name.
+const MAINTENANCE: &str = "maintenance";
+
+/// A consumer that sends a request to each node in every second round, and reaches its limit.
+const CAPPED: &str = "capped";
+const CAPPED_LIMIT: u64 = 15;
 /// A consumer that sends a request to each node in each round.
 const STEADY: &str = "steady";
 /// A consumer that sends a few requests, and then pauses for 20 s.
@@ -55,7 +63,7 @@ impl QuotaRoutes {
             admin.must("POST", "/v1/apply?wait=all", &body);
         };
 
-        let mut names = vec![STEADY.to_owned(), PAUSING.to_owned()];
+        let mut names = vec![STEADY.to_owned(), PAUSING.to_owned(), CAPPED.to_owned()];
         names.extend((0..NEWCOMERS).map(newcomer));
         let consumers: Map<String, Value> =
             names.iter().map(|name| (name.clone(), json!({}))).collect();
@@ -74,6 +82,7 @@ impl QuotaRoutes {
         let target = CountingTarget::start(host);
         let monthly = json!({"requests": 1_000_000_000, "per": "month"});
         let hourly = json!({"requests": 10, "per": "1h"});
+        let capped = json!({"limit": {"requests": CAPPED_LIMIT, "per": "month"}});
         let by_tenant = json!({"header": "x-tenant"});
         let path = |policy: &str| json!([{"path": {"exact": format!("/{policy}")}}]);
         apply(json!({
@@ -85,7 +94,19 @@ impl QuotaRoutes {
                 TENANT_QUOTA: {"type": "quota", "by": by_tenant, "limit": monthly},
                 TENANT_RATE_LIMIT: {"type": "rate-limit", "by": by_tenant, "limit": hourly},
             },
+            "groups": {CAPPED: {"policies": {CONSUMER_QUOTA: capped}}},
+            "consumers": {CAPPED: {"groups": [CAPPED]}},
             "routes": {
+                GREETING: {
+                    "match": path(GREETING),
+                    "policies": ["quota-keys", CONSUMER_QUOTA],
+                    "respond": {"status": 200},
+                },
+                MAINTENANCE: {
+                    "match": path(MAINTENANCE),
+                    "policies": ["quota-keys", CONSUMER_QUOTA],
+                    "respond": {"status": 503, "body": MAINTENANCE},
+                },
                 CONSUMER_QUOTA: {
                     "match": path(CONSUMER_QUOTA),
                     "policies": ["quota-keys", CONSUMER_QUOTA],
@@ -117,6 +138,8 @@ struct Shared {
     next_id: AtomicU64,
     /// The failed requests with their statuses, by id.
     failed: Mutex<BTreeMap<u64, (LimitedRequest, Option<u16>)>>,
+    /// The requests that [`GREETING`] has served, which the target does not see.
+    greeted: Mutex<Vec<LimitedRequest>>,
     stop: AtomicBool,
 }
 
@@ -134,6 +157,7 @@ impl QuotaClients {
             began,
             next_id: AtomicU64::new(0),
             failed: Mutex::default(),
+            greeted: Mutex::default(),
             stop: AtomicBool::new(false),
         };
         Self {
@@ -142,7 +166,7 @@ impl QuotaClients {
         }
     }
 
-    /// Starts a client of this node, which sends about 12 requests per second.
+    /// Starts a client of this node, which sends about 20 requests per second.
     pub fn add(&mut self, member: Member) {
         let shared = self.shared.clone();
         self.threads
@@ -175,8 +199,10 @@ impl QuotaClients {
         let failed = std::mem::take(&mut *lock(&self.shared.failed));
         let mut served = self.shared.routes.target.served(self.shared.began);
         served.retain(|id, _| !failed.contains_key(id));
+        let greeted = std::mem::take(&mut *lock(&self.shared.greeted));
         Usage {
-            served: served.into_values().collect(),
+            served: served.into_values().chain(greeted).collect(),
+            limits: BTreeMap::from([(format!("consumer {CAPPED}"), CAPPED_LIMIT)]),
             failed: failed.into_values().collect(),
             ..Usage::default()
         }
@@ -202,12 +228,17 @@ impl<'a> Client<'a> {
     fn run(mut self) {
         let mut round = 0_usize;
         while !self.shared.stop.load(Ordering::Relaxed) {
-            self.send_as_consumer(STEADY);
+            self.send_as_consumer(STEADY, CONSUMER_QUOTA);
+            if round.is_multiple_of(2) {
+                self.send_as_consumer(CAPPED, CONSUMER_QUOTA);
+            }
             if round % 200 < 3 {
-                self.send_as_consumer(PAUSING);
+                self.send_as_consumer(PAUSING, CONSUMER_QUOTA);
             }
             if round.is_multiple_of(10) {
-                self.send_as_consumer(&newcomer((round / 20) % NEWCOMERS));
+                self.send_as_consumer(&newcomer((round / 20) % NEWCOMERS), CONSUMER_QUOTA);
+                self.send_as_consumer(STEADY, GREETING);
+                self.send_as_consumer(STEADY, MAINTENANCE);
                 self.send_as_new_tenant(TENANT_QUOTA);
             }
             round += 1;
@@ -215,23 +246,30 @@ impl<'a> Client<'a> {
         }
     }
 
-    fn send_as_consumer(&mut self, name: &str) {
+    fn send_as_consumer(&mut self, name: &str, route: &str) {
         let shared = self.shared;
         let header = ("x-api-key", shared.routes.api_keys[name].as_str());
-        self.send(CONSUMER_QUOTA, format!("consumer {name}"), header);
+        self.send(route, CONSUMER_QUOTA, format!("consumer {name}"), header);
     }
 
     fn send_as_new_tenant(&mut self, policy: &'static str) -> Option<u16> {
         let tenant = format!("t{}", self.shared.next_id.fetch_add(1, Ordering::Relaxed));
         self.send(
             policy,
+            policy,
             format!("x-tenant {tenant}"),
             ("x-tenant", tenant.as_str()),
         )
     }
 
-    /// Sends a request, records it if it fails, and returns its status.
-    fn send(&mut self, policy: &'static str, by: String, header: (&str, &str)) -> Option<u16> {
+    /// Sends a request, records it unless the target knows its outcome, and returns its status.
+    fn send(
+        &mut self,
+        route: &str,
+        policy: &'static str,
+        by: String,
+        header: (&str, &str),
+    ) -> Option<u16> {
         // Without a connection, nothing is sent, so nothing may be counted.
         let mut stream = match self.connection.take() {
             Some(stream) => stream,
@@ -245,22 +283,30 @@ impl<'a> Client<'a> {
             ("x-test-id", id_text.as_str()),
             ("x-test-node", self.member.name.as_str()),
         ];
-        let answer = http::exchange(&mut stream, "GET", &format!("/{policy}"), &headers, b"").ok();
+        let request = LimitedRequest {
+            policy,
+            by,
+            node: self.member.name.clone(),
+            at_us: to_us(self.shared.began.elapsed()),
+        };
+        let answer = http::exchange(&mut stream, "GET", &format!("/{route}"), &headers, b"").ok();
         if let Some(answer) = &answer
             && answer.header("connection") != Some("close")
         {
             self.connection = Some(stream);
         }
 
+        let is_maintenance = answer
+            .as_ref()
+            .is_some_and(|answer| answer.body == MAINTENANCE.as_bytes());
         let status = answer.map(|answer| answer.status);
-        if status != Some(200) {
-            let request = LimitedRequest {
-                policy,
-                by,
-                node: self.member.name.clone(),
-                at_us: to_us(self.shared.began.elapsed()),
-            };
-            lock(&self.shared.failed).insert(id, (request, status));
+        match status {
+            Some(200) if route == GREETING => lock(&self.shared.greeted).push(request),
+            Some(200) => {}
+            Some(503) if is_maintenance => {}
+            _ => {
+                lock(&self.shared.failed).insert(id, (request, status));
+            }
         }
         status
     }

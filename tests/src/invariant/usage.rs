@@ -14,7 +14,7 @@ const SAVE_INTERVAL_US: u64 = 5_000_000;
 /// The maximum number of problems that are listed for one report, and of listed refusals.
 const LISTED_MAX: usize = 5;
 
-/// A request to a route with a limit that no client reaches.
+/// A request to a route with a limit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LimitedRequest {
     /// The policy that counts the request.
@@ -23,7 +23,7 @@ pub struct LimitedRequest {
     pub by: String,
     /// The node that the client used.
     pub node: String,
-    /// When the request reached the target or failed, in microseconds since the beginning.
+    /// When the request reached the target, or else was sent, in microseconds since the beginning.
     pub at_us: u64,
 }
 
@@ -33,9 +33,9 @@ pub enum LossReason {
     /// The node was killed, lost power or exited with an error, so it could not save its last
     /// counts. Without a quorum or a working disk, it could not save earlier counts either.
     Killed,
-    /// The node was removed while it ran, or evicted while it was isolated. The cluster accepts no
-    /// counts from a node that is not a member.
-    Removed,
+    /// The node was evicted while it was isolated. The cluster accepts no counts from a node that
+    /// is not a member.
+    Evicted,
     /// The cluster was restored, and has only the counts in the backup.
     Restored,
 }
@@ -80,10 +80,13 @@ pub struct UsageReport {
 /// The requests to routes with limits, and the usage that the nodes report.
 #[derive(Debug, Clone, Default)]
 pub struct Usage {
-    /// Requests that the target served, without the failed ones.
+    /// Requests that the target or a fixed 200 served, without the failed ones.
     pub served: Vec<LimitedRequest>,
-    /// Requests that a client sent without getting a 200, each with its status if it has one.
+    /// Requests that a client sent without getting a 200, each with its status if it has one. Those
+    /// that got a fixed 503 are left out, because they must not count.
     pub failed: Vec<(LimitedRequest, Option<u16>)>,
+    /// The limits that clients reach, by key. No other key reaches its limit.
+    pub limits: BTreeMap<String, u64>,
     /// Events that may lose counts.
     pub losses: Vec<AcceptedLoss>,
     /// A report of each quota from each remaining member.
@@ -100,14 +103,40 @@ struct Bounds {
 /// The bounds of the keys of one policy.
 type BoundsByKey<'a> = BTreeMap<&'a str, Bounds>;
 
-/// Finds refused requests, and counts that differ from the served requests.
+/// Finds wrong refusals, exceeded limits, and counts that differ from the served requests.
 pub(super) fn check(observed: &Observed) -> Vec<String> {
+    let policies = bounds_by_policy(observed);
+    let bounds_of = |by: &str| {
+        let bounds = policies.values().find_map(|keys| keys.get(by));
+        bounds.copied().unwrap_or_default()
+    };
+    let limits = &observed.usage.limits;
+    let has_reached_limit = |by: &str| {
+        limits
+            .get(by)
+            .is_some_and(|limit| bounds_of(by).max >= *limit)
+    };
+
     let failed = observed.usage.failed.iter();
-    let refused = failed.filter(|(_, status)| *status == Some(429));
+    let refused =
+        failed.filter(|(request, status)| *status == Some(429) && !has_reached_limit(&request.by));
     let mut problems: Vec<String> = refused
         .take(LISTED_MAX)
         .map(|(request, _)| format!("a request within its limit got 429: {request:?}"))
         .collect();
+
+    for (by, limit) in limits {
+        // In a partition, each node may admit the rest of the limit.
+        let served = observed.usage.served.iter();
+        let served = served.filter(|request| request.by == *by);
+        let nodes: BTreeSet<&str> = served.map(|request| request.node.as_str()).collect();
+        let counted = bounds_of(by).min;
+        if counted > limit * nodes.len() as u64 {
+            problems.push(format!(
+                "`{by}` got {counted} requests with a limit of {limit}"
+            ));
+        }
+    }
     problems.extend(observed.usage_mismatches());
     problems
 }
@@ -145,7 +174,8 @@ fn bounds_by_policy(observed: &Observed) -> BTreeMap<&str, BoundsByKey<'_>> {
     }
 
     // A client can't know whether a failed request was admitted, or whether it was refunded.
-    for (request, _) in &observed.usage.failed {
+    let failed = observed.usage.failed.iter();
+    for (request, _) in failed.filter(|(_, status)| *status != Some(429)) {
         let keys = policies.entry(request.policy).or_default();
         keys.entry(request.by.as_str()).or_default().max += 1;
     }
@@ -156,7 +186,7 @@ fn bounds_by_policy(observed: &Observed) -> BTreeMap<&str, BoundsByKey<'_>> {
 fn unsaved_period(observed: &Observed, loss: &AcceptedLoss) -> RangeInclusive<u64> {
     let until_us = match loss.reason {
         LossReason::Killed => could_save_until_us(observed, loss),
-        LossReason::Removed => loss.from_us,
+        LossReason::Evicted => loss.from_us,
         // A backup has only committed counts, and the commit of the last round may be missing.
         LossReason::Restored => loss.from_us.saturating_sub(SAVE_INTERVAL_US),
     };
@@ -307,12 +337,26 @@ mod tests {
     }
 
     #[test]
+    fn a_limit_refuses_only_once_it_is_reached_and_a_refusal_never_counts() {
+        let with_limit = |count: u64, limit: u64| {
+            let mut observed = with_rows(&[count]);
+            observed.usage.failed = vec![(request(19), Some(429))];
+            observed.usage.limits = BTreeMap::from([("consumer acme".to_owned(), limit)]);
+            observed
+        };
+        assert!(holds(&with_limit(3, 3)));
+        assert!(!holds(&with_limit(3, 4)), "refused too early");
+        assert!(!holds(&with_limit(3, 2)), "served too many");
+        assert!(!holds(&with_limit(4, 3)), "the refusal has counted");
+    }
+
+    #[test]
     fn a_loss_excuses_only_the_unsaved_requests_of_its_node() {
         assert!(holds(&with_loss(2, "node1", LossReason::Killed)));
         assert!(!holds(&with_loss(1, "node1", LossReason::Killed)));
         assert!(!holds(&with_loss(4, "node1", LossReason::Killed)));
         assert!(!holds(&with_loss(2, "node2", LossReason::Killed)));
-        assert!(!holds(&with_loss(1, "node1", LossReason::Removed)));
+        assert!(!holds(&with_loss(1, "node1", LossReason::Evicted)));
         assert!(holds(&with_loss(1, "node1", LossReason::Restored)));
 
         let mut isolated = with_loss(1, "node1", LossReason::Killed);

@@ -42,6 +42,8 @@ pub struct ConfigFreshness {
     catch_up_end_ms: AtomicU64,
     /// Cancelled by the first confirmation.
     first_confirmation: CancellationToken,
+    /// Until when this node is leaving, in milliseconds on CLOCK_BOOTTIME. 0 if it stays.
+    leaving_until_ms: AtomicU64,
 }
 
 impl ConfigFreshness {
@@ -107,6 +109,24 @@ impl ConfigFreshness {
     /// policies then act as with their strictest `on_partition`.
     pub fn is_removed(&self) -> bool {
         self.is_removed.load(Relaxed)
+    }
+
+    /// Records that this node is leaving its cluster, for the time of `lease`.
+    pub fn begin_leaving(&self, lease: Duration) {
+        let until_ms = Moment::now().0.saturating_add(base::clock::millis(lease));
+        self.leaving_until_ms.store(until_ms, Relaxed);
+    }
+
+    /// Records that this node stays in its cluster.
+    pub fn cancel_leaving(&self) {
+        self.leaving_until_ms.store(0, Relaxed);
+    }
+
+    /// True if this node is about to be removed, or was removed. The cluster may then never get its
+    /// further counts of quotas.
+    pub fn is_leaving(&self) -> bool {
+        let until_ms = self.leaving_until_ms.load(Relaxed);
+        until_ms != 0 && Moment::now().0 < until_ms
     }
 
     /// True if a policy must not rely on the config: this node was removed, or the latest

@@ -21,6 +21,7 @@ use crate::{
     admin::server::{Answer, ApiError, Call, Context, reply},
     cluster::handle::ClusterHandle,
     node::Node,
+    tasks::quotas::removal,
 };
 
 endpoints!(
@@ -127,18 +128,36 @@ async fn remove_member(
     node_id: NodeId,
 ) -> Answer<()> {
     let options = WriteOptions::read(call)?;
-    let (has_counts, ()) = tokio::join!(
-        Box::pin(crate::tasks::quotas::hand_over_before_removal(
-            cluster, node_id
-        )),
-        Box::pin(crate::traffic::hand_over_before_removal(
-            &node.traffic,
-            cluster,
-            node_id
-        )),
-    );
+    let has_counts = Box::pin(removal::collect_counts(cluster, node_id)).await;
+    // This comes second, so that the statistics have all requests that a quota has counted.
+    Box::pin(crate::traffic::hand_over_before_removal(
+        &node.traffic,
+        cluster,
+        node_id,
+    ))
+    .await;
     let silence = cluster.silences()(node_id);
 
+    let committing = commit_removal(cluster, call, &options, node_id);
+    if let Err(error) = Box::pin(committing).await {
+        // After a timeout, the removal may still happen.
+        if !error.is_timeout() || !has_counts {
+            Box::pin(removal::cancel(cluster, node_id)).await;
+        }
+        return Err(error);
+    }
+    if !has_counts {
+        crate::node::crashes::record_lost(node, node_id, silence);
+    }
+    Ok(reply::empty())
+}
+
+async fn commit_removal(
+    cluster: &ClusterHandle,
+    call: &Context,
+    options: &WriteOptions,
+    node_id: NodeId,
+) -> Result<(), ApiError> {
     // A removed node may repeat `leave`, so skip the check that would refuse it.
     let has_already_left =
         node_id == cluster.identity.node_id && cluster.consensus.was_removed_itself();
@@ -161,11 +180,7 @@ async fn remove_member(
         outcome = ?outcome,
         "cluster"
     );
-    outcome_to_result(outcome?)?;
-    if !has_counts {
-        crate::node::crashes::record_lost(node, node_id, silence);
-    }
-    Ok(reply::empty())
+    outcome_to_result(outcome?)
 }
 
 async fn remove(node: Arc<Node>, call: Call<RemoveMember>) -> Answer<()> {

@@ -38,6 +38,11 @@ pub(crate) struct ApiError {
 }
 
 impl ApiError {
+    /// True if the outcome of the request is unknown.
+    pub(crate) fn is_timeout(&self) -> bool {
+        self.status == StatusCode::GATEWAY_TIMEOUT
+    }
+
     pub(crate) fn new(status: StatusCode, code: &str, detail: impl Into<String>) -> Self {
         Self {
             status,

@@ -41,7 +41,7 @@ impl Policy for ChargingLimit {
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let policy = &*self.policy;
-        policy.on_partition.check(exchange)?;
+        policy.check_can_count(exchange)?;
         if let Some(wait) = exchange.load_body(policy.body)? {
             return Ok(wait);
         }

@@ -52,7 +52,7 @@ impl Policy for ReservingLimit {
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let policy = &*self.policy;
-        if let Err(refusal) = policy.on_partition.check(exchange) {
+        if let Err(refusal) = policy.check_can_count(exchange) {
             return self.refuse(exchange, Estimate::default(), refusal);
         }
 

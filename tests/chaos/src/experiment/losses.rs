@@ -51,16 +51,6 @@ impl RecordedNodes {
     /// Accepts that this node loses its counts from `from_us` until now.
     pub fn accept_loss(&mut self, index: usize, reason: LossReason, from_us: u64) {
         let to_us = self.now_us();
-        self.record(index, reason, from_us, to_us);
-    }
-
-    /// Accepts that this node loses all its further counts, because it is about to be removed.
-    pub fn accept_removal(&mut self, index: usize) {
-        let from_us = self.now_us();
-        self.record(index, LossReason::Removed, from_us, u64::MAX);
-    }
-
-    fn record(&mut self, index: usize, reason: LossReason, from_us: u64, to_us: u64) {
         self.losses.push(AcceptedLoss {
             node: self.nodes.member(index).name,
             reason,

@@ -132,7 +132,7 @@ fn evict(experiment: &mut Experiment) {
     wait_for_rejoin(experiment, surplus, surplus_id);
     experiment
         .nodes
-        .accept_loss(surplus, LossReason::Removed, isolated_us);
+        .accept_loss(surplus, LossReason::Evicted, isolated_us);
     experiment.measure(Settled, healed);
     experiment.measure_convergence(healed);
 }

@@ -235,7 +235,6 @@ fn remove(experiment: &mut Experiment, index: usize) {
         .into_iter()
         .find(is_member)
         .expect("another node is in the cluster");
-    experiment.nodes.accept_removal(index);
     request_twice(
         experiment,
         remaining,

@@ -293,7 +293,8 @@ fn a_removed_node_refuses_credentials_and_shared_limits_after_its_shutdown_delay
     }
     until_true("the removed node refuses", || statuses(1) == as_removed);
     assert_eq!(statuses(0), as_member);
-    assert_eq!(statuses(2), as_member, "its load balancer needs an hour");
+    // Its load balancer needs an hour. But nobody would get the counts of its quota.
+    assert_eq!(statuses(2), [200, 401, 403, 405, 200, 503, 200, 200]);
 
     cluster.nodes[2].kill();
     cluster.nodes[2].start();

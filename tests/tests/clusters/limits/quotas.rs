@@ -171,6 +171,52 @@ fn the_usage_shows_a_new_limit_before_the_next_request() {
 }
 
 #[test]
+fn a_quota_counts_all_that_a_node_serves_during_its_removal() {
+    let cluster = Cluster::form(3);
+    apply_quota(&cluster, 1_000_000_000);
+    wait_until_connected(&cluster, 2);
+    let proxy = cluster.nodes[2].proxy;
+    let path = format!("/v1/cluster/members/{}", cluster.admin(2).id());
+    let mut served = admits(&cluster, 2, "a", 5);
+
+    let admin = cluster.admin(0).clone();
+    let removing = std::thread::spawn(move || admin.must("DELETE", &path, &Value::Null));
+    let mut connection = http::connect(proxy).expect("the node listens");
+    while !removing.is_finished() {
+        let answer = http::exchange(&mut connection, "GET", "/", &[("x-tenant", "a")], b"");
+        let answer = answer.expect("the node responds");
+        served += u64::from(answer.status == 200);
+        if answer.header("connection") == Some("close") {
+            break;
+        }
+    }
+    removing.join().expect("the node is removed");
+
+    assert_eq!(admits(&cluster, 2, "a", 5), 0);
+    wait_for_usage(&cluster, 0, "a", served);
+    let report = cluster.admin(0).must("GET", "/v1/usage", &Value::Null);
+    assert!(report["gaps"]["crashes"][0].is_null(), "{report}");
+}
+
+#[test]
+fn a_node_admits_requests_again_after_its_removal_was_refused() {
+    let mut cluster = Cluster::form(3);
+    apply_quota(&cluster, QUOTA);
+    until_true("all nodes vote", || {
+        cluster.admin(0).status()["tolerates"] == 1
+    });
+    let leader = cluster.leader();
+    let followers = cluster.others(leader);
+    cluster.nodes[followers[1]].kill();
+
+    let path = format!("/v1/cluster/members/{}", cluster.admin(followers[0]).id());
+    let answer = cluster.admin(leader).ask("DELETE", &path, &Value::Null);
+    let answer = answer.expect("the node responds");
+    assert!(answer.status >= 400, "{answer:?}");
+    assert_eq!(admits(&cluster, followers[0], "a", 1), 1);
+}
+
+#[test]
 fn the_others_report_the_usage_of_a_dead_node() {
     let mut cluster = Cluster::form(3);
     apply_quota(&cluster, QUOTA);

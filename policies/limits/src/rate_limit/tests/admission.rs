@@ -46,6 +46,27 @@ fn only_an_isolated_node_with_deny_refuses_all_requests() {
 }
 
 #[test]
+fn a_leaving_node_refuses_only_quotas_and_only_during_its_lease() {
+    let limit = json!({"requests": 9, "per": "day"});
+    let quota = build(&json!({"type": "quota", "limit": limit}));
+    let rate = build(&json!({"type": "rate-limit", "limit": limit}));
+    let mut node = Node::new();
+
+    node.world
+        .freshness
+        .begin_leaving(std::time::Duration::from_hours(1));
+    assert_eq!(node.send(&quota, "").code(), Some(Code::Unavailable));
+    assert_eq!(node.send(&rate, "").code(), None);
+
+    node.world.freshness.cancel_leaving();
+    assert_eq!(node.send(&quota, "").code(), None);
+    node.world
+        .freshness
+        .begin_leaving(std::time::Duration::ZERO);
+    assert_eq!(node.send(&quota, "").code(), None);
+}
+
+#[test]
 fn a_removed_node_enforces_only_the_limits_of_each_node() {
     let mut node = Node::new();
     node.world.freshness.set_removed(true);
