@@ -11,6 +11,7 @@ pub(crate) mod backup;
 mod copies;
 mod former;
 mod load;
+mod lost;
 mod report;
 mod sharing;
 mod steps;
@@ -43,6 +44,7 @@ use self::{
 use crate::cluster::{clocks::Clocks, handle::Membership, queries::Responders};
 
 pub(crate) use former::copy_own_days;
+pub(crate) use lost::LostMember;
 pub(crate) use report::{
     Received, StepFilter, Steps, SummaryRange, TrafficQuery, add_up, ask, ask_for, installed_at,
     summaries,
@@ -385,6 +387,7 @@ pub(crate) fn add_responders(
     membership: &Membership,
 ) {
     responders.add(traffic, report::respond);
+    responders.add(traffic, lost::respond);
     let handles = (traffic.clone(), membership.clone());
     responders.add(&handles, sharing::list_days);
     responders.add(&handles, sharing::fetch_day);

@@ -73,6 +73,8 @@ pub struct Summary {
     pub node_name: String,
     /// True if the node may have had more requests in this time, whose counts are lost.
     pub has_gap: bool,
+    /// When the gap begins, if that is known. The counts end there, and `to_s` includes the gap.
+    pub gap_from_s: Option<u64>,
     pub(crate) totals: TotalsPart,
     pub(crate) routes: Option<Routes>,
     pub(crate) callers: Option<Callers>,
@@ -118,6 +120,8 @@ struct Envelope {
     node_name: String,
     #[prost(bool, tag = "11")]
     has_gap: bool,
+    #[prost(uint64, optional, tag = "12")]
+    gap_from_s: Option<u64>,
 }
 
 impl Envelope {
@@ -210,6 +214,7 @@ impl Summary {
             node: self.node,
             node_name: self.node_name.clone(),
             has_gap: self.has_gap,
+            gap_from_s: self.gap_from_s,
             totals: Some(pack(&self.totals)),
             routes: self.routes.as_ref().map(pack),
             callers: self.callers.as_ref().map(pack),
@@ -242,6 +247,7 @@ impl Summary {
             node: envelope.node,
             node_name: envelope.node_name,
             has_gap: envelope.has_gap,
+            gap_from_s: envelope.gap_from_s,
             totals: totals.ok_or(InvalidSummary::Damaged("totals"))?,
             routes: unpack(&envelope.routes, parts.routes, "routes", Routes::is_valid)?,
             callers: unpack(

@@ -259,9 +259,21 @@ pub struct AdmittedReport {
     /// The names of the former members in this report.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former: Vec<FormerNode>,
+    /// The nodes in `left` that were lost before their last requests were copied.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost: Vec<LostNode>,
     /// The crashes of members in this period. Each may have lost the requests of one minute.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub crashes: Vec<Crash>,
+}
+
+/// A former member whose last requests no other node has copied.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LostNode {
+    /// The former member.
+    pub node_id: NodeId,
+    /// Its requests from this time on are missing.
+    pub from_s: u64,
 }
 
 /// A node has crashed, was killed or has lost power, at least once between two times.

@@ -22,7 +22,7 @@ use super::Node;
 use crate::{
     cluster::{handle::ClusterHandle, queries::PeerQuery},
     os::{data_dir::SOCKET_FILE, stored_file::StoredFile},
-    traffic::MINUTE_S,
+    traffic::{LostMember, MINUTE_S},
 };
 
 /// The known crashes. The age of the file shows when the node was last running.
@@ -134,8 +134,14 @@ pub(crate) async fn follow_members(node: Arc<Node>, cluster: Arc<ClusterHandle>)
     loop {
         let cluster_state = clusters.borrow_and_update().clone();
         for &id in &cluster_state.evicted {
-            if before.nodes.contains_key(&id) && !before.is_stopped(id) {
+            if let Some(member) = before.nodes.get(&id)
+                && !before.is_stopped(id)
+            {
                 record_lost(&node, id, node.settings.remove_after);
+                // An evicted node still has its own statistics.
+                if id != me {
+                    LostMember::new(id, member).record(&node.traffic).await;
+                }
             }
         }
 

@@ -263,7 +263,7 @@ impl Days {
                 Frame::Day(day, summary) => copies.store(*day, summary)?,
                 Frame::Silent { id, time_s } => {
                     if let Some(node) = members.get(id) {
-                        record_gap(&copies, *id, node, *time_s)?;
+                        record_gap(&copies, *id, node, 0..*time_s)?;
                     }
                 }
             }
@@ -361,7 +361,7 @@ pub(crate) fn restore_from_member(
     let copies = open_copies(data);
     for (id, node) in members {
         if Some(*id) != own_id && node.presence != Presence::Stopped {
-            record_gap(&copies, *id, node, Timestamp::now().as_secs())?;
+            record_gap(&copies, *id, node, 0..Timestamp::now().as_secs())?;
         }
     }
     Ok(())

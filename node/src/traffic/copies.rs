@@ -2,7 +2,7 @@
 //! (docs/design/statistics.md#copies-of-days).
 //!
 //! Followers keep copies too, so that any surviving node has the history of the whole cluster. This
-//! work grows with the cluster, but runs only every hour and after a change of the members.
+//! work grows with the cluster, so a larger cluster does it less often.
 //!
 //! Each file has a checksum. Copies arrive in any order and are replaced, which the append-only
 //! files of a node's own summaries don't allow. They take at most half of `traffic_disk`, for at
@@ -78,6 +78,8 @@ struct Index {
     files: BTreeMap<(u64, NodeId), StoredDay>,
     /// Days before this one are too old, or there was no room for them.
     first_number: u64,
+    /// When this process has last copied all days of each member, in Unix seconds.
+    complete_until_s: BTreeMap<NodeId, u64>,
 }
 
 impl Index {
@@ -126,6 +128,16 @@ impl Copies {
 
     pub(super) fn bytes(&self) -> u64 {
         self.index.lock().bytes()
+    }
+
+    /// Returns the Unix time until which the copies of a member are known to be complete, or 0.
+    pub(super) fn complete_until_s(&self, node: NodeId) -> u64 {
+        let index = self.index.lock();
+        index.complete_until_s.get(&node).copied().unwrap_or(0)
+    }
+
+    pub(super) fn set_complete_until(&self, node: NodeId, time_s: u64) {
+        self.index.lock().complete_until_s.insert(node, time_s);
     }
 
     /// All copies, the oldest first.

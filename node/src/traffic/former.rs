@@ -3,7 +3,7 @@
 //!
 //! A removed node that joins again turns its own days into copies under its old id.
 
-use std::{io, path::Path};
+use std::{io, ops::Range, path::Path};
 
 use base::clock::Timestamp;
 use model::{NodeId, cluster::ClusterMember};
@@ -35,19 +35,20 @@ pub(crate) fn copy_own_days(folder: &Path, id: NodeId, name: &str) -> anyhow::Re
     Ok(())
 }
 
-/// Records that the counts of a member are lost, from its newest copy until the Unix time `end_s`.
-/// Days without a copy get an empty one. The gap is thus replicated and backed up like any day.
+/// Records that the counts of a member are lost after its newest copy, within this range of Unix
+/// seconds. Days without a copy get an empty one. The gap is thus backed up like any day.
 pub(super) fn record_gap(
     copies: &Copies,
     id: NodeId,
     node: &ClusterMember,
-    end_s: u64,
+    times_s: Range<u64>,
 ) -> io::Result<()> {
-    let joined_s = node.joined_at_ms / 1_000;
-    let last_day = end_s / DAY_S;
+    let start_s = times_s.start.max(node.joined_at_ms / 1_000);
+    let last_day = times_s.end / DAY_S;
     let newest = copies.days().into_iter().rfind(|day| day.node == id);
     let first_day = newest
-        .map_or(joined_s / DAY_S, |day| day.number)
+        .map_or(0, |day| day.number)
+        .max(start_s / DAY_S)
         .clamp(last_day.saturating_sub(DAYS_MAX), last_day);
 
     for number in first_day..=last_day {
@@ -55,12 +56,14 @@ pub(super) fn record_gap(
             .filter(|day| day.number == number)
             .and_then(|day| copies.load(day))
             .and_then(|encoded| Summary::decode(&encoded, Parts::ALL).ok());
-        let from_s = number * DAY_S;
+        let from_s = (number * DAY_S).max(start_s.min(times_s.end));
         let mut summary = stored.unwrap_or_else(|| {
             Counts::default().summary(Timestamp::range_from_secs(from_s..from_s), DAY_PARTS)
         });
+        summary.gap_from_s.get_or_insert(summary.to_s);
         // Extend the summary to the end of the day, or on the last day to the end of the gap.
-        summary.to_s = summary.to_s.max((from_s + DAY_S).min(end_s + 1));
+        let end_s = ((number + 1) * DAY_S).min(times_s.end + 1);
+        summary.to_s = summary.to_s.max(end_s);
         summary.node_name.clone_from(&node.name);
         summary.has_gap = true;
 
@@ -106,12 +109,27 @@ mod tests {
                 .unwrap();
         }
 
-        record_gap(&copies, node, &ClusterMember::default(), 12 * DAY_S + 5).unwrap();
+        record_gap(&copies, node, &ClusterMember::default(), 0..12 * DAY_S + 5).unwrap();
         let mut days = Vec::new();
         copies.read(node, &(0..20 * DAY_S), Parts::ALL, &mut |day| {
             days.push((day.requests(), day.has_gap))
         });
         assert_eq!(days, [(1, false), (1, true), (0, true)]);
+    }
+
+    #[test]
+    fn the_gap_of_a_node_without_requests_begins_when_it_was_last_asked() {
+        let folder = tempfile::tempdir().unwrap();
+        let node = NodeId(7);
+        let copies = Copies::open(folder.path().to_owned(), 1 << 20);
+        let times_s = 11 * DAY_S + 30..12 * DAY_S + 5;
+        record_gap(&copies, node, &ClusterMember::default(), times_s).unwrap();
+
+        let mut days = Vec::new();
+        copies.read(node, &(0..20 * DAY_S), Parts::ALL, &mut |day| {
+            days.push(day.gap_from_s);
+        });
+        assert_eq!(days, [Some(11 * DAY_S + 30), Some(12 * DAY_S)]);
     }
 
     #[test]

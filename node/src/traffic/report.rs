@@ -349,6 +349,7 @@ impl Traffic {
                     }
                     // Daily summaries have no samples, so a query for those is always incomplete.
                     is_partial |= !is_counted || range.parts.sampled || day.has_gap;
+                    received.gap_from_s = received.gap_from_s.or(day.gap_from_s);
                     if !day.node_name.is_empty() {
                         received.name.clone_from(&day.node_name);
                     }
@@ -388,6 +389,8 @@ pub(crate) struct Received {
     /// True if the first sum comes from daily copies and is incomplete, for example because a day
     /// has a gap, or only partly overlaps the range.
     pub(crate) is_partial: bool,
+    /// The Unix time from which the node's requests are in no copy, if its days have a gap.
+    pub(crate) gap_from_s: Option<u64>,
     /// The name of the node, if the sums come from daily copies. Otherwise empty.
     pub(crate) name: String,
 }

@@ -1,7 +1,7 @@
 //! Replicates daily summaries to all nodes, so that the statistics outlive the node that counted
 //! them (docs/design/statistics.md#copies-of-days).
 //!
-//! A node fetches the days that it lacks once an hour, and when a member comes or goes. A member
+//! A node fetches the days that it lacks at intervals, and when a member comes or goes. A member
 //! offers its own days, and its copies of former members. A copy with more requests replaces an
 //! older one. Before a node stops or is removed, it waits at most 3 s for the others to copy its
 //! days.
@@ -26,10 +26,12 @@ use crate::cluster::{
     queries::PeerQuery,
 };
 
-/// How often a node fetches missing daily summaries from the others.
-const INTERVAL: Duration = Duration::from_secs(3_600);
-/// The backoff after a member did not answer.
-const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+/// The time between two rounds of copying grows by this much with each other member, so that the
+/// work of a node does not grow with the cluster.
+const INTERVAL_PER_MEMBER: Duration = Duration::from_secs(30);
+/// The shortest time between two rounds, and the backoff after a member did not answer.
+const INTERVAL_MIN: Duration = Duration::from_secs(60);
+const INTERVAL_MAX: Duration = Duration::from_secs(3_600);
 /// The delay after startup or a membership change. Until the others know of the change, they would
 /// reject this node's calls and log them as unauthenticated.
 const SETTLE_DELAY: Duration = Duration::from_secs(5);
@@ -186,6 +188,7 @@ impl<'a> Sharing<'a> {
 
     /// Fetches the days that a member has and this node lacks, the newest first.
     async fn copy_from(&self, id: NodeId) -> anyhow::Result<()> {
+        let asked_s = Timestamp::now().as_secs();
         let mut days = self.ask(id, ListDays).await?;
         // Only accept a member's own summaries and the summaries of former members.
         let third_parties = self.others(id);
@@ -204,6 +207,7 @@ impl<'a> Sharing<'a> {
                     .await??;
             }
         }
+        self.traffic.copies.set_complete_until(id, asked_s);
         Ok(())
     }
 
@@ -240,14 +244,15 @@ impl<'a> Sharing<'a> {
     async fn run_round(&self) {
         let me = self.cluster.identity.node_id;
         let mut cluster_state = self.cluster.consensus.cluster();
-        let mut delay = INTERVAL;
         // Unlike `self.others`, this list is not empty after a removal, so it can be compared
         // below.
         let members = others(&cluster_state.borrow(), me);
+        let count = u32::try_from(members.len()).unwrap_or(u32::MAX);
+        let mut delay = (INTERVAL_PER_MEMBER * count).clamp(INTERVAL_MIN, INTERVAL_MAX);
         for id in self.others(me) {
             if let Err(error) = self.copy_from(id).await {
                 tracing::debug!(node = %id, %error, "can't copy the statistics of earlier traffic");
-                delay = RETRY_INTERVAL;
+                delay = INTERVAL_MIN;
             }
         }
 
@@ -336,7 +341,7 @@ pub(crate) async fn hand_over_before_stop(traffic: &Arc<Traffic>, cluster: &Clus
     }
 }
 
-/// Copies the other members' daily summaries every hour, and after each membership change.
+/// Copies the other members' daily summaries at intervals, and after each membership change.
 pub(crate) async fn keep_copies(traffic: Arc<Traffic>, cluster: Arc<ClusterHandle>) {
     loop {
         tokio::time::sleep(SETTLE_DELAY).await;

@@ -193,16 +193,27 @@ fn describe_gaps(report: &AdmittedReport, names: &NodeNames) -> Vec<String> {
             "node {node} did not respond, so some of its requests may be missing"
         ));
     }
-    for node in report.left.iter().map(|id| names.name(*id)) {
+    let lost_from_s = |id| {
+        let lost = report.lost.iter().find(|lost| lost.node_id == id)?;
+        Some(lost.from_s)
+    };
+    for id in &report.left {
+        let node = names.name(*id);
+        let missing = match lost_from_s(*id) {
+            Some(from_s) => format!("its requests since {}", format_utc(from_s)),
+            None => "some of its requests".to_owned(),
+        };
         gaps.push(format!(
-            "node {node} has left the cluster, and some of its requests may be missing"
+            "node {node} has left the cluster, and {missing} may be missing"
         ));
     }
     for crash in &report.crashes {
+        let missing = match lost_from_s(crash.node_id) {
+            Some(from_s) if from_s <= crash.to_s => "the requests after its last copy",
+            _ => "the requests of its last minute",
+        };
         let crash = describe_crash(crash, names);
-        gaps.push(format!(
-            "{crash}, so the requests of its last minute may be missing"
-        ));
+        gaps.push(format!("{crash}, so {missing} may be missing"));
     }
     if report.unassigned > 0 {
         let requests = count(report.unassigned);
@@ -244,6 +255,26 @@ mod tests {
         let gaps = describe_gaps(&report, &NodeNames::default());
         assert!(gaps[0].starts_with("node 2 crashed or was killed at 1970-01-01 00:01 UTC, so"));
         assert!(gaps[1].contains("between 1970-01-01 00:01 UTC and 1970-01-01 00:10 UTC"));
+    }
+
+    #[test]
+    fn the_gap_of_a_lost_node_begins_with_its_last_copy() {
+        let report: AdmittedReport = serde_json::from_value(json!({
+            "from_s": 1,
+            "to_s": 900,
+            "items": [],
+            "left": [2],
+            "lost": [{"node_id": 2, "from_s": 120}],
+            "crashes": [
+                {"node_id": 2, "from_s": 60, "to_s": 70},
+                {"node_id": 2, "from_s": 600, "to_s": 700},
+            ],
+        }))
+        .unwrap();
+        let gaps = describe_gaps(&report, &NodeNames::default());
+        assert!(gaps[0].contains("its requests since 1970-01-01 00:02 UTC"));
+        assert!(gaps[1].contains("its last minute"));
+        assert!(gaps[2].contains("after its last copy"));
     }
 
     #[test]

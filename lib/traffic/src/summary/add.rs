@@ -65,7 +65,8 @@ impl Counts {
                 .map(|name| is_wanted(name).then(|| self.routes.intern(name)))
                 .collect();
             let consumers = self.consumers.intern_all(callers.consumers.iter());
-            for (route, consumer, caller) in callers.rows(summary.to_s) {
+            let end_s = summary.gap_from_s.unwrap_or(summary.to_s);
+            for (route, consumer, caller) in callers.rows(end_s) {
                 if let Some(Some(route)) = routes.get(route)
                     && let Some(consumer) = consumers.get(consumer)
                 {

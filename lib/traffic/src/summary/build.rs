@@ -151,6 +151,7 @@ impl Counts {
             node: 0,
             node_name: String::new(),
             has_gap: false,
+            gap_from_s: None,
             totals: self.totals_part(),
             routes: parts.routes.then(|| self.routes_part()),
             callers: parts.consumers.then(|| self.callers_part(to_s)),

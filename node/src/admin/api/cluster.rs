@@ -22,6 +22,7 @@ use crate::{
     cluster::handle::ClusterHandle,
     node::Node,
     tasks::quotas::removal,
+    traffic::LostMember,
 };
 
 endpoints!(
@@ -137,6 +138,7 @@ async fn remove_member(
     ))
     .await;
     let silence = cluster.silences()(node_id);
+    let before = cluster.consensus.cluster().borrow().clone();
 
     let committing = commit_removal(cluster, call, &options, node_id);
     if let Err(error) = Box::pin(committing).await {
@@ -148,6 +150,9 @@ async fn remove_member(
     }
     if !has_counts {
         crate::node::crashes::record_lost(node, node_id, silence);
+        if let Some(member) = before.nodes.get(&node_id) {
+            Box::pin(cluster.ask(&LostMember::new(node_id, member))).await;
+        }
     }
     Ok(reply::empty())
 }

@@ -197,4 +197,11 @@ fn a_removed_node_hands_over_its_last_requests_or_leaves_a_warning() {
         crashes.len() == 1 && crashes[0]["node_id"] == ids[1],
         "{usage}"
     );
+
+    // No node has ever copied a request of the killed one.
+    let bill = get(cluster, "/v1/traffic/admitted?since=2d");
+    assert_eq!(bill["left"], json!([ids[1]]), "{bill}");
+    assert_eq!(bill["lost"][0]["node_id"], ids[1], "{bill}");
+    let traffic = get(cluster, "/v1/traffic?since=2d");
+    assert_eq!(traffic["left"], json!([ids[1]]), "{traffic}");
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use base::clock::Timestamp;
 use model::{
     Consumer, Kind,
-    api::{AdmittedReport, ConsumerRequests, GetAdmittedRequests},
+    api::{AdmittedReport, ConsumerRequests, GetAdmittedRequests, LostNode},
 };
 use serde_json::json;
 use traffic::{By, Columns, NONE, OTHERS, Query};
@@ -84,6 +84,13 @@ pub(super) async fn admitted_requests(
     let partial = answers
         .iter()
         .filter(|(id, received)| received.is_partial && !silent.contains(id));
+    let lost = partial.clone().filter_map(|(id, received)| {
+        Some(LostNode {
+            node_id: *id,
+            from_s: received.gap_from_s?,
+        })
+    });
+    let lost = lost.collect();
     let left = partial.map(|(id, _)| *id).collect();
     let report = AdmittedReport {
         from_s: earliest_recorded_s(&answers),
@@ -95,6 +102,7 @@ pub(super) async fn admitted_requests(
         unassigned,
         silent,
         left,
+        lost,
         former: former_nodes(cluster, &answers),
         crashes,
     };
