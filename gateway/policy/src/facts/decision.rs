@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use expression::{COST_ON_WORKER, EvalError, Facts, Name, Program, Value};
+use expression::{COST_ON_WORKER, EvalError, Facts, Name, Program, Template, Value};
 use gateway_core::message::{
     path,
     reading::{Ambiguous, Reading},
@@ -79,7 +79,7 @@ impl<'r> Decision<'r> {
         }
 
         while self.reading.advance()? {
-            let cost_share = cost_max / (self.reading.count() as u64).div_ceil(FULL_COST_READINGS);
+            let cost_share = share_cost(cost_max, &self.reading);
             let result = run(self.program, &self.reading_facts(facts), cost_share);
             reject_ambiguous_body(&result)?;
             // Two failures agree, whatever their reasons.
@@ -110,6 +110,11 @@ impl<'r> Decision<'r> {
             .filter(|text| text.contains('/') || text.starts_with([':', '.']))
             .collect()
     }
+}
+
+/// Returns the cost limit for each reading after the first.
+fn share_cost(cost_max: u64, reading: &Reading) -> u64 {
+    cost_max / (reading.count() as u64).div_ceil(FULL_COST_READINGS)
 }
 
 /// Returns the literal beginning of a regular expression with `^`, and any other text unchanged.
@@ -215,6 +220,36 @@ impl Exchange<'_> {
         outcome?.map_err(|_| Ambiguous::in_body("the body has too many parts to be counted"))
     }
 
+    /// Renders a text by which another service decides about the request. The method and the path
+    /// stay as they are in `request`, because the service is asked about each of their readings.
+    ///
+    /// # Errors
+    /// The text differs between the readings of a parameter, cookie, header or path variable. The
+    /// inner error is a failure of an expression.
+    pub fn render_for_decision(
+        &self,
+        template: &Template,
+        request: RequestView<'_>,
+    ) -> UnambiguousResult<String> {
+        let mut facts = EntryFacts {
+            head: MessageFacts::head(request),
+            reading: Reading::new(self.body.is_some()),
+        };
+        let first = template.render(&facts, COST_ON_WORKER);
+        if has_failed_with(&first, expression::Reason::Cost) {
+            return Ok(first);
+        }
+
+        while facts.reading.advance()? {
+            let text = template.render(&facts, share_cost(COST_ON_WORKER, &facts.reading));
+            if text.as_ref().ok() != first.as_ref().ok() {
+                return Err(facts.reading.ambiguous());
+            }
+        }
+        self.withhold_trailers(&mut facts.reading);
+        Ok(first)
+    }
+
     /// Returns the cost limit, which grows with the body if the expression uses the body.
     fn cost_max(&self, program: &Program) -> u64 {
         let size = self.body.as_ref().map_or(0, |body| body.beginning().len());
@@ -267,6 +302,31 @@ impl Facts for ExchangeFacts<'_, '_> {
 
     fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, EvalError> {
         self.head.entry(name, key)
+    }
+
+    fn search_size(&self, name: &Name) -> usize {
+        self.head.search_size(name)
+    }
+}
+
+/// The head of a request, with one reading of its parameters, cookies, headers and path variables.
+struct EntryFacts<'r> {
+    head: MessageFacts<'r>,
+    reading: Reading,
+}
+
+impl Facts for EntryFacts<'_> {
+    fn value(&self, name: &Name) -> Option<Value> {
+        self.head.value(name)
+    }
+
+    fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, EvalError> {
+        match fact(name) {
+            // A request has only one `Host`, and a reading would strip its port.
+            Some(Fact::Headers) if key.eq_ignore_ascii_case("host") => self.head.entry(name, key),
+            Some(fact) => self.head.request.entry_in(&self.reading, fact, key),
+            None => Ok(None),
+        }
     }
 
     fn search_size(&self, name: &Name) -> usize {

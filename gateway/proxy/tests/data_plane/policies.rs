@@ -8,6 +8,7 @@ mod ext_proc;
 mod formats;
 mod panics;
 mod policy_reviews;
+mod readings;
 mod shadow;
 mod transcode;
 mod transform;

@@ -3,12 +3,11 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use expression::COST_ON_WORKER;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Version, header};
 use model::Code;
 use policy::{
     Exchange, Reason, Refusal,
-    facts::{MessageFacts, RequestView},
+    facts::RequestView,
     message::{
         X_REQUEST_ID,
         forwarded::{self, X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PROTO},
@@ -151,7 +150,8 @@ impl Service {
     /// Returns the values of `service_headers` for a [reading](readings), in their order.
     ///
     /// # Errors
-    /// If an expression fails. Without the header, the service might accept more requests.
+    /// If an expression fails. Without the header, the service might accept more requests. Also if
+    /// a target could read another value than the service gets, as in `?tenant=a&tenant=b`.
     pub(super) fn header_values(
         &self,
         exchange: &Exchange<'_>,
@@ -164,14 +164,17 @@ impl Service {
         }
 
         let query = exchange.query_with_credentials();
-        let facts = MessageFacts::head(RequestView {
+        let request = RequestView {
             method,
             path,
             query: query.as_deref(),
             ..exchange.view()
-        });
+        };
         for (_, template) in &self.headers {
-            let text = template.render(&facts, COST_ON_WORKER).ok();
+            let text = exchange
+                .render_for_decision(template, request)
+                .map_err(|ambiguous| ambiguous.refusal())?
+                .ok();
             let Some(value) = text.and_then(|text| base::header_value::from_text(text).ok()) else {
                 let text = "The request lacks something that the gateway needs to check it.";
                 return Err(Refusal::new(Code::Invalid, Reason::Invalid, text));
