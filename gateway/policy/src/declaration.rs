@@ -72,6 +72,9 @@ pub struct Declaration {
     /// The variables that the policy's expressions read. Members of `caller` count as `needs`. The
     /// request headers among them are not dropped for an underscore in their name.
     pub variables: Vec<expression::Name>,
+    /// True if the policy needs the request headers to judge a stream again. Each of its requests
+    /// then costs a copy of them. If the policy is added, streams without this copy end.
+    pub judges_streams_by_headers: bool,
     /// True if the policy makes requests that need HTTP/2 to the targets of its route or step.
     pub needs_http2: bool,
     /// The upstreams that the policy itself calls with HTTP/2. They must be among its references,

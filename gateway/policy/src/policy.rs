@@ -26,6 +26,16 @@ pub trait Policy: Send + Sync + std::fmt::Debug {
         Declaration::default()
     }
 
+    /// Judges an open stream again, after a change of its route's policies or of its consumer. Only
+    /// called for the stages that [control access](crate::Stage::controls_access). It must count
+    /// nothing, and send no request.
+    ///
+    /// The exchange has the stream's first request with its time, and the caller with its present
+    /// groups. It has no body, and headers only with [`Declaration::judges_streams_by_headers`].
+    fn judge_stream(&self, _exchange: &Exchange<'_>) -> StreamVerdict {
+        StreamVerdict::Unknown
+    }
+
     /// Returns the interface for `any-of` policies, if the policy checks a credential.
     fn authenticator(&self) -> Option<&dyn Authenticator> {
         None
@@ -47,6 +57,30 @@ pub trait Policy: Send + Sync + std::fmt::Debug {
     /// from before the decision. `refused` is the reason for a refusal.
     fn explain(&self, _exchange: &Exchange<'_>, _refused: Option<Reason>) -> Option<String> {
         None
+    }
+}
+
+/// The result of [`Policy::judge_stream`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StreamVerdict {
+    /// The policy accepts the stream.
+    Accepted,
+    /// The stream must end.
+    Refused,
+    /// The policy can't tell. It then accepts a caller that it has identified itself. Any other
+    /// stream ends if the policy is new or changed, and [requires a
+    /// caller](Declaration::requires_caller).
+    Unknown,
+}
+
+impl StreamVerdict {
+    /// Returns the verdict of a policy that can tell.
+    pub fn accepted_if(is_accepted: bool) -> Self {
+        if is_accepted {
+            Self::Accepted
+        } else {
+            Self::Refused
+        }
     }
 }
 

@@ -20,6 +20,7 @@ pub(crate) mod client_body;
 mod compose;
 mod decoded_size;
 mod finish;
+mod first_request;
 mod forward;
 mod outbound;
 mod outer_caches;
@@ -69,6 +70,7 @@ use upstream::compiled::CompiledUpstream;
 
 use self::{
     client_body::{ClientBody, Ending},
+    first_request::RequestHandle,
     owned_streams::CallerId,
     redirect::build_redirect,
     services::{PinnedConfig, Services},
@@ -191,6 +193,8 @@ struct Flow<'a> {
     is_from_policy: bool,
     /// The caller, if a policy has identified one.
     caller: Option<CallerId>,
+    /// The routed request of a client, in case it opens a stream.
+    first_request: Option<RequestHandle<'a>>,
     /// A copy of the request after the policies ran, if the route has expressions.
     request: Option<Box<RequestCopy>>,
     /// Counts the response in the metrics of the route.
@@ -248,6 +252,7 @@ impl<'a> Flow<'a> {
             variant: Variant::None,
             is_from_policy: false,
             caller: None,
+            first_request: None,
             request: None,
             tunnel: None,
         }

@@ -13,7 +13,7 @@ use model::{
 };
 use policy::{
     BuildContext, BuildResult, CompiledPolicy, Declaration, Dependence, Exchange, Policy,
-    PolicyType, Reason, Refusal, Stage, Verdict, Violations,
+    PolicyType, Reason, Refusal, Stage, StreamVerdict, Verdict, Violations,
     authenticator::{Authenticator, Fit},
     credential_source::CredentialSource,
 };
@@ -172,6 +172,9 @@ fn merge_declarations(policies: &[Arc<CompiledPolicy>], otherwise: Otherwise) ->
             .iter()
             .flat_map(|member| member.credentials.clone())
             .collect(),
+        judges_streams_by_headers: members
+            .iter()
+            .any(|member| member.judges_streams_by_headers),
         requires_credential: otherwise == Otherwise::Refuse,
         hides_credential: members.iter().all(|member| member.hides_credential),
         identity_headers: members
@@ -238,6 +241,25 @@ impl Policy for AnyOf {
 
     fn declare(&self) -> Declaration {
         self.declaration.clone()
+    }
+
+    fn judge_stream(&self, exchange: &Exchange<'_>) -> StreamVerdict {
+        let judge = |member: &Member| member.policy.inner().judge_stream(exchange);
+        let owner = self
+            .members
+            .iter()
+            .find(|member| exchange.is_identified_by(member.policy.name()));
+        if let Some(owner) = owner {
+            return StreamVerdict::accepted_if(judge(owner) != StreamVerdict::Refused);
+        }
+
+        // A member also refuses the credentials of the others, so its refusal does not count.
+        let mut verdicts = self.members.iter().map(judge);
+        if verdicts.any(|verdict| verdict == StreamVerdict::Accepted) {
+            StreamVerdict::Accepted
+        } else {
+            StreamVerdict::Unknown
+        }
     }
 
     fn explain(&self, exchange: &Exchange<'_>, refused: Option<Reason>) -> Option<String> {

@@ -15,7 +15,7 @@ use model::{
 };
 use policy::{
     BuildContext, BuildResult, Declaration, Exchange, Isolation, Policy, PolicyType, Reason,
-    Refusal, Review, Stage, Verdict, Violations,
+    Refusal, Review, Stage, StreamVerdict, Verdict, Violations,
     authenticator::{Authenticator, Fit},
     caller::{Caller, CallerFact},
     credential_source::CredentialSource,
@@ -129,6 +129,10 @@ impl Policy for ApiKey {
             gives: Some(FACTS.to_vec()),
             ..self.identity.declare(&self.sources)
         }
+    }
+
+    fn judge_stream(&self, exchange: &Exchange<'_>) -> StreamVerdict {
+        judge_stream(exchange, self.allow.as_ref())
     }
 
     fn authenticator(&self) -> Option<&dyn Authenticator> {
@@ -248,6 +252,18 @@ pub(super) fn check_allowed(caller: &Caller<'_>, allow: Option<&Allow>) -> Resul
         Some(consumer) if allow.contains(consumer, &caller.groups) => Ok(()),
         _ => Err(reasons::CONSUMER_NOT_ALLOWED),
     }
+}
+
+/// Accepts a stream whose caller has an API key of the policy's owner, and is in `allow`.
+pub(super) fn judge_stream(exchange: &Exchange<'_>, allow: Option<&Allow>) -> StreamVerdict {
+    let Some(caller) = &exchange.caller else {
+        return StreamVerdict::Refused;
+    };
+    let has_key = caller
+        .key
+        .as_ref()
+        .is_some_and(|id| exchange.directory.key_named(id).is_some());
+    StreamVerdict::accepted_if(has_key && check_allowed(caller, allow).is_ok())
 }
 
 /// Returns the refusal for a reason. `text` and `challenge` are for a 401.

@@ -16,7 +16,7 @@ use http::{Method, header};
 use model::{Kind, Name, policy::Reference};
 use policy::{
     BodyUse, BuildContext, BuildResult, Declaration, Exchange, FieldNames, Policy, PolicyType,
-    Reason, Refusal, Review, Stage, Verdict, Violations,
+    Reason, Refusal, Review, Stage, StreamVerdict, Verdict, Violations,
     caller::CallerFact,
     facts::body_scope,
     message::reading::{self, Ambiguous},
@@ -32,6 +32,14 @@ use crate::{identity, reasons};
 const ENTRIES_MAX: usize = 1_000;
 /// The maximum number of methods in a request, including method overrides.
 const METHODS_MAX: usize = 4;
+/// The variables whose values come from the headers of a request.
+const HEADER_VARIABLES: [&str; 5] = [
+    "request.headers",
+    "request.cookies",
+    "request.scheme",
+    "request.port",
+    "request.authority",
+];
 
 /// Allows or denies requests, or calls of MCP tools, by rules. They can use the caller and the
 /// request.
@@ -437,6 +445,8 @@ impl Policy for Authorize {
             || self.reads_method
             || reads_variable("request.path");
 
+        let judges_streams_by_headers = HEADER_VARIABLES.into_iter().any(reads_variable);
+
         let needs = rules().flat_map(Rule::needs).collect();
         let denies_by = self.deny.iter().flat_map(Rule::needs).collect();
         Declaration {
@@ -444,12 +454,20 @@ impl Policy for Authorize {
             denies_by,
             selects_callers: self.selects_callers,
             variables,
+            judges_streams_by_headers,
             reads_content,
             reads_path_only_in_expressions: true,
             parses_request_body: rules().any(|rule| rule.body == BodyUse::Json),
             field_names,
             ..Declaration::complete()
         }
+    }
+
+    fn judge_stream(&self, exchange: &Exchange<'_>) -> StreamVerdict {
+        let refused = self.find_for_methods(exchange, |method| {
+            (!self.allows_stream(exchange, method)).then_some(())
+        });
+        StreamVerdict::accepted_if(matches!(refused, Ok(None)))
     }
 
     fn explain(&self, exchange: &Exchange<'_>, _: Option<Reason>) -> Option<String> {

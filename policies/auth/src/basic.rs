@@ -15,7 +15,7 @@ use model::{
 };
 use policy::{
     BuildContext, BuildResult, Declaration, Exchange, Isolation, Policy, PolicyType, Reason,
-    Refusal, Review, Stage, Verdict, Violations,
+    Refusal, Review, Stage, StreamVerdict, Verdict, Violations,
     authenticator::{Authenticator, Fit},
     caller::{Caller, CallerFact},
     credential_source::CredentialSource,
@@ -144,6 +144,15 @@ impl Policy for Basic {
         Declaration {
             gives: Some(gives.to_vec()),
             ..self.identity.declare(&SOURCES)
+        }
+    }
+
+    fn judge_stream(&self, exchange: &Exchange<'_>) -> StreamVerdict {
+        match &self.users {
+            Some(users) => self
+                .identity
+                .judge_token(exchange, |token| users.accepts(token)),
+            None => api_key::judge_stream(exchange, self.allow.as_ref()),
         }
     }
 

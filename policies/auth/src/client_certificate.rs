@@ -7,7 +7,7 @@ use http::HeaderValue;
 use model::{Code, Name};
 use policy::{
     BuildContext, BuildResult, Declaration, Exchange, Explain, Policy, PolicyType, Refusal, Stage,
-    Verdict, Violations,
+    StreamVerdict, Verdict, Violations,
     authenticator::{Authenticator, Fit},
     caller::CallerFact,
     credential_source::CredentialSource,
@@ -282,6 +282,14 @@ impl Policy for ClientCertificatePolicy {
         caller.identify(name, consumer).map_err(refuse)?;
         exchange.set_caller(caller, &self.name);
         Ok(Verdict::Pass)
+    }
+
+    fn judge_stream(&self, exchange: &Exchange<'_>) -> StreamVerdict {
+        let Some(certificate) = exchange.certificate else {
+            return StreamVerdict::Refused;
+        };
+        let allow = self.allow.as_ref();
+        StreamVerdict::accepted_if(allow.is_none_or(|allow| allow.matches(certificate)))
     }
 
     fn authenticator(&self) -> Option<&dyn Authenticator> {

@@ -18,8 +18,8 @@ use expression::{Program, Template};
 use http::{HeaderName, header};
 use model::{Code, Name};
 use policy::{
-    Declaration, Exchange, Reason, Refusal,
-    caller::{Caller, CallerFact},
+    Declaration, Exchange, Reason, Refusal, StreamVerdict,
+    caller::{AccessToken, Caller, CallerFact},
     credential_source::CredentialSource,
 };
 
@@ -131,6 +131,24 @@ impl Identity {
             exchange.headers.insert(name.clone(), value.clone());
         }
         Ok(())
+    }
+
+    /// Judges an open stream by the verified token of its caller.
+    pub(super) fn judge_token(
+        &self,
+        exchange: &Exchange<'_>,
+        is_accepted: impl FnOnce(&AccessToken) -> bool,
+    ) -> StreamVerdict {
+        let caller = exchange.caller.as_ref();
+        let token = caller.and_then(|caller| caller.token.as_deref());
+        if token.is_some_and(is_accepted) {
+            StreamVerdict::Accepted
+        } else if exchange.is_identified_by(&self.name) {
+            StreamVerdict::Refused
+        } else {
+            // A caller keeps only its first token, which may be that of another policy.
+            StreamVerdict::Unknown
+        }
     }
 
     /// Records an already checked caller, and strips forged identity headers from the request.

@@ -24,7 +24,8 @@ use model::{
 };
 use policy::{
     BuildContext, BuildResult, Declaration, Error, Exchange, Isolation, Policy, PolicyRoute,
-    PolicyType, ProviderOutage, Reason, Refusal, Review, Stage, StartContext, Verdict, Violations,
+    PolicyType, ProviderOutage, Reason, Refusal, Review, Stage, StartContext, StreamVerdict,
+    Verdict, Violations,
     authenticator::{Authenticator, Fit},
     caller::CallerFact,
     credential_source::CredentialSource,
@@ -182,6 +183,14 @@ impl Policy for JwtPolicy {
             facts.push(CallerFact::Key);
         }
         declaration
+    }
+
+    fn judge_stream(&self, exchange: &Exchange<'_>) -> StreamVerdict {
+        let Self(jwt) = self;
+        jwt.identity.judge_token(exchange, |token| {
+            let claims = Claims(token.claims.clone());
+            claims.is_from(&jwt.rules.expected) && claims.is_for(&jwt.rules.expected)
+        })
     }
 
     fn provider_outage(&self) -> Option<ProviderOutage> {

@@ -6,7 +6,7 @@ use base::cidr::Cidr;
 use model::Code;
 use policy::{
     BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Review,
-    Stage, Verdict, Violations,
+    Stage, StreamVerdict, Verdict, Violations,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -92,35 +92,48 @@ impl PolicyType for Ip {
     }
 }
 
+impl Ip {
+    /// Returns why the client is refused, if it is.
+    fn refusal(&self, exchange: &Exchange<'_>) -> Option<Reason> {
+        let client = exchange.client;
+        let Some(address) = client.exact() else {
+            return Some(reasons::ADDRESS_UNREADABLE);
+        };
+
+        let is_denied = |address: IpAddr| self.deny.iter().any(|range| range.contains(address));
+        if is_denied(address) || client.reported().is_some_and(is_denied) {
+            return Some(reasons::ADDRESS_DENIED);
+        }
+        if self.allow.is_empty() {
+            return None;
+        }
+        if client.is_hidden() {
+            return Some(Reason::ProxyUnlisted);
+        }
+        let is_allowed = self.allow.iter().any(|range| range.contains(address));
+        (!is_allowed).then_some(reasons::ADDRESS_DENIED)
+    }
+}
+
 impl Policy for Ip {
     fn declare(&self) -> Declaration {
         Declaration::complete()
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let Some(client) = exchange.client.exact() else {
-            let text = "Access denied: the client's address could not be determined.";
-            return Err(Refusal::new(
-                Code::Denied,
-                reasons::ADDRESS_UNREADABLE,
-                text,
-            ));
+        let Some(reason) = self.refusal(exchange) else {
+            return Ok(Verdict::Pass);
         };
-
-        let is_denied = |address: IpAddr| self.deny.iter().any(|range| range.contains(address));
-        let reason = if is_denied(client) || exchange.client.reported().is_some_and(is_denied) {
-            reasons::ADDRESS_DENIED
-        } else if self.allow.is_empty() {
-            return Ok(Verdict::Pass);
-        } else if exchange.client.is_hidden() {
-            Reason::ProxyUnlisted
-        } else if self.allow.iter().any(|range| range.contains(client)) {
-            return Ok(Verdict::Pass);
+        let text = if reason == reasons::ADDRESS_UNREADABLE {
+            "Access denied: the client's address could not be determined."
         } else {
-            reasons::ADDRESS_DENIED
+            "Requests from this address are not allowed."
         };
-        let text = "Requests from this address are not allowed.";
         Err(Refusal::new(Code::Denied, reason, text))
+    }
+
+    fn judge_stream(&self, exchange: &Exchange<'_>) -> StreamVerdict {
+        StreamVerdict::accepted_if(self.refusal(exchange).is_none())
     }
 
     fn explain(&self, exchange: &Exchange<'_>, refused: Option<Reason>) -> Option<String> {

@@ -165,8 +165,8 @@ reasons! {
     /// A token and another credential of the request belong to different consumers.
     /// Next: Send credentials of one consumer.
     ConsumerDiffers "consumer_differs" "denied" Client,
-    /// The key or token of the caller was revoked during a long upload.
-    /// Next: The client must get a new credential. See
+    /// The caller lost its access during a long upload.
+    /// Next: The client must send the request again, with a valid credential. See
     /// docs/recipes/identity.md#revoke-keys-tokens-and-sessions.
     AccessEnded "access_ended" "denied" Client,
     /// An `authorize`, `forward-auth` or `ext-proc` policy does not allow the request, or

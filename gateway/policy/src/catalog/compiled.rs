@@ -24,7 +24,7 @@ use model::{Name, Owner, Visibility, owner::team_prefix};
 
 use crate::{
     BuildContext, CONSUMER_HEADER, Declaration, Dependence, Exchange, Policy, Shadow, Stage,
-    Verdict,
+    StreamVerdict, Verdict,
     caller::Caller,
     catalog::Registration,
     notes::{PersonalChanges, RefusalCause},
@@ -165,6 +165,32 @@ impl CompiledPolicy {
     pub fn delegate(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         exchange.counting = Counting::Delegate(self.name.clone(), self.stats.clone());
         self.inner.request(exchange)
+    }
+
+    /// [Judges an open stream](Policy::judge_stream) again. In shadow mode, the policy ends none.
+    /// `is_changed` is true if the policy has not judged the stream with its present config.
+    pub fn judge_stream(&self, exchange: &mut Exchange<'_>, is_changed: bool) -> StreamVerdict {
+        let hidden_caller = self.enter(exchange);
+        let verdict = self.inner.judge_stream(exchange);
+        if let Some(caller) = hidden_caller {
+            exchange.caller = Some(*caller);
+        }
+
+        match verdict {
+            StreamVerdict::Unknown if exchange.is_identified_by(&self.name) => {
+                StreamVerdict::Accepted
+            }
+            StreamVerdict::Unknown if is_changed && self.declaration.requires_caller() => {
+                StreamVerdict::Refused
+            }
+            StreamVerdict::Refused if self.is_shadow => StreamVerdict::Unknown,
+            verdict => verdict,
+        }
+    }
+
+    /// True if the policy needs the request headers of a stream to let it stay open.
+    pub fn requires_stream_headers(&self) -> bool {
+        self.declaration.judges_streams_by_headers && !self.is_shadow
     }
 
     /// Counts a result of [`Policy::request`], or of a closure that continues it, and applies

@@ -70,6 +70,9 @@ pub struct AccessToken {
     /// The id of the cluster key that protects the token or session. Open streams end when the key
     /// is removed.
     pub rotating_key: Option<CompactString>,
+    /// Identifies the password with which the caller was accepted, within this process. Open
+    /// streams end when the password changes.
+    pub password_version: Option<u64>,
     /// All claims, except [unverified ones](without_unverified).
     pub claims: Value,
 }
@@ -183,6 +186,7 @@ impl AccessToken {
             issued_at,
             groups,
             rotating_key: None,
+            password_version: None,
             claims,
         }
     }

@@ -164,6 +164,13 @@ impl<'a> Exchange<'a> {
         self.caller = Some(caller);
     }
 
+    /// True if this policy is the first that has identified the caller.
+    pub fn is_identified_by(&self, policy: &Name) -> bool {
+        self.caller
+            .as_ref()
+            .is_some_and(|caller| caller.found_by.as_deref() == Some(policy.as_str()))
+    }
+
     /// Removes these headers in every spelling, and trailers with these names. A policy calls this
     /// for each header that it may set, so that the target never gets a client-supplied value.
     /// The gateway then adds no value of its own to these headers.

@@ -124,9 +124,17 @@ impl Flow<'_> {
 
         let policies = policies_to_run(self.compiled, matched, start.after.as_ref(), &exchange);
         let deadlines = &self.services.deadlines;
-        let outcome = run_policies(deadlines, policies, &mut exchange, |policy, decided, _| {
-            record_decision(&mut self.ending, self.compiled, policy.name(), decided);
-        })
+        let outcome = run_policies(
+            deadlines,
+            policies,
+            &mut exchange,
+            |policy, decided, exchange| {
+                record_decision(&mut self.ending, self.compiled, policy.name(), decided);
+                if let Some(request) = &mut self.first_request {
+                    request.note_decision(policy, exchange);
+                }
+            },
+        )
         .await;
 
         self.variant = remaining.variant.get();

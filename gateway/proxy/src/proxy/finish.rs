@@ -184,11 +184,6 @@ impl Flow<'_> {
             self.ending.record.summary.add_id(id);
         }
 
-        // A shared response is watched only after the hooks, so that one caller's loss of access
-        // does not end it for the others.
-        if self.hooks.is_response_shared() {
-            self.watch_access(response.body_mut());
-        }
         if form.is_http2_head && !response.body().is_end_stream() {
             // Clients treat a body in the response to HEAD as a protocol error.
             if let Some(length) = response.body().full_length() {
@@ -197,6 +192,11 @@ impl Flow<'_> {
                     .insert(header::CONTENT_LENGTH, HeaderValue::from(length));
             }
             *response.body_mut() = ResponseBody::empty();
+        }
+        // A shared response is watched only after the hooks, so that one caller's loss of access
+        // does not end it for the others.
+        if self.hooks.is_response_shared() {
+            self.watch_access(response.body_mut());
         }
 
         let Self {

@@ -6,7 +6,7 @@
 //! Start at [`Flow::forward`]. It leaves the choice of the target and all retries to the crate
 //! `upstream`.
 
-use std::{borrow::Cow, net::IpAddr, pin::pin, time::Duration};
+use std::{borrow::Cow, net::IpAddr, pin::pin, rc::Rc, time::Duration};
 
 use base::clock::Timestamp;
 use bytes::Bytes;
@@ -56,7 +56,7 @@ use super::{
     render::NoFacts,
     upgrade,
 };
-use crate::proxy::owned_streams::{OwnedBody, unless_revoked};
+use crate::proxy::owned_streams::{CallerId, OwnedBody, OwnedStream, Owner, unless_revoked};
 
 /// The value in `TE: trailers`.
 const TRAILERS: HeaderValue = HeaderValue::from_static("trailers");
@@ -141,8 +141,7 @@ impl Flow<'_> {
         // A target may answer only at the end of an upload, which can take hours. So a long upload
         // is aborted if its caller loses access.
         let watched_upload = if is_long(&body) {
-            self.services
-                .watch_stream(self.caller.clone(), self.connection)
+            self.watch_stream(self.caller.clone())
         } else {
             None
         };
@@ -518,9 +517,8 @@ impl Flow<'_> {
 
         let accepted = upgrade.filter(|upgrade| upgrade.is_accepted_by(&response));
         let resources = self.hooks.take_resources();
-        let watched_stream = self
-            .services
-            .watch_stream(self.caller.take(), self.connection);
+        let caller = self.caller.take();
+        let watched_stream = self.watch_stream(caller);
         let opened = accepted.and_then(|accepted| {
             upgrade::open(*accepted, response, open_request, resources, watched_stream)
         });
@@ -536,9 +534,24 @@ impl Flow<'_> {
             return;
         }
         let caller = self.caller.take();
-        if let Some(stream) = self.services.watch_stream(caller, self.connection) {
+        if let Some(stream) = self.watch_stream(caller) {
             body.wrap(|body| OwnedBody { body, stream });
         }
+    }
+
+    /// Watches a stream of this request. Returns `None` if no change of the config could end it.
+    fn watch_stream(&self, caller: Option<CallerId>) -> Option<Rc<OwnedStream>> {
+        let handle = self.first_request.as_ref();
+        let owner = Owner {
+            request: handle
+                .and_then(|handle| handle.keep(self.compiled, self.connection, caller.as_ref())),
+            caller,
+            chain: self.connection.chain().cloned(),
+        };
+        if owner.request.is_none() && owner.caller.is_none() && owner.chain.is_none() {
+            return None;
+        }
+        Some(self.services.watch_stream(owner, self.compiled))
     }
 }
 

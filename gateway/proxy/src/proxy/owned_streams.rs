@@ -2,9 +2,11 @@
 //!
 //! A request is only checked when it arrives, but a WebSocket or a stream of events can stay open
 //! for days. So each worker checks the callers of its open streams again after a change of API
-//! keys, consumers, revocations, certificates, or the cluster's keys for tokens and sessions.
+//! keys, consumers, revocations, certificates, or the cluster's keys for tokens and sessions, and
+//! when an API key expires. Policies judge the stream's [`FirstRequest`] again.
 
 use std::{
+    borrow::Cow,
     cell::{Cell, RefCell},
     future::poll_fn,
     pin::Pin,
@@ -22,18 +24,24 @@ use gateway_core::{
 };
 use gateway_routes::CompiledConfig;
 use http_body::{Body, Frame, SizeHint};
-use model::Name;
+use model::{Consumer, Name};
 use policy::{
     caller::{AccessToken, Caller},
     directory::Directory,
 };
 
+use super::first_request::FirstRequest;
+
 /// The credentials with which a caller was accepted, so that an open stream can check them again.
 #[derive(Debug, Clone)]
 pub(super) struct CallerId {
     consumer: Option<Name>,
-    key: Option<CompactString>,
-    token: Option<Arc<AccessToken>>,
+    pub(super) key: Option<CompactString>,
+    pub(super) token: Option<Arc<AccessToken>>,
+    /// See [`Caller::found_by`].
+    pub(super) found_by: Option<CompactString>,
+    /// The groups of the caller. May be empty if it has only those of its consumer.
+    pub(super) groups: Vec<Name>,
 }
 
 impl From<Caller<'_>> for CallerId {
@@ -42,16 +50,29 @@ impl From<Caller<'_>> for CallerId {
             consumer: caller.consumer,
             key: caller.key,
             token: caller.token,
+            found_by: caller.found_by,
+            groups: match caller.groups {
+                Cow::Borrowed(_) => Vec::new(),
+                Cow::Owned(groups) => groups,
+            },
         }
     }
 }
 
 impl CallerId {
+    /// Returns the caller's consumer, which may have been renamed.
+    pub(super) fn consumer<'d>(
+        &self,
+        directory: &'d dyn Directory,
+    ) -> Option<(&'d Name, &'d Consumer)> {
+        let name = self.consumer.as_ref()?.as_str();
+        directory.consumer(directory.config().owner(name), name)
+    }
+
     /// True if the caller would still be accepted with the same credential.
     fn has_access(&self, directory: &dyn Directory, now: Timestamp) -> bool {
-        if let Some(name) = &self.consumer {
-            let owner = directory.config().owner(name.as_str());
-            let consumer = directory.consumer(owner, name.as_str());
+        if self.consumer.is_some() {
+            let consumer = self.consumer(directory);
             if consumer.is_none_or(|(_, consumer)| consumer.disabled) {
                 return false;
             }
@@ -72,9 +93,11 @@ impl CallerId {
     }
 }
 
-/// The credentials on which an open stream depends.
+/// The request and the credentials on which an open stream depends.
 #[derive(Debug)]
 pub(super) struct Owner {
+    /// `None` for a background request, and on a route that the gateway adds itself.
+    pub(super) request: Option<FirstRequest>,
     pub(super) caller: Option<CallerId>,
     /// The client's certificate chain, with mTLS.
     pub(super) chain: Option<Rc<ClientChain>>,
@@ -91,17 +114,25 @@ impl Owner {
             .as_ref()
             .is_none_or(|chain| !compiled.certificates.is_revoked(chain))
     }
+
+    /// Returns when the caller's API key expires.
+    fn expires_at(&self, compiled: &CompiledConfig) -> Option<Timestamp> {
+        let id = self.caller.as_ref()?.key.as_ref()?;
+        compiled.key_named(id)?.expires_at()
+    }
 }
 
-/// The open streams of a worker whose callers are known.
+/// The open streams of a worker.
 #[derive(Default)]
 pub(crate) struct OwnedStreams {
     open: RefCell<Vec<Weak<OwnedStream>>>,
     /// The `CompiledConfig::access_version` at which the streams were last checked.
     checked_version: Cell<u64>,
+    /// When the first API key of these streams expires.
+    next_expiry: Cell<Option<Timestamp>>,
 }
 
-/// An open stream of a known caller.
+/// An open stream that ends if its caller loses access.
 #[derive(Debug)]
 pub(crate) struct OwnedStream {
     owner: Owner,
@@ -111,15 +142,16 @@ pub(crate) struct OwnedStream {
 }
 
 impl OwnedStreams {
-    /// Watches a stream until the returned value is dropped.
+    /// Watches a stream until the returned value is dropped. `is_admitted` asks its policies.
     pub(super) fn open(
         &self,
         owner: Owner,
         compiled: &CompiledConfig,
         now: Timestamp,
+        is_admitted: impl Fn(&Owner) -> bool,
     ) -> Rc<OwnedStream> {
         // The caller may have lost access before the target responded.
-        let is_revoked = Cell::new(!owner.has_access(compiled, now));
+        let is_revoked = Cell::new(!self.check(&owner, compiled, now, is_admitted));
         let stream = Rc::new(OwnedStream {
             owner,
             is_revoked,
@@ -130,28 +162,54 @@ impl OwnedStreams {
         // Removes closed streams before the list grows.
         if open.len() == open.capacity() {
             open.retain(|stream| stream.strong_count() > 0);
+            // A list that stays nearly full would be searched for each new stream.
+            let count = open.len();
+            open.reserve(count);
         }
         open.push(Rc::downgrade(&stream));
         stream
     }
 
-    /// Ends the streams of callers who have lost their access.
-    pub(crate) fn end_revoked(&self, compiled: &CompiledConfig, now: Timestamp) {
-        if self.checked_version.get() == compiled.access_version {
+    /// Ends the streams of callers who have lost their access. `is_admitted` asks their policies.
+    pub(super) fn end_revoked(
+        &self,
+        compiled: &CompiledConfig,
+        now: Timestamp,
+        is_admitted: impl Fn(&Owner) -> bool,
+    ) {
+        let has_expired_key = self.next_expiry.get().is_some_and(|expiry| expiry <= now);
+        if self.checked_version.get() == compiled.access_version && !has_expired_key {
             return;
         }
         self.checked_version.set(compiled.access_version);
+        self.next_expiry.set(None);
 
         self.open.borrow_mut().retain(|stream| {
             let Some(stream) = stream.upgrade() else {
                 return false;
             };
-            let has_access = stream.owner.has_access(compiled, now);
+            let has_access = self.check(&stream.owner, compiled, now, &is_admitted);
             if !has_access {
                 stream.revoke();
             }
             has_access
         });
+    }
+
+    /// True if a stream may stay open. It is then checked again when its API key expires.
+    fn check(
+        &self,
+        owner: &Owner,
+        compiled: &CompiledConfig,
+        now: Timestamp,
+        is_admitted: impl Fn(&Owner) -> bool,
+    ) -> bool {
+        if !owner.has_access(compiled, now) || !is_admitted(owner) {
+            return false;
+        }
+        let expiries = [self.next_expiry.get(), owner.expires_at(compiled)];
+        self.next_expiry.set(expiries.into_iter().flatten().min());
+        true
     }
 }
 
@@ -279,6 +337,7 @@ mod tests {
             ..Caller::default()
         };
         Owner {
+            request: None,
             caller: Some(caller.into()),
             chain: None,
         }
@@ -315,19 +374,39 @@ mod tests {
         ] {
             // Enough streams that their list has to grow.
             let streams = OwnedStreams::default();
-            let mut open: Vec<_> = (0..5).map(|_| streams.open(owner(), &first, NOW)).collect();
-            streams.end_revoked(&first, NOW);
+            let mut open: Vec<_> = (0..5)
+                .map(|_| streams.open(owner(), &first, NOW, |_| true))
+                .collect();
+            streams.end_revoked(&first, NOW, |_| true);
             assert!(open.iter().all(|stream| !stream.is_revoked.get()));
 
             let next = first
                 .install(&config.with_ops(std::slice::from_ref(&op)))
                 .unwrap();
-            streams.end_revoked(&next, NOW);
+            streams.end_revoked(&next, NOW, |_| true);
             // The response to an earlier request can begin after the change.
-            open.push(streams.open(owner(), &next, NOW));
+            open.push(streams.open(owner(), &next, NOW, |_| true));
             for stream in open {
                 assert_eq!(stream.is_revoked.get(), is_revoked, "{op:?}");
             }
+        }
+    }
+
+    #[test]
+    fn a_stream_ends_when_its_key_expires_without_any_change() {
+        let config =
+            Config::default().with_ops(&[put(Kind::Consumer, "acme", &json!({})), put_key(1_002)]);
+        let compiled = CompiledConfig::new(policies_standard::standard())
+            .install(&config)
+            .unwrap();
+        let mut owner = owner();
+        owner.caller.as_mut().unwrap().token = None;
+
+        let streams = OwnedStreams::default();
+        let stream = streams.open(owner, &compiled, NOW, |_| true);
+        for (now_s, is_revoked) in [(1_001, false), (1_002, true)] {
+            streams.end_revoked(&compiled, Timestamp::from_secs(now_s), |_| true);
+            assert_eq!(stream.is_revoked.get(), is_revoked, "{now_s}");
         }
     }
 
@@ -361,7 +440,7 @@ mod tests {
         let compiled = CompiledConfig::new(policies_standard::standard());
         let streams = OwnedStreams::default();
         for _ in 0..100 {
-            streams.open(owner(), &compiled, NOW);
+            streams.open(owner(), &compiled, NOW, |_| true);
         }
         assert!(streams.open.borrow().len() < 10);
     }

@@ -26,7 +26,7 @@ use upstream::compiled::CompiledUpstream;
 
 use super::{
     Flow, Rejection, RequestTarget, Start, UpstreamRef, compose::ComposedRequest,
-    forward::Forwarding, redirect::build_redirect,
+    first_request::RequestHandle, forward::Forwarding, redirect::build_redirect,
 };
 
 impl<'a> Flow<'a> {
@@ -44,6 +44,10 @@ impl<'a> Flow<'a> {
         let hop = start.hop;
         // Read the address before policies can change `X-Forwarded-For`.
         let client = self.record_client(&head.headers);
+        // A background request has no client that could lose access.
+        if start.after.is_none() {
+            self.first_request = Some(RequestHandle::new(&head, matched, target, client));
+        }
 
         let mut query = target.query.map(Cow::Borrowed);
         let mut caller = None;

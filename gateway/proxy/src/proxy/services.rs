@@ -40,7 +40,7 @@ use policy::{ResponseFacts, ResponseHook, host::Environment};
 use upstream::{client::metrics::ClientCounts, compiled::CompiledUpstream};
 
 use super::{
-    owned_streams::{CallerId, OwnedStream, OwnedStreams, Owner},
+    owned_streams::{OwnedStream, OwnedStreams, Owner},
     sinks::SinkBuffers,
 };
 use crate::settings::Settings;
@@ -71,6 +71,8 @@ pub(crate) struct Services {
     /// The counter of [`Self::next_turn`].
     turn: Cell<u64>,
     pub(crate) owned_streams: OwnedStreams,
+    /// The compiled config by which all open streams were last judged.
+    streams_config: Cell<Option<Rc<PinnedConfig>>>,
 }
 
 /// The counts of one worker.
@@ -176,6 +178,7 @@ impl Services {
             compiled: RefCell::new(CurrentConfig::new(compiled)),
             turn: Cell::new(0),
             owned_streams: OwnedStreams::default(),
+            streams_config: Cell::new(None),
             settings,
         })
     }
@@ -190,27 +193,47 @@ impl Services {
         pinned.clone()
     }
 
-    /// Watches a stream, if it has a known caller or a client certificate.
+    /// Watches a stream whose request was admitted by this compiled config.
     pub(super) fn watch_stream(
         &self,
-        caller: Option<CallerId>,
-        connection: &Connection,
-    ) -> Option<Rc<OwnedStream>> {
-        let owner = Owner {
-            caller,
-            chain: connection.chain().cloned(),
-        };
-        if owner.caller.is_none() && owner.chain.is_none() {
-            return None;
-        }
-        let compiled = self.compiled_config();
-        Some(self.owned_streams.open(owner, &compiled, Timestamp::now()))
+        owner: Owner,
+        admitted_by: &CompiledConfig,
+    ) -> Rc<OwnedStream> {
+        // All streams must have been judged by the same config, to which the next is compared.
+        let now = Timestamp::now();
+        let compiled = self.judge_streams(now);
+        self.owned_streams.open(owner, &compiled, now, |owner| {
+            self.still_admits(owner, admitted_by, &compiled)
+        })
     }
 
     /// Ends the streams of callers who have lost their access.
     pub(crate) fn end_revoked_streams(&self) {
-        self.owned_streams
-            .end_revoked(&self.compiled_config(), Timestamp::now());
+        self.judge_streams(Timestamp::now());
+    }
+
+    /// Ends the streams that the current compiled config refuses, and returns that config.
+    fn judge_streams(&self, now: Timestamp) -> Rc<PinnedConfig> {
+        let compiled = self.compiled_config();
+        let before = self.streams_config.replace(Some(compiled.clone()));
+        let before = before.as_ref().unwrap_or(&compiled);
+        self.owned_streams.end_revoked(&compiled, now, |owner| {
+            self.still_admits(owner, before, &compiled)
+        });
+        compiled
+    }
+
+    /// True if the policies of `after` accept a stream that those of `before` have accepted.
+    fn still_admits(&self, owner: &Owner, before: &CompiledConfig, after: &CompiledConfig) -> bool {
+        let Some(request) = &owner.request else {
+            return true;
+        };
+        if before.access_version == after.access_version {
+            return true;
+        }
+        // A panic in a policy ends only this stream.
+        panics::catch(|| request.is_admitted(self, owner.caller.as_ref(), before, after))
+            .unwrap_or(false)
     }
 
     /// Returns the environment in which the policies of this compiled config run.

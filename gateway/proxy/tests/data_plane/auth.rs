@@ -5,6 +5,7 @@ mod introspect;
 pub(crate) mod jwt;
 pub(crate) mod login;
 mod logins;
+mod open_streams;
 mod policy_owners;
 mod protected_headers;
 mod provider_tokens;

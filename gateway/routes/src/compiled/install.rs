@@ -144,7 +144,10 @@ impl CompiledConfig {
         next.install_revocations(config);
 
         // A caller may have lost access.
-        if !has_same_callers(&self.config, config) || !renewed_certificates.is_empty() {
+        if !has_same_callers(&self.config, config)
+            || !has_same_rules(&self.config, config)
+            || !renewed_certificates.is_empty()
+        {
             next.access_version += 1;
         }
 
@@ -457,6 +460,17 @@ fn has_same_callers(old: &Config, new: &Config) -> bool {
         && old.consumers.ptr_eq(&new.consumers)
         && old.revocations.ptr_eq(&new.revocations)
         && old.rotating_keys.ptr_eq(&new.rotating_keys)
+}
+
+/// True if both configs share all objects that decide which policies of access a route has, and
+/// what they allow.
+fn has_same_rules(old: &Config, new: &Config) -> bool {
+    old.routes.ptr_eq(&new.routes)
+        && old.requirements.ptr_eq(&new.requirements)
+        && old.teams.ptr_eq(&new.teams)
+        && old.policies.ptr_eq(&new.policies)
+        && old.groups.ptr_eq(&new.groups)
+        && old.secrets.ptr_eq(&new.secrets)
 }
 
 /// Returns the upstreams whose drains or leases differ.

@@ -30,7 +30,7 @@ use model::{
     objects::Diff,
     requirement::{REQUIREMENTS_MAX, RoutePolicies},
 };
-use policy::Stage;
+use policy::{Stage, host::GroupedPolicy};
 use siphasher::sip::SipHasher13;
 
 use crate::compiled::{CompiledConfig, Matched, paths::Unrouted, route::PolicyKinds};
@@ -300,6 +300,25 @@ impl<'p> Matched<'p> {
 }
 
 impl CompiledConfig {
+    /// Returns the policies of access that a route has for a request, in their order. `path` is the
+    /// path that the target gets. Returns `None` if the config lacks the route.
+    pub fn access_policies(
+        &self,
+        route: &Name,
+        host: &str,
+        path: &str,
+    ) -> Option<Vec<(&Name, &Arc<GroupedPolicy>)>> {
+        // All matches of a route have the same policies.
+        let matched = Matched::new(self.routes.get(route)?, 0);
+        // A request that the requirements refuse is exempt from none.
+        let matched = matched.with_exemptions(host, path).unwrap_or(matched);
+        let policies = matched
+            .policies()
+            .filter_map(|name| Some((name, self.policies.get(name)?)))
+            .filter(|(_, policy)| policy.stage.controls_access());
+        Some(policies.collect())
+    }
+
     /// Returns the first requirement that needs this policy for a request.
     pub fn required_by(
         &self,

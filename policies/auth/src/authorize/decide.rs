@@ -35,11 +35,49 @@ impl Authorize {
     /// Checks the request as if it had this method. The first matching rule decides, so the body is
     /// only needed if the request gets as far as a rule that uses it.
     pub(super) fn check(&self, exchange: &Exchange<'_>, method: &str) -> Result<(), Objection<'_>> {
-        self.check_deny(exchange, method, exchange.client.exact(), |_| true)?;
-        if let Some(reported) = exchange.client.reported() {
-            self.check_deny(exchange, method, Some(reported), Rule::reads_address)?;
-        }
+        self.check_all_deny(exchange, method, |_| true)?;
         self.check_allow(exchange, method)
+    }
+
+    /// Like [`Self::check`], for an open stream. Its body is gone, so a `when` that uses the body
+    /// is no reason to end the stream.
+    pub(super) fn allows_stream(&self, exchange: &Exchange<'_>, method: &str) -> bool {
+        let has_no_body = |rule: &Rule| rule.body == BodyUse::None;
+        if self.check_all_deny(exchange, method, has_no_body).is_err() {
+            return false;
+        }
+
+        let address = exchange.client.allowable();
+        let allows =
+            |rule: &Rule| match rule.mismatch(exchange, method, address, IfUndecidable::Differs) {
+                Some(
+                    Mismatch::Methods
+                    | Mismatch::Groups
+                    | Mismatch::Consumers
+                    | Mismatch::Addresses,
+                ) => false,
+                Some(_) if has_no_body(rule) => false,
+                _ => rule.matches_scopes(exchange),
+            };
+        self.allow
+            .as_ref()
+            .is_none_or(|rules| rules.iter().any(allows))
+    }
+
+    /// Checks the selected rules of `deny`, also with the address that an unlisted proxy reports.
+    fn check_all_deny(
+        &self,
+        exchange: &Exchange<'_>,
+        method: &str,
+        is_selected: impl Fn(&Rule) -> bool,
+    ) -> Result<(), Objection<'_>> {
+        self.check_deny(exchange, method, exchange.client.exact(), &is_selected)?;
+        let Some(reported) = exchange.client.reported() else {
+            return Ok(());
+        };
+        self.check_deny(exchange, method, Some(reported), |rule| {
+            is_selected(rule) && rule.reads_address()
+        })
     }
 
     /// Fails if a selected rule of `deny` matches with this client address, or can't be decided.

@@ -18,7 +18,7 @@ use aws_lc_rs::constant_time;
 use base::{address, budget::ResourceBudget, clock::Timestamp};
 use expression::Value;
 use model::{Config, Name};
-use policy::{Violations, helper};
+use policy::{Violations, caller::AccessToken, helper};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
@@ -47,6 +47,9 @@ static WAITING: LazyLock<Arc<ResourceBudget>> =
     LazyLock::new(|| ResourceBudget::new(WAITING_MAX, WAITING_PER_NETWORK_MAX));
 /// A node computes one hash at a time, so wrong passwords can't occupy all helper threads.
 static HASHING: Semaphore = Semaphore::const_new(1);
+
+/// Derives the versions of passwords. Its key is random, so a version reveals no password.
+static VERSIONS: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 /// After a wrong password, that user's requests from the same network must queue for the hash
 /// check for this long, even with the right password.
@@ -79,6 +82,8 @@ pub(super) struct Users {
 
 struct User {
     caller: ClaimedIdentity,
+    /// See [`AccessToken::password_version`].
+    password_version: u64,
     /// The bcrypt hash, if the secret does not have the password itself.
     hash: Option<Box<str>>,
     /// The SHA-256 digest of the password. With a hash, the first successful check sets it.
@@ -160,8 +165,13 @@ impl Users {
         let issuer = format!("policy:{}", identity.name());
         let claims = Value::from_json(json!({"iss": issuer, "sub": name}).to_string())
             .map_err(|_| "has a user name that can't be used")?;
+        let password_version = VERSIONS.hash_one(password);
         let user = User {
-            caller: identity.read(claims, &issuer),
+            caller: identity.read_token(AccessToken {
+                password_version: Some(password_version),
+                ..AccessToken::new(claims, &issuer)
+            }),
+            password_version,
             hash: is_hash.then(|| password.into()),
             digest: if is_hash {
                 OnceLock::new()
@@ -182,6 +192,15 @@ impl Users {
     /// Returns the caller that a user name stands for.
     pub(super) fn get(&self, name: &str) -> Option<&ClaimedIdentity> {
         self.by_name.get(name).map(|user| &user.caller)
+    }
+
+    /// True if the user of this token exists, and has the same password as when it was accepted.
+    pub(super) fn accepts(&self, token: &AccessToken) -> bool {
+        let Some(subject) = token.claims.member("sub") else {
+            return false;
+        };
+        let user = subject.as_text().and_then(|name| self.by_name.get(&*name));
+        user.is_some_and(|user| token.password_version == Some(user.password_version))
     }
 
     /// Returns whether the password is right, or `None` if that needs

@@ -20,18 +20,18 @@ use crate::support::{
     with, with_any,
 };
 
-const PEPPER: [u8; 32] = [7; 32];
+pub(super) const PEPPER: [u8; 32] = [7; 32];
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// An API key of a consumer.
-fn credential(seed: u8) -> String {
+pub(super) fn credential(seed: u8) -> String {
     model::key::generate(&[seed; 40]).unwrap()
 }
 
-fn key(seed: u8, consumer: &str) -> Value {
+pub(super) fn key(seed: u8, consumer: &str) -> Value {
     let tag = hmac::sign(
         &hmac::Key::new(hmac::HMAC_SHA256, &PEPPER),
         credential(seed).as_bytes(),

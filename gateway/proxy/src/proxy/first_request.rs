@@ -1,0 +1,272 @@
+//! Keeps the request that has opened a stream, so that policies of access can judge it again
+//! (docs/design/authentication.md#open-streams).
+//!
+//! Only the response shows whether a request opens a stream. So each request gets a
+//! [`RequestHandle`], which needs no allocation, and only a stream gets a [`FirstRequest`].
+
+use std::{borrow::Cow, rc::Rc, sync::Arc};
+
+use base::clock::Timestamp;
+use compact_str::CompactString;
+use gateway_core::client::{client_address::ClientAddress, connection::Connection};
+use gateway_routes::{CompiledConfig, CompiledRoute, Matched};
+use http::{HeaderMap, HeaderValue, Method, Uri, request::Parts};
+use model::Name;
+use policy::{
+    CompiledPolicy, Exchange, Stage, StreamVerdict,
+    caller::Caller,
+    host::{GroupedPolicy, HookQueue, RoutedRequest},
+};
+
+use super::{RequestTarget, owned_streams::CallerId, services::Services};
+
+/// A policy of a route, with its name.
+type NamedPolicy<'c> = (&'c Name, &'c Arc<GroupedPolicy>);
+
+/// The parts of a request that are cheap to hold until its response arrives.
+pub(super) struct RequestHandle<'a> {
+    matched: Matched<'a>,
+    method: Method,
+    host: Rc<str>,
+    uri: Uri,
+    /// The normalized path, if it differs from the path of `uri`.
+    normalized_path: Option<CompactString>,
+    client: ClientAddress,
+    /// The time that the policies have seen, if any has run.
+    judged_at: Option<Timestamp>,
+    /// The headers, if a policy judges streams by them.
+    headers: Option<Rc<HeaderMap>>,
+}
+
+impl<'a> RequestHandle<'a> {
+    #[inline]
+    pub(super) fn new(
+        head: &Parts,
+        matched: Matched<'a>,
+        target: &RequestTarget<'_>,
+        client: ClientAddress,
+    ) -> Self {
+        let path: &str = &target.path;
+        Self {
+            matched,
+            method: head.method.clone(),
+            host: target.host.clone(),
+            uri: head.uri.clone(),
+            normalized_path: (path != head.uri.path()).then(|| path.into()),
+            client,
+            judged_at: None,
+            headers: None,
+        }
+    }
+
+    /// Keeps what a policy that has just decided needs to decide again.
+    #[inline]
+    pub(super) fn note_decision(&mut self, policy: &CompiledPolicy, exchange: &Exchange<'_>) {
+        self.judged_at = Some(exchange.now);
+        if policy.declaration().judges_streams_by_headers {
+            self.headers = Some(Rc::new(exchange.headers_with_credentials().into_owned()));
+        }
+    }
+
+    /// Copies the request for a stream. Returns `None` on a route that the gateway adds itself.
+    pub(super) fn keep(
+        &self,
+        compiled: &CompiledConfig,
+        connection: &Rc<Connection>,
+        caller: Option<&CallerId>,
+    ) -> Option<FirstRequest> {
+        let route = self.matched.route;
+        if !Arc::ptr_eq(compiled.routes.get(&route.name)?, route) {
+            return None;
+        }
+
+        let mut token_groups = Vec::new();
+        if let Some(caller) = caller {
+            token_groups.clone_from(&caller.groups);
+            if let Some((_, consumer)) = caller.consumer(compiled) {
+                token_groups.retain(|group| !consumer.groups.contains(group));
+            }
+        }
+
+        // The URI is copied, because it would keep the connection's read buffer alive.
+        let path = self.normalized_path.as_deref().unwrap_or(self.uri.path());
+        Some(FirstRequest {
+            route: route.clone(),
+            index: self.matched.index,
+            is_respelled: self.matched.is_respelled,
+            method: self.method.clone(),
+            host: self.host.clone(),
+            path: path.into(),
+            query: self.uri.query().map(CompactString::from),
+            headers: self.headers.clone(),
+            client: self.client,
+            connection: connection.clone(),
+            judged_at: self.judged_at.unwrap_or_else(Timestamp::now),
+            token_groups,
+        })
+    }
+}
+
+/// The request that has opened a stream.
+pub(super) struct FirstRequest {
+    /// The version of the route that has matched the request.
+    route: Arc<CompiledRoute>,
+    /// See [`Matched::index`].
+    index: usize,
+    /// See [`Matched::is_respelled`].
+    is_respelled: bool,
+    method: Method,
+    host: Rc<str>,
+    path: CompactString,
+    query: Option<CompactString>,
+    /// `None` unless a policy has asked for them.
+    headers: Option<Rc<HeaderMap>>,
+    client: ClientAddress,
+    connection: Rc<Connection>,
+    /// Policies always see this time, so that a rule on an expiry ends no stream.
+    judged_at: Timestamp,
+    /// The groups that the caller has from its credential, and not from its consumer.
+    token_groups: Vec<Name>,
+}
+
+/// Omits the query and the headers, which can have credentials.
+impl std::fmt::Debug for FirstRequest {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("FirstRequest")
+            .field("route", &self.route.name)
+            .finish_non_exhaustive()
+    }
+}
+
+impl FirstRequest {
+    /// True if the policies of `after` accept the request, which those of `before` have accepted.
+    /// They run only if they or the caller differ. The deletion of a route ends no stream.
+    pub(super) fn is_admitted(
+        &self,
+        services: &Services,
+        caller: Option<&CallerId>,
+        before: &CompiledConfig,
+        after: &CompiledConfig,
+    ) -> bool {
+        let Some(policies) = self.policies(after).filter(|policies| !policies.is_empty()) else {
+            return true;
+        };
+        let earlier = self.policies(before).unwrap_or_default();
+        let has_same_policies = policies
+            .iter()
+            .map(|(_, policy)| Arc::as_ptr(*policy))
+            .eq(earlier.iter().map(|(_, policy)| Arc::as_ptr(*policy)));
+        if has_same_policies && caller.is_none_or(|id| self.is_same_caller(id, before, after)) {
+            return true;
+        }
+
+        let matched = Matched {
+            is_respelled: self.is_respelled,
+            ..Matched::new(&self.route, self.index)
+        };
+        let path = matched.path_for_policies(&self.path);
+        let mut headers = self.headers.as_deref().cloned().unwrap_or_default();
+        let mut body = None;
+        let mut hooks = HookQueue::default();
+        let id = HeaderValue::from_static("stream");
+        let request = RoutedRequest {
+            route: &self.route.name,
+            pattern: matched.pattern(),
+            id: &id,
+            method: &self.method,
+            host: &self.host,
+            path: &path,
+            query: self.query.as_deref(),
+            headers: &mut headers,
+            body: &mut body,
+            arrival: self.connection.arrival(),
+            client: self.client,
+            certificate: self
+                .connection
+                .certificate_for(&self.host, &after.certificates),
+        };
+        let mut exchange = Exchange::new(services.environment(after), request, &mut hooks);
+        exchange.now = self.judged_at;
+        exchange.caller = caller.map(|caller| self.present_caller(caller, before, after));
+        self.judge(&policies, &earlier, &mut exchange)
+    }
+
+    fn policies<'c>(&self, compiled: &'c CompiledConfig) -> Option<Vec<NamedPolicy<'c>>> {
+        compiled.access_policies(&self.route.name, &self.host, &self.path)
+    }
+
+    /// True if no policy refuses the stream. The `earlier` policies have accepted it.
+    fn judge(
+        &self,
+        policies: &[NamedPolicy<'_>],
+        earlier: &[NamedPolicy<'_>],
+        exchange: &mut Exchange<'_>,
+    ) -> bool {
+        let mut is_authenticated = false;
+        for (name, grouped) in policies {
+            // No policy of the route would identify the caller of a new request either.
+            if grouped.stage > Stage::Authenticate && !is_authenticated {
+                exchange.caller = None;
+            }
+            let policy = grouped.for_groups(exchange.groups());
+            if policy.requires_stream_headers() && self.headers.is_none() {
+                return false;
+            }
+
+            let is_unchanged = earlier
+                .iter()
+                .any(|(old_name, old)| old_name == name && old.has_same_config(grouped));
+            match policy.judge_stream(exchange, !is_unchanged) {
+                StreamVerdict::Refused => return false,
+                StreamVerdict::Accepted => is_authenticated |= grouped.stage == Stage::Authenticate,
+                StreamVerdict::Unknown => {}
+            }
+        }
+        true
+    }
+
+    /// True if the caller has the same name and groups in both configs.
+    fn is_same_caller(
+        &self,
+        id: &CallerId,
+        before: &CompiledConfig,
+        after: &CompiledConfig,
+    ) -> bool {
+        let [old, new] = [before, after].map(|compiled| {
+            let (name, consumer) = id.consumer(compiled)?;
+            Some((name, &consumer.groups))
+        });
+        let mut token_groups = self.token_groups.iter();
+        old == new && token_groups.all(|group| after.config.groups.contains_key(group))
+    }
+
+    /// Returns the caller with the name and the groups that it has in `after`.
+    fn present_caller<'c>(
+        &self,
+        id: &CallerId,
+        before: &CompiledConfig,
+        after: &'c CompiledConfig,
+    ) -> Caller<'c> {
+        // A policy of another type has not identified the caller, even if it has the same name.
+        let found_by = id.found_by.clone().filter(|name| {
+            let [old, new] = [before, after].map(|compiled| {
+                let entry = compiled.config.policies.get(name.as_str())?;
+                Some(&entry.spec.kind)
+            });
+            old == new
+        });
+        let mut caller = Caller {
+            key: id.key.clone(),
+            token: id.token.clone(),
+            found_by,
+            ..Caller::default()
+        };
+        if let Some((name, consumer)) = id.consumer(after) {
+            caller.consumer = Some(name.clone());
+            caller.groups = Cow::Borrowed(&consumer.groups);
+        }
+        let token_groups = self.token_groups.iter();
+        caller.add_groups(token_groups.filter(|group| after.config.groups.contains_key(*group)));
+        caller
+    }
+}
