@@ -16,7 +16,8 @@ const PUBLIC: &str = "action address addresses[] after after[] aliases[] allow[]
                       resource resource_scopes[] response_body.from response_body.from[] root \
                       scopes[] send[] service sni sticky.path subjects[] tag tags[] take[] target \
                       time_zone ttl.* types[] url zone controller datacenter kubernetes.kind \
-                      listeners[].hostname port registered[] namespaces[] owns[] targets[]";
+                      listeners[].hostname listeners[].namespace port registered[] namespaces[] \
+                      owns[] targets[]";
 
 /// The ends of the paths of fields of which viewers see nothing. All others need an `x-text`.
 const CREDENTIALS: &str = "add.* exact headers.* parameters.* query.* refusal.body regex \
