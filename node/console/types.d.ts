@@ -11,6 +11,7 @@ export type AdmittedReport = {
   from_s?: number;
   items: Array<ConsumerRequests>;
   left?: Array<NodeId>;
+  lost?: Array<LostNode>;
   silent?: Array<NodeId>;
   to_s: number;
   unassigned?: number;
@@ -411,6 +412,11 @@ export type Key = {
   pepper?: number;
 };
 
+export type KeyRotation = {
+  new_expires_at_s?: number;
+  old_expires_at_s: number;
+};
+
 export type Kind = "upstream" | "policy" | "group" | "consumer" | "route" | "key" | "certificate" | "tcp_route" | "secret" | "revocation" | "rotating_key" | "schema" | "rule_set" | "sink" | "requirement" | "floating_ip" | "sso" | "registry" | "team";
 
 export type KubernetesOrigin = {
@@ -462,6 +468,11 @@ export type LoginProviders = {
 export type LossCause = "change" | "overlap" | "bypass";
 
 export type LossKind = "policy" | "refusal" | "members" | "mtls" | "unknown";
+
+export type LostNode = {
+  from_s: number;
+  node_id: NodeId;
+};
 
 export type Match = {
   headers?: Record<string, ValueMatch>;
@@ -533,6 +544,7 @@ export type NewKey = {
   key?: string;
   lagging?: Array<NodeId>;
   revision: Revision;
+  rotation?: KeyRotation;
   warnings?: Array<string>;
 };
 
@@ -626,7 +638,7 @@ export type ProbeResult = {
   status: string;
 };
 
-export type ProblemKind = "NoQuorum" | "NodeDown" | "NodeCrashed" | "DiskFault" | "ConfigStuck" | "FileBroken" | "FloatingIpDown" | "FloatingIpAtRisk" | "NameUnresolved" | "TargetsOut" | "TargetsHeld" | "ProviderDown" | "RegistryDown" | "ErrorsUp" | "LimitRefuses" | "RouteBypassed" | "CanaryFailed" | "CanaryWaits" | "LimitsCutOff" | "LimitKeysFull" | "SinkBehind" | "HandshakesFail" | "CertificateEnds" | "FewVoters" | "BackupFailed" | "DiskFull" | "DiskSlow" | "FewFiles" | "ClockOff" | "SettingsDiffer" | "Other";
+export type ProblemKind = "NoQuorum" | "NodeDown" | "NodeCrashed" | "DiskFault" | "ConfigStuck" | "FileBroken" | "FloatingIpDown" | "FloatingIpAtRisk" | "NameUnresolved" | "TargetsOut" | "TargetsHeld" | "ProviderDown" | "RegistryDown" | "ErrorsUp" | "LimitRefuses" | "UnsafeTraffic" | "RouteBypassed" | "CanaryFailed" | "CanaryWaits" | "LimitsCutOff" | "LimitKeysFull" | "SinkBehind" | "HandshakesFail" | "CertificateEnds" | "FewVoters" | "BackupFailed" | "DiskFull" | "DiskSlow" | "FewFiles" | "ClockOff" | "SettingsDiffer" | "Other";
 
 export type ProblemReport = {
   checks: number;

@@ -50,7 +50,7 @@ fn a_leaving_node_refuses_only_quotas_and_only_during_its_lease() {
     let limit = json!({"requests": 9, "per": "day"});
     let quota = build(&json!({"type": "quota", "limit": limit}));
     let rate = build(&json!({"type": "rate-limit", "limit": limit}));
-    let mut node = Node::new();
+    let node = Node::new();
 
     node.world
         .freshness
