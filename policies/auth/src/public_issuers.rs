@@ -22,15 +22,28 @@ pub(crate) const OWNER_CLAIMS: [&str; 12] = [
 ];
 
 /// The further issuers at which anybody can create an account.
-const ACCOUNT_ISSUERS: [&str; 4] = [
+const ACCOUNT_ISSUERS: [&str; 7] = [
     "https://accounts.google.com",
     "accounts.google.com",
     "https://appleid.apple.com",
+    "https://www.facebook.com",
+    "https://agent.buildkite.com",
+    "https://app.terraform.io",
     // The tenant of all personal Microsoft accounts.
     "https://login.microsoftonline.com/9188040d-6c67-4c5b-b112-36a304b66dad/v2.0",
 ];
 /// The claims that name a person or an organization, and that a stranger can't choose.
-const ACCOUNT_CLAIMS: [&str; 5] = ["email", "hd", "oid", "groups", "groups_direct"];
+const ACCOUNT_CLAIMS: [&str; 9] = [
+    "email",
+    "hd",
+    "oid",
+    "groups",
+    "groups_direct",
+    "organization_id",
+    "organization_slug",
+    "terraform_organization_id",
+    "terraform_organization_name",
+];
 
 /// True if anybody can get a token of this issuer.
 pub(crate) fn is_public(issuer: &str) -> bool {

@@ -213,6 +213,12 @@ mod tests {
             ("allow", json!([{"groups": ["staff"]}]), true),
             ("allow", when("true"), true),
             ("deny", when("caller.claims.hd != 'corp.example'"), true),
+            (
+                "allow",
+                when("caller.claims.email.endsWith('@a.example')"),
+                true,
+            ),
+            ("allow", when("caller.subject.endsWith(':main')"), false),
             ("allow", when(main), false),
             ("allow", when(&format!("{own} || {main}")), false),
             ("allow", when("caller.subject != 'a'"), false),

@@ -404,7 +404,7 @@ fn preferred(candidates: &[Arc<ServerCertificate>]) -> &[Arc<ServerCertificate>]
     }
 }
 
-/// Returns the best candidate whose key fits the client's signature schemes, or else the first.
+/// Returns the best candidate whose key fits the client's signature schemes, or else the best.
 fn choose<'c>(
     candidates: &'c [Arc<ServerCertificate>],
     schemes: &[SignatureScheme],
@@ -416,7 +416,8 @@ fn choose<'c>(
     };
     match candidates {
         [only] => Some(only),
-        several => first_valid(several.iter().filter(fits), now).or(several.first()),
+        several => first_valid(several.iter().filter(fits), now)
+            .or_else(|| first_valid(several.iter(), now)),
     }
 }
 

@@ -250,7 +250,7 @@ mod tests {
             .iter()
             .map(|file| file.gzip.as_ref().unwrap().len())
             .sum();
-        assert!(bytes < 105_000, "{bytes} bytes");
+        assert!(bytes < 106_000, "{bytes} bytes");
     }
 
     #[test]

@@ -22,8 +22,8 @@ fn put(name: &str, policy: Value) -> Op {
 fn violations(ops: Vec<Op>) -> Vec<String> {
     let mut config = Config::default();
     let policies = vec![
-        put("keys", json!({"type": "api-key"})),
-        put("logins", json!({"type": "basic"})),
+        put("keys", json!({"type": "api-key", "allow": "all"})),
+        put("logins", json!({"type": "basic", "allow": "all"})),
         put(
             "may",
             json!({"type": "authorize", "allow": [{"groups": ["ops"]}]}),
@@ -71,7 +71,10 @@ fn only_policies_that_check_credentials_can_be_in_the_list() {
             "policies.x.policies[0]: may has the type authorize, which can't be in this list",
         ),
         (
-            vec![put("keys", json!({"type": "api-key", "shadow": true}))],
+            vec![put(
+                "keys",
+                json!({"type": "api-key", "allow": "all", "shadow": true}),
+            )],
             "policies.callers.policies[0]: keys has `shadow: true`",
         ),
         (

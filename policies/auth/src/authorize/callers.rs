@@ -39,7 +39,10 @@ fn refuses_strangers(rule: &RuleSpec, scope: &Scope) -> bool {
 /// True if a condition only holds together with a test of who the caller is.
 fn requires_identity(condition: &str, scope: &Scope) -> bool {
     let reads_identity = |test: &str| {
-        Program::compile(test, scope).is_ok_and(|test| test.names().iter().any(is_identity))
+        // The owner is at the end of an email address, but at the beginning of a subject.
+        let skips_beginning = test.contains(".endsWith(") || test.contains(".contains(");
+        (!skips_beginning || test.contains("email"))
+            && Program::compile(test, scope).is_ok_and(|test| test.names().iter().any(is_identity))
     };
     condition.contains("caller")
         && ParsedExpression::new(condition).is_some_and(|parsed| parsed.requires(&reads_identity))

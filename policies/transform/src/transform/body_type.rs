@@ -41,7 +41,7 @@ impl BodyType {
             {
                 Self::Media
             }
-            Some(("application", subtype)) if subtype.ends_with("octet-stream") => Self::Download,
+            Some((_, subtype)) if subtype.ends_with("octet-stream") => Self::Download,
             Some(("application", _)) if ends_with(&TEXT_SUFFIXES) => text,
             _ => Self::Data,
         }

@@ -93,7 +93,7 @@ fn a_web_page_may_send_patch_with_authorization() {
     assert_eq!(allowed.status, 204);
     for (name, value) in [
         ("access-control-allow-origin", "https://shop.example"),
-        ("access-control-allow-methods", "PUT, PATCH, DELETE"),
+        ("access-control-allow-methods", "PATCH"),
         ("access-control-allow-headers", "authorization,content-type"),
     ] {
         assert_eq!(allowed.header(name), Some(value));

@@ -101,7 +101,7 @@ async fn a_response_is_used_while_its_secrets_keep_their_values() {
             (Kind::Upstream, "u", upstream),
             (Kind::Route, "r", route.clone()),
         ];
-        let gateway = cached_with(&origin, json!({}), &objects);
+        let gateway = cached_with(&origin, json!({"public": true}), &objects);
         let mut client = gateway.client().await;
         assert_eq!(get(&mut client, "/", "").await.status, 200);
         for (name, is_kept) in [("unused", true), ("used", false)] {
