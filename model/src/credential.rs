@@ -4,9 +4,12 @@
 
 mod literals;
 
+mod usage;
+
 use serde_json::Value;
 
 pub use self::literals::{hide_in_expression, hide_in_path, hide_in_template, hide_in_urls};
+pub use self::usage::hide_credentials;
 use crate::{
     Config, Kind, ObjectSchema, PolicyCatalog, Violation,
     object_schema::{FieldSchema, TextKind},

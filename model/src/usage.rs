@@ -7,15 +7,12 @@
 //! data types", 2011). A reset raises the number of resets, and reports with a lower number are
 //! ignored.
 
-mod credentials;
-
 use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 
 use base::clock::Timestamp;
 use imbl::{OrdMap, ordmap::DiffItem};
 use serde::{Deserialize, Serialize};
 
-pub use self::credentials::hide_credentials;
 use crate::NodeId;
 
 /// The maximum number of keys. Only the nodes' tables have the usage of further keys.

@@ -9,7 +9,8 @@ use limits::{
 use model::{
     NodeId, Usage,
     api::KeySelection,
-    usage::{Count, NodeProcess, QuotaUsage, hide_credentials},
+    credential::hide_credentials,
+    usage::{Count, NodeProcess, QuotaUsage},
 };
 use serde::{Deserialize, Serialize};
 

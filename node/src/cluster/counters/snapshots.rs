@@ -7,10 +7,7 @@ use std::sync::Arc;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use journal::DataDir;
 use limits::{Key, KeyDebt, KeyName, LimitName, Reader, ShortNodeId, Timestamp};
-use model::{
-    NodeId,
-    usage::{NodeProcess, hide_credentials},
-};
+use model::{NodeId, credential::hide_credentials, usage::NodeProcess};
 use serde::{Deserialize, Serialize};
 
 use super::{View, to_boot};

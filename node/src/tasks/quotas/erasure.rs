@@ -5,11 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use model::{
-    Usage,
-    feature::FEATURE_LEVEL,
-    usage::{QuotaUsage, hide_credentials},
-};
+use model::{Usage, credential::hide_credentials, feature::FEATURE_LEVEL, usage::QuotaUsage};
 
 use super::{ITEMS_MAX, TIMEOUT};
 use crate::cluster::{handle::ClusterHandle, queries::BoxError};

@@ -4,7 +4,7 @@
 //! subject, a space, and a value. Spaces and commas in a value, and commas in a subject, are within
 //! quotes or brackets. The description may be truncated anywhere.
 
-use crate::credential::reads_credential;
+use super::reads_credential;
 
 /// Returns the description of a key, with `(hidden)` for each value that may be a credential.
 pub fn hide_credentials(by: &str) -> String {
