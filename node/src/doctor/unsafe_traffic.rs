@@ -16,7 +16,11 @@ use super::{CheckContext, list_names};
 /// How long a refusal is reported, in seconds. The history of a busy route forgets it sooner.
 const WINDOW_S: u64 = 300;
 /// The reasons for which a single refusal is a problem.
-const REASONS: [Reason; 2] = [Reason::ProxyUnlisted, Reason::CredentialUnencrypted];
+const REASONS: [Reason; 3] = [
+    Reason::ProxyUnlisted,
+    Reason::CredentialUnencrypted,
+    Reason::ResponseNotJson,
+];
 
 /// Reports each of the [`REASONS`] that this node has given recently.
 pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
@@ -113,6 +117,17 @@ mod tests {
         }
         assert_eq!(reasons_after("address_denied", 2_990), []);
         assert_eq!(reasons_after("https_required", 2_990), []);
+    }
+
+    #[test]
+    fn a_withheld_page_is_reported_with_its_remedy() {
+        let reasons = reasons_after("response_not_json", 2_990);
+        assert_eq!(reasons, [Reason::ResponseNotJson]);
+        assert_eq!(reasons_after("transform_failed", 2_990), []);
+
+        let refusals = [(reasons[0], Name::new("shop").unwrap())];
+        let problem = describe(reasons[0], &refusals).unwrap();
+        assert!(problem.next.contains("response.other: pass"), "{problem:?}");
     }
 
     #[test]

@@ -15,9 +15,4 @@ policy::declare_reasons! {
     /// location.
     /// Teams: Compare the schema with the response of the target, and correct one of them.
     CONTRACT_BROKEN_BY_TARGET "contract_broken_by_target" "bad_gateway" Server,
-    /// A `transform` policy removes members, and the target has sent a page, events or other text
-    /// that is not JSON, and that could show these members.
-    /// Next: If such responses never show the members, set `response.other: pass` in the policy.
-    /// Otherwise let the target send JSON, or serve the pages by a route without the policy.
-    RESPONSE_NOT_JSON "response_not_json" "transform_failed" Server,
 }

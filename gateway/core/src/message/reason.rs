@@ -187,6 +187,11 @@ reasons! {
     /// `debug`. See docs/reference/gwctl.md#try-a-route.
     /// Teams: Compare the policy with the body, which `gwctl tap --body 4KiB` shows.
     TransformFailed "transform_failed" "transform_failed" Server,
+    /// A `transform` policy removes members, and the target has sent a page, events or other text
+    /// that is not JSON, and that could show these members.
+    /// Next: If such responses never show the members, set `response.other: pass` in the policy.
+    /// Otherwise let the target send JSON, or serve the pages by a route without the policy.
+    ResponseNotJson "response_not_json" "transform_failed" Server,
     /// The service of a `soap` policy reports an error.
     /// Next: If the service blames the client, the problem document has its text. The log has the
     /// fault at the level `debug`.

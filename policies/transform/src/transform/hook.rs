@@ -29,7 +29,6 @@ use super::{
     soap,
     spec::Otherwise,
 };
-use crate::reasons;
 
 /// Changes the response to one request.
 #[derive(Debug)]
@@ -300,7 +299,7 @@ impl ResponseHook for TransformResponse {
             ),
             MappingError::SoapFault(fault) => soap::problem(fault),
             MappingError::UnsupportedType if self.mapping.hides_members() => {
-                ErrorResponse::from_target(reasons::RESPONSE_NOT_JSON)
+                ErrorResponse::from_target(Reason::ResponseNotJson)
             }
             _ => ErrorResponse::from_target(Reason::TransformFailed),
         })
