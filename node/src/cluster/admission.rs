@@ -8,12 +8,14 @@ use std::{
 use gateway_check::{Input, Write};
 use gateway_proxy::{Catalog, CompiledConfig};
 use model::{
-    Change, Config, Name, Op, Owner, PolicyCatalog, Violation,
+    Change, Config, Kind, Name, Op, Owner, PolicyCatalog, Violation,
+    api::ProblemKind,
     check::{NeedsAdmin, VIOLATIONS_MAX},
     cluster::ClusterChange,
     feature::{FEATURE_LEVEL, FeatureLevel, supported_level},
     gate::{Intent, Losses},
     schema::Marks,
+    sink::Sink,
 };
 use raft::{Admission, Command};
 
@@ -146,11 +148,35 @@ impl Admission for Checks {
                 let marks = self
                     .marks
                     .get_or_init(|| Marks::new(&self.catalog.schemas()));
-                marks.feature_level(&change.ops)
+                config_change_level(marks, &change.ops)
             }
             Command::Cluster(change) => cluster_change_level(change),
             Command::Usage(_) => FeatureLevel::base(),
         }
+    }
+}
+
+/// Returns the level of these operations: that of their marks, or of what no schema shows.
+fn config_change_level(marks: &Marks, ops: &[Op]) -> FeatureLevel {
+    let ignores_unsafe_traffic = |op: &Op| {
+        let Op::Put {
+            kind: Kind::Sink,
+            doc,
+            ..
+        } = op
+        else {
+            return false;
+        };
+        let problem = ProblemKind::UnsafeTraffic.as_str();
+        serde_json::from_slice::<Sink>(doc)
+            .is_ok_and(|sink| sink.ignore.iter().any(|ignored| ignored == problem))
+    };
+
+    let marked = marks.feature_level(ops);
+    if ops.iter().any(ignores_unsafe_traffic) {
+        marked.max(FeatureLevel::from_number(4))
+    } else {
+        marked
     }
 }
 
@@ -346,10 +372,24 @@ fn is_duplicate(violation: &Violation, reported: &BTreeSet<(String, String)>) ->
 #[cfg(test)]
 mod tests {
     use gateway_proxy::CompiledConfig;
-    use model::{Kind, Revision, document};
+    use model::{Revision, document};
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_webhook_needs_level_4_only_to_ignore_unsafe_traffic() {
+        let marks = Marks::new(&[]);
+        for (ignore, level) in [("FewFiles", 3), ("UnsafeTraffic", 4)] {
+            let sink = json!({"type": "webhook", "upstream": "u", "ignore": ["DiskSlow", ignore]});
+            let put = Op::Put {
+                kind: Kind::Sink,
+                name: Name::new("chat").unwrap(),
+                doc: document::canonical(&sink),
+            };
+            assert_eq!(config_change_level(&marks, &[put]).level, level, "{ignore}");
+        }
+    }
 
     #[test]
     fn a_misspelled_upstream_is_reported_once() {
