@@ -1,6 +1,7 @@
 //! The commands of `gwnode`.
 
 mod check;
+mod check_upgrade;
 mod demo;
 mod describe;
 mod local;
@@ -65,6 +66,15 @@ enum Command {
         /// Output format
         #[arg(short, long, value_enum, default_value = "text")]
         output: check::Format,
+    },
+    /// Name the routes that an upgrade from 0.4.0 may affect. Give it the settings of the node that
+    /// runs on this machine
+    CheckUpgrade {
+        /// File with settings, in TOML; flags and the environment override it
+        #[arg(long, env = "PHALANX_SETTINGS", value_name = "FILE")]
+        config: Option<PathBuf>,
+        #[command(flatten)]
+        given: RawSettings,
     },
     /// Run a node of a cluster
     Run {
@@ -209,6 +219,11 @@ fn dispatch(command: Command, catalog: Catalog) -> ExitCode {
             run_to_exit(run_node(settings, catalog, Some(files)))
         }),
         Command::Check { files, output } => check::run(&files, output, &catalog),
+        Command::CheckUpgrade { config, given } => {
+            with_settings(given, config, RawSettings::check, |settings| {
+                run_to_exit(check_upgrade::run(settings, catalog))
+            })
+        }
         Command::Run { config, given } => {
             with_settings(given, config, RawSettings::check, |settings| {
                 run_to_exit(run_node(settings, catalog, None))

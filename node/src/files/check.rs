@@ -9,6 +9,7 @@ use model::{
     check::{VIOLATIONS_MAX, outside_references},
     document::{self, Document},
 };
+use model_files::Origins;
 use serde::Serialize;
 use serde_json::json;
 
@@ -43,88 +44,90 @@ pub(crate) struct NamedObject {
 impl Files {
     /// Checks the files with the policy types of `catalog`.
     pub(crate) fn check(&self, catalog: &Catalog) -> Report {
-        let (text, origins) = match self.read() {
-            Ok(read) => read,
-            Err(errors) => {
-                return Report {
-                    errors,
-                    ..Report::default()
-                };
-            }
-        };
-
-        let (document, parse_errors) = Document::read_leniently(&text);
-        let mut after = Config::default();
-        let ops = document.change(&Config::default()).ops;
-        apply(&mut after, ops.clone());
-
-        // Documents can't contain some objects, such as secrets. Assume that the cluster has them.
-        let references = outside_references(&after, catalog);
-        let must_exist: BTreeSet<NamedObject> = references
-            .iter()
-            .map(|reference| NamedObject {
-                kind: reference.kind,
-                name: reference.name.clone(),
-            })
-            .collect();
-        let secrets = stand_in_secrets(&must_exist);
-        let mut before = Config::default();
-        apply(&mut before, secrets.clone());
-        apply(&mut after, secrets);
-
-        // Ignore violations in fields that only name such an object, because the real object is
-        // unknown here. An expression is still checked: it can have errors of its own.
-        let ignored_fields: BTreeSet<&str> = references
-            .iter()
-            .filter(|reference| !reference.is_in_expression)
-            .map(|reference| reference.field.as_str())
-            .collect();
-        let is_error = |violation: &Violation| {
-            !ignored_fields.contains(violation.path.as_str()) || parse_errors.contains(violation)
-        };
-        let mut violations = all_violations(catalog, &before, &document, &ops, &parse_errors);
-
-        // A field such as `path: {secret: NAME}` can have errors of its own, or refuse only the
-        // stand-in. Its own errors remain if the secret is missing.
-        let is_at_secret =
-            |violation: &Violation| ignored_fields.contains(&*format!("{}.secret", violation.path));
-        if violations.iter().any(is_at_secret) {
-            let empty = Config::default();
-            let own = all_violations(catalog, &empty, &document, &ops, &parse_errors);
-            violations.retain(|violation| !is_at_secret(violation) || own.contains(violation));
-        }
-
-        violations.extend(reserved_names(&document, &after));
-
-        let mut warnings = find_warnings(catalog, &after, &ops, &parse_errors);
-        // Files don't show whether the team or the platform had these requests first.
-        for takeover in violations.extract_if(.., |violation| is_takeover(violation)) {
-            warnings.push(format!(
-                "{takeover}. A cluster refuses this route, unless the team has these requests \
-                 already"
-            ));
-        }
-
-        let errors: Vec<String> = violations
-            .into_iter()
-            .filter(is_error)
-            .map(|violation| origins.locate_error(&violation.to_string()))
-            .collect();
-
-        let mut unprotect = Vec::new();
-        if errors.is_empty()
-            && let Err(losses) = admission::gate_first_apply(catalog, &before, &ops)
-        {
-            unprotect = losses.unprotect;
-        }
-        Report {
-            errors,
-            warnings,
-            unprotect,
-            must_exist,
-            objects: document.objects.len(),
+        match self.read() {
+            Ok((text, origins)) => check_document(&text, &origins, catalog).0,
+            Err(errors) => Report {
+                errors,
+                ..Report::default()
+            },
         }
     }
+}
+
+/// Checks a document. Also returns its config, in which secrets have stand-ins.
+pub(crate) fn check_document(text: &str, origins: &Origins, catalog: &Catalog) -> (Report, Config) {
+    let (document, parse_errors) = Document::read_leniently(text);
+    let mut after = Config::default();
+    let ops = document.change(&Config::default()).ops;
+    apply(&mut after, ops.clone());
+
+    // Documents can't contain some objects, such as secrets. Assume that the cluster has them.
+    let references = outside_references(&after, catalog);
+    let must_exist: BTreeSet<NamedObject> = references
+        .iter()
+        .map(|reference| NamedObject {
+            kind: reference.kind,
+            name: reference.name.clone(),
+        })
+        .collect();
+    let secrets = stand_in_secrets(&must_exist);
+    let mut before = Config::default();
+    apply(&mut before, secrets.clone());
+    apply(&mut after, secrets);
+
+    // Ignore violations in fields that only name such an object, because the real object is
+    // unknown here. An expression is still checked: it can have errors of its own.
+    let ignored_fields: BTreeSet<&str> = references
+        .iter()
+        .filter(|reference| !reference.is_in_expression)
+        .map(|reference| reference.field.as_str())
+        .collect();
+    let is_error = |violation: &Violation| {
+        !ignored_fields.contains(violation.path.as_str()) || parse_errors.contains(violation)
+    };
+    let mut violations = all_violations(catalog, &before, &document, &ops, &parse_errors);
+
+    // A field such as `path: {secret: NAME}` can have errors of its own, or refuse only the
+    // stand-in. Its own errors remain if the secret is missing.
+    let is_at_secret =
+        |violation: &Violation| ignored_fields.contains(&*format!("{}.secret", violation.path));
+    if violations.iter().any(is_at_secret) {
+        let empty = Config::default();
+        let own = all_violations(catalog, &empty, &document, &ops, &parse_errors);
+        violations.retain(|violation| !is_at_secret(violation) || own.contains(violation));
+    }
+
+    violations.extend(reserved_names(&document, &after));
+
+    let mut warnings = find_warnings(catalog, &after, &ops, &parse_errors);
+    // Files don't show whether the team or the platform had these requests first.
+    for takeover in violations.extract_if(.., |violation| is_takeover(violation)) {
+        warnings.push(format!(
+            "{takeover}. A cluster refuses this route, unless the team has these requests \
+                 already"
+        ));
+    }
+
+    let errors: Vec<String> = violations
+        .into_iter()
+        .filter(is_error)
+        .map(|violation| origins.locate_error(&violation.to_string()))
+        .collect();
+
+    let mut unprotect = Vec::new();
+    if errors.is_empty()
+        && let Err(losses) = admission::gate_first_apply(catalog, &before, &ops)
+    {
+        unprotect = losses.unprotect;
+    }
+    let report = Report {
+        errors,
+        warnings,
+        unprotect,
+        must_exist,
+        objects: document.objects.len(),
+    };
+    (report, after)
 }
 
 /// Returns a violation for each object that has the name of a controller which `config` lacks. The
