@@ -74,10 +74,16 @@ impl Path {
 
     /// A condition in the expression language, or `None` for all paths.
     pub(crate) fn to_expression(&self) -> Option<String> {
+        // In a comparison, `authorize` takes these characters for a mistake.
+        let is_plain = |path: &str| !path.contains(['*', '?', '#', '%', '{', ':', ' ']);
         match self {
             Self::Below(path) if path.is_empty() => None,
-            Self::Exact(path) => Some(format!("request.path == {}", literal(path))),
-            Self::Start(path) => Some(format!("request.path.startsWith({})", literal(path))),
+            Self::Exact(path) if is_plain(path) => {
+                Some(format!("request.path == {}", literal(path)))
+            }
+            Self::Start(path) if is_plain(path) => {
+                Some(format!("request.path.startsWith({})", literal(path)))
+            }
             _ => Some(format!(
                 "request.path.matches({})",
                 literal(&format!("^(?:{})$", self.to_regex()))

@@ -37,6 +37,8 @@ pub(crate) struct Compiled {
     /// The names that the expression reads.
     pub(crate) names: Vec<Name>,
     pub(crate) warnings: Vec<Diagnostic>,
+    /// The indexes of the warnings about a constant that never matches.
+    pub(crate) mismatches: Vec<usize>,
 }
 
 /// Compiles the syntax tree of `text`.
@@ -56,6 +58,7 @@ pub(crate) fn compile(
         loop_depth: 0,
         errors: Vec::new(),
         warnings: Vec::new(),
+        mismatches: Vec::new(),
     };
     let expr = compiler.compile_tree(tree);
     if compiler.errors.is_empty() {
@@ -64,6 +67,7 @@ pub(crate) fn compile(
             expr,
             names: compiler.names,
             warnings: compiler.warnings,
+            mismatches: compiler.mismatches,
         });
     }
 
@@ -87,6 +91,7 @@ struct Compiler<'c> {
     loop_depth: usize,
     errors: Vec<SourceError>,
     warnings: Vec<Diagnostic>,
+    mismatches: Vec<usize>,
 }
 
 impl<'c> Compiler<'c> {
@@ -102,6 +107,12 @@ impl<'c> Compiler<'c> {
     fn report_warning(&mut self, span: Span, message: impl Into<String>) {
         let warning = SourceError::new(span.start.into(), message);
         self.warnings.push(warning.into_diagnostic(self.text));
+    }
+
+    /// Records a warning about a constant that never matches.
+    fn report_mismatch(&mut self, span: Span, message: impl Into<String>) {
+        self.mismatches.push(self.warnings.len());
+        self.report_warning(span, message);
     }
 
     /// True for a loop variable, or the first part of a name in the scope.

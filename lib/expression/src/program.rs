@@ -65,6 +65,13 @@ impl Program {
         &self.0.warnings
     }
 
+    /// Returns the [warnings](Self::warnings) about a constant that never matches. Regexes don't
+    /// count, because their other alternatives may work.
+    pub fn mismatches(&self) -> impl Iterator<Item = &Diagnostic> {
+        let indexes = self.0.mismatches.iter();
+        indexes.map(|index| &self.0.warnings[*index])
+    }
+
     /// Returns the text of the expression.
     pub fn text(&self) -> &str {
         &self.0.text

@@ -205,6 +205,16 @@ impl RuleSpec {
             self.methods.as_deref().unwrap_or_default(),
         );
 
+        if let Some(text) = &self.when {
+            // The values of secrets don't matter here, and `build` reports all errors.
+            let scope = body_scope().clone().secrets(|_| Some(Vec::new()));
+            if let Ok(when) = Program::compile(text, &scope) {
+                for mismatch in when.mismatches() {
+                    review.refuse(format!("{path}.when"), mismatch.to_string());
+                }
+            }
+        }
+
         // A scope that looks like a pattern or a list is probably an error. It only gets a warning,
         // because some providers issue such scopes.
         for scope in self.scopes.iter().flatten() {

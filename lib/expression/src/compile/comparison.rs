@@ -52,7 +52,7 @@ impl Compiler<'_> {
         let is_token = |char: char| char.is_ascii_alphanumeric() || "!#$%&'+-.^_`|~".contains(char);
         if name.domain == Domain::Header && name.key().is_some_and(|key| !key.chars().all(is_token))
         {
-            self.report_warning(span, "no header has this name; write one name, as 'x-team'");
+            self.report_mismatch(span, "no header has this name; write one name, as 'x-team'");
         }
     }
 
@@ -66,7 +66,7 @@ impl Compiler<'_> {
         if let CompiledExpr::Constant(constant) = other
             && let Some(reason) = self.mismatch(value, test, constant)
         {
-            self.report_warning(span, format!("the constant never matches: {reason}"));
+            self.report_mismatch(span, format!("the constant never matches: {reason}"));
         }
 
         if let CompiledExpr::Variable(index) = other
@@ -108,7 +108,7 @@ impl Compiler<'_> {
         for (index, reason) in reasons.into_iter().enumerate() {
             if let Some(reason) = reason {
                 let message = format!("element {} never matches: {reason}", index + 1);
-                return self.report_warning(span, message);
+                return self.report_mismatch(span, message);
             }
         }
     }

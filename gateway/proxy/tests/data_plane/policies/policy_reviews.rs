@@ -159,6 +159,28 @@ fn a_field_without_effect_is_refused() {
 }
 
 #[test]
+fn a_rule_of_access_with_a_constant_that_never_matches_is_refused() {
+    for (when, count) in [
+        ("request.method == 'delete'", 1),
+        ("request.method == 'DELETE'", 0),
+        ("request.path != '/admin/*'", 1),
+        ("request.path in ['/a', 'admin']", 1),
+        ("'x-*' in request.headers", 1),
+        ("secureEquals(secret('s'), 'a') && request.port == '80'", 1),
+        ("secureEquals(secret('s'), 'a') && request.port == 80", 0),
+        ("request.path.matches('[.]php($|[?])')", 0),
+    ] {
+        for list in ["allow", "deny"] {
+            let fields = format!(r#"{list}: [{{when: "{when}"}}]"#);
+            let refusals = review("type: authorize", &fields).refusals;
+            let path = format!("policies.p.{list}[0].when");
+            assert_eq!(refusals.len(), count, "{fields}: {refusals:?}");
+            assert!(refusals.iter().all(|refusal| refusal.path == path));
+        }
+    }
+}
+
+#[test]
 fn a_value_that_is_rarely_meant_literally_causes_a_warning() {
     for (common, fields, path) in [
         ("type: cors", "origins: ['*']", "headers"),
@@ -184,7 +206,7 @@ upstreams:
   a: {targets: [{address: 'a.example:80'}]}
   b: {targets: [{address: 'b.example:80'}]}
 policies:
-  rule: {type: authorize, deny: [{when: "request.method == 'delete'"}]}
+  rule: {type: authorize, deny: [{when: "request.method.matches('delete')"}]}
   edit: {type: transform, request: {when: "request.port=='80'", body: body}}
 routes:
   split:
