@@ -144,10 +144,26 @@ impl PolicyType for Authorize {
 
     fn review(spec: &Spec, review: &mut Review) {
         for (index, rule) in spec.allow.iter().flatten().enumerate() {
-            rule.review(&format!("allow[{index}]"), review);
+            let path = format!("allow[{index}]");
+            rule.review(&path, review);
+            // This rule fails closed, and some providers issue such scopes.
+            for scope in rule.pattern_like_scopes() {
+                let message = format!(
+                    "{scope:?} matches only a scope with exactly this name: list each scope"
+                );
+                review.warn(format!("{path}.scopes"), message);
+            }
         }
         for (index, rule) in spec.deny.iter().enumerate() {
-            rule.review(&format!("deny[{index}]"), review);
+            let path = format!("deny[{index}]");
+            rule.review(&path, review);
+            for scope in rule.pattern_like_scopes() {
+                let message = format!(
+                    "{scope:?} is not a pattern or a list here: write a rule for each scope. For a \
+                     scope with exactly this name, write `when: \"'{scope}' in caller.scopes\"`"
+                );
+                review.refuse(format!("{path}.scopes"), message);
+            }
         }
     }
 
@@ -214,17 +230,12 @@ impl RuleSpec {
                 }
             }
         }
+    }
 
-        // A scope that looks like a pattern or a list is probably an error. It only gets a warning,
-        // because some providers issue such scopes.
-        for scope in self.scopes.iter().flatten() {
-            if !scope.contains(['*', ' ', ',']) {
-                continue;
-            }
-            let message =
-                format!("{scope:?} matches only a scope with exactly this name: list each scope");
-            review.warn(format!("{path}.scopes"), message);
-        }
+    /// Returns the scopes that look like a pattern or a list, but are compared exactly.
+    fn pattern_like_scopes(&self) -> impl Iterator<Item = &String> {
+        let scopes = self.scopes.iter().flatten();
+        scopes.filter(|scope| scope.contains(['*', ' ', ',']))
     }
 
     /// True if the rule has no condition.

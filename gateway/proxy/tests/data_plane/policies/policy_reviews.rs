@@ -97,6 +97,16 @@ fn a_field_without_effect_is_refused() {
             "allow: [{methods: ['GET|PUT']}]",
             "allow[0].methods[0]",
         ),
+        (
+            "type: authorize",
+            "deny: [{scopes: ['guest:*']}]",
+            "deny[0].scopes",
+        ),
+        (
+            "type: authorize",
+            "deny: [{scopes: ['guest trial']}]",
+            "deny[0].scopes",
+        ),
         ("type: api-key", "partition_after: 5s", "partition_after"),
         (JWT, "tls: {ca: a}", "tls.ca"),
         (LOGIN, "session: {idle: 7d}", "session.idle"),
@@ -188,8 +198,8 @@ fn a_value_that_is_rarely_meant_literally_causes_a_warning() {
         (JWT, "audience: ['*']", "audience"),
         (
             "type: authorize",
-            "deny: [{scopes: ['guest:*']}]",
-            "deny[0].scopes",
+            "allow: [{scopes: ['guest:*']}]",
+            "allow[0].scopes",
         ),
         ("type: body-limit", "max: 0", "max"),
     ] {
@@ -254,6 +264,11 @@ fn similar_fields_that_work_are_accepted() {
         (
             "type: ip",
             "allow: [10.0.0.0/8, '::1'], deny: [10.0.0.1, '::1']",
+        ),
+        ("type: authorize", "deny: [{scopes: ['guest:read']}]"),
+        (
+            "type: authorize",
+            r#"deny: [{when: "'guest:*' in caller.scopes"}]"#,
         ),
         ("type: api-key", "on_partition: deny, partition_after: 5s"),
         (
