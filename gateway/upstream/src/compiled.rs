@@ -23,9 +23,8 @@ use model::{Drains, Leases, Name, NamedSecret, Objects, Violation, upstream::Con
 use rustls::sign::CertifiedKey;
 
 use self::{
-    affinity::AffinityRules, drained::Drained, fingerprint::Fingerprinter,
-    gather::GatheredEndpoints, headers::UpstreamHeaders, held::Hold, state::UpstreamState,
-    token::Token,
+    affinity::AffinityRules, drained::Drained, gather::GatheredEndpoints, headers::UpstreamHeaders,
+    held::Hold, state::UpstreamState, token::Token,
 };
 use crate::{
     connection::{breaker::Connections, transport::Transport},
@@ -164,6 +163,7 @@ impl CompiledUpstream {
         let state = old.map_or_else(Arc::default, |old| old.state.clone());
         let GatheredEndpoints {
             endpoints,
+            fingerprints,
             drained,
             hold,
             names,
@@ -187,7 +187,7 @@ impl CompiledUpstream {
             has_pending_source,
             targets_changed_at,
             endpoints,
-            fingerprints: Fingerprinter::new(name, spec, &context.secrets).weighted(&spec.targets),
+            fingerprints,
             drained,
             hold,
             affinity,

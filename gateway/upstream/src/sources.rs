@@ -149,6 +149,8 @@ pub struct Sources {
     /// The upstreams that must be compiled again, each with its due time in milliseconds since the
     /// Unix epoch.
     outdated: Mutex<BTreeSet<(u64, Name)>>,
+    /// How often each registry has changed since the node started.
+    generations: Mutex<HashMap<Name, u64>>,
     /// Passes new DNS names to the lookup thread.
     unresolved: mpsc::UnboundedSender<Weak<WatchedSource>>,
     /// Notifies the clients of registries that there is a new service to watch.
@@ -164,6 +166,7 @@ impl Sources {
         let sources = Self {
             known: Mutex::default(),
             outdated: Mutex::default(),
+            generations: Mutex::default(),
             unresolved,
             service_added: watch::Sender::new(()),
             changed: watch::Sender::new(()),

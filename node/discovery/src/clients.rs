@@ -82,8 +82,9 @@ impl Clients {
             let outdated = started.extract_if(.., |name, client| {
                 Settings::read(&config, name).as_ref() != Some(&client.settings)
             });
-            for (_, client) in outdated {
+            for (name, client) in outdated {
                 client.abort_handle.abort();
+                self.sources.note_registry_change(name);
             }
 
             for name in config.registries.keys() {

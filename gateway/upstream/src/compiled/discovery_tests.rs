@@ -117,6 +117,28 @@ impl Fixture {
 }
 
 #[test]
+fn cached_responses_end_with_the_first_instances_of_a_changed_registry() {
+    let mut fixture = Fixture::with_hold("2m");
+    let sources = fixture.context.sources.clone();
+    fixture.publish(&[(1, Ready)]);
+    let old = fixture.upstream.endpoints.all()[0].fingerprint;
+
+    sources.note_registry_change(Name::new("other").unwrap());
+    assert_eq!(fixture.publish(&[(2, Ready)]), [2]);
+    assert!(fixture.upstream.fingerprints.contains(&old));
+
+    // The last instances still serve, so their responses must not count as new ones.
+    sources.note_registry_change(service().registry);
+    assert_eq!(fixture.publish(&[]), [2]);
+    assert_eq!(fixture.upstream.endpoints.all()[0].fingerprint, old);
+
+    assert_eq!(fixture.publish(&[(3, Ready)]), [3]);
+    let new = fixture.upstream.endpoints.all()[0].fingerprint;
+    assert_ne!(new, old);
+    assert_eq!(fixture.upstream.fingerprints, BTreeSet::from([new]));
+}
+
+#[test]
 fn terminating_instances_are_the_last_resort() {
     let mut fixture = Fixture::with_hold("2m");
     assert_eq!(

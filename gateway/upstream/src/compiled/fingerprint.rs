@@ -2,7 +2,7 @@
 //! config.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     hash::{Hash, Hasher},
 };
 
@@ -10,11 +10,15 @@ use gateway_core::message::{
     provenance::TargetFingerprint,
     secrets::{self, Secrets},
 };
-use model::{Name, Upstream, upstream::Target};
+use model::{Name, Upstream, registry::ServiceQuery, upstream::Target};
 use siphasher::sip::SipHasher13;
 
 /// Computes the fingerprints for the targets of one upstream.
-pub(super) struct Fingerprinter(SipHasher13);
+pub(super) struct Fingerprinter {
+    hasher: SipHasher13,
+    /// For each service with an answer: the generation of the registry that gave it.
+    generations: BTreeMap<ServiceQuery, u64>,
+}
 
 impl Fingerprinter {
     /// Hashes the settings and secrets that can change the responses of all targets.
@@ -24,15 +28,25 @@ impl Fingerprinter {
         let settings = (name, &spec.headers, &spec.token, &spec.tls, revisions);
         let mut hasher = SipHasher13::new();
         hasher.write(&serde_json::to_vec(&settings).unwrap_or_default());
-        Self(hasher)
+        Self {
+            hasher,
+            generations: BTreeMap::new(),
+        }
+    }
+
+    /// Makes the fingerprints for this service depend on the generation of its registry.
+    pub(super) fn set_generation(&mut self, service: ServiceQuery, generation: u64) {
+        self.generations.insert(service, generation);
     }
 
     /// Returns the fingerprint of a target. Its weight and zone only balance the load, so they are
     /// left out.
     pub(super) fn fingerprint(&self, target: &Target) -> TargetFingerprint {
-        let mut hasher = self.0;
+        let service = target.service_query();
+        let generation = service.as_ref().and_then(|key| self.generations.get(key));
+        let mut hasher = self.hasher;
         target.address.hash(&mut hasher);
-        target.service_query().hash(&mut hasher);
+        (service, generation).hash(&mut hasher);
         target.registered.hash(&mut hasher);
         target.priority.hash(&mut hasher);
         TargetFingerprint(hasher.finish())

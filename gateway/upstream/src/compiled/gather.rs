@@ -2,12 +2,13 @@
 //! DNS, in a registry, or with a lease.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeSet, HashMap, HashSet},
     net::SocketAddr,
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
 use base::clock::{self, Timestamp};
+use gateway_core::message::provenance::TargetFingerprint;
 use model::{
     Name, Upstream, Violation,
     registry::{Instance, Readiness, ServiceQuery},
@@ -30,6 +31,7 @@ const ENDPOINTS_MAX: usize = 10_000;
 #[derive(Debug)]
 pub(crate) struct GatheredEndpoints {
     pub(crate) endpoints: Endpoints,
+    pub(crate) fingerprints: BTreeSet<TargetFingerprint>,
     pub(crate) drained: Drained,
     pub(crate) hold: Option<Box<Hold>>,
     pub(crate) names: Box<[Subscription]>,
@@ -65,6 +67,7 @@ pub(crate) fn gather(
     }
 
     let Collector {
+        fingerprinter,
         mut endpoints,
         names,
         services,
@@ -92,6 +95,7 @@ pub(crate) fn gather(
     );
     Ok(GatheredEndpoints {
         endpoints,
+        fingerprints: fingerprinter.weighted(&spec.targets),
         drained,
         hold,
         names: names.into(),
@@ -193,11 +197,14 @@ impl<'c> Collector<'c> {
     }
 
     fn add_service(&mut self, target: &Target, service: ServiceQuery) {
-        let (subscription, resolution) = self.subscribe(target, Source::Service(service));
+        let (subscription, resolution) = self.subscribe(target, Source::Service(service.clone()));
         self.services.push(subscription);
         let Resolution::Listed(listing) = resolution else {
             return;
         };
+
+        self.fingerprinter
+            .set_generation(service, listing.generation);
 
         // A service that has lost all instances keeps them until its hold ends.
         if let Some(vanished_ms) = listing.vanished_ms {

@@ -17,7 +17,10 @@ use base::{
     clock::{self, Timestamp},
     text::shorten,
 };
-use model::registry::{Instance, Readiness, ServiceQuery};
+use model::{
+    Name,
+    registry::{Instance, Readiness, ServiceQuery},
+};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -77,10 +80,13 @@ pub struct Listing {
     /// How long the node has been down since the registry gave this answer.
     #[serde(default)]
     downtime_ms: u64,
+    /// How often the registry had changed on this node when it listed `instances`.
+    #[serde(skip)]
+    pub(crate) generation: u64,
 }
 
 impl Listing {
-    fn new(mut instances: Vec<Instance>) -> Self {
+    fn new(mut instances: Vec<Instance>, generation: u64) -> Self {
         // Instances sort by address and then by readiness, so a duplicate address keeps its best
         // state.
         instances.sort_unstable();
@@ -92,6 +98,7 @@ impl Listing {
             instances: instances.into(),
             vanished_ms: None,
             downtime_ms: 0,
+            generation,
         }
     }
 
@@ -119,6 +126,7 @@ impl Listing {
             instances,
             vanished_ms: self.vanished_ms.or(start_ms),
             downtime_ms: 0,
+            generation: self.generation,
         }
     }
 }
@@ -175,6 +183,12 @@ impl Sources {
             .collect()
     }
 
+    /// Records a change of a registry or of its secret. Its next instances may belong to another
+    /// cluster, so their responses replace the cached ones. Until then, the last instances serve.
+    pub fn note_registry_change(&self, registry: Name) {
+        *self.generations.lock().entry(registry).or_default() += 1;
+    }
+
     /// Stores an answer of a registry. It is ignored if no upstream uses the service.
     pub fn publish(&self, service: &ServiceQuery, answer: ServiceAnswer) {
         let Some(entry) = self.find(&Source::Service(service.clone())) else {
@@ -188,7 +202,8 @@ impl Sources {
             return;
         }
 
-        let new = Listing::new(answer.unwrap_or_default());
+        let generation = self.generations.lock().get(&service.registry).copied();
+        let new = Listing::new(answer.unwrap_or_default(), generation.unwrap_or_default());
         self.update(&entry, |old| match old {
             Resolution::Listed(old) if new.instances.is_empty() => {
                 Some(Resolution::Listed(old.after_empty_answer()))
