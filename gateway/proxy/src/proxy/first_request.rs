@@ -10,7 +10,7 @@ use base::clock::Timestamp;
 use compact_str::CompactString;
 use gateway_core::client::{client_address::ClientAddress, connection::Connection};
 use gateway_routes::{CompiledConfig, CompiledRoute, Matched};
-use http::{HeaderMap, HeaderValue, Method, Uri, request::Parts};
+use http::{HeaderMap, HeaderValue, Method, request::Parts, uri::PathAndQuery};
 use model::Name;
 use policy::{
     CompiledPolicy, Exchange, Stage, StreamVerdict,
@@ -23,13 +23,19 @@ use super::{RequestTarget, owned_streams::CallerId, services::Services};
 /// A policy of a route, with its name.
 type NamedPolicy<'c> = (&'c Name, &'c Arc<GroupedPolicy>);
 
-/// The parts of a request that are cheap to hold until its response arrives.
+/// The parts of a request that are cheap to hold until its response arrives. They make the future
+/// of each request larger, so they leave out most of [`Matched`] and of the URI.
 pub(super) struct RequestHandle<'a> {
-    matched: Matched<'a>,
+    route: &'a Arc<CompiledRoute>,
+    /// See [`Matched::index`].
+    index: usize,
+    /// See [`Matched::is_respelled`].
+    is_respelled: bool,
     method: Method,
     host: Rc<str>,
-    uri: Uri,
-    /// The normalized path, if it differs from the path of `uri`.
+    /// The path and the query, as the client has sent them.
+    sent: Option<PathAndQuery>,
+    /// The normalized path, if it differs from the path of `sent`.
     normalized_path: Option<CompactString>,
     client: ClientAddress,
     /// The time that the policies have seen, if any has run.
@@ -48,10 +54,12 @@ impl<'a> RequestHandle<'a> {
     ) -> Self {
         let path: &str = &target.path;
         Self {
-            matched,
+            route: matched.route,
+            index: matched.index,
+            is_respelled: matched.is_respelled,
             method: head.method.clone(),
             host: target.host.clone(),
-            uri: head.uri.clone(),
+            sent: head.uri.path_and_query().cloned(),
             normalized_path: (path != head.uri.path()).then(|| path.into()),
             client,
             judged_at: None,
@@ -75,7 +83,7 @@ impl<'a> RequestHandle<'a> {
         connection: &Rc<Connection>,
         caller: Option<&CallerId>,
     ) -> Option<FirstRequest> {
-        let route = self.matched.route;
+        let route = self.route;
         if !Arc::ptr_eq(compiled.routes.get(&route.name)?, route) {
             return None;
         }
@@ -89,15 +97,17 @@ impl<'a> RequestHandle<'a> {
         }
 
         // The URI is copied, because it would keep the connection's read buffer alive.
-        let path = self.normalized_path.as_deref().unwrap_or(self.uri.path());
+        let sent = self.sent.as_ref();
+        let sent_path = sent.map_or("", PathAndQuery::path);
+        let path = self.normalized_path.as_deref().unwrap_or(sent_path);
         Some(FirstRequest {
             route: route.clone(),
-            index: self.matched.index,
-            is_respelled: self.matched.is_respelled,
+            index: self.index,
+            is_respelled: self.is_respelled,
             method: self.method.clone(),
             host: self.host.clone(),
             path: path.into(),
-            query: self.uri.query().map(CompactString::from),
+            query: sent.and_then(PathAndQuery::query).map(CompactString::from),
             headers: self.headers.clone(),
             client: self.client,
             connection: connection.clone(),
