@@ -36,6 +36,7 @@ mod secrets;
 mod serve;
 pub(crate) mod services;
 pub(crate) mod sinks;
+mod stream_route;
 mod underscores;
 pub(crate) mod upgrade;
 

@@ -4,21 +4,29 @@
 //! Only the response shows whether a request opens a stream. So each request gets a
 //! [`RequestHandle`], which needs no allocation, and only a stream gets a [`FirstRequest`].
 
-use std::{borrow::Cow, rc::Rc, sync::Arc};
+use std::{borrow::Cow, cell::RefCell, rc::Rc, sync::Arc};
 
 use base::clock::Timestamp;
 use compact_str::CompactString;
-use gateway_core::client::{client_address::ClientAddress, connection::Connection};
+use gateway_core::{
+    client::{client_address::ClientAddress, connection::Connection},
+    message::{forwarded::X_FORWARDED_PROTO, matcher::Head},
+};
 use gateway_routes::{CompiledConfig, CompiledRoute, Matched};
 use http::{HeaderMap, HeaderValue, Method, request::Parts, uri::PathAndQuery};
-use model::Name;
+use model::{Name, route::Scheme};
 use policy::{
     CompiledPolicy, Exchange, Stage, StreamVerdict,
     caller::Caller,
     host::{GroupedPolicy, HookQueue, RoutedRequest},
 };
 
-use super::{RequestTarget, owned_streams::CallerId, services::Services};
+use super::{
+    RequestTarget,
+    owned_streams::CallerId,
+    services::Services,
+    stream_route::{self, StreamRoute},
+};
 
 /// A policy of a route, with its name.
 type NamedPolicy<'c> = (&'c Name, &'c Arc<GroupedPolicy>);
@@ -32,6 +40,7 @@ pub(super) struct RequestHandle<'a> {
     /// See [`Matched::is_respelled`].
     is_respelled: bool,
     method: Method,
+    scheme: Scheme,
     host: Rc<str>,
     /// The path and the query, as the client has sent them.
     sent: Option<PathAndQuery>,
@@ -50,6 +59,7 @@ impl<'a> RequestHandle<'a> {
         head: &Parts,
         matched: Matched<'a>,
         target: &RequestTarget<'_>,
+        scheme: Scheme,
         client: ClientAddress,
     ) -> Self {
         let path: &str = &target.path;
@@ -58,6 +68,7 @@ impl<'a> RequestHandle<'a> {
             index: matched.index,
             is_respelled: matched.is_respelled,
             method: head.method.clone(),
+            scheme,
             host: target.host.clone(),
             sent: head.uri.path_and_query().cloned(),
             normalized_path: (path != head.uri.path()).then(|| path.into()),
@@ -101,10 +112,13 @@ impl<'a> RequestHandle<'a> {
         let sent_path = sent.map_or("", PathAndQuery::path);
         let path = self.normalized_path.as_deref().unwrap_or(sent_path);
         Some(FirstRequest {
-            route: route.clone(),
-            index: self.index,
-            is_respelled: self.is_respelled,
+            route: RefCell::new(StreamRoute {
+                route: route.clone(),
+                index: self.index,
+                is_respelled: self.is_respelled,
+            }),
             method: self.method.clone(),
+            scheme: self.scheme,
             host: self.host.clone(),
             path: path.into(),
             query: sent.and_then(PathAndQuery::query).map(CompactString::from),
@@ -119,13 +133,10 @@ impl<'a> RequestHandle<'a> {
 
 /// The request that has opened a stream.
 pub(super) struct FirstRequest {
-    /// The version of the route that has matched the request.
-    route: Arc<CompiledRoute>,
-    /// See [`Matched::index`].
-    index: usize,
-    /// See [`Matched::is_respelled`].
-    is_respelled: bool,
+    /// The route that has last admitted the request.
+    route: RefCell<StreamRoute>,
     method: Method,
+    scheme: Scheme,
     host: Rc<str>,
     path: CompactString,
     query: Option<CompactString>,
@@ -143,14 +154,14 @@ pub(super) struct FirstRequest {
 impl std::fmt::Debug for FirstRequest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("FirstRequest")
-            .field("route", &self.route.name)
+            .field("route", &self.route.borrow().route.name)
             .finish_non_exhaustive()
     }
 }
 
 impl FirstRequest {
-    /// True if the policies of `after` accept the request, which those of `before` have accepted.
-    /// They run only if they or the caller differ. The deletion of a route ends no stream.
+    /// True if the request's route in `after` accepts it, as its route in `before` has done. The
+    /// policies run only if they or the caller differ. A request without a route is accepted.
     pub(super) fn is_admitted(
         &self,
         services: &Services,
@@ -158,10 +169,23 @@ impl FirstRequest {
         before: &CompiledConfig,
         after: &CompiledConfig,
     ) -> bool {
-        let Some(policies) = self.policies(after).filter(|policies| !policies.is_empty()) else {
+        let last = self.route.borrow().clone();
+        let Some(matched) = self
+            .find_new_route(before, after)
+            .or_else(|| last.find_again(after, &self.host, &self.path))
+        else {
             return true;
         };
-        let earlier = self.policies(before).unwrap_or_default();
+        if stream_route::refuses(matched) && !stream_route::refuses(last.matched()) {
+            return false;
+        }
+        *self.route.borrow_mut() = matched.into();
+
+        let policies = self.policies(after, matched.route);
+        if policies.is_empty() {
+            return true;
+        }
+        let earlier = self.policies(before, &last.route);
         let has_same_policies = policies
             .iter()
             .map(|(_, policy)| Arc::as_ptr(*policy))
@@ -170,17 +194,13 @@ impl FirstRequest {
             return true;
         }
 
-        let matched = Matched {
-            is_respelled: self.is_respelled,
-            ..Matched::new(&self.route, self.index)
-        };
         let path = matched.path_for_policies(&self.path);
         let mut headers = self.headers.as_deref().cloned().unwrap_or_default();
         let mut body = None;
         let mut hooks = HookQueue::default();
         let id = HeaderValue::from_static("stream");
         let request = RoutedRequest {
-            route: &self.route.name,
+            route: &matched.route.name,
             pattern: matched.pattern(),
             id: &id,
             method: &self.method,
@@ -201,8 +221,46 @@ impl FirstRequest {
         self.judge(&policies, &earlier, &mut exchange)
     }
 
-    fn policies<'c>(&self, compiled: &'c CompiledConfig) -> Option<Vec<NamedPolicy<'c>>> {
-        compiled.access_policies(&self.route.name, &self.host, &self.path)
+    /// Routes the request again, if the change can have given it another route.
+    fn find_new_route<'c>(
+        &self,
+        before: &CompiledConfig,
+        after: &'c CompiledConfig,
+    ) -> Option<Matched<'c>> {
+        let (old, new) = (&before.config, &after.config);
+        if old.routes.ptr_eq(&new.routes) && old.teams.ptr_eq(&new.teams) {
+            return None;
+        }
+
+        let arrival = self.connection.arrival();
+        let mut headers = HeaderMap::new();
+        // A trusted proxy has reported the scheme.
+        if arrival.scheme(&headers) != self.scheme {
+            headers.insert(
+                X_FORWARDED_PROTO,
+                HeaderValue::from_static(self.scheme.as_str()),
+            );
+        }
+        let head = Head {
+            method: &self.method,
+            host: &self.host,
+            path: &self.path,
+            query: self.query.as_deref(),
+            headers: &headers,
+            arrival,
+        };
+        stream_route::find(after, &head)
+    }
+
+    /// Returns the policies of access that the route with this route's name has in `compiled`.
+    fn policies<'c>(
+        &self,
+        compiled: &'c CompiledConfig,
+        route: &CompiledRoute,
+    ) -> Vec<NamedPolicy<'c>> {
+        compiled
+            .access_policies(&route.name, &self.host, &self.path)
+            .unwrap_or_default()
     }
 
     /// True if no policy refuses the stream. The `earlier` policies have accepted it.

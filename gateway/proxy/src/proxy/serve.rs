@@ -46,7 +46,8 @@ impl<'a> Flow<'a> {
         let client = self.record_client(&head.headers);
         // A background request has no client that could lose access.
         if start.after.is_none() {
-            self.first_request = Some(RequestHandle::new(&head, matched, target, client));
+            let scheme = self.connection.arrival().scheme(&head.headers);
+            self.first_request = Some(RequestHandle::new(&head, matched, target, scheme, client));
         }
 
         let mut query = target.query.map(Cow::Borrowed);

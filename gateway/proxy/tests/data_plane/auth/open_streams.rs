@@ -24,6 +24,16 @@ fn route(policies: &[&str]) -> Object {
     (Kind::Route, "r", spec)
 }
 
+/// Returns another route, which takes the request of the stream.
+fn events_route(mut spec: Value) -> Object {
+    spec["match"] = json!([{"path": {"prefix": "/events"}}]);
+    (Kind::Route, "events", spec)
+}
+
+fn respond(status: u16) -> Value {
+    json!({"respond": {"status": status}})
+}
+
 fn consumer(groups: &[&str]) -> Object {
     (Kind::Consumer, "acme", json!({"groups": groups}))
 }
@@ -151,6 +161,36 @@ async fn a_stream_ends_when_a_policy_of_access_refuses_its_first_request() {
     for (policies, change) in cases {
         let case = format!("{policies:?}: {change:?}");
         assert!(!outlives(policies, change).await, "{case}");
+    }
+}
+
+#[tokio::test]
+async fn a_stream_is_judged_by_the_route_that_its_request_gets_now() {
+    let guarded = |policy: &str| events_route(json!({"upstream": "u", "policies": [policy]}));
+    let refusing = |name: &'static str, condition: Value| {
+        let spec = json!({"match": [condition], "respond": {"status": 403}});
+        (Kind::Route, name, spec)
+    };
+    let team = |condition: Value| json!({"headers": {"x-team": condition}});
+    let cases: [(&[&str], Object, bool); _] = [
+        (&[], guarded("keys"), false),
+        (&[], guarded("ip"), true),
+        (&["service"], guarded("service"), true),
+        (&[], (Kind::Route, "r", respond(403)), false),
+        (&[], events_route(respond(404)), false),
+        (&[], (Kind::Route, "r", respond(404)), true),
+        (&[], events_route(respond(503)), true),
+        (&[], refusing("new", json!({"methods": ["GET"]})), false),
+        (&[], refusing("new", json!({"methods": ["PUT"]})), true),
+        // The request has no route.
+        (&[], refusing("r", json!({"path": {"prefix": "/x"}})), true),
+        // The headers were not kept.
+        (&[], refusing("new", team(json!({"present": false}))), true),
+        (&[], refusing("new", team(json!({"exact": "red"}))), true),
+    ];
+    for (policies, change, stays_open) in cases {
+        let case = format!("{policies:?}: {change:?}");
+        assert_eq!(outlives(policies, change).await, stays_open, "{case}");
     }
 }
 
