@@ -155,6 +155,7 @@ fn find_violations(
     certificates::check(config, &affected, change, &mut violations);
     if input == Input::New {
         certificates::validity::check(config, after, change, &mut violations);
+        certificates::self_signed::check(config, after, change, &mut violations);
     }
     combinations::check(config, &affected, &mut violations);
     undone_policies::check(config, &affected, &change.ops, &mut violations);

@@ -6,6 +6,7 @@
 
 pub(crate) mod hosts;
 mod mtls;
+pub(crate) mod self_signed;
 #[cfg(test)]
 mod tests;
 pub(crate) mod validity;

@@ -102,7 +102,7 @@ impl CertificateInfo {
     }
 
     /// True if the certificate names itself as its issuer.
-    pub(super) fn is_self_signed(&self) -> bool {
+    pub fn is_self_signed(&self) -> bool {
         self.subject == self.issuer
     }
 

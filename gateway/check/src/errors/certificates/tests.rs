@@ -436,6 +436,36 @@ fn a_chain_that_is_not_valid_now_displaces_no_valid_one() {
 }
 
 #[test]
+fn a_host_moves_to_a_self_signed_certificate_only_on_purpose() {
+    let ca = Ca::new("root", None);
+    let good = |host: &str| {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let params = rcgen::CertificateParams::new([host.to_owned()]).unwrap();
+        let chain = params.signed_by(&key, &ca.issuer).unwrap().pem();
+        let spec = json!({"chain": chain, "key": key.serialize_pem()});
+        put(Kind::Certificate, "good", &spec)
+    };
+    let own = |host: &str, fields: Value| certificate("own", host, &fields);
+    let moved = "a.example from the valid certificate good to the self-signed certificate own";
+
+    let config = Config::default().with_ops(&[good("*.example")]);
+    let stored = expect(&config, own("a.example", json!({})), Refused(moved));
+    expect(&stored, own("a.example", json!({})), Quiet);
+    expect(
+        &config,
+        own("a.example", json!({"hosts": ["a.example"]})),
+        Quiet,
+    );
+    expect(&config, own("a.example", mtls(&ca.pem)), Quiet);
+    expect(&config, own("a.internal", json!({})), Quiet);
+
+    let config = Config::default().with_ops(&[good("a.example"), own("a.example", json!({}))]);
+    expect(&config, good("b.example"), Refused(moved));
+    expect(&config, good("a.example"), Quiet);
+    expect(&config, delete("good"), Quiet);
+}
+
+#[test]
 fn a_second_default_gets_a_warning() {
     let default = json!({"default": true});
     let config = expect(
