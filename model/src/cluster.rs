@@ -18,7 +18,7 @@ pub use self::{
 };
 pub use crate::redacted::Secret;
 use crate::{
-    Drains, Leases, Name, NodeId,
+    Drains, Leases, Name, NodeId, Visibility,
     feature::FeatureLevel,
     orders::Orders,
     rollout::{Canaries, DefaultGuard},
@@ -95,6 +95,10 @@ pub struct Cluster {
     pub default_guard: Option<DefaultGuard>,
     /// The progress of canaries.
     pub canaries: Canaries,
+    /// The Unix time at which the statistics of each team begin. Teams that were created below
+    /// feature level 4 have none.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub team_starts_s: BTreeMap<Name, u64>,
 }
 
 /// A freeze of the configuration: only changes that take access away are possible.
@@ -234,6 +238,14 @@ pub struct MemberSecrets {
 }
 
 impl Cluster {
+    /// Returns the Unix time from which a caller may see statistics. Before it, the names with the
+    /// prefix of its team may have had another owner.
+    pub fn visible_from_s(&self, visibility: &Visibility) -> u64 {
+        let team = visibility.team();
+        let start_s = team.and_then(|team| self.team_starts_s.get(team));
+        start_s.copied().unwrap_or_default()
+    }
+
     /// Returns the stored id and the admin token with this id, including tokens from logins.
     pub fn admin_token(&self, id: &str) -> Option<(&String, &AdminToken)> {
         self.admin_tokens

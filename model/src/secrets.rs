@@ -75,6 +75,7 @@ pub fn list(
         leases: _,
         default_guard: _,
         canaries: _,
+        team_starts_s: _,
     } = cluster;
 
     let mut inventory = Inventory {

@@ -11,6 +11,7 @@ pub(crate) mod history;
 pub(crate) mod outcomes;
 pub(crate) mod record;
 mod rollouts;
+mod team_starts;
 pub(crate) mod types;
 pub(crate) mod waiting;
 pub(crate) mod wire;
@@ -251,6 +252,7 @@ impl State {
             let configs = (&before, &self.config);
             self.history
                 .add_change(&event, &change.ops, configs, touched);
+            self.record_team_starts(&change.ops, request.at_ms, steps);
         }
         self.change_unconfirmed(request, outcome, touched);
         outcome

@@ -108,6 +108,9 @@ pub(crate) struct Steps {
     /// Counts only the requests of the visible routes.
     #[serde(rename = "scope", default, skip_serializing_if = "Visibility::is_all")]
     pub(crate) visibility: Visibility,
+    /// Summaries that begin before this Unix time don't count.
+    #[serde(default)]
+    pub(crate) visible_from_s: u64,
 }
 
 /// Selects the requests of a time series.
@@ -142,6 +145,9 @@ pub(crate) struct SummaryRange {
     parts: Parts,
     #[serde(rename = "scope", default, skip_serializing_if = "Visibility::is_all")]
     visibility: Visibility,
+    /// Summaries that begin before this Unix time don't count.
+    #[serde(default)]
+    visible_from_s: u64,
     /// For members that don't answer, also count days that only partly overlap the range.
     #[serde(skip)]
     has_overlapping_days: bool,
@@ -153,14 +159,24 @@ impl SummaryRange {
             times_s,
             parts,
             visibility: Visibility::ALL,
+            visible_from_s: 0,
             has_overlapping_days: false,
         }
     }
 
-    /// Counts only the requests of the visible routes.
-    pub(crate) fn within(self, visibility: &Visibility) -> Self {
+    /// Counts only the requests of the visible routes, since the start of their team.
+    pub(crate) fn within(self, visibility: &Visibility, cluster: &ClusterHandle) -> Self {
+        let visible_from_s = cluster
+            .consensus
+            .cluster()
+            .borrow()
+            .visible_from_s(visibility);
+        // A range that begins at the start is read from shorter summaries, so fewer are hidden.
+        let Range { start, end } = self.times_s;
         Self {
+            times_s: start.max(visible_from_s.min(end.saturating_sub(1)))..end,
             visibility: visibility.clone(),
+            visible_from_s,
             ..self
         }
     }
@@ -222,6 +238,9 @@ impl Steps {
         let mut steps = BTreeMap::<u64, Counts>::new();
         let stored_parts = parts_to_read(needed_parts, &self.visibility);
         read(stored_parts, &mut |stored: &Summary| {
+            if stored.from_s < self.visible_from_s {
+                return;
+            }
             let summary = &*restrict(stored, needed_parts, &self.visibility);
             // An empty step could tell a team when other owners had requests.
             if !self.visibility.is_all() && summary.requests() == 0 {
@@ -278,6 +297,9 @@ impl Traffic {
         let mut first_s = None::<u64>;
         let stored_parts = parts_to_read(range.parts, &range.visibility);
         self.read(DAY_S, &range.times_s, stored_parts, &mut |stored| {
+            if stored.from_s < range.visible_from_s {
+                return;
+            }
             first_s = Some(first_s.unwrap_or(u64::MAX).min(stored.from_s));
             counts.add(&restrict(stored, range.parts, &range.visibility));
         });
@@ -341,7 +363,8 @@ impl Traffic {
             let stored_parts = parts_to_read(range.parts, &range.visibility);
             self.copies
                 .read(node, &range.times_s, stored_parts, &mut |day| {
-                    let is_counted = range.has_overlapping_days || is_within(day, &range.times_s);
+                    let is_counted = day.from_s >= range.visible_from_s
+                        && (range.has_overlapping_days || is_within(day, &range.times_s));
                     // A day without requests only marks a gap.
                     if is_counted && day.requests() > 0 {
                         first_s.get_or_insert(day.from_s);
@@ -591,6 +614,7 @@ mod tests {
                 routes: Vec::new(),
                 filter: None,
                 visibility: Visibility::ALL,
+                visible_from_s: 0,
             });
             TrafficQuery {
                 sums: vec![SummaryRange::new(0..end_s, Parts::ALL); sums],
@@ -644,7 +668,7 @@ mod tests {
     #[test]
     fn the_chart_of_a_shared_consumer_has_only_the_requests_of_the_team() {
         let steps = Steps {
-            times_s: 0..120,
+            times_s: 0..180,
             length_s: MINUTE_S,
             routes: Vec::new(),
             filter: Some(StepFilter {
@@ -653,10 +677,13 @@ mod tests {
                 upstream: None,
             }),
             visibility: Visibility::new(Name::new("pay").ok()),
+            visible_from_s: 60,
         };
         let summaries = steps.add_up(|parts, each| {
-            each(&summary_of(&["pay.a", "web.a"], 0..60, parts));
-            each(&summary_of(&["web.a"], 60..120, parts));
+            // The prefix had another owner in the first minute.
+            each(&summary_of(&["pay.a", "pay.b"], 0..60, parts));
+            each(&summary_of(&["pay.a", "web.a"], 60..120, parts));
+            each(&summary_of(&["web.a"], 120..180, parts));
         });
         let requests: Vec<u64> = summaries.iter().map(Summary::requests).collect();
         assert_eq!(requests, [1]);

@@ -29,6 +29,7 @@ mod tag {
     pub(super) const LEASE: u8 = b'h';
     pub(super) const JOIN_TOKEN: u8 = b'j';
     pub(super) const LEAVING: u8 = b'l';
+    pub(super) const TEAM_START: u8 = b'm';
     pub(super) const NODE: u8 = b'n';
     pub(super) const ORDER: u8 = b'o';
     pub(super) const OLD_PEPPERS: u8 = b'p';
@@ -114,6 +115,9 @@ pub(super) fn cluster_parts(cluster: &Cluster) -> BTreeMap<Vec<u8>, Vec<u8>> {
     for canary @ (route, _) in cluster.canaries.iter() {
         parts.insert(tagged(tag::CANARY, route.to_string()), json(&canary));
     }
+    for start @ (team, _) in &cluster.team_starts_s {
+        parts.insert(tagged(tag::TEAM_START, team.as_str()), json(&start));
+    }
 
     if !cluster.gossip_keys.is_empty() {
         parts.insert(vec![tag::GOSSIP_KEYS], json(&cluster.gossip_keys));
@@ -177,6 +181,10 @@ pub(super) fn insert_cluster_part(
         Some((&tag::CANARY, _)) => {
             let (route, progress) = read_json(value)?;
             cluster.canaries.insert(route, progress);
+        }
+        Some((&tag::TEAM_START, _)) => {
+            let (team, start_s) = read_json(value)?;
+            cluster.team_starts_s.insert(team, start_s);
         }
         Some((&tag::ORDER_WAIT, key)) => {
             cluster

@@ -95,7 +95,7 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
     let visibility = &call.caller.visibility;
     let query = read_query(&call.parameters, visibility)?;
     let cluster = &*node.cluster()?;
-    let range = SummaryRange::new(range_s.clone(), query.parts()).within(visibility);
+    let range = SummaryRange::new(range_s.clone(), query.parts()).within(visibility, cluster);
     let Answers {
         mut answers,
         mut silent,
@@ -318,7 +318,8 @@ pub(super) async fn traffic_by_object(
     };
     let now_s = Timestamp::now().as_secs();
     let cluster = &*node.cluster()?;
-    let range = SummaryRange::new(time_range_s(period, now_s)?, query.parts()).within(visibility);
+    let range =
+        SummaryRange::new(time_range_s(period, now_s)?, query.parts()).within(visibility, cluster);
     let Answers { answers, silent } = ask_for(&node.traffic, cluster, range).await;
 
     let sum = sum_by_node(&answers);
@@ -354,7 +355,7 @@ async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedR
     let cluster = &*node.cluster()?;
     let visibility = &call.caller.visibility;
     let range = SummaryRange::new(from_s..now_s + 1, Parts::ROUTES)
-        .within(visibility)
+        .within(visibility, cluster)
         .with_overlapping_days();
     let Answers { answers, silent } = ask_for(&node.traffic, cluster, range).await;
 

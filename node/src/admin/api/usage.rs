@@ -61,7 +61,13 @@ async fn report(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
     let present = PresentLimits::new(&config);
     let mut items = Vec::new();
     let mut begins_s = None;
-    for period in latest_periods(&known.usage, &call.caller.visibility, &selection, now_s) {
+    let visibility = &call.caller.visibility;
+    let from_s = cluster
+        .consensus
+        .cluster()
+        .borrow()
+        .visible_from_s(visibility);
+    for period in latest_periods(&known.usage, visibility, &selection, from_s, now_s) {
         let period_begins_s = period.usage.begins_at().as_secs();
         begins_s = Some(period_begins_s.min(begins_s.unwrap_or(u64::MAX)));
         let mut item = to_quota_item(&period, &known, now_s, &config);
@@ -190,16 +196,19 @@ struct LatestPeriod<'u> {
 
 /// Returns the latest period of each selected counter that has begun. A team gets only the counters
 /// of its own policies, because a shared policy also counts the requests of other owners.
+/// Periods that have ended by `from_s` are left out.
 fn latest_periods<'u>(
     usage: &'u Usage,
     visibility: &Visibility,
     selection: &KeySelection,
+    from_s: u64,
     now_s: u64,
 ) -> Vec<LatestPeriod<'u>> {
     let mut by_counter = HashMap::<u64, Vec<&QuotaUsage>>::new();
     for used in usage.iter() {
         if used.is_quota()
             && used.begins_at().as_secs() <= now_s
+            && used.ends_at_s > from_s
             && visibility.includes(&used.policy)
             && selection.matches(&used.policy, &used.by)
         {

@@ -1,7 +1,9 @@
 //! The history as one owner sees it. The changes of other owners neither conflict with its base
 //! revision, nor make that revision too old.
 
-use model::{Config, Kind, Name, Op, Owner, Revision, team::TEAMS_MAX};
+use std::collections::BTreeSet;
+
+use model::{Config, Kind, Name, Op, Owner, Revision, owner::team_prefix, team::TEAMS_MAX};
 
 use super::{History, HistoryKey, Past, first_key};
 use crate::state::EPOCH_STRIDE;
@@ -82,6 +84,17 @@ impl Past {
 }
 
 impl History {
+    /// Returns the prefixes of the objects that were changed or deleted at this time or later.
+    pub(in crate::state) fn prefixes_changed_since(&self, since_ms: u64) -> BTreeSet<&str> {
+        let recent = self.old.keys().filter(|(revision, _, _)| {
+            self.event_of(*revision)
+                .is_none_or(|event| event.at_ms >= since_ms)
+        });
+        recent
+            .filter_map(|(_, _, name)| team_prefix(name.as_str()))
+            .collect()
+    }
+
     /// Returns the newest change of this owner that was dropped, or revision 0.
     fn newest_dropped(&self, owner: Owner<'_>) -> Revision {
         match owner.team() {

@@ -33,7 +33,7 @@ pub(super) async fn admitted_requests(
     };
     let cluster = &*node.cluster()?;
     let visibility = &call.caller.visibility;
-    let range = SummaryRange::new(times_s.clone(), query.parts()).within(visibility);
+    let range = SummaryRange::new(times_s.clone(), query.parts()).within(visibility, cluster);
     // Both may wait for a node that does not respond.
     let (Answers { answers, silent }, crashes) = tokio::join!(
         ask_for(&node.traffic, cluster, range),

@@ -60,12 +60,18 @@ pub(super) async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Ans
     let visibility = &call.caller.visibility;
     // Only the installed revisions are read from this sum, so it needs no visibility.
     let sums = vec![SummaryRange::new(times_s.clone(), Parts::default())];
+    let visible_from_s = cluster
+        .consensus
+        .cluster()
+        .borrow()
+        .visible_from_s(visibility);
     let steps = Some(Steps {
         times_s: times_s.clone(),
         length_s,
         routes: only_route.into_iter().map(str::to_owned).collect(),
         filter,
         visibility: visibility.clone(),
+        visible_from_s,
     });
     let Answers {
         mut answers,

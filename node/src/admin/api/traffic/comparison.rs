@@ -72,8 +72,8 @@ pub(super) async fn compare(
         ..Parts::ROUTES
     };
     let sums = vec![
-        SummaryRange::new(before_range_s, parts).within(visibility),
-        SummaryRange::new(after_range_s.clone(), parts).within(visibility),
+        SummaryRange::new(before_range_s, parts).within(visibility, cluster),
+        SummaryRange::new(after_range_s.clone(), parts).within(visibility, cluster),
     ];
     // Query each node for its totals in both windows. `silent` lists the nodes that don't answer.
     let query = TrafficQuery { sums, steps: None };

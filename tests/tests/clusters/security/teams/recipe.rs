@@ -1,11 +1,11 @@
 //! The tasks of the recipes, with their documents and commands. Only addresses are replaced.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, process::Command};
 
 use phalanx_tests::{
     Origin,
     gwctl::{Gwctl, formed},
-    until_true,
+    http, until_true,
 };
 use serde_json::json;
 
@@ -134,8 +134,32 @@ fn a_team_is_created_publishes_an_api_and_is_deleted() {
     web.must("route get web.all");
 
     // A new team with the same name does not bring the token back.
-    apply(&platform, json!({"teams": {"pay": {}}}));
+    apply(
+        &platform,
+        json!({"teams": {"pay": {"owns": ["pay.example"]}}}),
+    );
     pay.fails("route list", 7, "token");
+
+    // Of the requests with its prefix, it sees only its own.
+    let traffic = platform.json("traffic --team pay");
+    assert_eq!(traffic["total"]["requests"], 0, "{traffic}");
+    let fresh = json!({"hosts": ["pay.example"], "respond": {"status": 200}});
+    let command = "apply -f - --team pay --wait all";
+    let applied = platform.feed(command, &document(json!({"routes": {"pay.new": fresh}})));
+    assert_eq!(applied.code, 0, "{applied:?}");
+    until_true("the new team's requests are counted", || {
+        http::get(cluster.nodes[0].proxy, "/", &[("host", "pay.example")]).unwrap();
+        platform.must("traffic --team pay").contains("pay.new")
+    });
+    assert!(!platform.must("traffic --team pay").contains("pay.cards"));
+    assert!(platform.must("traffic").contains("pay.cards"));
+
+    let date = Command::new("date").args(["-u", "+%Y-%m"]).output();
+    let month = String::from_utf8(date.unwrap().stdout).unwrap();
+    let bill = format!("usage --month {}", month.trim());
+    assert!(platform.must(&bill).contains("pay.acme"));
+    let own_bill = platform.must(&format!("{bill} --team pay"));
+    assert!(!own_bill.contains("pay.acme"), "{own_bill}");
 }
 
 #[test]
