@@ -246,6 +246,9 @@ impl Node {
                 "the node was removed from its cluster. {REJOIN_ADVICE}"
             ));
         }
+        if self.freshness.is_leaving() {
+            return Err("the node is being removed from its cluster".to_owned());
+        }
         let has_no_config = *self.installed.borrow() == Revision::default();
         if has_no_config && cluster.consensus.config().borrow().revision > Revision::default() {
             return Err(

@@ -27,6 +27,9 @@ const OPEN_REQUESTS_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time between two reports while requests are open.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// A voter that has sent no gossip for this long counts as down.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+
 /// Asks a member to stop admitting requests under quotas, and to hand over its counts.
 #[derive(Serialize, Deserialize)]
 struct HandOverCounts;
@@ -82,10 +85,24 @@ fn can_hand_over(cluster: &ClusterHandle, node: NodeId) -> bool {
         && !cluster_state.is_stopped(node)
 }
 
+/// True if `node` votes, and at least half of the other voters are down.
+fn loses_quorum(voters: &[NodeId], node: NodeId, is_down: impl Fn(NodeId) -> bool) -> bool {
+    let others = voters.iter().filter(|voter| **voter != node);
+    let down = others.clone().filter(|voter| is_down(**voter)).count();
+    voters.contains(&node) && down > 0 && 2 * down >= others.count()
+}
+
 /// Lets a running member hand over its counts. Returns false if some may be missing.
 pub(crate) async fn collect_counts(cluster: &ClusterHandle, node: NodeId) -> bool {
     if !can_hand_over(cluster, node) {
         return true;
+    }
+
+    // The leader will refuse this removal, and the cluster needs the member more than ever.
+    let silence = cluster.silences();
+    let voters = cluster.consensus.status().voters;
+    if loses_quorum(&voters, node, |voter| silence(voter) > SILENCE_MAX) {
+        return false;
     }
 
     let deadline = Instant::now() + OPEN_REQUESTS_TIMEOUT;
@@ -107,5 +124,26 @@ pub(crate) async fn cancel(cluster: &ClusterHandle, node: NodeId) {
     if can_hand_over(cluster, node) {
         // If the member does not answer, its lease ends.
         let _ = cluster.ask_one(node, &CancelRemoval, LAST_TIMEOUT).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_removal_of_a_needed_voter_loses_the_quorum() {
+        for (voters, node, down, expected) in [
+            (3, 1, &[2][..], true),
+            (3, 2, &[2], false),
+            (3, 4, &[2], false),
+            (5, 1, &[2], false),
+            (5, 1, &[2, 3], true),
+            (1, 1, &[], false),
+        ] {
+            let voters: Vec<NodeId> = (1..=voters).map(NodeId).collect();
+            let actual = loses_quorum(&voters, NodeId(node), |voter| down.contains(&voter.0));
+            assert_eq!(actual, expected, "{voters:?} {node} {down:?}");
+        }
     }
 }
