@@ -3,7 +3,6 @@
 //! (docs/design/operations.md#viewers).
 
 mod literals;
-
 mod usage;
 
 use serde_json::Value;

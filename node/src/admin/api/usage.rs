@@ -248,7 +248,8 @@ fn to_quota_item(
         key: format!("{:016x}", used.key),
         policy: used.policy.clone(),
         limit: used.limit_name.clone(),
-        by: used.by.clone(),
+        // The leader erases stored credentials only after the whole cluster is upgraded.
+        by: model::credential::hide_credentials(&used.by),
         requests: used.limit,
         counts_tokens: config.counts_tokens(&used.policy),
         used: used.total().saturating_add(held),
