@@ -68,7 +68,7 @@ pub enum StreamVerdict {
     /// The stream must end.
     Refused,
     /// The policy can't tell. It then accepts a caller that it has identified itself. Any other
-    /// stream ends if the policy is new or changed, and [requires a
+    /// stream ends if the policy is new to it, and [requires a
     /// caller](Declaration::requires_caller).
     Unknown,
 }

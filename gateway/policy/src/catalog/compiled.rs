@@ -168,8 +168,8 @@ impl CompiledPolicy {
     }
 
     /// [Judges an open stream](Policy::judge_stream) again. In shadow mode, the policy ends none.
-    /// `is_changed` is true if the policy has not judged the stream with its present config.
-    pub fn judge_stream(&self, exchange: &mut Exchange<'_>, is_changed: bool) -> StreamVerdict {
+    /// `is_new` is true if no version of the policy has accepted the stream.
+    pub fn judge_stream(&self, exchange: &mut Exchange<'_>, is_new: bool) -> StreamVerdict {
         let hidden_caller = self.enter(exchange);
         let verdict = self.inner.judge_stream(exchange);
         if let Some(caller) = hidden_caller {
@@ -180,7 +180,7 @@ impl CompiledPolicy {
             StreamVerdict::Unknown if exchange.is_identified_by(&self.name) => {
                 StreamVerdict::Accepted
             }
-            StreamVerdict::Unknown if is_changed && self.declaration.requires_caller() => {
+            StreamVerdict::Unknown if is_new && self.declaration.requires_caller() => {
                 StreamVerdict::Refused
             }
             StreamVerdict::Refused if self.is_shadow => StreamVerdict::Unknown,

@@ -143,11 +143,6 @@ impl GroupedPolicy {
         self.base.declaration()
     }
 
-    /// True if both were compiled from the same config, and the same referenced objects.
-    pub fn has_same_config(&self, other: &Self) -> bool {
-        self.version == other.version
-    }
-
     /// True if a group overrides fields of the policy.
     pub fn has_variants(&self) -> bool {
         !self.by_group.is_empty()

@@ -218,7 +218,14 @@ impl FirstRequest {
         let mut exchange = Exchange::new(services.environment(after), request, &mut hooks);
         exchange.now = self.judged_at;
         exchange.caller = caller.map(|caller| self.present_caller(caller, before, after));
-        self.judge(&policies, &earlier, &mut exchange)
+        let is_new = |name: &Name| {
+            let [old, new] = [before, after].map(|compiled| {
+                let spec = &compiled.config.policies.get(name)?.spec;
+                Some((&spec.kind, spec.is_shadow()))
+            });
+            old != new || earlier.iter().all(|(known, _)| *known != name)
+        };
+        self.judge(&policies, is_new, &mut exchange)
     }
 
     /// Routes the request again, if the change can have given it another route.
@@ -263,11 +270,12 @@ impl FirstRequest {
             .unwrap_or_default()
     }
 
-    /// True if no policy refuses the stream. The `earlier` policies have accepted it.
+    /// True if no policy refuses the stream. A policy `is_new` unless it has accepted the stream,
+    /// perhaps with other fields.
     fn judge(
         &self,
         policies: &[NamedPolicy<'_>],
-        earlier: &[NamedPolicy<'_>],
+        is_new: impl Fn(&Name) -> bool,
         exchange: &mut Exchange<'_>,
     ) -> bool {
         let mut is_authenticated = false;
@@ -281,10 +289,7 @@ impl FirstRequest {
                 return false;
             }
 
-            let is_unchanged = earlier
-                .iter()
-                .any(|(old_name, old)| old_name == name && old.has_same_config(grouped));
-            match policy.judge_stream(exchange, !is_unchanged) {
+            match policy.judge_stream(exchange, is_new(name)) {
                 StreamVerdict::Refused => return false,
                 StreamVerdict::Accepted => is_authenticated |= grouped.stage == Stage::Authenticate,
                 StreamVerdict::Unknown => {}

@@ -210,7 +210,8 @@ async fn a_stream_outlives_the_changes_that_leave_it_its_access() {
         (&["rules"], deny(&json!({"when": "body.model == 'large'"}))),
         (&["ip"], deny_addresses("198.51.100.0/24")),
         (&["basic"], users("ann:a")),
-        (&["service"], policy("service", slower)),
+        (&["service"], policy("service", slower.clone())),
+        (&["keys", "service"], policy("service", slower)),
         (&[], route(&["ip"])),
         (&[], route(&["shadow"])),
     ];
