@@ -17,6 +17,10 @@ pub(super) fn check(before: &Config, affected: &Affected<'_>, violations: &mut V
     let mut old = Search::new(&stored);
     let mut new = Search::new(affected);
     for &(name, entry) in &affected.routes {
+        // The controller checks each rule as new, so it would close the rules that are served.
+        if name.belongs_to_controller() {
+            continue;
+        }
         let mut open = new.open_policies(name, &entry.spec);
         if !open.is_empty()
             && before
@@ -277,6 +281,14 @@ mod tests {
         assert_eq!(refused(&[], &stored, Input::Restored), "");
         assert_judged(&stored, &[deny("10.0.0.0/8")], true);
         assert_judged(&stored, &[route(&["p"])], false);
+    }
+
+    #[test]
+    fn a_rule_from_kubernetes_is_not_closed() {
+        let origin = json!({"kind": "HTTPRoute", "name": "shop/a", "created_s": 1, "rule": 0});
+        let spec = json!({"policies": ["p"], "respond": {"status": 200}, "kubernetes": origin});
+        let rule = put(Kind::Route, "k8s.prod.shop.a", &spec);
+        assert_judged(&[jwt(GOOGLE)], &[rule], true);
     }
 
     #[test]
