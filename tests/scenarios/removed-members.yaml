@@ -29,7 +29,7 @@ config:
     mask: {type: transform, response: {edit: {set: {ssn: "'***'", a: "1"}, rename: {id: key}}}}
     omit: {type: transform, response: {body: "body.omit('ssn')"}}
     pick: {type: transform, response: {body: "body.pick('id')"}}
-    build: {type: transform, response: {body: "{'key': body.id}"}}
+    build: {type: transform, response: {body: "{'key': body.?id.orValue(0)}"}}
     successes: {type: transform, response: {when: "response.status < 300", edit: {remove: [ssn]}}}
     rename: {type: transform, response: {edit: {rename: {id: key}}}}
     missing: {type: transform, response: {status: "404"}}

@@ -138,7 +138,7 @@ pub(super) fn compile(
     let removes_members = !removals.is_empty();
     let members = removals.declare();
     // `soap` unwraps or refuses every response anyway.
-    let hiding = removals.response_edit().filter(|_| soap.is_none());
+    let hiding = removals.response_hiding().filter(|_| soap.is_none());
     let secrets = context
         .config
         .map(|config| config.secrets.clone())

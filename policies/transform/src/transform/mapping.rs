@@ -30,7 +30,7 @@ use super::{
     error::MappingError,
     format::{Converter, Format, ParsedBody},
     metrics::MappingCounts,
-    spec::Otherwise,
+    spec::{Hiding, Otherwise},
 };
 
 /// The memory budget of a mapping, per byte of its maximum body size (the setting `max`).
@@ -44,9 +44,8 @@ pub(super) struct Mapping {
     when: Option<Condition>,
     pub(super) formats: Converter,
     body: BodyChange,
-    /// Set if the mapping keeps members of responses from the client. The edit only removes the
-    /// members that `edit` removes or masks.
-    hiding: Option<Edit>,
+    /// Set if the mapping keeps members of responses from the client.
+    hiding: Option<Hiding>,
     status: Option<Program>,
     headers: CompiledHeaders,
     pub(super) query: CompiledQuery,
@@ -207,8 +206,8 @@ impl InputBody {
 }
 
 impl Mapping {
-    /// Sets the edit that hides members of responses, if the mapping hides any.
-    pub(super) fn with_hiding(self, hiding: Option<Edit>) -> Self {
+    /// Sets what hides members of responses, if the mapping hides any.
+    pub(super) fn with_hiding(self, hiding: Option<Hiding>) -> Self {
         Self { hiding, ..self }
     }
 
@@ -461,21 +460,22 @@ impl Mapping {
         facts: &MessageFacts<'_>,
         cost_max: u64,
     ) -> Result<Changes, MappingError> {
-        let Some((edit, parsed)) = self.hiding.as_ref().zip(original) else {
+        let Some((hiding, parsed)) = self.hiding.as_ref().zip(original) else {
             return Ok(Changes::default());
         };
-        // An error without the members that `body` selects is another object, with a message.
         let selected = match &self.body {
-            BodyChange::Replace(program) => match program.run_json(facts, cost_max) {
-                Ok(json) => Some(json).filter(|json| json != b"{}"),
-                Err(failure) if failure.is_cost() => return Err(MappingError::TooMuchWork),
-                Err(_) => None,
-            },
+            BodyChange::Replace(program) if hiding.is_meant_for(&parsed.value) => {
+                match program.run_json(facts, cost_max) {
+                    Ok(json) => Some(json),
+                    Err(failure) if failure.is_cost() => return Err(MappingError::TooMuchWork),
+                    Err(_) => None,
+                }
+            }
             _ => None,
         };
         let json = match selected {
             Some(json) => json,
-            None => edit.apply(&parsed.value, facts, cost_max)?,
+            None => hiding.edit.apply(&parsed.value, facts, cost_max)?,
         };
         let body =
             self.formats

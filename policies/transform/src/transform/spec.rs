@@ -13,7 +13,7 @@ use policy::Review;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-pub(crate) use self::removal::Removals;
+pub(crate) use self::removal::{Hiding, Removals};
 use super::format::{FormSpec, Format, XmlSpec};
 
 /// Changes bodies, headers, queries and statuses, and converts JSON, XML and forms. Values of

@@ -1,9 +1,28 @@
 //! Decides whether a policy removes members of bodies, and whether an edit of the policy ends that.
 
-use expression::{Comparer, Edit, MemberUse, ParsedExpression, Step, parse_path};
+use expression::{Comparer, Edit, MemberUse, ParsedExpression, Step, Value, parse_path};
 use policy::BodyMembers;
 
 use super::{EditSpec, FormatsSpec, MappingSpec, Otherwise, RequestSpec};
+
+/// What hides the members in redirects and errors.
+#[derive(Debug)]
+pub(crate) struct Hiding {
+    /// Removes the members that the policy removes, omits or masks.
+    pub(crate) edit: Edit,
+    /// The top-level members that the policy's expressions use. `None` stands for the whole body.
+    selected: Vec<Option<String>>,
+}
+
+impl Hiding {
+    /// False if an object has no member that the policy uses. It is then another object, such as an
+    /// error with a message.
+    pub(crate) fn is_meant_for(&self, body: &Value) -> bool {
+        let is_present =
+            |name: &Option<String>| name.as_ref().is_none_or(|name| body.member(name).is_some());
+        self.selected.iter().any(is_present) || body.members().is_none()
+    }
+}
 
 /// The members that a policy removes from requests and from responses.
 pub(crate) struct Removals<'s> {
@@ -37,9 +56,8 @@ impl<'s> Removals<'s> {
             .all(Removal::is_empty)
     }
 
-    /// Returns an edit that removes the members which responses remove, omit or mask, or `None` if
-    /// responses keep all members.
-    pub(crate) fn response_edit(&self) -> Option<Edit> {
+    /// Returns how responses hide members, or `None` if they keep all members.
+    pub(crate) fn response_hiding(&self) -> Option<Hiding> {
         let removal = self
             .response
             .as_ref()
@@ -60,7 +78,9 @@ impl<'s> Removals<'s> {
                 let _ = edit.remove(&names.join("."));
             }
         }
-        Some(edit)
+        let uses = removal.member_uses().into_iter();
+        let selected = uses.map(|used| used.path.into_iter().next()).collect();
+        Some(Hiding { edit, selected })
     }
 
     /// Returns the declarations for requests and for responses.
