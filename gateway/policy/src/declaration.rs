@@ -19,6 +19,8 @@ pub struct BodyMembers {
     pub hidden: Vec<Vec<String>>,
     /// The members that the policy may copy to another position. An empty path is the whole body.
     pub moved: Vec<Vec<String>>,
+    /// The members by which the policy decides whether to change the body.
+    pub tested: Vec<Vec<String>>,
 }
 
 /// What a policy reads, adds and removes. Other policies and the proxy derive their behavior from

@@ -1,5 +1,6 @@
 //! Finds the members that a policy no longer hides, because another policy moves them first. After
-//! `{'data': body}`, a removal of `ssn` misses `data.ssn`.
+//! `{'data': body}`, a removal of `ssn` misses `data.ssn`. A change of what its condition reads
+//! counts like a move of the whole body.
 
 use std::collections::BTreeSet;
 
@@ -8,6 +9,9 @@ use model::Name;
 use policy::{BodyMembers, Declaration};
 
 use super::{losses::View, replacements::replaces};
+use crate::errors::undone_policies::changed_inputs;
+
+const WHOLE_BODY: &[String] = &[];
 
 /// The policies of a route or a step in one version of the config, in the order in which they get a
 /// request.
@@ -72,17 +76,29 @@ impl<'c> Chain<'c> {
                 moved.extend(overlap(&hider.request_members, &other.request_members));
             } else if index > position {
                 moved.extend(overlap(&hider.response_members, &other.response_members));
+                // Without a condition, members are hidden whatever the status.
+                if !hider.skips_error_responses && !changed_inputs(hider, other).is_empty() {
+                    moved.insert(WHOLE_BODY);
+                }
             }
         }
         moved
     }
 }
 
-/// Returns the members that `hider` hides, and of which `mover` moves any part.
+/// Returns the members of `hider` that pass if `mover` gets the body first.
 fn overlap<'h>(hider: &'h BodyMembers, mover: &BodyMembers) -> Vec<&'h [String]> {
-    let hidden = hider.hidden.iter().filter(|hidden| {
-        let mut moved = mover.moved.iter();
-        moved.any(|moved| hidden.starts_with(moved) || moved.starts_with(hidden))
-    });
-    hidden.map(Vec::as_slice).collect()
+    let touches = |paths: &[Vec<String>], member: &[String]| {
+        let mut paths = paths.iter();
+        paths.any(|path| member.starts_with(path) || path.starts_with(member))
+    };
+    let mut tested = hider.tested.iter();
+    if tested.any(|member| touches(&mover.moved, member) || touches(&mover.hidden, member)) {
+        return vec![WHOLE_BODY];
+    }
+
+    let hidden = hider.hidden.iter().map(Vec::as_slice);
+    hidden
+        .filter(|member| touches(&mover.moved, member))
+        .collect()
 }

@@ -181,3 +181,44 @@ fn a_composition_moves_the_members_that_its_route_hides() {
     });
     assert_eq!(flag(&before, &[put(Kind::Route, "r", &spec)]), "r");
 }
+
+#[test]
+fn another_policy_must_not_change_what_the_condition_of_a_removal_reads() {
+    let status = json!({"status": "404"});
+    let header = json!({"headers": {"set": {"x-kind": "a"}}});
+    for (when, change, expected) in [
+        (Some("response.status < 300"), &status, "r"),
+        (Some("response.headers['x-kind'] == 'b'"), &header, "r"),
+        (
+            Some("body.private"),
+            &json!({"edit": {"remove": ["private"]}}),
+            "r",
+        ),
+        (
+            Some("body.private"),
+            &json!({"edit": {"rename": {"private": "a"}}}),
+            "r",
+        ),
+        (
+            Some("body.private"),
+            &json!({"edit": {"remove": ["pin"]}}),
+            "",
+        ),
+        (Some("response.status < 300"), &header, ""),
+        (None, &status, ""),
+    ] {
+        let mut removal = json!({"edit": {"remove": ["ssn"]}});
+        if let Some(when) = when {
+            removal["when"] = json!(when);
+        }
+        let before = config(&[
+            policy("hide", json!({"type": "transform", "response": removal})),
+            route("r", "/r", &["hide"]),
+        ]);
+        let ops = [
+            policy("other", json!({"type": "transform", "response": change})),
+            route("r", "/r", &["hide", "other"]),
+        ];
+        assert_eq!(flag(&before, &ops), expected, "{when:?} {change}");
+    }
+}

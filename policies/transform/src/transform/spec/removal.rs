@@ -199,7 +199,14 @@ impl<'s> Removal<'s> {
         let mut members = BodyMembers {
             hidden: names(self.hidden_paths()),
             moved: names(self.moved_paths()),
+            tested: Vec::new(),
         };
+        if let Some(condition) = self.condition() {
+            let uses = condition.member_uses("body");
+            members
+                .tested
+                .extend(uses.into_iter().map(|used| used.path));
+        }
         if let Some(body) = &self.body {
             members.hidden.extend(body.omitted_members("body"));
         }
