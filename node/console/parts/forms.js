@@ -126,11 +126,16 @@ function shortcuts(hasKeys) {
   const by = select("by", [["address", "client address"], ["consumer", "consumer"], ["route", "route"]]);
   const follow = (/** @type {boolean} */ needsKey) => by.value = needsKey ? "consumer" : "address";
   follow(hasKeys);
-  const oninput = (/** @type {Event} */ event) =>
-    follow(/** @type {HTMLInputElement} */ (event.target).checked);
+  const allow = field("Allow", input("allow", { placeholder: "groups whose keys to accept, or all" }));
+  allow.hidden = true;
+  const oninput = (/** @type {Event} */ event) => {
+    const needsKey = /** @type {HTMLInputElement} */ (event.target).checked;
+    allow.hidden = !needsKey;
+    follow(needsKey);
+  };
   return [
     !hasKeys && checkbox("Require an API key", { name: "key", oninput }),
-    !hasKeys && field("Allow", input("allow", { placeholder: "groups whose keys to accept, or all" })),
+    !hasKeys && allow,
     h(
       "div",
       { class: "row" },
