@@ -69,7 +69,7 @@ def check_recipe(node):
     server.stop(None).wait()
     assert send(b"SELECT 2")[0] == 503
     config["policies"]["guard"]["on_failure"] = "open"
-    node.apply(config)
+    node.gwctl("apply -f - --wait all --unprotect guarded", json.dumps(config))
     assert send(b"DROP TABLE users") == (200, b"card 4111, thanks")
     assert seen == [(None, b"SELECT 1"), ("gzip", b"DROP TABLE users")], seen
 
