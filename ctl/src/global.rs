@@ -84,7 +84,7 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// True if there is a value, and it is not the one of this environment variable.
+/// True if there is a value, and it differs from this environment variable.
 fn is_from_option(value: Option<&str>, variable: &str) -> bool {
     value.is_some() && value != std::env::var(variable).ok().as_deref()
 }

@@ -13,7 +13,7 @@
 //! | `permission` | evaluates `allowedRoutes` and ReferenceGrants |
 //! | `backend`, `tls_policy` | resolves Services and objects from gwctl; BackendTLSPolicies |
 //! | `gateway`, `listener`, `certificate` | GatewayClasses and Gateways; listeners; their Secrets |
-//! | `ownership`, `holders` | refuses listeners for the hosts of other teams; finds those that stay |
+//! | `ownership`, `holders` | refuses listeners for other teams' hosts, or keeps them |
 //! | `context` | records the inputs of a step, and checks generated objects |
 //! | `status` | conditions, and their merge with the current status |
 //! | `objects`, `spec`, `key` | the stored Kubernetes objects, their fields and their keys |

@@ -1,5 +1,5 @@
-//! Finds the callers who leave a group or a consumer that a `deny` rule names. That equals a removed
-//! entry, and happens by accident if a document lacks a group that a command has added.
+//! Finds the callers who leave a group or a consumer that a `deny` rule names. That equals a
+//! removed entry, and happens by accident if a document lacks a group that a command has added.
 
 use std::collections::BTreeMap;
 

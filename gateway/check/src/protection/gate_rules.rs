@@ -90,8 +90,8 @@ impl<'r> GateRules<'r> {
         is_gated && !is_confirmed
     }
 
-    /// True if the gate stops requests that go to the route `to`, although `guarded` refuses them or
-    /// leaves out members in a composition.
+    /// True if the gate stops requests that go to the route `to`, although `guarded` refuses them
+    /// or leaves out members in a composition.
     pub(crate) fn stops_own_protection(&self, guarded: Matched<'_>, to: &Name) -> bool {
         let from = guarded.route;
         if self.authority.is_controller() {

@@ -385,8 +385,8 @@ impl Trial {
         (is_same_page && !old.is_respelled && old.rule.status != 302).then_some(old)
     }
 
-    /// Accepted: a team's route with all protections of the platform's route may get a spelling that
-    /// only one of them matches, as docs/reference/known-issues.md says.
+    /// Accepted: a team's route with all protections of the platform's route may get a spelling
+    /// that only one route matches, as docs/reference/known-issues.md says.
     fn keeps_page_and_protections(old: Outcome<'_>, new: Outcome<'_>) -> bool {
         let has_same_target = new.is_respelled && old.rule.upstream == new.rule.upstream;
         old.needs & !new.needs == 0 && (old.is_respelled || has_same_target)

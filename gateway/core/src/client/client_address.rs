@@ -138,7 +138,7 @@ impl ClientAddress {
         self.nearest
     }
 
-    /// Says what is known of the address, to explain a refusal.
+    /// Describes the address, to explain a refusal.
     pub fn describe(self) -> String {
         match (self.exact(), self.reported) {
             (None, _) => "the client's address can't be read".to_owned(),

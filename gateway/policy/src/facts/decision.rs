@@ -221,7 +221,7 @@ impl Exchange<'_> {
     }
 
     /// Renders a text by which another service decides about the request. The method and the path
-    /// stay as they are in `request`, because the service is asked about each of their readings.
+    /// stay unchanged in `request`, because the service is asked about each of their readings.
     ///
     /// # Errors
     /// The text differs between the readings of a parameter, cookie, header or path variable. The

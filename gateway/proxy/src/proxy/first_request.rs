@@ -234,7 +234,8 @@ impl FirstRequest {
         before: &CompiledConfig,
         after: &'c CompiledConfig,
     ) -> Option<Matched<'c>> {
-        let (old, new) = (&before.config, &after.config);
+        let old = &before.config;
+        let new = &after.config;
         if old.routes.ptr_eq(&new.routes) && old.teams.ptr_eq(&new.teams) {
             return None;
         }

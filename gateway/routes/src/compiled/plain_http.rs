@@ -80,7 +80,7 @@ impl CompiledConfig {
     }
 }
 
-/// True if the match asks for plain HTTP in so many words.
+/// True if the match explicitly asks for plain HTTP.
 fn is_for_plain_http(matched: Matched<'_>) -> bool {
     let spec = matched.route.spec().matches.get(matched.index);
     spec.is_some_and(|spec| {
