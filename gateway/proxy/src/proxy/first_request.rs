@@ -14,7 +14,7 @@ use gateway_core::{
 };
 use gateway_routes::{CompiledConfig, CompiledRoute, Matched};
 use http::{HeaderMap, HeaderValue, Method, request::Parts, uri::PathAndQuery};
-use model::{Name, route::Scheme};
+use model::{Kind, Name, PolicyCatalog, route::Scheme};
 use policy::{
     CompiledPolicy, Exchange, Stage, StreamVerdict,
     caller::Caller,
@@ -219,11 +219,7 @@ impl FirstRequest {
         exchange.now = self.judged_at;
         exchange.caller = caller.map(|caller| self.present_caller(caller, before, after));
         let is_new = |name: &Name| {
-            let [old, new] = [before, after].map(|compiled| {
-                let spec = &compiled.config.policies.get(name)?.spec;
-                Some((&spec.kind, spec.is_shadow()))
-            });
-            old != new || earlier.iter().all(|(known, _)| *known != name)
+            earlier.iter().all(|(known, _)| *known != name) || is_replaced(name, before, after)
         };
         self.judge(&policies, is_new, &mut exchange)
     }
@@ -343,4 +339,20 @@ impl FirstRequest {
         caller.add_groups(token_groups.filter(|group| after.config.groups.contains_key(*group)));
         caller
     }
+}
+
+/// True if a policy's earlier acceptance of a stream says nothing any more: the policy has another
+/// type or mode, or has lost a member, which may have been the one to accept the stream.
+fn is_replaced(name: &Name, before: &CompiledConfig, after: &CompiledConfig) -> bool {
+    let [old, new] = [before, after].map(|compiled| {
+        let spec = &compiled.config.policies.get(name)?.spec;
+        let references = compiled.catalog.references(spec).into_iter().flatten();
+        let members = references.filter(|used| used.kind == Kind::Policy);
+        let members: Vec<Name> = members.map(|used| used.name).collect();
+        Some(((&spec.kind, spec.is_shadow()), members))
+    });
+    old.zip(new)
+        .is_none_or(|((old_role, old_members), (new_role, new_members))| {
+            old_role != new_role || old_members.iter().any(|one| !new_members.contains(one))
+        })
 }
