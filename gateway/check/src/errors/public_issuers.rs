@@ -285,10 +285,15 @@ mod tests {
 
     #[test]
     fn a_rule_from_kubernetes_is_not_closed() {
-        let origin = json!({"kind": "HTTPRoute", "name": "shop/a", "created_s": 1, "rule": 0});
+        let origin = json!({
+            "kind": "HTTPRoute", "name": "shop/a", "created_s": 1, "rule": 0,
+            "listeners": [{"listener": "proxy", "attached": true}],
+        });
         let spec = json!({"policies": ["p"], "respond": {"status": 200}, "kubernetes": origin});
         let rule = put(Kind::Route, "k8s.prod.shop.a", &spec);
-        assert_judged(&[jwt(GOOGLE)], &[rule], true);
+        let spec = json!({"type": "kubernetes", "gateway_api": {"uses": {"policies": ["p"]}}});
+        let registry = put(Kind::Registry, "prod", &spec);
+        assert_judged(&[jwt(GOOGLE), registry], &[rule], true);
     }
 
     #[test]
