@@ -39,6 +39,8 @@ from harness.sizes import add_size, size
 REFUSED_ROUTES = {}
 
 RECIPE = ROOT / "docs/recipes/upgrade.md"
+# Replaces the recipe's placeholder for a public key of age.
+BACKUP_KEY = "age1mwmc8p0w3yvskgzsgz84y6drwnm7tm94v5x8j6zqacwafmcms5sq2m2twa"
 TLS_PORT = 8443
 # The clients with lasting connections, by their protocols. Each takes the address of a server.
 PROTOCOLS = {
@@ -118,7 +120,8 @@ class Server(Node):
         environment = {"PATH": f"{self.bin}:{os.environ['PATH']}", "PHALANX_DATA": self.data, "HOME": folder}
         packages = {"./phalanx_old.deb": old, "./phalanx_new.deb": NEW}
 
-        for line in block.replace("sudo ", "").replace("/var/lib/phalanx", str(self.data)).splitlines():
+        block = block.replace("sudo ", "").replace("/var/lib/phalanx", str(self.data)).replace("age1…", BACKUP_KEY)
+        for line in block.splitlines():
             match shlex.split(line, comments=True):
                 case ["apt", "install", *_, package]:
                     self.replace(packages[package])

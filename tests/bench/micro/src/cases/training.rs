@@ -172,7 +172,7 @@ fn document(origins: [SocketAddr; 2]) -> Value {
         },
         "consumers": {"shop": {}},
         "policies": {
-            "keys": {"type": "api-key"},
+            "keys": {"type": "api-key", "allow": "all"},
             "limited": {
                 "type": "rate-limit",
                 "by": "address",
