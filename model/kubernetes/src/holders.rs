@@ -7,7 +7,9 @@
 //! A new translator has no record of a listener without routes, nor of any listener below feature
 //! level 4. It then looks for a served certificate or route that uses the listener. That is
 //! ambiguous, because a route can name two Gateways, and two Gateways can name one Secret. So it
-//! never counts against a listener that is permitted.
+//! never counts against a listener that is permitted. Because that listener may have been deleted,
+//! the status of the Gateway must also report the foreign listener as accepted. The status alone
+//! never suffices, and has no effect where a record exists.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -112,7 +114,7 @@ impl Holders {
         let has_rival = permitted
             .iter()
             .any(|rival| find_claim(rival).as_ref() == Some(&claim));
-        if has_rival {
+        if has_rival || !is_reported_as_accepted(context, listener) {
             return false;
         }
         if serves_certificate(context, listener, permitted) {
@@ -132,6 +134,15 @@ impl Holders {
 /// Returns `None` if the listener has no claim to its hostname.
 fn find_claim(listener: &Listener) -> Option<Claim> {
     Some((listener.node_listener?, listener.spec.hostname.clone()))
+}
+
+/// True if the status of the listener's Gateway reports the listener as accepted.
+fn is_reported_as_accepted(context: &mut Context<'_>, listener: &Listener) -> bool {
+    let body = context.get(&listener.gateway).map(|object| &object.body);
+    let Some(Body::Gateway(gateway)) = body else {
+        return false;
+    };
+    gateway.accepted_listeners.contains(&listener.spec.name)
 }
 
 /// True if a Secret of the listener is served for its hostname, and no `permitted` listener can be

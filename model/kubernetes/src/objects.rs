@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use crate::{
     key::{ObjectKey, ResourceKind},
     spec::{ClassSpec, GatewaySpec, GrantSpec, RouteSpec, ServiceSpec, TlsPolicySpec},
+    status::{accepts_listener, describes_generation},
 };
 
 /// The input of the translation. Cheap to clone.
@@ -61,13 +62,16 @@ pub(crate) enum Body {
 impl Objects {
     /// Adds or replaces an object. Returns true if a field that the translation reads has changed.
     pub fn put(&mut self, key: ObjectKey, object: &Value) -> bool {
-        let Some(object) = Object::read(key.kind, object) else {
+        let Some(mut parsed) = Object::read(key.kind, object) else {
             // The object has no certificates, but its previous version may have had some.
             return self.remove(&key);
         };
-        let is_changed = self.get(&key) != Some(&object);
+        let previous = self.get(&key);
+        parsed.record_accepted_listeners(&object["status"], previous);
+
+        let is_changed = previous != Some(&parsed);
         if is_changed {
-            self.0.insert(key, Arc::new(object));
+            self.0.insert(key, Arc::new(parsed));
         }
         is_changed
     }
@@ -162,6 +166,42 @@ impl Object {
             error,
             body,
         })
+    }
+
+    /// Fills [`GatewaySpec::accepted_listeners`] if this is a Gateway. `previous` is the stored
+    /// object that this one replaces.
+    fn record_accepted_listeners(&mut self, status: &Value, previous: Option<&Self>) {
+        let Body::Gateway(spec) = &mut self.body else {
+            return;
+        };
+
+        let generation = self.version.generation;
+        if describes_generation(status, generation) {
+            for listener in &spec.listeners {
+                if accepts_listener(status, &listener.name, generation) {
+                    spec.accepted_listeners.insert(listener.name.clone());
+                }
+            }
+            return;
+        }
+
+        // An outdated status proves nothing, because it lacks the hostnames of the listeners. So
+        // after an edit, the unchanged listeners carry over until the new status is written. Those
+        // of another class don't, because another controller may have accepted them.
+        if let Some(previous) = previous
+            && previous.version.uid == self.version.uid
+            && let Body::Gateway(old_spec) = &previous.body
+            && old_spec.gateway_class_name == spec.gateway_class_name
+        {
+            for listener in &spec.listeners {
+                let was_accepted = old_spec.listeners.iter().any(|old| {
+                    old.has_same_claim(listener) && old_spec.accepted_listeners.contains(&old.name)
+                });
+                if was_accepted {
+                    spec.accepted_listeners.insert(listener.name.clone());
+                }
+            }
+        }
     }
 }
 

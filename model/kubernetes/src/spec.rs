@@ -1,6 +1,6 @@
 //! The fields of Kubernetes objects that the translation reads. Each field may be missing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -66,6 +66,9 @@ pub(crate) struct GatewaySpec {
     /// The key of an annotation in the metadata that asks for an internal load balancer.
     #[serde(skip)]
     pub(crate) internal_annotation: Option<String>,
+    /// The names of the listeners that the status reports as accepted. A tenant may forge them.
+    #[serde(skip)]
+    pub(crate) accepted_listeners: BTreeSet<String>,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
@@ -78,6 +81,15 @@ pub(crate) struct ListenerSpec {
     pub(crate) protocol: String,
     pub(crate) tls: ListenerTls,
     pub(crate) allowed_routes: AllowedRoutes,
+}
+
+impl ListenerSpec {
+    /// True if both listeners ask for the same hostname, port and protocol.
+    pub(crate) fn has_same_claim(&self, other: &Self) -> bool {
+        self.hostname == other.hostname
+            && self.port == other.port
+            && self.protocol == other.protocol
+    }
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]

@@ -174,12 +174,7 @@ impl Status {
 
     /// True if the controller has written `current` for this generation.
     fn has_observed_generation(&self, current: &Value) -> bool {
-        let is_observed = |owner: &Value| {
-            let accepted = items(&owner["conditions"])
-                .iter()
-                .find(|old| old["type"] == "Accepted");
-            accepted.is_some_and(|old| old["observedGeneration"] == self.version.generation)
-        };
+        let is_observed = |owner: &Value| describes_generation(owner, self.version.generation);
         let Some((list, controller)) = &self.shared else {
             return is_observed(current);
         };
@@ -275,6 +270,33 @@ impl Stamp<'_> {
         new["observedGeneration"] = self.generation.into();
         new
     }
+}
+
+/// True if a status, or one of its entries, was written for this generation.
+pub(crate) fn describes_generation(owner: &Value, generation: u64) -> bool {
+    find_condition(owner, "Accepted")
+        .is_some_and(|accepted| accepted["observedGeneration"] == generation)
+}
+
+/// True if the status of a Gateway reports a listener as accepted and not conflicted in this
+/// generation.
+pub(crate) fn accepts_listener(status: &Value, name: &str, generation: u64) -> bool {
+    items(&status["listeners"]).iter().any(|entry| {
+        entry["name"] == name
+            && describes_generation(entry, generation)
+            && is_condition_true(entry, "Accepted")
+            && !is_condition_true(entry, "Conflicted")
+    })
+}
+
+fn is_condition_true(owner: &Value, kind: &str) -> bool {
+    find_condition(owner, kind).is_some_and(|condition| condition["status"] == "True")
+}
+
+fn find_condition<'v>(owner: &'v Value, kind: &str) -> Option<&'v Value> {
+    items(&owner["conditions"])
+        .iter()
+        .find(|condition| condition["type"] == kind)
 }
 
 /// Returns the elements of a JSON list. Any other value, such as a missing field, has none.

@@ -80,6 +80,14 @@ fn with_forged_status(gateway: &Value) -> Value {
     forged
 }
 
+/// Writes the translated status to a Gateway, as the controller does. Returns the stored Gateway.
+fn write_status(cluster: &mut Cluster, gateway: &Value) -> Value {
+    let mut written = gateway.clone();
+    written["status"] = cluster.status(gateway);
+    cluster.objects.put(key(&written), &written);
+    written
+}
+
 /// Returns listeners for the namespace `other`, each with the objects that it serves.
 fn served_listeners() -> Vec<(Value, Vec<Value>)> {
     let route = route_on("HTTPRoute", "pay/a", "other");
@@ -100,6 +108,7 @@ fn cluster_with_kept_listener(level: u32, gateway: &Value, served: &[Value]) -> 
     let mut cluster = cluster_at_level(level);
     cluster.apply(&[gateway.clone(), service("pay/orders")]);
     cluster.apply(served);
+    write_status(&mut cluster, gateway);
     let before = cluster.translation.objects.clone();
 
     add_teams(&mut cluster);
@@ -244,7 +253,7 @@ fn a_served_listener_stays_when_a_team_gets_its_host() {
 }
 
 #[test]
-fn a_kept_listener_survives_a_restore_without_statuses() {
+fn only_a_recorded_listener_survives_a_restore_without_statuses() {
     for level in [3, 4] {
         for (listener, served) in served_listeners() {
             let mut shared = edge("other", listener);
@@ -254,10 +263,44 @@ fn a_kept_listener_survives_a_restore_without_statuses() {
             shared["metadata"]["uid"] = json!("restored");
             cluster.objects.remove(&key(&shared));
             cluster.apply_as_new_leader(std::slice::from_ref(&shared));
-            assert_eq!(accepted(&cluster, &shared), ACCEPTED, "{level} {shared}");
-            assert_eq!(cluster.translation.objects, before, "{level} {shared}");
+
+            let has_route = served.iter().any(|object| object["kind"] != "Secret");
+            if level == 4 && has_route {
+                assert_eq!(accepted(&cluster, &shared), ACCEPTED, "{level} {shared}");
+                assert_eq!(cluster.translation.objects, before, "{level} {shared}");
+            } else {
+                assert_eq!(accepted(&cluster, &shared), REFUSED, "{level} {shared}");
+            }
         }
     }
+}
+
+#[test]
+fn at_level_3_an_outdated_status_counts_only_if_the_edit_was_watched() {
+    for (was_watched, expected) in [(true, ACCEPTED), (false, REFUSED)] {
+        let shared = edge("other", http("*.example"));
+        let route = route_on("HTTPRoute", "pay/a", "other");
+        let mut cluster = cluster_with_kept_listener(3, &shared, &[route]);
+
+        let mut next = write_status(&mut cluster, &shared);
+        next["metadata"]["generation"] = json!(2);
+        if !was_watched {
+            cluster.objects.remove(&key(&shared));
+        }
+        cluster.apply_as_new_leader(&[next]);
+        assert_eq!(accepted(&cluster, &shared), expected, "{was_watched}");
+    }
+}
+
+#[test]
+fn writing_the_status_of_a_kept_listener_changes_no_status() {
+    let shared = edge("other", http("*.example"));
+    let route = route_on("HTTPRoute", "pay/a", "other");
+    let mut cluster = cluster_with_kept_listener(3, &shared, &[route]);
+
+    let written = write_status(&mut cluster, &shared);
+    cluster.apply_as_new_leader(&[]);
+    assert_eq!(cluster.status(&shared), written["status"]);
 }
 
 #[test]
@@ -322,7 +365,7 @@ fn a_kept_wildcard_gives_no_other_hostname_and_no_other_protocol() {
         ] {
             let served = [route.clone(), secret("other/site")];
             let mut cluster = cluster_with_kept_listener(level, &edge("other", kept), &served);
-            let changed = edge("other", wanted);
+            let changed = with_forged_status(&edge("other", wanted));
             cluster.apply_as_new_leader(std::slice::from_ref(&changed));
             assert_eq!(accepted(&cluster, &changed), REFUSED, "{level} {changed}");
         }
@@ -375,7 +418,7 @@ fn a_secret_that_the_platform_serves_gives_its_namespace_no_listener() {
     let hosts = &cluster.generated(Kind::Certificate, "other.site")["hosts"];
     assert_eq!(*hosts, json!(["*.shop.example", "a.example", "b.example"]));
 
-    let foreign = edge("other", https("a.example", "site"));
+    let foreign = with_forged_status(&edge("other", https("a.example", "site")));
     cluster.apply_as_new_leader(std::slice::from_ref(&foreign));
     assert_eq!(accepted(&cluster, &foreign), REFUSED);
 }
@@ -383,7 +426,7 @@ fn a_secret_that_the_platform_serves_gives_its_namespace_no_listener() {
 #[test]
 fn at_level_3_a_route_on_both_gateways_takes_no_hostname_from_its_owner() {
     let own = edge("pay", http("a.example"));
-    let foreign = older(edge("other", http("a.example")));
+    let foreign = with_forged_status(&older(edge("other", http("a.example"))));
     let mut cluster = cluster_with_route_on_both(&own, &foreign);
     cluster.phalanx.feature_level = 3;
     // The second leader finds routes without namespaces.
@@ -417,14 +460,75 @@ fn nothing_changes_while_the_routes_of_a_kept_listener_cannot_be_listed() {
 
 #[test]
 fn a_route_on_both_gateways_passes_on_no_hostname_when_the_owner_leaves() {
-    let own = edge("pay", http("a.example"));
-    let foreign = edge("other", http("a.example"));
-    let mut cluster = cluster_with_route_on_both(&own, &foreign);
+    for level in [3, 4] {
+        let own = edge("pay", http("a.example"));
+        let foreign = edge("other", http("a.example"));
+        let mut cluster = cluster_with_route_on_both(&own, &foreign);
+        cluster.phalanx.feature_level = level;
+        cluster.apply_as_new_leader(&[]);
+        write_status(&mut cluster, &foreign);
 
-    cluster.objects.remove(&key(&own));
-    cluster.apply_as_new_leader(&[]);
-    assert_eq!(accepted(&cluster, &foreign), REFUSED);
-    assert!(cluster.generated(Kind::Route, "other.a.http-0").is_null());
+        cluster.objects.remove(&key(&own));
+        cluster.apply_as_new_leader(&[]);
+        assert_eq!(accepted(&cluster, &foreign), REFUSED, "{level}");
+        assert!(cluster.generated(Kind::Route, "other.a.http-0").is_null());
+    }
+}
+
+#[test]
+fn at_level_3_a_new_or_edited_gateway_inherits_no_hostname_through_a_moved_route() {
+    for is_edited in [false, true] {
+        let own = edge("pay", http("a.example"));
+        let mut cluster = cluster_at_level(3);
+        add_teams(&mut cluster);
+        cluster.apply(&[own.clone(), route_on("HTTPRoute", "other/a", "pay")]);
+        assert!(cluster.generated(Kind::Route, "other.a.http-0").is_object());
+
+        let mut foreign = edge("other", http("a.example"));
+        if is_edited {
+            let harmless = edge("other", http("b.example"));
+            cluster.apply(std::slice::from_ref(&harmless));
+            assert_eq!(accepted(&cluster, &harmless), ACCEPTED);
+            let written = write_status(&mut cluster, &harmless);
+            foreign = edited(&written, HOSTNAME, "a.example");
+            foreign["metadata"]["generation"] = json!(2);
+        }
+
+        cluster.objects.remove(&key(&own));
+        cluster.apply_as_new_leader(&[foreign.clone(), route_on("HTTPRoute", "other/a", "other")]);
+        assert_eq!(accepted(&cluster, &foreign), REFUSED, "{is_edited}");
+        assert!(cluster.generated(Kind::Route, "other.a.http-0").is_null());
+    }
+}
+
+#[test]
+fn a_shared_secret_passes_on_no_hostname_when_the_owner_leaves() {
+    for level in [3, 4] {
+        let mut listener = https("a.example", "site");
+        listener["tls"]["certificateRefs"][0]["namespace"] = json!("other");
+        let own = edge("pay", listener);
+        let foreign = edge("other", https("a.example", "site"));
+        let grant = json!({
+            "from": [{"group": GROUP, "kind": "Gateway", "namespace": "pay"}],
+            "to": [{"group": "", "kind": "Secret"}],
+        });
+        let mut cluster = cluster_at_level(level);
+        add_teams(&mut cluster);
+        cluster.apply(&[
+            own.clone(),
+            foreign.clone(),
+            object("ReferenceGrant", "other/pay", grant),
+            secret("other/site"),
+        ]);
+        write_status(&mut cluster, &foreign);
+        let hosts = &cluster.generated(Kind::Certificate, "other.site")["hosts"];
+        assert_eq!(*hosts, json!(["a.example"]));
+
+        cluster.objects.remove(&key(&own));
+        cluster.apply_as_new_leader(&[]);
+        assert_eq!(accepted(&cluster, &foreign), REFUSED, "{level}");
+        assert!(cluster.translation.objects.is_empty(), "{level}");
+    }
 }
 
 #[test]
@@ -452,7 +556,7 @@ fn a_foreign_listener_does_not_inherit_the_hostname_of_a_deleted_gateway() {
     let own = edge("pay", https("a.example", "site"));
     let mut listener = https("a.example", "site");
     listener["tls"]["certificateRefs"][0]["namespace"] = json!("pay");
-    let foreign = edge("other", listener);
+    let foreign = with_forged_status(&edge("other", listener));
     let mut cluster = cluster_with_teams();
     cluster.apply(&[
         own.clone(),
