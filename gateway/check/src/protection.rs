@@ -24,7 +24,11 @@ use model::{
     api::{LossCause, LossKind, Unprotected},
 };
 
-use self::{gate_rules::GateRules, losses::View, moves::Moves};
+use self::{
+    gate_rules::GateRules,
+    losses::{Selection, View},
+    moves::Moves,
+};
 use crate::search::Search;
 
 /// The result of comparing two versions of a config.
@@ -66,32 +70,15 @@ pub(crate) fn compare<'p>(old: &'p View<'p>, new: &'p View<'p>, ops: &'p [Op]) -
         gap.kind == LossKind::Unknown
             || identities(gap, is_gate)
                 .any(|aliases| aliases.iter().all(|alias| !known.contains(alias)))
-            || (gap.cause == LossCause::Overlap && moves.uncovers(gap))
     };
-    let is_changed =
-        |name: &Name| selection.contains(&(Kind::Route, name)) && !others.contains(name);
-    gaps.retain(|gap| is_new(gap) || is_changed(&gap.from) || is_changed(&gap.to));
 
     let mut losses = moves.find_losses();
     losses.extend(passthrough::find(old, new, ops));
     losses.extend(find_losses_beneath_edited_answers(old, new, ops));
     losses.extend(gaps.iter().filter(|gap| is_new(gap)).cloned());
 
-    let mut hidden = Vec::new();
-    // Two routes that had an overlap get a further one if the protected route gains requests.
-    if gaps
-        .iter()
-        .any(|gap| gap.cause == LossCause::Overlap && !is_new(gap))
-    {
-        let search = Search::new(&[&new.compiled.config], new.compiled.routes.len());
-        hidden.extend(outranked::find(
-            new,
-            &selection,
-            Some(old.compiled),
-            &search,
-        ));
-        hidden.extend(search.unfinished().iter().map(losses::unfinished));
-    }
+    let old_ones: Vec<&Unprotected> = gaps.iter().filter(|gap| !is_new(gap)).collect();
+    let mut hidden = find_growth([old, new], &selection, &old_ones);
     if is_gate {
         let answers = moves.covering_answers();
         hidden.extend(find_losses_beneath_kept_answers([old, new], ops, &answers));
@@ -110,7 +97,33 @@ pub(crate) fn compare<'p>(old: &'p View<'p>, new: &'p View<'p>, ops: &'p [Op]) -
             loss.kind != LossKind::Unknown || routes.any(|route| moves.touches_hosts_of(route))
         });
     }
+
+    let is_changed =
+        |name: &Name| selection.contains(&(Kind::Route, name)) && !others.contains(name);
+    gaps.retain(|gap| is_new(gap) || is_changed(&gap.from) || is_changed(&gap.to));
     Comparison { losses, gaps }
+}
+
+/// Finds the requests by which these gaps have grown. Both configs have the gaps.
+fn find_growth<'p>(
+    [old, new]: [&View<'p>; 2],
+    selection: &Selection<'_>,
+    gaps: &[&Unprotected],
+) -> Vec<Unprotected> {
+    let has = |cause| gaps.iter().any(|gap| gap.cause == cause);
+    let search = Search::new(&[&new.compiled.config], new.compiled.routes.len());
+    let previous = Some(old.compiled);
+
+    let mut losses = Vec::new();
+    if has(LossCause::Bypass) {
+        losses.extend(bypasses::find(new, selection, previous, &search));
+        losses.retain(|loss| gaps.iter().any(|gap| gap.to == loss.to));
+    }
+    if has(LossCause::Overlap) {
+        losses.extend(outranked::find(new, selection, previous, &search));
+    }
+    losses.extend(search.unfinished().iter().map(losses::unfinished));
+    losses
 }
 
 /// Finds the requests that a redirect or a fixed response has answered, and that now reach a target

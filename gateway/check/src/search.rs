@@ -23,6 +23,7 @@ use gateway_core::message::{
     pattern::PathPattern,
 };
 use gateway_routes::{CompiledRoute, Matched};
+use http::Method;
 use model::{
     Config, HostPattern, Name,
     route::{Listener, Match},
@@ -81,8 +82,23 @@ pub(crate) struct Search<'c> {
 /// What all requests of a search must meet, besides the paths and hosts of its two host matches.
 struct Constraints<'p> {
     conditions: Conditions<'p>,
-    /// A pattern that the path must match in any spelling, or with a suffix.
-    paths: Option<&'p PathPattern>,
+    /// A further host match that must allow the method, and match the path in this spelling.
+    third: Option<(HostMatch<'p>, Spelling)>,
+}
+
+impl<'p> Constraints<'p> {
+    fn with_third(pair: [&HostMatch<'p>; 2], third: HostMatch<'p>, spelling: Spelling) -> Self {
+        Self {
+            conditions: Conditions::meeting(&[pair[0].spec, pair[1].spec, third.spec]),
+            third: Some((third, spelling)),
+        }
+    }
+
+    fn allow(&self, method: &Method) -> bool {
+        self.third
+            .as_ref()
+            .is_none_or(|(third, _)| third.allows(method))
+    }
 }
 
 /// The requests of two host matches on one host, below one prefix, and outside all longer prefixes.
@@ -189,7 +205,7 @@ impl<'c> Search<'c> {
     ) -> Option<T> {
         let constraints = &Constraints {
             conditions: Conditions::meeting(&[loose.spec, exact.spec]),
-            paths: None,
+            third: None,
         };
         // Examples in the proper spelling are easier to understand.
         let mut may_differ = spelling == Spelling::Any;
@@ -229,6 +245,21 @@ impl<'c> Search<'c> {
         found.inspect_err(|_| self.give_up(exact.route)).ok()?
     }
 
+    /// Like [`Self::find`], among the requests that `third` matches too.
+    pub(crate) fn find_within<'p, T>(
+        &self,
+        loose: &HostMatch<'p>,
+        spelling: Spelling,
+        exact: &HostMatch<'p>,
+        third: &HostMatch<'p>,
+        attempt: &mut dyn FnMut(&Head<'_>) -> Attempt<'p, T>,
+    ) -> Option<T> {
+        let narrower = exact.on_hosts(third.host)?;
+        let constraints = Constraints::with_third([loose, exact], third.clone(), Spelling::Exact);
+        let found = self.find_in_host_prefixes(loose, spelling, &narrower, &constraints, attempt);
+        found.inspect_err(|_| self.give_up(exact.route)).ok()?
+    }
+
     /// Repeats the search among the requests of each route that may outrank the `disputed` pattern,
     /// because that pattern then loses its claim to the other spellings.
     fn find_beside_rivals<'p, T>(
@@ -252,10 +283,7 @@ impl<'c> Search<'c> {
             if !narrows_search || !is_near || !rival.path().may_overlap(disputed) {
                 continue;
             }
-            let constraints = Constraints {
-                conditions: Conditions::meeting(&[loose.spec, exact.spec, rival.spec]),
-                paths: Some(rival.path()),
-            };
+            let constraints = Constraints::with_third([loose, exact], rival, Spelling::WithSuffix);
             let found =
                 self.find_in_host_prefixes(loose, spelling, &narrower, &constraints, attempt)?;
             if found.is_some() {
@@ -389,7 +417,10 @@ impl<'c> Search<'c> {
                             ..values.arrival
                         },
                     };
-                    if !loose.meets_conditions(&head) || !exact.meets_conditions(&head) {
+                    if !loose.meets_conditions(&head)
+                        || !exact.meets_conditions(&head)
+                        || !area.constraints.allow(method)
+                    {
                         continue;
                     }
                     if let Some(found) = self.try_paths(area, &head, &mut paths, &mut attempt)? {
@@ -505,7 +536,7 @@ impl<'c> Search<'c> {
         // The examples of the host matches are cheaper and more readable, and usually one is
         // enough.
         let is_unconstrained =
-            avoided.is_empty() && area.prefixes.len() == 1 && area.constraints.paths.is_none();
+            avoided.is_empty() && area.prefixes.len() == 1 && area.constraints.third.is_none();
         if is_unconstrained && area.spelling == Spelling::Exact {
             for path in [exact, loose]
                 .iter()
@@ -525,8 +556,8 @@ impl<'c> Search<'c> {
             self.path_set(loose.path(), area.spelling)?,
             below(area.prefix)?,
         ];
-        if let Some(pattern) = area.constraints.paths {
-            included.push(self.path_set(pattern, Spelling::WithSuffix)?);
+        if let Some((third, spelling)) = &area.constraints.third {
+            included.push(self.path_set(third.path(), *spelling)?);
         }
         let mut excluded = avoided.to_vec();
         let (own, own_spelling) = area.prefix;

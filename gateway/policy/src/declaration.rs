@@ -21,6 +21,8 @@ pub struct BodyMembers {
     pub moved: Vec<Vec<String>>,
     /// The members by which the policy decides whether to change the body.
     pub tested: Vec<Vec<String>>,
+    /// The variables by which the policy decides whether to change the body.
+    pub tested_variables: Vec<expression::Name>,
 }
 
 /// What a policy reads, adds and removes. Other policies and the proxy derive their behavior from

@@ -258,6 +258,7 @@ impl Policy for Transform {
             declaration.replaces_request_body = request.changes_all_bodies() && !self.is_shadow;
             declaration.reads_content = true;
             declaration.field_names = request.field_names;
+            declaration.request_members.tested_variables = request.tested_variables();
         }
         if let Some(action) = self.soap.as_deref().and_then(SoapRequest::action_header) {
             declaration.written_request_headers.push(action.clone());
@@ -270,6 +271,7 @@ impl Policy for Transform {
             declaration.reveals_response_body = response.head_needs_body;
             declaration.changes_status = response.changes_status();
             declaration.skips_error_responses = !response.has_condition();
+            declaration.response_members.tested_variables = response.tested_variables();
         }
         declaration
     }

@@ -479,7 +479,7 @@ fn changed_body_format(policy: &Declaration, writer: &Declaration) -> Vec<Cause>
 }
 
 /// Describes the parts of a response that `writer` changes before `policy` decides by them.
-pub(crate) fn changed_inputs(policy: &Declaration, writer: &Declaration) -> Vec<String> {
+fn changed_inputs(policy: &Declaration, writer: &Declaration) -> Vec<String> {
     let read = |variable| {
         policy
             .variables

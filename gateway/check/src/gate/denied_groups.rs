@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use model::{AccessList, Config, Consumer, Kind, Name, Op, PolicyCatalog};
+use model::{AccessList, Config, Consumer, Kind, Name, Op, PolicyCatalog, policy::Reference};
 
 use super::Write;
 
@@ -27,9 +27,10 @@ pub(super) fn find(catalog: &dyn PolicyCatalog, write: Write<'_>) -> Vec<(Name, 
         };
         let mut references = catalog.references(policy).unwrap_or_default();
         references.retain(|used| is_deny_list(&used.field));
-        let departure = references.into_iter().find_map(|used| {
-            let callers = departures.get(&(used.kind, &used.name))?;
-            Some(format!("{callers} as {} {}", used.kind, used.name))
+        let departure = references.iter().find_map(|used| {
+            let mut callers = departures.get(&(used.kind, &used.name))?.iter();
+            let freed = callers.find(|callers| !is_still_denied(callers, used, &references))?;
+            Some(format!("{} as {} {}", freed.example, used.kind, used.name))
         });
         if let Some(departure) = departure
             && is_in_use(write.before, name)
@@ -41,8 +42,24 @@ pub(super) fn find(catalog: &dyn PolicyCatalog, write: Write<'_>) -> Vec<(Name, 
     losses
 }
 
-/// The groups and consumers that lose callers, each with an example.
-type Departures<'w> = BTreeMap<(Kind, &'w Name), String>;
+/// Callers who leave a group or a consumer.
+struct Callers<'w> {
+    example: String,
+    /// Their groups after the change, as far as the config shows them.
+    groups: &'w [Name],
+}
+
+/// The groups and consumers that lose callers.
+type Departures<'w> = BTreeMap<(Kind, &'w Name), Vec<Callers<'w>>>;
+
+/// True if the callers are in another group of the same list as the entry that they leave.
+fn is_still_denied(callers: &Callers<'_>, left: &Reference, denied: &[Reference]) -> bool {
+    fn list(entry: &Reference) -> Option<&str> {
+        Some(entry.field.rsplit_once('[')?.0)
+    }
+    let mut groups = denied.iter().filter(|entry| entry.kind == Kind::Group);
+    groups.any(|entry| list(entry) == list(left) && callers.groups.contains(&entry.name))
+}
 
 fn find_departures(write: Write<'_>) -> Departures<'_> {
     let Write { before, after, .. } = write;
@@ -58,7 +75,10 @@ fn find_departures(write: Write<'_>) -> Departures<'_> {
             {
                 let mut aliases = old.spec.aliases.iter();
                 if let Some(alias) = aliases.find(|alias| !new.spec.aliases.contains(alias)) {
-                    departures.insert((kind, name), format!("the callers in {alias:?}"));
+                    departures.entry((kind, name)).or_default().push(Callers {
+                        example: format!("the callers in {alias:?}"),
+                        groups: &[],
+                    });
                 }
             }
             _ => {}
@@ -71,7 +91,7 @@ fn find_departures(write: Write<'_>) -> Departures<'_> {
 fn add_departures_of_consumer<'w>(
     name: &'w Name,
     old: &'w Consumer,
-    after: &Config,
+    after: &'w Config,
     departures: &mut Departures<'w>,
 ) {
     let owner = after.owner(name.as_str());
@@ -83,21 +103,23 @@ fn add_departures_of_consumer<'w>(
         else {
             continue;
         };
+        let mut add = |left, example| {
+            let groups = &new.groups;
+            departures
+                .entry(left)
+                .or_default()
+                .push(Callers { example, groups });
+        };
         if new_name != name {
-            departures.insert((Kind::Consumer, name), format!("the caller {alias:?}"));
+            add((Kind::Consumer, name), format!("the caller {alias:?}"));
         }
 
-        let left: Vec<&Name> = old
+        for group in old
             .groups
             .iter()
             .filter(|group| !new.groups.contains(group))
-            .collect();
-        // The swap of one group for another, such as a better plan, is no accident.
-        let is_swap = left.len() == 1 && new.groups.len() == old.groups.len();
-        if !is_swap {
-            for group in left {
-                departures.insert((Kind::Group, group), format!("consumer {new_name}"));
-            }
+        {
+            add((Kind::Group, group), format!("consumer {new_name}"));
         }
     }
 }

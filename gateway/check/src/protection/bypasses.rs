@@ -55,13 +55,16 @@ struct Probe<'p> {
     /// An exact name or a wildcard. Empty stands for all other hosts.
     host: &'p str,
     path: String,
+    /// True if the previous config led the request to the same place.
+    is_known: bool,
 }
 
 /// Returns an example for each route that gets around a requirement, if a route or an upstream
-/// is selected.
+/// is selected. With `previous`, only the requests count that went elsewhere in that config.
 pub(crate) fn find(
     view: &View<'_>,
     selection: &Selection<'_>,
+    previous: Option<&CompiledConfig>,
     search: &Search<'_>,
 ) -> Vec<Unprotected> {
     let compiled = view.compiled;
@@ -127,7 +130,7 @@ pub(crate) fn find(
             let mut probes: Vec<Probe<'_>> = mappings_to_path
                 .flat_map(|mapping| {
                     let paths = mapping.client_paths(&path).into_iter();
-                    paths.flat_map(move |sent| invent_probes(compiled, mapping, &sent))
+                    paths.flat_map(move |sent| invent_probes(compiled, previous, mapping, &sent))
                 })
                 .collect();
             // Changed mappings come first, because `compare` looks only at the first guarded
@@ -239,6 +242,7 @@ impl Report<'_> {
 
             // A TCP route runs no policies, so it bypasses every guarded probe.
             if let Some(route) = tcp_route
+                && !guarded[0].is_known
                 && ((self.is_new)(Kind::TcpRoute, route) || guarded[0].mapping.is_new)
             {
                 let message = describe(guarded[0], &format!("TCP route {route}"));
@@ -251,7 +255,8 @@ impl Report<'_> {
                 );
             }
 
-            for open in probes.iter().filter(|probe| !probe.matched.runs(policy)) {
+            let is_open = |probe: &&Probe<'_>| !probe.is_known && !probe.matched.runs(policy);
+            for open in probes.iter().filter(is_open) {
                 let Probe {
                     matched,
                     request,
@@ -325,6 +330,7 @@ fn is_foreign_path(compiled: &CompiledConfig, probes: [&Probe<'_>; 2], path: &st
 /// Invents a request for each host on which a client's path takes this mapping.
 fn invent_probes<'p>(
     compiled: &'p CompiledConfig,
+    previous: Option<&CompiledConfig>,
     mapping: &'p UpstreamMapping<'p>,
     path: &str,
 ) -> Vec<Probe<'p>> {
@@ -364,7 +370,7 @@ fn invent_probes<'p>(
 
     let invent = |host: &'p str| {
         let name = example_host(host);
-        methods.iter().find_map(|method| {
+        let mut probes = methods.iter().filter_map(|method| {
             let head = Head {
                 method,
                 host: &name,
@@ -382,8 +388,16 @@ fn invent_probes<'p>(
                 example: invented::describe(&head),
                 host,
                 path: path.to_owned(),
+                is_known: previous
+                    .and_then(|previous| previous.matched(&head))
+                    .is_some_and(|old| mapping.continues(old, path)),
             })
-        })
+        });
+        let first = probes.next()?;
+        if first.is_known {
+            return probes.find(|probe| !probe.is_known).or(Some(first));
+        }
+        Some(first)
     };
 
     // If a team takes the path on a wildcard, the route may still get it on another team's host.

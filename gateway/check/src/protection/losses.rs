@@ -111,7 +111,7 @@ impl<'p> View<'p> {
     /// version states.
     pub(crate) fn find_gaps(&self, selection: &Selection<'_>) -> Vec<Unprotected> {
         let search = Search::new(&[&self.compiled.config], self.compiled.routes.len());
-        let mut gaps = bypasses::find(self, selection, &search);
+        let mut gaps = bypasses::find(self, selection, None, &search);
         gaps.extend(outranked::find(self, selection, None, &search));
         gaps.extend(wider_routes::find(self, selection, &search));
         gaps.extend(operations::find(self, selection));

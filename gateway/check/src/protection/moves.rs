@@ -167,22 +167,6 @@ impl<'p> Moves<'p> {
         routes.map(|route| &route.name).collect()
     }
 
-    /// True if a gone redirect or fixed success may have answered the requests of this overlap.
-    pub(crate) fn uncovers(&self, overlap: &Unprotected) -> bool {
-        let compiled = self.new.compiled;
-        let overlaps = |name: &Name, gone: &HostMatch<'_>| {
-            let routes = compiled.routes.get(name).into_iter();
-            let mut host_matches = routes.flat_map(|route| HostMatch::list(compiled, route));
-            host_matches.any(|host_match| host_match.may_overlap(gone))
-        };
-        self.gone.iter().any(|gone| {
-            !gone.route.reaches_target()
-                && gone.route.fixed_error().is_none()
-                && overlaps(&overlap.from, gone)
-                && overlaps(&overlap.to, gone)
-        })
-    }
-
     /// True if the change touches a match or a protection on a host of this route.
     pub(crate) fn touches_hosts_of(&self, route: &CompiledRoute) -> bool {
         let Self { old, new, .. } = *self;

@@ -3,6 +3,8 @@
 //! A [`HostMatch`] is one match of a route on one of its hosts. Its competitors are the host
 //! matches that may match the same requests.
 
+mod growth;
+
 use std::collections::BTreeMap;
 
 use gateway_core::message::{matcher::Head, path};
@@ -12,6 +14,7 @@ use model::{
     api::{LossCause, LossKind, Unprotected},
 };
 
+use self::growth::Growth;
 use super::losses::{Selection, View};
 use crate::search::{
     Attempt, Search, host_match::HostMatch, overlaps::HostMatchIndex, path_search::Spelling,
@@ -22,7 +25,7 @@ use crate::search::{
 const STEPS_PER_PAIR: usize = 20;
 
 /// Returns one example for each pair of routes of which one is selected. With `previous`, only the
-/// requests count that a protected route did not match in that config.
+/// requests count that were not part of the overlap in that config.
 pub(crate) fn find<'p>(
     view: &View<'p>,
     selection: &Selection<'_>,
@@ -34,6 +37,7 @@ pub(crate) fn find<'p>(
     let is_selected =
         |host_match: &HostMatch<'_>| selection.contains(&(Kind::Route, &host_match.route.name));
     let index = HostMatchIndex::near(view.compiled, &selected, |_| true);
+    let growth = previous.map(|previous| Growth::new([previous, view.compiled], &selected));
 
     // The host matches of a group have the same competitors, so each group needs only one look-up.
     let mut groups = BTreeMap::<_, Vec<&HostMatch<'_>>>::new();
@@ -69,16 +73,6 @@ pub(crate) fn find<'p>(
             {
                 continue;
             }
-            let mut former = Vec::new();
-            if let Some(previous) = previous {
-                let route = previous.routes.get(&host_match.route.name);
-                let Some(route) = route.filter(|_| host_match.counterpart(previous).is_none())
-                else {
-                    continue;
-                };
-                former.extend(HostMatch::list(previous, route));
-            }
-
             let guarded = view.routed(host_match.host, host_match.matched().stated());
             let open = competitors.iter().copied().filter(|competitor| {
                 competitor.may_take_from(host_match)
@@ -88,19 +82,36 @@ pub(crate) fn find<'p>(
                         .is_some()
             });
             // An exception, such as `/admin/health` below `/admin`, is taken to be public on purpose.
-            let (mut exceptions, others): (Vec<_>, Vec<_>) =
+            let (exceptions, others): (Vec<_>, Vec<_>) =
                 open.partition(|competitor| competitor.is_exception_to(host_match));
-            exceptions.extend(&former);
+            let find_exception = |head: &Head<'_>| {
+                search.spend(host_match.route, exceptions.len());
+                let exception = exceptions.iter().find(|exception| exception.fits(head))?;
+                Some(exception.matched())
+            };
 
             for competitor in others {
-                let pair = (host_match.route.name.clone(), competitor.route.name.clone());
-                if losses.contains_key(&pair)
+                let names = (host_match.route.name.clone(), competitor.route.name.clone());
+                if losses.contains_key(&names)
                     || !(is_selected(host_match) || is_selected(competitor))
                 {
                     continue;
                 }
-                if let Some(loss) = find_example(view, host_match, competitor, &exceptions, search)
-                {
+                let pair = [host_match, competitor];
+                let loss = match &growth {
+                    None => find_example(view, pair, None, &find_exception, search),
+                    Some(growth) => growth
+                        .parts(host_match, competitor)
+                        .iter()
+                        .find_map(|part| {
+                            let exclude = |head: &Head<'_>| {
+                                find_exception(head)
+                                    .or_else(|| growth.exclude(part, host_match, head))
+                            };
+                            find_example(view, pair, part.donor(), &exclude, search)
+                        }),
+                };
+                if let Some(loss) = loss {
                     losses
                         .entry((loss.from.clone(), loss.to.clone()))
                         .or_insert(loss);
@@ -111,12 +122,13 @@ pub(crate) fn find<'p>(
     losses.into_values().collect()
 }
 
-/// Searches for a request that `competitor` takes from `host_match`, and that fits no exception.
+/// Searches for a request that `competitor` takes from `host_match`, if given among the requests of
+/// `within`. `exclude` returns the match that rules a request out.
 fn find_example<'p>(
     view: &View<'p>,
-    host_match: &HostMatch<'p>,
-    competitor: &HostMatch<'p>,
-    exceptions: &[&HostMatch<'p>],
+    [host_match, competitor]: [&HostMatch<'p>; 2],
+    within: Option<&HostMatch<'p>>,
+    exclude: &dyn Fn(&Head<'_>) -> Option<Matched<'p>>,
     search: &Search<'_>,
 ) -> Option<Unprotected> {
     let spelling = if competitor.route.reaches_target() {
@@ -126,10 +138,9 @@ fn find_example<'p>(
     };
     // A third route may serve the competitor's requests as other spellings of its own paths.
     let mut respelled = None;
-    let found = search.find(host_match, spelling, competitor, |head| {
-        search.spend(host_match.route, exceptions.len());
-        if let Some(exception) = exceptions.iter().find(|exception| exception.fits(head)) {
-            return Attempt::TakenBy(exception.matched());
+    let mut try_request = |head: &Head<'_>| {
+        if let Some(other) = exclude(head) {
+            return Attempt::TakenBy(other);
         }
         let attempt = competitor.if_winner(head, |winner| {
             describe(view, host_match, winner, head).map_or(Attempt::Missed, Attempt::Found)
@@ -151,12 +162,18 @@ fn find_example<'p>(
             && let toggled = &(Head { path, ..*head })
             && let Some(winner) = view.compiled.matched(toggled)
             && competitor.is_winner(winner)
-            && !exceptions.iter().any(|exception| exception.fits(toggled))
+            && exclude(toggled).is_none()
         {
             respelled = describe(view, host_match, winner, toggled);
         }
         attempt
-    });
+    };
+    let found = match within {
+        Some(third) => {
+            search.find_within(host_match, spelling, competitor, third, &mut try_request)
+        }
+        None => search.find(host_match, spelling, competitor, try_request),
+    };
     found.or(respelled)
 }
 

@@ -301,7 +301,7 @@ impl<'p> HostMatch<'p> {
         }
     }
 
-    fn allows(&self, method: &Method) -> bool {
+    pub(super) fn allows(&self, method: &Method) -> bool {
         self.spec.methods.is_empty() || self.methods().contains(method)
     }
 

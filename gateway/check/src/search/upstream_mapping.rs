@@ -119,6 +119,20 @@ impl<'p> UpstreamMapping<'p> {
         mappings
     }
 
+    /// True if the match `old` of an earlier config led a client's path to the same page. A route
+    /// that has moved to another upstream still serves the same pages.
+    pub(crate) fn continues(&self, old: Matched<'_>, path: &str) -> bool {
+        let spec = old.route.spec();
+        let Some(matcher) = spec.matches_or_any().nth(old.index) else {
+            return false;
+        };
+        let is_same_route = old.route.name == self.matched.route.name;
+        UpstreamMapping::list(old, spec, matcher).iter().any(|old| {
+            (is_same_route || old.upstream == self.upstream)
+                && translate(path, &old.from, &old.to) == translate(path, &self.from, &self.to)
+        })
+    }
+
     /// Returns the literal segments with which all paths for the upstream begin: `/v1` for
     /// `/v1/{id}`.
     pub(crate) fn start(&self) -> &str {

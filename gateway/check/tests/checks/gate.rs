@@ -1,6 +1,7 @@
 //! What the gate refuses, what it lets pass, and who may confirm a loss.
 
 mod bodies;
+mod growth;
 mod passthrough;
 mod paths;
 mod policies;

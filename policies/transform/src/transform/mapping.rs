@@ -304,6 +304,12 @@ impl Mapping {
         self.status.is_some()
     }
 
+    /// Returns the variables that the condition reads.
+    pub(super) fn tested_variables(&self) -> Vec<expression::Name> {
+        let names = self.when.iter().flat_map(|when| when.program.names());
+        names.cloned().collect()
+    }
+
     /// True if the mapping has a condition of its own.
     pub(super) fn has_condition(&self) -> bool {
         self.when.is_some()

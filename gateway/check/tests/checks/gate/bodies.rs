@@ -222,3 +222,57 @@ fn another_policy_must_not_change_what_the_condition_of_a_removal_reads() {
         assert_eq!(flag(&before, &ops), expected, "{when:?} {change}");
     }
 }
+
+#[test]
+fn the_route_must_keep_what_the_condition_of_a_removal_reads() {
+    let removal = json!({
+        "when": "response.headers['x-kind'] == 'private'",
+        "edit": {"remove": ["ssn"]},
+        "headers": {"set": {"x-copy": "{response.headers['x-other']}"}},
+    });
+    let hide = policy("hide", json!({"type": "transform", "response": removal}));
+    let with = |headers: &Value| {
+        let matches = json!([{"path": {"prefix": "/r"}}]);
+        let response = json!({"headers": headers});
+        route_with(
+            "r",
+            json!({"match": matches, "policies": ["hide"], "response": response}),
+        )
+    };
+    let private = json!({"set": {"x-kind": "private"}});
+    for (old, new, expected) in [
+        (json!({}), json!({"remove": ["X-Kind"]}), "r"),
+        (json!({}), json!({"add": {"x-kind": "public"}}), "r"),
+        (private.clone(), json!({"set": {"x-kind": "public"}}), "r"),
+        (private.clone(), json!({}), "r"),
+        (private, json!({"set": {"x-kind": "private", "a": "b"}}), ""),
+        (json!({}), json!({"remove": ["x-other"]}), ""),
+    ] {
+        let before = config(&[hide.clone(), with(&old)]);
+        assert_eq!(flag(&before, &[with(&new)]), expected, "{old} {new}");
+    }
+}
+
+#[test]
+fn an_earlier_policy_must_keep_what_the_condition_of_a_removal_reads_of_the_request() {
+    let when = "request.headers['x-role'] != 'staff' && !has(request.query.full)";
+    let removal = json!({"when": when, "edit": {"remove": ["ssn"]}});
+    let hide = policy("hide", json!({"type": "transform", "response": removal}));
+    let other = |request: &Value| policy("other", json!({"type": "transform", "request": request}));
+    let unrelated = json!({"headers": {"remove": ["a"]}});
+    for (change, expected) in [
+        (json!({"headers": {"remove": ["x-role"]}}), "r"),
+        (json!({"headers": {"set": {"x-role": "staff"}}}), "r"),
+        (json!({"query": {"remove": ["full"]}}), "r"),
+        (json!({"query": {"remove": ["page"]}}), ""),
+    ] {
+        for [old, new] in [[&unrelated, &change], [&change, &unrelated]] {
+            let before = config(&[
+                hide.clone(),
+                other(old),
+                route("r", "/r", &["other", "hide"]),
+            ]);
+            assert_eq!(flag(&before, &[other(new)]), expected, "{old} {new}");
+        }
+    }
+}

@@ -290,14 +290,17 @@ fn a_policy_under_another_name_may_be_stricter_or_spell_out_its_defaults() {
 }
 
 #[test]
-fn leaving_a_denied_group_is_a_loss_and_moving_to_another_group_is_not() {
+fn leaving_a_denied_group_is_a_loss_even_for_another_group() {
     let group = |name: &str, aliases: &[&str]| put(Kind::Group, name, &json!({"aliases": aliases}));
     let acme = |spec: Value| put(Kind::Consumer, "acme", &spec);
-    let rules = json!({"type": "authorize", "deny": [{"groups": ["suspended"]}], "allow": [{"groups": ["free"]}]});
+    let deny =
+        json!([{"groups": ["suspended", "banned"]}, {"groups": ["paid"], "methods": ["PUT"]}]);
+    let rules = json!({"type": "authorize", "deny": deny, "allow": [{"groups": ["free"]}]});
     let unused = config(&[
         group("suspended", &["idp-1"]),
         group("free", &["idp-2"]),
         group("paid", &[]),
+        group("banned", &[]),
         acme(json!({"groups": ["free", "suspended"]})),
         policy("rules", rules),
     ]);
@@ -307,7 +310,9 @@ fn leaving_a_denied_group_is_a_loss_and_moving_to_another_group_is_not() {
         (group("suspended", &[]), "rules"),
         (acme(json!({"groups": ["suspended"]})), ""),
         (acme(json!({"groups": ["paid"]})), "rules"),
-        (acme(json!({"groups": ["free", "paid"]})), ""),
+        (acme(json!({"groups": ["free", "paid"]})), "rules"),
+        (acme(json!({"groups": ["paid", "suspended"]})), ""),
+        (acme(json!({"groups": ["free", "banned"]})), ""),
         (acme(json!({"disabled": true})), ""),
         (group("suspended", &["idp-1", "idp-3"]), ""),
         (group("free", &[]), ""),

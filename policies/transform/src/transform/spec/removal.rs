@@ -199,7 +199,7 @@ impl<'s> Removal<'s> {
         let mut members = BodyMembers {
             hidden: names(self.hidden_paths()),
             moved: names(self.moved_paths()),
-            tested: Vec::new(),
+            ..BodyMembers::default()
         };
         if let Some(condition) = self.condition() {
             let uses = condition.member_uses("body");
