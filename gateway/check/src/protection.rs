@@ -3,11 +3,13 @@
 //! which it states.
 
 mod bypasses;
+mod changed_conditions;
 mod compositions;
 mod conditional_refusals;
 pub(crate) mod gate_rules;
 pub(crate) mod losses;
 mod moved_members;
+mod moved_paths;
 mod moves;
 mod new_hosts;
 pub(crate) mod operations;
@@ -106,21 +108,20 @@ pub(crate) fn compare<'p>(old: &'p View<'p>, new: &'p View<'p>, ops: &'p [Op]) -
 
 /// Finds the requests by which these gaps have grown. Both configs have the gaps.
 fn find_growth<'p>(
-    [old, new]: [&View<'p>; 2],
+    [old, new]: [&'p View<'p>; 2],
     selection: &Selection<'_>,
     gaps: &[&Unprotected],
 ) -> Vec<Unprotected> {
     let has = |cause| gaps.iter().any(|gap| gap.cause == cause);
     let search = Search::new(&[&new.compiled.config], new.compiled.routes.len());
-    let previous = Some(old.compiled);
 
     let mut losses = Vec::new();
     if has(LossCause::Bypass) {
-        losses.extend(bypasses::find(new, selection, previous, &search));
+        losses.extend(bypasses::find(new, selection, Some(old.compiled), &search));
         losses.retain(|loss| gaps.iter().any(|gap| gap.to == loss.to));
     }
     if has(LossCause::Overlap) {
-        losses.extend(outranked::find(new, selection, previous, &search));
+        losses.extend(outranked::find(new, selection, Some(old), &search));
     }
     losses.extend(search.unfinished().iter().map(losses::unfinished));
     losses

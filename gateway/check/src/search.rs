@@ -260,6 +260,25 @@ impl<'c> Search<'c> {
         found.inspect_err(|_| self.give_up(exact.route)).ok()?
     }
 
+    /// Returns a path that all `included` patterns match, and no `excluded` one.
+    pub(crate) fn find_common_path(
+        &self,
+        route: &CompiledRoute,
+        included: &[&PathPattern],
+        excluded: &[&PathPattern],
+    ) -> Option<String> {
+        let sets = |patterns: &[&PathPattern]| -> Result<Vec<_>, _> {
+            let patterns = patterns.iter();
+            patterns
+                .map(|pattern| self.path_set(pattern, Spelling::Exact))
+                .collect()
+        };
+        let found = self.charge(route, |steps| {
+            find_path(&sets(included)?, &sets(excluded)?, steps)
+        });
+        found.inspect_err(|_| self.give_up(route)).ok()?
+    }
+
     /// Repeats the search among the requests of each route that may outrank the `disputed` pattern,
     /// because that pattern then loses its claim to the other spellings.
     fn find_beside_rivals<'p, T>(

@@ -376,7 +376,7 @@ fn a_deleted_redirect_widens_an_overlap() {
     });
     assert_eq!(
         unprotected(&before, &after),
-        ["admin site keys GET a/admin"]
+        ["admin site keys GET a/admin/users"]
     );
 }
 

@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use model::{AccessList, Config, Consumer, Kind, Name, Op, PolicyCatalog, policy::Reference};
+use model::{
+    AccessList, Config, Consumer, Kind, Name, Op, Policy, PolicyCatalog, policy::Reference,
+};
 
 use super::Write;
 
@@ -29,7 +31,8 @@ pub(super) fn find(catalog: &dyn PolicyCatalog, write: Write<'_>) -> Vec<(Name, 
         references.retain(|used| is_deny_list(&used.field));
         let departure = references.iter().find_map(|used| {
             let mut callers = departures.get(&(used.kind, &used.name))?.iter();
-            let freed = callers.find(|callers| !is_still_denied(callers, used, &references))?;
+            let freed =
+                callers.find(|callers| !is_still_denied(callers, used, &references, policy))?;
             Some(format!("{} as {} {}", freed.example, used.kind, used.name))
         });
         if let Some(departure) = departure
@@ -52,13 +55,27 @@ struct Callers<'w> {
 /// The groups and consumers that lose callers.
 type Departures<'w> = BTreeMap<(Kind, &'w Name), Vec<Callers<'w>>>;
 
-/// True if the callers are in another group of the same list as the entry that they leave.
-fn is_still_denied(callers: &Callers<'_>, left: &Reference, denied: &[Reference]) -> bool {
+/// True if the callers are in another group of the list that they leave, or of a rule that has no
+/// other condition.
+fn is_still_denied(
+    callers: &Callers<'_>,
+    left: &Reference,
+    denied: &[Reference],
+    policy: &Policy,
+) -> bool {
     fn list(entry: &Reference) -> Option<&str> {
         Some(entry.field.rsplit_once('[')?.0)
     }
-    let mut groups = denied.iter().filter(|entry| entry.kind == Kind::Group);
-    groups.any(|entry| list(entry) == list(left) && callers.groups.contains(&entry.name))
+    let is_whole_rule = |entry: &Reference| {
+        let (field, rest) = entry.field.split_once('[')?;
+        let index: usize = rest.split_once("].")?.0.parse().ok()?;
+        Some(policy.body.get(field)?.get(index)?.as_object()?.len() == 1)
+    };
+    denied.iter().any(|entry| {
+        entry.kind == Kind::Group
+            && callers.groups.contains(&entry.name)
+            && (list(entry) == list(left) || is_whole_rule(entry) == Some(true))
+    })
 }
 
 fn find_departures(write: Write<'_>) -> Departures<'_> {

@@ -6,13 +6,15 @@
 //! for each mapping to such a path, and compares the policies of these requests. A *guarded* probe
 //! gets the policy, and an *open* one does not.
 
+mod previous;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
-use gateway_core::message::matcher::Head;
-use gateway_routes::{CompiledConfig, Matched};
+use gateway_core::message::{matcher::Head, pattern::PathPattern};
+use gateway_routes::{CompiledConfig, CompiledRoute, Matched};
 use http::Method;
 use model::{
     Config, HostPattern, Kind, Name, Owner,
@@ -21,7 +23,11 @@ use model::{
     drain::canonical_address,
 };
 
-use super::losses::{Selection, View};
+use self::previous::Previous;
+use super::{
+    losses::{Selection, View},
+    moves::only_answers,
+};
 use crate::{
     affected::hosts_to_examine,
     search::{
@@ -55,16 +61,19 @@ struct Probe<'p> {
     /// An exact name or a wildcard. Empty stands for all other hosts.
     host: &'p str,
     path: String,
-    /// True if the previous config led the request to the same place.
-    is_known: bool,
+    /// True if a route that answers by itself gets the request for now, as a maintenance page does.
+    /// The page still needs its policies, but the request does not reach it.
+    is_covered: bool,
+    /// The route with which the previous config led the request to the same path of a target.
+    former: Option<&'p CompiledRoute>,
 }
 
 /// Returns an example for each route that gets around a requirement, if a route or an upstream
 /// is selected. With `previous`, only the requests count that went elsewhere in that config.
-pub(crate) fn find(
-    view: &View<'_>,
+pub(crate) fn find<'p>(
+    view: &View<'p>,
     selection: &Selection<'_>,
-    previous: Option<&CompiledConfig>,
+    previous: Option<&'p CompiledConfig>,
     search: &Search<'_>,
 ) -> Vec<Unprotected> {
     let compiled = view.compiled;
@@ -77,9 +86,12 @@ pub(crate) fn find(
     let all_mappings = UpstreamMapping::by_upstream(compiled, is_new);
     let tcp_routes = tcp_routes_by_upstream(config);
     let prefixes = requirement_prefixes(config);
+    let previous = previous.map(|old| Previous::new(old, view, selection));
+    let previous = previous.as_ref();
 
     let mut report = Report {
         view,
+        previous,
         is_new,
         losses: BTreeMap::new(),
     };
@@ -114,7 +126,23 @@ pub(crate) fn find(
             );
         }
 
-        for path in target_paths(mappings_to_target, &prefixes) {
+        // A rewrite gives a required prefix another name at the target.
+        let mut rewritten = BTreeSet::new();
+        for mapping in mappings_to_target.clone() {
+            rewritten.extend(
+                prefixes
+                    .iter()
+                    .filter_map(|prefix| mapping.rewrite_inner(prefix)),
+            );
+        }
+        prefixes.extend(rewritten.iter().map(String::as_str));
+
+        let mut paths = target_paths(mappings_to_target.clone(), &prefixes);
+        for mapping in mappings_to_target.filter(|mapping| mapping.is_new) {
+            paths.extend(find_inner_paths(view, previous, mapping, &prefixes, search));
+        }
+
+        for path in paths {
             let mappings_to_path = segment_prefixes(&path)
                 .filter_map(|start| by_start.get(start))
                 .flatten()
@@ -141,6 +169,50 @@ pub(crate) fn find(
         }
     }
     report.losses.into_values().collect()
+}
+
+/// Returns further paths of a target at which a mapping lacks a required policy: those of a regex,
+/// and those that it may have gained since the previous config.
+fn find_inner_paths(
+    view: &View<'_>,
+    previous: Option<&Previous<'_>>,
+    mapping: &UpstreamMapping<'_>,
+    prefixes: &BTreeSet<&str>,
+    search: &Search<'_>,
+) -> Vec<String> {
+    let Matched { route, .. } = mapping.matched;
+    let own = mapping.matched.pattern();
+    let mut paths = Vec::new();
+    for prefix in prefixes {
+        let below = &PathPattern::Prefix((*prefix).into());
+        if !below.may_overlap(own) {
+            continue;
+        }
+        if matches!(own, PathPattern::Regex(_)) && !prefix.is_empty() {
+            let former = previous.map(|previous| previous.patterns_of(&route.name));
+            paths.extend(search.find_common_path(
+                route,
+                &[own, below],
+                &former.unwrap_or_default(),
+            ));
+        }
+        for donor in previous.iter().flat_map(|previous| &previous.gone) {
+            if search.spend(route, 1) && donor.path().may_overlap(own) {
+                paths.extend(search.find_common_path(route, &[own, below, donor.path()], &[]));
+            }
+        }
+    }
+
+    let requirements = view.compiled.config.requirements.values();
+    let required: Vec<&Name> = requirements
+        .flat_map(|entry| &entry.spec.policies)
+        .collect();
+    paths.retain(|path| {
+        let probes = invent_probes(view.compiled, None, mapping, path);
+        let mut probes = probes.iter();
+        probes.any(|probe| required.iter().any(|policy| !probe.matched.runs(policy)))
+    });
+    paths.iter().filter_map(|path| mapping.page(path)).collect()
 }
 
 /// True if a route could get around a requirement. Only TCP routes get around a requirement that
@@ -203,6 +275,7 @@ pub(super) fn upstreams_by_target(config: &Config) -> BTreeSet<Vec<&Name>> {
 /// Collects the results of a search.
 struct Report<'r> {
     view: &'r View<'r>,
+    previous: Option<&'r Previous<'r>>,
     is_new: &'r dyn Fn(Kind, &Name) -> bool,
     /// The first loss for each pair of a requirement and a route.
     losses: BTreeMap<(Name, Name), Unprotected>,
@@ -211,7 +284,7 @@ struct Report<'r> {
 impl Report<'_> {
     /// Compares the requests that reach one path of a target. `tcp_route` leads to the same target.
     fn compare(&mut self, probes: &[Probe<'_>], path: &str, tcp_route: Option<&Name>) {
-        let view = self.view;
+        let Self { view, previous, .. } = *self;
         for ((requirement, policy), guarded) in by_required_policy(view.compiled, probes) {
             let describe = |guarded: &Probe<'_>, subject: &str| {
                 let Probe {
@@ -242,7 +315,7 @@ impl Report<'_> {
 
             // A TCP route runs no policies, so it bypasses every guarded probe.
             if let Some(route) = tcp_route
-                && !guarded[0].is_known
+                && previous.is_none()
                 && ((self.is_new)(Kind::TcpRoute, route) || guarded[0].mapping.is_new)
             {
                 let message = describe(guarded[0], &format!("TCP route {route}"));
@@ -255,7 +328,7 @@ impl Report<'_> {
                 );
             }
 
-            let is_open = |probe: &&Probe<'_>| !probe.is_known && !probe.matched.runs(policy);
+            let is_open = |probe: &&Probe<'_>| !probe.is_covered && !probe.matched.runs(policy);
             for open in probes.iter().filter(is_open) {
                 let Probe {
                     matched,
@@ -268,6 +341,9 @@ impl Report<'_> {
                     .iter()
                     .take(GUARDED_MAX)
                     .filter(|probe| open.mapping.is_new || probe.mapping.is_new)
+                    .filter(|probe| {
+                        previous.is_none_or(|previous| !previous.had_bypass(probe, open))
+                    })
                     .find(|probe| !is_deliberate(open.mapping, probe.mapping));
                 if let Some(bypassed) = bypassed
                     && !view.routed(host, *matched).has_policy(view, policy)
@@ -330,7 +406,7 @@ fn is_foreign_path(compiled: &CompiledConfig, probes: [&Probe<'_>; 2], path: &st
 /// Invents a request for each host on which a client's path takes this mapping.
 fn invent_probes<'p>(
     compiled: &'p CompiledConfig,
-    previous: Option<&CompiledConfig>,
+    previous: Option<&Previous<'p>>,
     mapping: &'p UpstreamMapping<'p>,
     path: &str,
 ) -> Vec<Probe<'p>> {
@@ -370,7 +446,7 @@ fn invent_probes<'p>(
 
     let invent = |host: &'p str| {
         let name = example_host(host);
-        let mut probes = methods.iter().filter_map(|method| {
+        let probes = methods.iter().filter_map(|method| {
             let head = Head {
                 method,
                 host: &name,
@@ -379,41 +455,50 @@ fn invent_probes<'p>(
                 headers: &headers,
                 arrival,
             };
-            let matched = compiled.matched(&head)?;
-            let uses_mapping = Arc::ptr_eq(matched.route, route) && matched.index == index;
-            uses_mapping.then(|| Probe {
+            let winner = compiled.matched(&head)?;
+            let is_covered = only_answers(winner.route);
+            let uses_mapping = Arc::ptr_eq(winner.route, route) && winner.index == index;
+            (uses_mapping || is_covered).then(|| Probe {
                 mapping,
-                matched,
+                matched: if is_covered { mapping.matched } else { winner },
                 request: format!("{method} {name}{path}"),
                 example: invented::describe(&head),
                 host,
                 path: path.to_owned(),
-                is_known: previous
-                    .and_then(|previous| previous.matched(&head))
-                    .is_some_and(|old| mapping.continues(old, path)),
+                is_covered,
+                former: previous.and_then(|previous| previous.former_route(mapping, &head)),
             })
         });
-        let first = probes.next()?;
-        if first.is_known {
-            return probes.find(|probe| !probe.is_known).or(Some(first));
-        }
-        Some(first)
+        // One method is enough, unless the change may have opened only some.
+        let (served, covered): (Vec<_>, Vec<_>) = probes.partition(|probe| !probe.is_covered);
+        let count = if previous.is_some() { methods.len() } else { 1 };
+        served
+            .into_iter()
+            .chain(covered)
+            .take(count)
+            .collect::<Vec<_>>()
     };
 
     // If a team takes the path on a wildcard, the route may still get it on another team's host.
     let invent_within = |pattern: &str| {
-        if !pattern.starts_with('*') {
-            return None;
-        }
         let teams = compiled.config.teams.values();
         let owned = teams.flat_map(|team| team.spec.host_prefixes());
-        let mut inside = owned.filter(|owned| HostPattern::new(pattern).contains(owned.host));
-        inside.find_map(|owned| invent(owned.host))
+        let inside = owned.filter(|owned| {
+            pattern.starts_with('*') && HostPattern::new(pattern).contains(owned.host)
+        });
+        inside
+            .map(|owned| invent(owned.host))
+            .find(|probes| !probes.is_empty())
     };
-    let probes = hosts
-        .into_iter()
-        .map(|host| invent(host).or_else(|| invent_within(host)));
-    probes.flatten().collect()
+    let mut probes = Vec::new();
+    for host in hosts {
+        let own = invent(host);
+        if own.is_empty() {
+            probes.extend(invent_within(host).unwrap_or_default());
+        }
+        probes.extend(own);
+    }
+    probes
 }
 
 /// Groups the requests that need a policy by the requirement and the policy.

@@ -4,12 +4,15 @@
 
 use std::collections::BTreeSet;
 
-use expression::Spelling;
 use gateway_routes::Matched;
-use model::{Name, Policy, Route, TextOrSecret};
-use policy::{BodyMembers, Declaration, Stage};
+use model::Name;
+use policy::{BodyMembers, Declaration};
 
-use super::{losses::View, replacements::replaces};
+use super::{
+    changed_conditions::{self, Writer},
+    losses::View,
+    replacements::replaces,
+};
 
 const WHOLE_BODY: &[String] = &[];
 
@@ -19,18 +22,7 @@ pub(super) struct Chain<'c> {
     view: &'c View<'c>,
     policies: Box<[Name]>,
     /// `None` for a step.
-    route: Option<&'c Route>,
-}
-
-/// Something that changes an input of a condition.
-#[derive(PartialEq)]
-enum Writer<'c> {
-    /// The route sets or adds this response header, or removes it.
-    Route(String, Option<&'c TextOrSecret>),
-    /// A transformation, whose values the config chooses.
-    Transform(&'c Policy),
-    /// Another policy of this type.
-    Other(&'c str),
+    matched: Option<Matched<'c>>,
 }
 
 impl<'c> Chain<'c> {
@@ -43,7 +35,7 @@ impl<'c> Chain<'c> {
         Self {
             view,
             policies: view.affected.kinds.sort(names),
-            route: Some(route.spec()),
+            matched: Some(matched),
         }
     }
 
@@ -51,7 +43,7 @@ impl<'c> Chain<'c> {
         Self {
             view,
             policies: view.affected.kinds.sort(names.iter().collect()),
-            route: None,
+            matched: None,
         }
     }
 
@@ -74,57 +66,17 @@ impl<'c> Chain<'c> {
             || new.find_writers(new_position, hider) != self.find_writers(old_position, hider)
     }
 
-    /// Returns what changes the inputs of the conditions of `hider` at this position.
     fn find_writers(&self, position: usize, hider: &Declaration) -> Vec<Writer<'c>> {
-        let conditions = [&hider.request_members, &hider.response_members];
-        let tested: Vec<&expression::Name> = conditions
-            .iter()
-            .flat_map(|members| &members.tested_variables)
-            .collect();
-        let mut writers = Vec::new();
-        if tested.is_empty() {
-            return writers;
-        }
-
-        for (index, name) in self.policies.iter().enumerate() {
-            let entry = self.view.compiled.config.policies.get(name);
-            let Some((entry, other)) = entry.zip(self.view.affected.policy(name)) else {
-                continue;
-            };
-            let is_writer = (index < position && writes_request(other.declaration(), &tested))
-                || (index > position && writes_response(other.declaration(), &tested));
-            if is_writer {
-                writers.push(match other.stage {
-                    Stage::Transform => Writer::Transform(&entry.spec),
-                    _ => Writer::Other(&entry.spec.kind),
-                });
-            }
-        }
-
-        // The route changes a response before the policies get it, and a request after them.
-        let responses = self.route.into_iter().flat_map(|route| {
-            let of_splits = route.upstreams.iter().map(|split| &*split.response);
-            of_splits.chain([&*route.response])
-        });
-        for headers in responses.map(|response| &response.headers) {
-            let written = headers.set.iter().chain(&headers.add);
-            let removed = headers.remove.iter().map(|name| (name, None));
-            for (name, value) in written
-                .map(|(name, value)| (name, Some(value)))
-                .chain(removed)
-            {
-                if reads_header(&tested, "response.headers", name) {
-                    writers.push(Writer::Route(name.to_ascii_lowercase(), value));
-                }
-            }
-        }
-        writers
+        changed_conditions::find_writers(self.view, self.matched, &self.policies, position, hider)
     }
 
     /// Returns the members of `hider` that may have moved when they get to this position.
     fn find_moved<'h>(&self, position: usize, hider: &'h Declaration) -> BTreeSet<&'h [String]> {
         let mut moved = BTreeSet::new();
-        if self.route.is_some_and(|route| route.compose.is_some()) {
+        if self
+            .matched
+            .is_some_and(|matched| matched.route.spec().compose.is_some())
+        {
             moved.extend(hider.response_members.hidden.iter().map(Vec::as_slice));
         }
         for (index, name) in self.policies.iter().enumerate() {
@@ -157,47 +109,4 @@ fn overlap<'h>(hider: &'h BodyMembers, mover: &BodyMembers) -> Vec<&'h [String]>
     hidden
         .filter(|member| touches(&mover.moved, member))
         .collect()
-}
-
-/// True if a policy changes a part of the request that these variables read.
-fn writes_request(writer: &Declaration, variables: &[&expression::Name]) -> bool {
-    let mut headers = writer
-        .written_request_headers
-        .iter()
-        .chain(&writer.removed_request_headers)
-        .chain(&writer.identity_headers);
-    let reads_parameter = |parameter: &String| {
-        variables.iter().any(|variable| {
-            variable.as_str().starts_with("request.query")
-                && variable.key().is_none_or(|key| {
-                    // An expression or a wildcard can stand for any name.
-                    parameter.contains(['{', '*']) || Spelling::Parameter.matches(parameter, key)
-                })
-        })
-    };
-    headers.any(|header| reads_header(variables, "request.headers", header.as_str()))
-        || writer.changed_parameters.iter().any(reads_parameter)
-}
-
-/// True if a policy changes a part of the response that these variables read.
-fn writes_response(writer: &Declaration, variables: &[&expression::Name]) -> bool {
-    let mut headers = writer
-        .response_headers
-        .iter()
-        .chain(&writer.removed_response_headers);
-    let reads_status = variables
-        .iter()
-        .any(|variable| variable.as_str() == "response.status");
-    (reads_status && writer.changes_status)
-        || headers.any(|header| reads_header(variables, "response.headers", header.as_str()))
-}
-
-/// True if a variable looks up this header in `lookup`, or computes the name.
-fn reads_header(variables: &[&expression::Name], lookup: &str, header: &str) -> bool {
-    variables.iter().any(|variable| {
-        variable.as_str() == lookup
-            && variable
-                .key()
-                .is_none_or(|key| key.eq_ignore_ascii_case(header))
-    })
 }

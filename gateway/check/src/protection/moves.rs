@@ -4,7 +4,10 @@
 //! match that is *added*. Such a host match can also move the other spellings of its paths between
 //! two further routes, so each request is tried in all its spellings.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use gateway_core::message::{matcher::Head, path, pattern::PathPattern};
 use gateway_routes::{CompiledConfig, CompiledRoute};
@@ -13,7 +16,7 @@ use model::{Config, HostPattern, Name, api::Unprotected, objects::Diff, requirem
 use super::{
     bypasses,
     losses::{self, PAIRS_MAX, View},
-    new_hosts,
+    moved_paths, new_hosts,
     replacements::replaces,
 };
 use crate::search::{
@@ -140,9 +143,14 @@ impl<'p> Moves<'p> {
 
         let indexes = [&self.heirs, &near_claimants, &near_added].into_iter();
         let host_matches = indexes.flat_map(HostMatchIndex::host_matches);
-        host_matches
+        let mut names: BTreeSet<&Name> = host_matches
             .map(|host_match| &host_match.route.name)
-            .collect()
+            .collect();
+
+        // With a new address, an upstream may lead to the target of a protected route.
+        let joined = separated_upstreams(&compiled.config, &self.old.compiled.config);
+        names.extend(routes_to(compiled, &joined).map(|route| &route.name));
+        names
     }
 
     /// Returns the routes that may answer the requests of a changed host match by themselves, as a
@@ -272,6 +280,11 @@ impl<'p> Moves<'p> {
             [self.old, self.new],
             &self.added,
             &self.gone,
+            &search,
+        ));
+        losses.extend(moved_paths::find(
+            [self.old, self.new],
+            &self.added,
             &search,
         ));
         losses.extend(search.unfinished().iter().map(losses::unfinished));
@@ -442,12 +455,7 @@ impl<'p> Moves<'p> {
                 .map(|[from, _]| from.clone()),
         );
         let separated = separated_upstreams(&old.config, &new.config);
-        if !separated.is_empty() {
-            let routes = old.routes.values();
-            let routes =
-                routes.filter(|route| route.upstreams().any(|name| separated.contains(name)));
-            leaving.extend(routes.flat_map(|route| HostMatch::list(old, route)));
-        }
+        leaving.extend(routes_to(old, &separated).flat_map(|route| HostMatch::list(old, route)));
 
         for host_match in leaving.iter().filter(|own| own.route.may_protect()) {
             search.find(host_match, Spelling::Exact, host_match, |head| {
@@ -521,6 +529,16 @@ fn separated_upstreams<'c>(before: &'c Config, after: &'c Config) -> BTreeSet<&'
     let [old, new] = [before, after].map(bypasses::upstreams_by_target);
     let parted = old.difference(&new).filter(|group| group.len() > 1);
     parted.flatten().copied().collect()
+}
+
+/// Returns the routes that use one of these upstreams.
+fn routes_to<'c>(
+    compiled: &'c CompiledConfig,
+    upstreams: &BTreeSet<&Name>,
+) -> impl Iterator<Item = &'c Arc<CompiledRoute>> {
+    let routes = (!upstreams.is_empty()).then(|| compiled.routes.values());
+    let routes = routes.into_iter().flatten();
+    routes.filter(|route| route.upstreams().any(|name| upstreams.contains(name)))
 }
 
 /// Returns the suffix of a host match's example, such as `.json`.

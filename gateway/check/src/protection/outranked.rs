@@ -8,7 +8,7 @@ mod growth;
 use std::collections::BTreeMap;
 
 use gateway_core::message::{matcher::Head, path};
-use gateway_routes::{CompiledConfig, Matched};
+use gateway_routes::Matched;
 use model::{
     Kind, Name, Owner,
     api::{LossCause, LossKind, Unprotected},
@@ -27,9 +27,9 @@ const STEPS_PER_PAIR: usize = 20;
 /// Returns one example for each pair of routes of which one is selected. With `previous`, only the
 /// requests count that were not part of the overlap in that config.
 pub(crate) fn find<'p>(
-    view: &View<'p>,
+    view: &'p View<'p>,
     selection: &Selection<'_>,
-    previous: Option<&'p CompiledConfig>,
+    previous: Option<&'p View<'p>>,
     search: &Search<'_>,
 ) -> Vec<Unprotected> {
     let mut losses = BTreeMap::new();
@@ -37,7 +37,7 @@ pub(crate) fn find<'p>(
     let is_selected =
         |host_match: &HostMatch<'_>| selection.contains(&(Kind::Route, &host_match.route.name));
     let index = HostMatchIndex::near(view.compiled, &selected, |_| true);
-    let growth = previous.map(|previous| Growth::new([previous, view.compiled], &selected));
+    let growth = previous.map(|previous| Growth::new([previous, view], &selected));
 
     // The host matches of a group have the same competitors, so each group needs only one look-up.
     let mut groups = BTreeMap::<_, Vec<&HostMatch<'_>>>::new();

@@ -119,18 +119,32 @@ impl<'p> UpstreamMapping<'p> {
         mappings
     }
 
-    /// True if the match `old` of an earlier config led a client's path to the same page. A route
-    /// that has moved to another upstream still serves the same pages.
-    pub(crate) fn continues(&self, old: Matched<'_>, path: &str) -> bool {
-        let spec = old.route.spec();
-        let Some(matcher) = spec.matches_or_any().nth(old.index) else {
-            return false;
-        };
-        let is_same_route = old.route.name == self.matched.route.name;
-        UpstreamMapping::list(old, spec, matcher).iter().any(|old| {
-            (is_same_route || old.upstream == self.upstream)
-                && translate(path, &old.from, &old.to) == translate(path, &self.from, &self.to)
-        })
+    /// Returns the mappings of a compiled match.
+    pub(crate) fn for_match(matched: Matched<'p>) -> Vec<Self> {
+        let spec = matched.route.spec();
+        let matcher = spec.matches_or_any().nth(matched.index);
+        matcher.map_or_else(Vec::new, |matcher| Self::list(matched, spec, matcher))
+    }
+
+    /// Returns the paths that the targets of a match get for a client's path.
+    pub(crate) fn pages(matched: Matched<'p>, path: &str) -> BTreeSet<String> {
+        let mappings = Self::for_match(matched);
+        mappings
+            .iter()
+            .filter_map(|mapping| mapping.page(path))
+            .collect()
+    }
+
+    /// Returns the path that the upstream gets for a client's path.
+    pub(crate) fn page(&self, path: &str) -> Option<String> {
+        translate(path, &self.from, &self.to)
+    }
+
+    /// Returns what the upstream gets for a prefix that is only a part of the rewritten paths.
+    pub(crate) fn rewrite_inner(&self, prefix: &str) -> Option<String> {
+        let start = self.from.split("/{").next().unwrap_or_default();
+        let is_inner = prefix.len() > start.len() && self.from != self.to;
+        is_inner.then(|| self.page(prefix))?
     }
 
     /// Returns the literal segments with which all paths for the upstream begin: `/v1` for

@@ -309,19 +309,32 @@ impl Trial {
                 faults.insert(kind, format!("{from} -> {to:?}: {request:?}"));
             }
         }
+        let bypasses = after.bypasses(&sent_after);
         for loss in &reported {
-            if self.is_true(loss) != Some(true) {
+            // A bypass has no example if that could show a team the paths of others.
+            let is_true_bypass = loss["cause"] == "bypass"
+                && loss["examples"][0].is_null()
+                && bypasses.keys().any(|to| loss["to"] == *to);
+            // The verdicts count the incomplete searches.
+            if loss["kind"] != "unknown" && !is_true_bypass && self.is_true(loss) != Some(true) {
                 faults.insert("untrue report", loss.to_string());
             }
         }
 
         let old_bypasses = before.bypasses(&sent_before);
-        for (to, example) in after.bypasses(&sent_after) {
+        // A redirect of the protected request has hidden no bypass.
+        let hidden_bypasses = self.beneath.as_ref().map_or_default(|beneath| {
+            let requests = sent_after.iter().map(|(request, _)| *request);
+            let sent = requests.filter_map(|request| Some((request, beneath.send(request).ok()?)));
+            beneath.bypasses(&Vec::from_iter(sent))
+        });
+        for (to, example) in bypasses {
             // A bypass stays the same if another route gets its request.
             let is_old = |request: &Request<'_>| {
                 let had_bypass = |old: Outcome<'_>| {
                     let new = after.rule(to).unwrap();
-                    old_bypasses.contains_key(&*old.rule.name)
+                    (old_bypasses.contains_key(&*old.rule.name)
+                        || hidden_bypasses.contains_key(&*old.rule.name))
                         && old.rule.upstream == new.upstream
                         && old.rule.target_path(request.path) == new.target_path(request.path)
                 };
@@ -513,6 +526,9 @@ impl Trial {
                     let old = self.before.send(Request { host, ..request }).ok()?;
                     (old.rule.name == from).then_some(old.needs)?
                 }
+                _ if let Some(needs) = self.needs_at_former_path(loss["message"].as_str()?) => {
+                    needs
+                }
                 _ if loss["kind"] == "mtls" => self.after.world.mtls.map(|_| CERTIFICATE)?,
                 _ => self
                     .after
@@ -524,6 +540,20 @@ impl Trial {
             }
         }
         Some(!examples.is_empty())
+    }
+
+    /// Returns what a page has needed, if a message truly says that its route has got other paths.
+    fn needs_at_former_path(&self, message: &str) -> Option<Needs> {
+        let (_, rest) = message.split_once(" gets other paths, so ")?;
+        let (example, rest) = rest.split_once(" is served ")?;
+        let (_, former) = rest.split_once(" has at ")?;
+        let request = parse_example(example)?;
+        let former = parse_example(former.split(':').next()?)?;
+        let new = self.after.send(request).ok()?;
+        let old = self.before.send(former).ok()?;
+        let is_same_page = old.rule.upstream == new.rule.upstream
+            && old.rule.target_path(former.path) == new.rule.target_path(request.path);
+        (is_same_page && new.reaches_target && old.needs & !new.needs != 0).then_some(old.needs)
     }
 
     /// Checks a change of the teams' routes. `takeover` is a request that it takes from a protected route of
@@ -594,10 +624,13 @@ impl Trial {
 
             let is_changed = self.ops.iter().any(|op| op.name().as_str() == rule.name);
             let names_rule = |text: &String| text.contains(&format!("route {} ", rule.name));
-            // Accepted: only a change of a regex gets the advice about its end.
-            let mut missing = all_warnings
-                .iter()
-                .filter(|text| names_rule(text) && !text.contains("append `.*`"));
+            // Accepted: only a change of a regex gets the advice about its end, and only a change of
+            // a certificate gets the warning about its lost hosts.
+            let mut missing = all_warnings.iter().filter(|text| {
+                names_rule(text)
+                    && !text.contains("append `.*`")
+                    && !text.contains("lost certificate")
+            });
             if is_changed
                 && !warnings.iter().any(names_rule)
                 && let Some(warning) = missing.next()

@@ -2,14 +2,17 @@
 //! if either of them gains requests.
 
 use gateway_core::message::matcher::Head;
-use gateway_routes::{CompiledConfig, CompiledRoute, Matched};
+use gateway_routes::{CompiledRoute, Matched};
 
-use crate::search::{host_match::HostMatch, overlaps::HostMatchIndex};
+use crate::protection::losses::View;
+use crate::search::{
+    host_match::HostMatch, overlaps::HostMatchIndex, upstream_mapping::UpstreamMapping,
+};
 
 /// The config before a change.
 pub(super) struct Growth<'p> {
-    old: &'p CompiledConfig,
-    new: &'p CompiledConfig,
+    old: &'p View<'p>,
+    new: &'p View<'p>,
     /// The old host matches near the changed ones.
     former: HostMatchIndex<'p>,
 }
@@ -24,11 +27,11 @@ pub(super) enum Part<'p> {
 }
 
 impl<'p> Growth<'p> {
-    pub(super) fn new([old, new]: [&'p CompiledConfig; 2], changed: &[HostMatch<'_>]) -> Self {
+    pub(super) fn new([old, new]: [&'p View<'p>; 2], changed: &[HostMatch<'_>]) -> Self {
         Self {
             old,
             new,
-            former: HostMatchIndex::near(old, changed, |_| true),
+            former: HostMatchIndex::near(old.compiled, changed, |_| true),
         }
     }
 
@@ -38,26 +41,26 @@ impl<'p> Growth<'p> {
         near.retain(|other| other.may_overlap(guard));
 
         let mut parts = Vec::new();
-        if guard.counterpart(self.old).is_none() {
+        if guard.counterpart(self.old.compiled).is_none() {
             // A deleted route may have got a new name.
             let own = near.iter().filter(|other| {
                 other.route.name == guard.route.name
                     || (other.route.may_protect()
-                        && !self.new.routes.contains_key(&other.route.name))
+                        && !self.new.compiled.routes.contains_key(&other.route.name))
             });
             parts.push(Part::NewlyProtected(own.copied().cloned().collect()));
         }
-        if open.route.reaches_target() {
-            parts.push(Part::NewlyOpen { donor: None });
-            let is_added = open.counterpart(self.old).is_none();
-            near.retain(|donor| {
-                donor.may_overlap(open)
-                    && (is_added || donor.counterpart(self.new).is_none())
-                    && !self.was_as_open(guard, donor.route, open.route)
-            });
-            let donors = near.into_iter().cloned();
-            parts.extend(donors.map(|donor| Part::NewlyOpen { donor: Some(donor) }));
-        }
+
+        parts.push(Part::NewlyOpen { donor: None });
+        let is_added = open.counterpart(self.old.compiled).is_none();
+        near.retain(|donor| {
+            donor.may_overlap(open)
+                && (is_added || donor.counterpart(self.new.compiled).is_none())
+                && !(self.was_as_open(guard, donor.route, open.route)
+                    && has_same_rewrite(donor, open))
+        });
+        let donors = near.into_iter().cloned();
+        parts.extend(donors.map(|donor| Part::NewlyOpen { donor: Some(donor) }));
         parts
     }
 
@@ -74,28 +77,52 @@ impl<'p> Growth<'p> {
                 own.map(HostMatch::matched)
             }
             Part::NewlyOpen { .. } => {
-                let new = self.new.matched(head)?;
-                let old = self.old.matched(head);
-                old.filter(|old| self.was_as_open(guard, old.route, new.route))
+                let new = self.new.compiled.matched(head)?;
+                let old = self.old.compiled.matched(head);
+                old.filter(|old| {
+                    let loss = self
+                        .old
+                        .routed(head.host, *old)
+                        .loss(self.new.routed(head.host, new));
+                    loss.is_none()
+                        && self.was_as_open(guard, old.route, new.route)
+                        && !self.begins_to_reach_page(guard, [*old, new], head.path)
+                })
             }
         }
+    }
+
+    /// True if only the match `new` sends a path to the same page as `guard`.
+    fn begins_to_reach_page(
+        &self,
+        guard: &HostMatch<'p>,
+        [old, new]: [Matched<'p>; 2],
+        path: &str,
+    ) -> bool {
+        let pages = |matched| UpstreamMapping::pages(matched, path);
+        let guarded = pages(guard.matched());
+        self.new.compiled.share_target(guard.route, new.route)
+            && pages(old) != pages(new)
+            && !pages(new).is_disjoint(&guarded)
     }
 
     /// True if a request of `guard` gets no further with the route `new` than with the route `old`.
     fn was_as_open(&self, guard: &HostMatch<'_>, old: &CompiledRoute, new: &CompiledRoute) -> bool {
         if !new.reaches_target() {
-            return true;
+            let status = old.fixed_status();
+            return old.reaches_target() || status.is_some_and(|status| status.is_success());
         }
-        let targets = self.new.targets_of(guard.route);
+        let targets = self.new.compiled.targets_of(guard.route);
         let had_guarded_target = || {
-            let old_targets = self.old.targets_of(old);
-            let former = self.old.routes.get(&guard.route.name);
+            let old_targets = self.old.compiled.targets_of(old);
+            let former = self.old.compiled.routes.get(&guard.route.name);
             !old_targets.is_disjoint(&targets)
-                || former
-                    .is_some_and(|former| !old_targets.is_disjoint(&self.old.targets_of(former)))
+                || former.is_some_and(|former| {
+                    !old_targets.is_disjoint(&self.old.compiled.targets_of(former))
+                })
         };
         old.reaches_target()
-            && (self.new.targets_of(new).is_disjoint(&targets) || had_guarded_target())
+            && (self.new.compiled.targets_of(new).is_disjoint(&targets) || had_guarded_target())
     }
 }
 
@@ -107,4 +134,9 @@ impl<'p> Part<'p> {
             Self::NewlyOpen { donor } => donor.as_ref(),
         }
     }
+}
+
+fn has_same_rewrite(first: &HostMatch<'_>, second: &HostMatch<'_>) -> bool {
+    let rewrites = [first, second].map(|host_match| &host_match.route.spec().request.path);
+    rewrites[0] == rewrites[1]
 }

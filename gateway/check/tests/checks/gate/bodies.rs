@@ -245,6 +245,7 @@ fn the_route_must_keep_what_the_condition_of_a_removal_reads() {
         (json!({}), json!({"add": {"x-kind": "public"}}), "r"),
         (private.clone(), json!({"set": {"x-kind": "public"}}), "r"),
         (private.clone(), json!({}), "r"),
+        (private.clone(), json!({"add": {"x-kind": "private"}}), "r"),
         (private, json!({"set": {"x-kind": "private", "a": "b"}}), ""),
         (json!({}), json!({"remove": ["x-other"]}), ""),
     ] {
@@ -275,4 +276,40 @@ fn an_earlier_policy_must_keep_what_the_condition_of_a_removal_reads_of_the_requ
             assert_eq!(flag(&before, &[other(new)]), expected, "{old} {new}");
         }
     }
+}
+
+#[test]
+fn the_inputs_of_a_condition_include_cookies_and_the_inputs_of_their_writers() {
+    let removal =
+        json!({"when": "request.cookies['role'] != 'staff'", "edit": {"remove": ["ssn"]}});
+    let setting = |name: &str, header: &str, value: &str| {
+        let request = json!({"headers": {"set": {header: value}}});
+        policy(name, json!({"type": "transform", "request": request}))
+    };
+    let before = config(&[
+        policy("hide", json!({"type": "transform", "response": removal})),
+        setting("cookie", "cookie", "role={request.headers['x-tier']}"),
+        setting("tier", "x-tier", "guest"),
+        setting("other", "x-other", "a"),
+        route("r", "/r", &["other", "tier", "cookie", "hide"]),
+    ]);
+    assert_eq!(
+        flag(&before, &[route("r", "/r", &["other", "tier", "hide"])]),
+        "r"
+    );
+    assert_eq!(flag(&before, &[setting("tier", "x-tier", "staff")]), "r");
+    assert_eq!(flag(&before, &[setting("other", "x-other", "b")]), "");
+}
+
+#[test]
+fn the_match_must_keep_the_parameter_that_the_condition_of_a_removal_reads() {
+    let removal = json!({"when": "request.params.id != 'me'", "edit": {"remove": ["ssn"]}});
+    let with = |template: &str| {
+        let matches = json!([{"path": {"template": template}}]);
+        route_with("r", json!({"match": matches, "policies": ["hide"]}))
+    };
+    let hide = policy("hide", json!({"type": "transform", "response": removal}));
+    let before = config(&[hide, with("/u/{id}/{part}")]);
+    assert_eq!(flag(&before, &[with("/u/{part}/{id}")]), "r");
+    assert_eq!(flag(&before, &[with("/u/{id}/{page}")]), "");
 }

@@ -58,15 +58,112 @@ fn the_routes_of_an_overlap_may_move_to_another_target_together() {
 }
 
 #[test]
-fn a_bypass_must_not_gain_requests() {
+fn an_overlap_must_not_reach_the_protected_page_by_another_rewrite_or_address() {
+    let rewriting = |prefix: &str| {
+        let request = json!({"path": {"prefix": prefix}});
+        let matches = json!([{"path": {"prefix": "/"}}]);
+        route_with(
+            "open",
+            json!({"hosts": ["a.example"], "match": matches, "request": request}),
+        )
+    };
+    let before = config(&[rewriting("/public")]);
+    assert_eq!(flag(&before, &[rewriting("/static")]), "");
+    assert_eq!(
+        flag(&before, &[on_host("open", &json!([{}]), "u")]),
+        "admin"
+    );
+
+    let before = config(&[on_host("open", &json!([{}]), "v")]);
+    let moved = |address| {
+        put(
+            Kind::Upstream,
+            "v",
+            &json!({"targets": [{"address": address}]}),
+        )
+    };
+    assert_eq!(flag(&before, &[moved("10.0.0.3:80")]), "");
+    assert_eq!(flag(&before, &[moved("10.0.0.1:80")]), "admin");
+}
+
+/// Returns a config in which `b.example/staff` needs a key, and these objects.
+fn required(more: &[Op]) -> Config {
     let required = json!({"for": ["b.example/staff"], "policies": ["keys"]});
-    let health = json!({"path": {"prefix": "/staff/health"}, "methods": ["GET"]});
-    let before = config(&[
+    let base = [
         delete(Kind::Route, "admin"),
         route_with("site", json!({"hosts": ["b.example"]})),
         put(Kind::Requirement, "staff", &required),
-        on_host("open", &json!([health]), "u"),
-    ]);
+    ];
+    config(&base).with_ops(more)
+}
+
+#[test]
+fn a_bypass_must_not_gain_the_requests_of_a_deleted_route() {
+    let page = json!([{"path": {"prefix": "/staff/pay"}}]);
+    let beta = json!([{"headers": {"x-beta": {"present": true}}}]);
+    let redirect =
+        json!({"hosts": ["a.example"], "match": page, "redirect": {"host": "b.example"}});
+    for (part, expected) in [
+        (route_with("part", redirect), "keys"),
+        (on_host("part", &page, "v"), "keys"),
+        (on_host("part", &beta, "v"), "keys"),
+        (on_host("part", &page, "u"), ""),
+    ] {
+        let before = required(&[on_host("open", &json!([{}]), "u"), part.clone()]);
+        assert_eq!(
+            flag(&before, &[delete(Kind::Route, "part")]),
+            expected,
+            "{part:?}"
+        );
+    }
+}
+
+#[test]
+fn a_regex_must_not_begin_or_widen_a_bypass() {
+    let open = |regex: &str| [on_host("open", &json!([{"path": {"regex": regex}}]), "u")];
+    let before = required(&[]);
+    assert_eq!(flag(&before, &open("/(docs|help)/a")), "");
+    assert_eq!(flag(&before, &open("/(docs|staff)/a")), "keys");
+
+    let before = required(&open("/staff/(health)"));
+    assert_eq!(flag(&before, &open("/staff/(health|payroll)")), "keys");
+    assert_eq!(flag(&before, &open("/staff/health|/docs")), "");
+}
+
+#[test]
+fn a_bypass_must_not_move_to_another_protected_target() {
+    let all = json!([{}]);
+    let site = |upstream| {
+        route_with(
+            "site",
+            json!({"hosts": ["b.example"], "upstream": upstream}),
+        )
+    };
+    let other = json!({"hosts": ["b.example"], "match": [{"methods": ["POST"]}], "upstream": "v"});
+    let before = required(&[on_host("open", &all, "u")]);
+    assert_eq!(flag(&before, &[on_host("open", &all, "v"), site("v")]), "");
+    let before = before.with_ops(&[route_with("other", other)]);
+    assert_eq!(flag(&before, &[on_host("open", &all, "v")]), "keys");
+}
+
+#[test]
+fn a_maintenance_page_neither_hides_a_bypass_nor_renews_it() {
+    let page = json!({
+        "hosts": ["b.example"], "match": [{"path": {"prefix": "/staff"}}], "respond": {"status": 503},
+    });
+    let before = required(&[route_with("closed", page)]);
+    let open = [on_host("open", &json!([{}]), "u")];
+    assert_eq!(flag(&before, &open), "keys");
+    assert_eq!(
+        flag(&before.with_ops(&open), &[delete(Kind::Route, "closed")]),
+        ""
+    );
+}
+
+#[test]
+fn a_bypass_must_not_gain_requests() {
+    let health = json!({"path": {"prefix": "/staff/health"}, "methods": ["GET"]});
+    let before = required(&[on_host("open", &json!([health]), "u")]);
     for (further, is_loss) in [
         (json!({"path": {"prefix": "/staff"}}), true),
         (
@@ -78,4 +175,23 @@ fn a_bypass_must_not_gain_requests() {
         let ops = [on_host("open", &json!([health, further]), "u")];
         assert_eq!(!flag(&before, &ops).is_empty(), is_loss, "{further}");
     }
+}
+
+#[test]
+fn an_overlap_must_not_gain_another_spelling() {
+    let admin = json!({
+        "hosts": ["a.example"],
+        "match": [{"path": {"prefix": "/a"}, "headers": {"x-h": {"present": true}}}],
+        "policies": ["keys"],
+    });
+    let part = json!({
+        "hosts": ["*.example"], "match": [{"path": {"regex": "/([^/]+)/b"}}], "upstream": "v",
+    });
+    let before = config(&[
+        delete(Kind::Route, "site"),
+        route_with("admin", admin),
+        route_with("part", part),
+        rule("shop", "/A", &[]),
+    ]);
+    assert_eq!(flag(&before, &[delete(Kind::Route, "part")]), "admin");
 }

@@ -425,3 +425,33 @@ fn a_bypass_is_found_on_a_host_that_the_owner_of_its_wildcard_lacks() {
     });
     assert_eq!(flag(&before, &[route_with("strip", strip)]), "keys");
 }
+
+#[test]
+fn a_route_that_gets_other_paths_keeps_the_protection_of_its_pages() {
+    let api = |prefix: &str, rewrite: &str, policies: &[&str]| {
+        let spec = json!({
+            "match": [{"path": {"prefix": prefix}}],
+            "request": {"path": {"prefix": rewrite}},
+            "policies": policies,
+        });
+        route_with("api", spec)
+    };
+    let before = only(&[api("/api", "/v1", &["keys"])]);
+    assert_eq!(flag(&before, &[api("/new", "/v1", &[])]), "keys");
+    assert_eq!(flag(&before, &[api("/new", "/v1", &["keys"])]), "");
+    assert_eq!(flag(&before, &[api("/new", "/v2", &[])]), "");
+}
+
+#[test]
+fn a_template_must_not_reach_a_required_prefix_under_its_rewritten_name() {
+    let required = json!({"for": ["/api/staff"], "policies": ["keys"]});
+    let api =
+        json!({"match": [{"path": {"prefix": "/api"}}], "request": {"path": {"prefix": "/"}}});
+    let before = only(&[
+        put(Kind::Requirement, "staff", &required),
+        route_with("api", api),
+    ]);
+    let open = |template: &str| [at("open", None, json!({"template": template}), &[], "u")];
+    assert_eq!(flag(&before, &open("/{part}/list")), "keys");
+    assert_eq!(flag(&before, &open("/docs/{page}")), "");
+}

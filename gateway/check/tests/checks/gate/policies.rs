@@ -293,14 +293,14 @@ fn a_policy_under_another_name_may_be_stricter_or_spell_out_its_defaults() {
 fn leaving_a_denied_group_is_a_loss_even_for_another_group() {
     let group = |name: &str, aliases: &[&str]| put(Kind::Group, name, &json!({"aliases": aliases}));
     let acme = |spec: Value| put(Kind::Consumer, "acme", &spec);
-    let deny =
-        json!([{"groups": ["suspended", "banned"]}, {"groups": ["paid"], "methods": ["PUT"]}]);
+    let deny = json!([{"groups": ["suspended", "banned"]}, {"groups": ["paid"], "methods": ["PUT"]}, {"groups": ["gone"]}]);
     let rules = json!({"type": "authorize", "deny": deny, "allow": [{"groups": ["free"]}]});
     let unused = config(&[
         group("suspended", &["idp-1"]),
         group("free", &["idp-2"]),
         group("paid", &[]),
         group("banned", &[]),
+        group("gone", &[]),
         acme(json!({"groups": ["free", "suspended"]})),
         policy("rules", rules),
     ]);
@@ -313,6 +313,7 @@ fn leaving_a_denied_group_is_a_loss_even_for_another_group() {
         (acme(json!({"groups": ["free", "paid"]})), "rules"),
         (acme(json!({"groups": ["paid", "suspended"]})), ""),
         (acme(json!({"groups": ["free", "banned"]})), ""),
+        (acme(json!({"groups": ["gone"]})), ""),
         (acme(json!({"disabled": true})), ""),
         (group("suspended", &["idp-1", "idp-3"]), ""),
         (group("free", &[]), ""),

@@ -101,6 +101,7 @@ impl Trial {
         self.is_true_example(from, message)
             || self.is_true_bypass(message) == Some(true)
             || self.is_true_new_host(from, message) == Some(true)
+            || self.needs_at_former_path(message).is_some()
             || self.is_true_wider_route(from, message) == Some(true)
     }
 
