@@ -102,6 +102,8 @@ pub struct Registration {
     review: fn(&model::Policy, &mut Review),
     /// Parses both versions, and calls [`PolicyType::is_weakened`]. An invalid one lets nobody in.
     pub is_weakened: fn(&model::Policy, &model::Policy) -> bool,
+    /// Parses the config, and calls [`PolicyType::restricted_groups`].
+    pub restricted_groups: fn(&model::Policy) -> Vec<String>,
     /// See [`PolicyType::check_object`].
     pub check_object: fn(Kind, &Name, &Config, &mut Violations),
     /// See [`PolicyType::start`].
@@ -145,6 +147,10 @@ impl Registration {
             is_weakened: |old, new| {
                 let specs = [old, new].map(|policy| spec::parse::<T>(UNUSED_ERROR_PATH, policy));
                 matches!(specs, [Ok(old), Ok(new)] if T::is_weakened(&old, &new))
+            },
+            restricted_groups: |policy| {
+                let spec = spec::parse::<T>(UNUSED_ERROR_PATH, policy);
+                spec.map_or_default(|spec| T::restricted_groups(&spec))
             },
             check_object: T::check_object,
             start: T::start,

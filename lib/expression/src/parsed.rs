@@ -39,6 +39,58 @@ impl<'t> ParsedExpression<'t> {
     pub fn requires(&self, accepts: &dyn Fn(&str) -> bool) -> bool {
         requires(&self.tree, true, self.text, accepts)
     }
+
+    /// Returns the names that can make the condition evaluate to `result` by being among the
+    /// caller's groups. For `!('a' in caller.groups)`, that is `a` for `false`.
+    pub fn groups_that_cause(&self, result: bool) -> Vec<String> {
+        let mut groups = Vec::new();
+        self.add_groups(&self.tree, result, &mut groups);
+        groups
+    }
+
+    fn add_groups(&self, tree: &Tree, result: bool, groups: &mut Vec<String>) {
+        match &tree.form {
+            Form::All(parts) | Form::Any(parts) => {
+                for part in parts {
+                    self.add_groups(part, result, groups);
+                }
+            }
+            Form::Not(operand) => self.add_groups(operand, !result, groups),
+            Form::Choice(parts) => {
+                self.add_groups(&parts[0], !result, groups);
+                for part in parts.iter() {
+                    self.add_groups(part, result, groups);
+                }
+            }
+            Form::Compare(relation @ (Relation::Equal | Relation::NotEqual), operands)
+                if let Some((operand, literal)) = split_boolean(operands) =>
+            {
+                let is_equal = result == (*relation == Relation::Equal);
+                self.add_groups(operand, is_equal == literal, groups);
+            }
+            _ if result != matches!(&tree.form, Form::Call { name, .. } if name == "all") => {
+                let span = usize::from(tree.span.start)..usize::from(tree.span.end);
+                if self
+                    .text
+                    .get(span)
+                    .is_some_and(|source| source.contains("caller.groups"))
+                {
+                    add_texts(tree, groups);
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Adds the string literals of a tree.
+fn add_texts(tree: &Tree, texts: &mut Vec<String>) {
+    if let Form::Literal(value) = &tree.form {
+        texts.extend(value.as_text().map(|text| text.to_string()));
+    }
+    for child in children(tree) {
+        add_texts(child, texts);
+    }
 }
 
 /// True if `tree` can only evaluate to `result` together with an approved operand.

@@ -11,7 +11,7 @@ mod explain;
 use std::{collections::BTreeSet, net::IpAddr, str, sync::Arc};
 
 use base::cidr::Cidr;
-use expression::{EvalError, Program, Scope};
+use expression::{EvalError, ParsedExpression, Program, Scope};
 use http::{Method, header};
 use model::{Kind, Name, policy::Reference};
 use policy::{
@@ -140,6 +140,15 @@ impl PolicyType for Authorize {
 
     fn is_weakened(old: &Spec, new: &Spec) -> bool {
         edits::denies_less(old, new) || edits::admits_everybody_anew(old, new)
+    }
+
+    fn restricted_groups(spec: &Spec) -> Vec<String> {
+        let denying = spec.deny.iter().map(|rule| (rule, true));
+        let allowing = spec.allow.iter().flatten().map(|rule| (rule, false));
+        let conditions = denying.chain(allowing).filter_map(|(rule, refusal)| {
+            Some(ParsedExpression::new(rule.when.as_deref()?)?.groups_that_cause(refusal))
+        });
+        conditions.flatten().collect()
     }
 
     fn review(spec: &Spec, review: &mut Review) {

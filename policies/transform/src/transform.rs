@@ -102,6 +102,10 @@ impl PolicyType for Transform {
         !old.removals().are_kept_by(&new.removals())
     }
 
+    fn restricted_groups(spec: &Spec) -> Vec<String> {
+        spec.removals().restricted_groups()
+    }
+
     fn review(spec: &Spec, review: &mut Review) {
         if let Some(request) = &spec.request {
             request.review(review);

@@ -1,5 +1,6 @@
-//! Finds the callers who leave a group or a consumer that a `deny` rule names. That equals a
-//! removed entry, and happens by accident if a document lacks a group that a command has added.
+//! Finds the callers who leave a group or a consumer that a `deny` rule names, or a group that an
+//! expression restricts. That equals a removed entry, and happens by accident if a document lacks a
+//! group that a command has added.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +8,12 @@ use model::{
     AccessList, Config, Consumer, Kind, Name, Op, Policy, PolicyCatalog, policy::Reference,
 };
 
+use policy::Catalog;
+
 use super::Write;
 
 /// Returns the policies in use whose `deny` list loses callers, each with a message.
-pub(super) fn find(catalog: &dyn PolicyCatalog, write: Write<'_>) -> Vec<(Name, String)> {
+pub(super) fn find(catalog: &Catalog, write: Write<'_>) -> Vec<(Name, String)> {
     let departures = find_departures(write);
     if departures.is_empty() {
         return Vec::new();
@@ -29,16 +32,26 @@ pub(super) fn find(catalog: &dyn PolicyCatalog, write: Write<'_>) -> Vec<(Name, 
         };
         let mut references = catalog.references(policy).unwrap_or_default();
         references.retain(|used| is_deny_list(&used.field));
-        let departure = references.iter().find_map(|used| {
+        let listed = references.iter().find_map(|used| {
             let mut callers = departures.get(&(used.kind, &used.name))?.iter();
             let freed =
                 callers.find(|callers| !is_still_denied(callers, used, &references, policy))?;
-            Some(format!("{} as {} {}", freed.example, used.kind, used.name))
+            Some(format!(
+                "refuse {} as {} {}",
+                freed.example, used.kind, used.name
+            ))
         });
-        if let Some(departure) = departure
+        let find_tested = || {
+            let groups = (catalog.get(&policy.kind)?.restricted_groups)(policy);
+            let ((_, group), callers) = departures.iter().find(|((kind, group), _)| {
+                *kind == Kind::Group && groups.iter().any(|tested| tested == group.as_str())
+            })?;
+            Some(format!("restrict {} as group {group}", callers[0].example))
+        };
+        if let Some(departure) = listed.or_else(find_tested)
             && is_in_use(write.before, name)
         {
-            let message = format!("would no longer refuse {departure}");
+            let message = format!("would no longer {departure}");
             losses.push((name.clone(), message));
         }
     }

@@ -105,6 +105,12 @@ pub trait PolicyType: 'static {
         false
     }
 
+    /// Returns the groups whose members an expression of the policy refuses, or shows less. A caller
+    /// leaves such a group only with `--unprotect`. The groups in a deny list count for all types.
+    fn restricted_groups(_spec: &Self::Spec) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Returns the objects that a policy references. They must exist, and can't be deleted while
     /// referenced. If a referenced secret, policy, schema or rule set changes, the policy is
     /// recompiled. The catalog adds the secrets that expressions name.

@@ -325,6 +325,41 @@ fn leaving_a_denied_group_is_a_loss_even_for_another_group() {
 }
 
 #[test]
+fn leaving_a_group_is_a_loss_if_an_expression_restricts_its_members() {
+    let acme = |groups: &[&str]| put(Kind::Consumer, "acme", &json!({"groups": groups}));
+    let rule = |list: &str, when: &str| json!({"type": "authorize", list: [{"when": when}]});
+    let removal = |when: &str| json!({"type": "transform", "response": {"when": when, "edit": {"remove": ["ssn"]}}});
+    for (spec, expected) in [
+        (
+            rule("deny", "request.method == 'PUT' && 'a' in caller.groups"),
+            "rules",
+        ),
+        (
+            rule("deny", "caller.groups.exists(g, g in ['b', 'a'])"),
+            "rules",
+        ),
+        (rule("allow", "!('a' in caller.groups)"), "rules"),
+        (rule("allow", "caller.groups.all(g, g != 'a')"), "rules"),
+        (removal("'a' in caller.groups"), "rules"),
+        (
+            rule("deny", "'b' in caller.groups || caller.subject == 'a'"),
+            "",
+        ),
+        (rule("deny", "('a' in caller.groups) == false"), ""),
+        (rule("allow", "'a' in caller.groups"), ""),
+        (removal("!('a' in caller.groups)"), ""),
+    ] {
+        let before = config(&[
+            put(Kind::Group, "a", &json!({})),
+            acme(&["a"]),
+            policy("rules", spec.clone()),
+            route("admin", "/admin", &["keys", "rules"]),
+        ]);
+        assert_eq!(flag(&before, &[acme(&[])]), expected, "{spec}");
+    }
+}
+
+#[test]
 fn a_denied_caller_stays_denied_under_another_name() {
     let consumer = |name: &str, spec: Value| put(Kind::Consumer, name, &spec);
     let deny = json!([{"groups": ["banned"]}, {"consumers": ["bad"]}]);

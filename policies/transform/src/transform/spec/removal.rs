@@ -89,6 +89,17 @@ impl<'s> Removals<'s> {
             .map(|removal| removal.as_ref().map(Removal::declare).unwrap_or_default())
     }
 
+    /// Returns the groups for whose members a condition removes members.
+    pub(crate) fn restricted_groups(&self) -> Vec<String> {
+        let removals = self.request.iter().chain(&self.response);
+        let conditions = removals
+            .filter(|removal| !removal.is_empty())
+            .filter_map(Removal::condition);
+        conditions
+            .flat_map(|condition| condition.groups_that_cause(true))
+            .collect()
+    }
+
     /// True if `new` removes all of these members too, from all of these messages.
     pub(crate) fn are_kept_by(&self, new: &Removals<'_>) -> bool {
         is_kept(self.request.as_ref(), new.request.as_ref())
