@@ -61,14 +61,15 @@ pub(super) fn find(catalog: &Catalog, write: Write<'_>) -> Vec<(Name, String)> {
 /// Callers who leave a group or a consumer.
 struct Callers<'w> {
     example: String,
-    /// Their groups after the change, as far as the config shows them.
+    /// Their consumer and their groups after the change, as far as the config shows them.
+    consumer: Option<&'w Name>,
     groups: &'w [Name],
 }
 
 /// The groups and consumers that lose callers.
 type Departures<'w> = BTreeMap<(Kind, &'w Name), Vec<Callers<'w>>>;
 
-/// True if the callers are in another group of the list that they leave, or of a rule that has no
+/// True if another entry names the callers: in the list that they leave, or in a rule that has no
 /// other condition.
 fn is_still_denied(
     callers: &Callers<'_>,
@@ -85,9 +86,12 @@ fn is_still_denied(
         Some(policy.body.get(field)?.get(index)?.as_object()?.len() == 1)
     };
     denied.iter().any(|entry| {
-        entry.kind == Kind::Group
-            && callers.groups.contains(&entry.name)
-            && (list(entry) == list(left) || is_whole_rule(entry) == Some(true))
+        let names_callers = match entry.kind {
+            Kind::Group => callers.groups.contains(&entry.name),
+            Kind::Consumer => callers.consumer == Some(&entry.name),
+            _ => false,
+        };
+        names_callers && (list(entry) == list(left) || is_whole_rule(entry) == Some(true))
     })
 }
 
@@ -107,6 +111,7 @@ fn find_departures(write: Write<'_>) -> Departures<'_> {
                 if let Some(alias) = aliases.find(|alias| !new.spec.aliases.contains(alias)) {
                     departures.entry((kind, name)).or_default().push(Callers {
                         example: format!("the callers in {alias:?}"),
+                        consumer: None,
                         groups: &[],
                     });
                 }
@@ -135,10 +140,11 @@ fn add_departures_of_consumer<'w>(
         };
         let mut add = |left, example| {
             let groups = &new.groups;
-            departures
-                .entry(left)
-                .or_default()
-                .push(Callers { example, groups });
+            departures.entry(left).or_default().push(Callers {
+                example,
+                consumer: Some(new_name),
+                groups,
+            });
         };
         if new_name != name {
             add((Kind::Consumer, name), format!("the caller {alias:?}"));

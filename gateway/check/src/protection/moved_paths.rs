@@ -2,6 +2,7 @@
 //! moves from `/api` to `/v2` without its policies, then `/v2/users` is the page of `/api/users`.
 
 use gateway_core::message::matcher::Head;
+use gateway_routes::Matched;
 use model::api::{LossCause, Unprotected};
 
 use super::losses::View;
@@ -38,8 +39,15 @@ pub(super) fn find<'p>(
                     .loss(open)
                     .is_some()
             {
+                // The former pages may be only a part of the new ones.
+                let former = original.example().unwrap_or_default();
+                let paths = paths_to_same_page(original.matched(), former, moved.matched());
                 losses.extend(search.find(moved, Spelling::Exact, moved, |head| {
-                    attempt([old, new], [&original, moved], head)
+                    let try_path =
+                        |path| attempt([old, new], [&original, moved], &Head { path, ..*head });
+                    let mut attempts = paths.iter().map(|path| try_path(path));
+                    let found = attempts.find(|attempt| matches!(attempt, Attempt::Found(_)));
+                    found.unwrap_or_else(|| try_path(head.path))
                 }));
             }
         }
@@ -55,18 +63,11 @@ fn attempt<'p>(
 ) -> Attempt<'p, Unprotected> {
     moved.if_winner(head, |open| {
         let host = &invented::example_host(original.host);
-        let mappings = UpstreamMapping::for_match(original.matched());
-        let pages = UpstreamMapping::pages(open, head.path);
-        let mut former_paths = pages.iter().flat_map(|page| {
-            mappings
-                .iter()
-                .flat_map(|mapping| mapping.client_paths(page))
-        });
-
-        let loss = former_paths.find_map(|path| {
+        let former_paths = paths_to_same_page(open, head.path, original.matched());
+        let loss = former_paths.iter().find_map(|path| {
             let former = Head {
                 host,
-                path: &path,
+                path,
                 ..*head
             };
             let guarded = old
@@ -87,4 +88,18 @@ fn attempt<'p>(
         });
         loss.map_or(Attempt::Missed, Attempt::Found)
     })
+}
+
+/// Returns the paths with which `other` reaches the page that `matched` reaches with `path`.
+fn paths_to_same_page(matched: Matched<'_>, path: &str, other: Matched<'_>) -> Vec<String> {
+    let mappings = UpstreamMapping::for_match(other);
+    let mut paths = Vec::new();
+    for page in UpstreamMapping::pages(matched, path) {
+        paths.extend(
+            mappings
+                .iter()
+                .flat_map(|mapping| mapping.client_paths(&page)),
+        );
+    }
+    paths
 }

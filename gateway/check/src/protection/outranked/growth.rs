@@ -114,12 +114,12 @@ impl<'p> Growth<'p> {
         }
         let targets = self.new.compiled.targets_of(guard.route);
         let had_guarded_target = || {
-            let old_targets = self.old.compiled.targets_of(old);
-            let former = self.old.compiled.routes.get(&guard.route.name);
-            !old_targets.is_disjoint(&targets)
-                || former.is_some_and(|former| {
-                    !old_targets.is_disjoint(&self.old.compiled.targets_of(former))
-                })
+            let compiled = self.old.compiled;
+            // A renamed route is known only by its new targets.
+            match compiled.routes.get(&guard.route.name) {
+                Some(former) => compiled.share_target(old, former),
+                None => !compiled.targets_of(old).is_disjoint(&targets),
+            }
         };
         old.reaches_target()
             && (self.new.compiled.targets_of(new).is_disjoint(&targets) || had_guarded_target())

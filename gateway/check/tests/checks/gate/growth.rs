@@ -55,6 +55,7 @@ fn the_routes_of_an_overlap_may_move_to_another_target_together() {
     let ops = [on_host("open", &all, "v"), route_with("admin", admin)];
     assert_eq!(flag(&before, &ops), "");
     assert_eq!(flag(&before, &ops[..1]), "");
+    assert_eq!(flag(&before.with_ops(&ops[..1]), &ops[1..]), "admin");
 }
 
 #[test]

@@ -439,6 +439,7 @@ fn a_route_that_gets_other_paths_keeps_the_protection_of_its_pages() {
     let before = only(&[api("/api", "/v1", &["keys"])]);
     assert_eq!(flag(&before, &[api("/new", "/v1", &[])]), "keys");
     assert_eq!(flag(&before, &[api("/new", "/v1", &["keys"])]), "");
+    assert_eq!(flag(&before, &[api("/new", "/", &[])]), "keys");
     assert_eq!(flag(&before, &[api("/new", "/v2", &[])]), "");
 }
 

@@ -385,4 +385,7 @@ fn a_denied_caller_stays_denied_under_another_name() {
         let ops = [first.clone(), consumer("new", new.clone())];
         assert_eq!(flag(&before, &ops), expected, "{new}");
     }
+
+    let bad = |groups: &[&str]| consumer("bad", json!({"aliases": ["id-1"], "groups": groups}));
+    assert_eq!(flag(&before.with_ops(&[bad(&["banned"])]), &[bad(&[])]), "");
 }
