@@ -5,6 +5,7 @@ pub(crate) mod certificates;
 mod closed_policies;
 pub(crate) mod combinations;
 pub(crate) mod needs;
+mod partial_protections;
 mod passed_canary;
 mod public_issuers;
 mod shared_keys;
@@ -168,6 +169,10 @@ fn find_violations(
     }
     if violations.is_empty() {
         takeovers::check(catalog, config, after, &change.ops, &mut violations);
+    }
+    // These objects can be served, so their errors need not hold back the checks above.
+    if input != Input::Restored {
+        partial_protections::check(config, &affected, &mut violations);
     }
 
     let mut violations = violations.into_vec();

@@ -151,14 +151,58 @@ pub fn check_regex(regex: &str) -> Result<(), ForeignSyntaxError> {
     })
 }
 
+/// Checks the path regex of a route that protects its requests, so that each missed path is a gap.
+/// A leading `(?:` skips this check.
+///
+/// # Errors
+/// Names the spellings of both meanings if the regex matches fewer paths than it seems to.
+pub fn check_protected_regex(regex: &str) -> Result<(), ForeignSyntaxError> {
+    if regex.starts_with("(?:") {
+        return Ok(());
+    }
+
+    let advice = if super::path::has_dead_part(regex) {
+        "has a part that fits no path, and so protects nothing: delete it, or spell it like a \
+         normalised path. That begins with /, has escapes in upper case such as %20 and %C3%BC, \
+         and never encodes letters, digits and - . _ ~"
+    } else if is_for_hidden_files_at_root(regex) {
+        "protects hidden files only at the root: begin it with `.*` for any depth, or write it as \
+         `^…$` for the root alone"
+    } else if ends_with_word(regex) {
+        "does not protect the paths below it: append `(/.*)?` to take them too, or `$` if the \
+         path ends here"
+    } else {
+        return Ok(());
+    };
+    Err(ForeignSyntaxError::Regex {
+        regex: regex.to_owned(),
+        advice,
+    })
+}
+
+/// True if the last segment of a path regex is a word, or a choice of words such as
+/// `(admin|staff)`. In other proxies, such a regex also matches longer paths.
+pub fn ends_with_word(regex: &str) -> bool {
+    let Some((_, last_segment)) = regex.rsplit_once('/') else {
+        return false;
+    };
+    let word = last_segment.replace(r"\.", ".");
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.(|)".contains(c);
+    word.chars().all(is_plain) && word.contains(char::is_alphanumeric)
+}
+
+/// True for a regex such as `/\.env$`. In other proxies, it matches at any depth.
+fn is_for_hidden_files_at_root(regex: &str) -> bool {
+    regex.starts_with(r"/\.") && !regex.starts_with(r"/\.well-known")
+}
+
 /// Returns warnings for valid paths, headers and parameters that mean something else in other
 /// proxies. They don't quote the values, which can be secret.
 pub fn value_warnings(route: &Route) -> Vec<String> {
     let mut warnings = Vec::new();
     for matching in &route.matches {
         if let Some(PathMatch::Regex(regex)) = &matching.path
-            && regex.starts_with(r"/\.")
-            && !regex.starts_with(r"/\.well-known")
+            && is_for_hidden_files_at_root(regex)
         {
             let advice =
                 "fits hidden files only at the root: begin it with `.*` for any depth, or with `^`";

@@ -276,6 +276,36 @@ fn check_regex(regex: &str, is_raw: bool) -> Result<(), String> {
     }
 }
 
+/// True if a part of a regular expression matches no path, as in `/(admin|a b)` or `/a|b`.
+pub(super) fn has_dead_part(regex: &str) -> bool {
+    let Ok(parsed) = text::parse_regex(regex) else {
+        return false;
+    };
+    let is_relative = |branch: &Hir| {
+        let is_raw = true;
+        PathMatches::from_hir(branch, is_raw).is_some_and(|matches| !matches.is_absolute)
+    };
+    let has_relative_branch = match parsed.kind() {
+        HirKind::Alternation(branches) => branches.iter().any(is_relative),
+        _ => false,
+    };
+    !regex.is_ascii() || has_relative_branch || has_dead_text(&parsed)
+}
+
+/// True if a literal or a class occurs in no path. The `?` of an optional query is harmless, and so
+/// is a text that only routes with `raw_path` get.
+fn has_dead_text(expression: &Hir) -> bool {
+    let is_raw = true;
+    match expression.kind() {
+        HirKind::Literal(literal) if *literal.0 == *b"?" => false,
+        HirKind::Class(class) if class_contains(class, b'?') => false,
+        HirKind::Literal(_) | HirKind::Class(_) => {
+            PathMatches::from_hir(expression, is_raw).is_none()
+        }
+        kind => kind.subs().iter().any(has_dead_text),
+    }
+}
+
 /// Describes the path fragments that a regular expression can match.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct PathMatches {

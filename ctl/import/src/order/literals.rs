@@ -63,13 +63,17 @@ pub(super) fn preserve_regex(path: &mut Path) {
     let mut regex = path.to_regex();
 
     let text = regex.trim_start_matches("(?i)");
-    let looks_like_prefix =
-        text.starts_with('^') || text.ends_with('/') || !text.contains(['[', '(', '*', '+']);
+    let looks_like_prefix = text.starts_with('^')
+        || text.ends_with('/')
+        || !text.contains(['[', '(', '*', '+'])
+        || foreign_syntax::ends_with_word(text);
     let has_explicit_end = text.ends_with('$') || text.trim_end_matches([')', '?']).ends_with(".*");
     if looks_like_prefix && !has_explicit_end {
         regex.push('$');
     }
-    if foreign_syntax::check_regex(&regex).is_err() {
+    if foreign_syntax::check_regex(&regex).is_err()
+        || foreign_syntax::check_protected_regex(&regex).is_err()
+    {
         regex = format!("(?:{regex})");
     }
 

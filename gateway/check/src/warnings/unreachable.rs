@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gateway_core::message::matcher::Head;
 use gateway_routes::CompiledConfig;
-use model::{Kind, Name, Visibility};
+use model::{Kind, Name, Visibility, check::foreign_syntax};
 
 use crate::{
     protection::losses::{Selection, View, describe_route},
@@ -115,12 +115,8 @@ fn find_open_subpath(
     visibility: &Visibility,
     search: &Search<'_>,
 ) -> Option<String> {
-    let (_, last_segment) = host_match.regex()?.rsplit_once('/')?;
-    // Alternatives of words count too, as in `/(admin|staff)`.
-    let ends_with_word = last_segment
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || "-_(|)".contains(c));
-    if !host_match.route.may_protect() || !ends_with_word {
+    let regex = host_match.regex()?;
+    if !host_match.route.may_protect() || !foreign_syntax::ends_with_word(regex) {
         return None;
     }
 
