@@ -87,6 +87,13 @@ pub fn check(text: &str) -> Result<(), KubeconfigError> {
     Ok(())
 }
 
+/// Returns the URL that gets the credentials of the current context, if that has a user.
+pub(crate) fn server_with_user(text: &str) -> Option<http::Uri> {
+    let config = document::parse(text).ok()?;
+    let context = find_named(&config, "context", &config["current-context"])?;
+    find_named(&config, "user", &context["user"]).and(server_url(&config, context))
+}
+
 /// Returns the URL of a context's cluster.
 fn server_url(config: &Value, context: &Value) -> Option<http::Uri> {
     let cluster = find_named(config, "cluster", &context["cluster"])?;

@@ -45,6 +45,11 @@ pub struct Registry {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-text" = "plain"))]
     pub ca: Option<String>,
+    /// Allows sending credentials to an `http://` address of another machine. The default is
+    /// `false`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("x-level" = 4))]
+    pub plaintext: bool,
 }
 
 /// The product behind a registry.

@@ -24,6 +24,12 @@ pub fn without_brackets(host: &str) -> &str {
         .unwrap_or(host)
 }
 
+/// True for `localhost` and loopback addresses.
+pub fn is_loopback(host: &str) -> bool {
+    let address = without_brackets(host).parse::<IpAddr>();
+    host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|ip| ip.is_loopback())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,17 +2,22 @@
 //! the first request in the clear, with its credentials.
 //!
 //! A TCP route forwards the client's own TLS connection, so its upstream needs no `tls`.
+//!
+//! Also refuses a registry that would send its credentials to another machine without TLS.
 
 use std::collections::BTreeSet;
 
 use super::{Violations, references};
-use crate::{Change, Config, Kind, Name, Op, PolicyCatalog, Upstream};
+use crate::{Change, Config, Kind, Name, Op, PolicyCatalog, Upstream, kubeconfig};
 
 const HTTPS_PORT: u16 = 443;
+/// The usual name of that port in a Service of Kubernetes. Only the registry knows its number.
+const HTTPS_PORT_NAME: &str = "https";
 const ADVICE: &str = "write tls: {}, or https:// in --to. If the target really expects no TLS, set \
                       plaintext: true";
 
 /// Checks the upstreams that a change puts, and the upstreams that its other objects begin to use.
+/// Also checks registries.
 pub(super) fn check(
     before: &Config,
     after: &Config,
@@ -20,6 +25,8 @@ pub(super) fn check(
     catalog: &dyn PolicyCatalog,
     violations: &mut Violations,
 ) {
+    check_registries(after, change, violations);
+
     let put_upstreams: BTreeSet<&Name> = change.put_names(Kind::Upstream).collect();
     for (kind, name) in change.ops.iter().map(Op::target) {
         // The Gateway API decides whether the objects of a controller use TLS.
@@ -43,8 +50,8 @@ pub(super) fn check(
                     .contains(&(Kind::Upstream, upstream.clone()))
             {
                 let message = format!(
-                    "upstream {upstream} has a target with port 443, but no tls: in that upstream, \
-                     {ADVICE}"
+                    "upstream {upstream} has a target with the port of HTTPS, but no tls: in that \
+                     upstream, {ADVICE}"
                 );
                 violations.set_object(kind, name);
                 violations.add(&reference.field, message);
@@ -77,19 +84,53 @@ fn check_upstream(
     }
 }
 
-/// Returns the first address with port 443, if the upstream has neither `tls` nor `plaintext`.
+/// Returns the first address or Service with the port of HTTPS, if the upstream has neither `tls`
+/// nor `plaintext`.
 fn https_target_without_tls(upstream: &Upstream) -> Option<&str> {
     if upstream.tls.is_some() || upstream.plaintext {
         return None;
     }
-    upstream
-        .targets
-        .iter()
-        .filter_map(|target| target.address.as_deref())
-        .find(|address| {
-            let port = address
-                .rsplit_once(':')
-                .map(|(_, port)| port.parse::<u16>());
-            port == Some(Ok(HTTPS_PORT))
-        })
+    upstream.targets.iter().find_map(|target| {
+        if target.port.as_deref() == Some(HTTPS_PORT_NAME) {
+            return target.service.as_deref();
+        }
+        let address = target.address.as_deref()?;
+        let (_, port) = address.rsplit_once(':')?;
+        (port.parse::<u16>() == Ok(HTTPS_PORT)).then_some(address)
+    })
+}
+
+/// Checks the registries that a change puts, and those whose kubeconfig it puts.
+fn check_registries(after: &Config, change: &Change, violations: &mut Violations) {
+    let put_registries: BTreeSet<&Name> = change.put_names(Kind::Registry).collect();
+    let put_secrets: BTreeSet<&Name> = change.put_names(Kind::Secret).collect();
+    for (name, entry) in &after.registries {
+        let registry = &entry.spec;
+        let secret = registry.kubeconfig.as_ref();
+        let is_written = put_registries.contains(name)
+            || secret.is_some_and(|secret| put_secrets.contains(secret));
+        if !is_written || registry.plaintext {
+            continue;
+        }
+
+        let agent = registry.token.as_ref().and(registry.address.as_deref());
+        let agent = agent.and_then(|address| address.parse::<http::Uri>().ok());
+        let server = secret
+            .and_then(|secret| after.secrets.get(secret))
+            .and_then(|stored| kubeconfig::server_with_user(&stored.spec.value.0));
+        for (field, url) in [("address", agent), ("kubeconfig", server)] {
+            if url.as_ref().is_some_and(is_remote_without_tls) {
+                violations.set_object(Kind::Registry, name);
+                violations.add(
+                    field,
+                    "would send credentials to another machine in the clear: use https://. If the \
+                     network is trusted, set plaintext: true",
+                );
+            }
+        }
+    }
+}
+
+fn is_remote_without_tls(url: &http::Uri) -> bool {
+    url.scheme_str() == Some("http") && !url.host().is_some_and(base::address::is_loopback)
 }

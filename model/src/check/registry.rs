@@ -23,6 +23,7 @@ pub(super) fn check(name: &Name, registry: &Registry, violations: &mut Violation
         token,
         datacenter,
         ca,
+        plaintext: _,
     } = registry;
     match kind {
         RegistryKind::Kubernetes => {

@@ -1,8 +1,9 @@
 //! Requests to OAuth 2.0 providers: their URLs and forms, and the interface through which upstreams
 //! get access tokens from a policy type.
 
-use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
+pub use base::address::is_loopback;
 use base::percent;
 use http::{HeaderValue, Uri};
 use model::{cluster::Secret, upstream::ClientMethod};
@@ -154,13 +155,6 @@ pub fn check_internal_url(internal_url: Option<&str>, path: &str, violations: &m
                        paths of the provider stay the same";
         violations.add(path, message.to_owned());
     }
-}
-
-/// True for `localhost` and loopback addresses.
-pub fn is_loopback(host: &str) -> bool {
-    let address = base::address::without_brackets(host);
-    host.eq_ignore_ascii_case("localhost")
-        || address.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 /// Encodes extra parameters as `&a=1&b=2`, to be appended to a form or query. `reserved` are the

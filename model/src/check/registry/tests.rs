@@ -53,7 +53,7 @@ fn the_fields_of_a_registry_must_fit_its_type() {
     for (registry, expected) in [
         (json!({"type": "kubernetes", "kubeconfig": "east"}), ""),
         (
-            json!({"type": "kubernetes", "address": "http://a", "token": "consul"}),
+            json!({"type": "kubernetes", "address": "https://a", "token": "consul"}),
             "address token",
         ),
         (
@@ -85,7 +85,7 @@ fn the_fields_of_a_registry_must_fit_its_type() {
             "address",
         ),
         (
-            json!({"type": "consul", "address": "http://a", "ca": "a", "token": "east"}),
+            json!({"type": "consul", "address": "http://[::1]", "ca": "a", "token": "east"}),
             "ca token",
         ),
         (
@@ -125,9 +125,47 @@ fn the_fields_of_a_registry_must_fit_its_type() {
 }
 
 #[test]
+fn credentials_reach_another_machine_only_with_tls_or_plaintext() {
+    for (address, token, is_plaintext, expected) in [
+        ("http://10.0.0.1:8500", Some("consul"), false, "address"),
+        ("http://10.0.0.1:8500", Some("consul"), true, ""),
+        ("http://10.0.0.1:8500", None, false, ""),
+        ("https://10.0.0.1:8501", Some("consul"), false, ""),
+        ("http://localhost:8500", Some("consul"), false, ""),
+    ] {
+        let mut registry = json!({"type": "consul", "address": address, "plaintext": is_plaintext});
+        if let Some(token) = token {
+            registry["token"] = token.into();
+        }
+        let violations = check(&[], put(Kind::Registry, "x", &registry));
+        assert_eq!(paths(&violations, "registries.x."), expected, "{registry}");
+    }
+
+    let remote = GOOD.replace("https://", "http://");
+    for (text, expected) in [
+        (remote.replace(", user: c", ""), ""),
+        (remote.replace("hush:6443", "127.0.0.1:8001"), ""),
+        (remote, "kubeconfig"),
+    ] {
+        let violations = check(&[], put(Kind::Secret, "east", &json!({"value": text})));
+        assert_eq!(paths(&violations, "registries.east."), expected, "{text}");
+    }
+}
+
+#[test]
+fn a_service_port_named_https_needs_tls() {
+    let targets = json!([{"registry": "east", "service": "shop/orders", "port": "https"}]);
+    let violations = check(&[], upstream("x", &targets));
+    assert_eq!(paths(&violations, "upstreams.x."), "tls");
+
+    let with_tls = json!({"targets": targets, "tls": {"sni": "orders.shop.svc"}});
+    assert_eq!(check(&[], put(Kind::Upstream, "x", &with_tls)), []);
+}
+
+#[test]
 fn a_token_in_place_of_the_name_of_its_secret_is_not_quoted() {
     let token = "0b1c2d3e-aaaa-bbbb-cccc-123456789012";
-    let registry = json!({"type": "consul", "address": "http://a", "token": token});
+    let registry = json!({"type": "consul", "address": "https://a", "token": token});
     let violations = format!("{:?}", check(&[], put(Kind::Registry, "x", &registry)));
     assert!(
         violations.contains("name of a secret") && !violations.contains(token),
