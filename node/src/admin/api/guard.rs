@@ -10,7 +10,7 @@ use base::clock::Timestamp;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use cluster_proto::{codec, command};
 use model::{
-    Change, Config, Name, NodeId, Op, PolicyCatalog, Violation,
+    Change, Config, Kind, Name, NodeId, Op, PolicyCatalog, Violation,
     api::{GuardChoice, Reroute, Unprotected},
     cluster::Cluster,
     duration,
@@ -152,6 +152,7 @@ fn choose_settings(
         Some(GuardChoice::For(duration)) => {
             check_guard_duration(duration).map_err(ApiError::invalid)?;
             history::check_reversible("a guard", ops)?;
+            check_takes_effect("a guard", config, ops)?;
             Some(DefaultGuard {
                 duration,
                 one_node_first: false,
@@ -181,6 +182,29 @@ fn choose_settings(
         )));
     }
     Ok(Some(GuardSettings { duration, first }))
+}
+
+/// Checks that a change takes effect while it is open, so that `option` can test it.
+///
+/// # Errors
+/// Fails if the operations change a `gateway_api`, because controllers wait during an open change.
+pub(super) fn check_takes_effect(
+    option: &str,
+    config: &Config,
+    ops: &[Op],
+) -> Result<(), ApiError> {
+    for op in ops.iter().filter(|op| op.kind() == Kind::Registry) {
+        let (_, name) = op.target();
+        let controller = |config: &Config| config.registries.get(name)?.spec.gateway_api.clone();
+        if controller(config) != controller(&config.with_ops(std::slice::from_ref(op))) {
+            return Err(ApiError::invalid(format!(
+                "{option} can't test a change of registries.{name}.gateway_api, because the \
+                 controller changes its routes only afterwards. Make that change by itself, \
+                 without this option"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the node that serves a change first. `requested` is the parameter `one_node_first`:
@@ -414,7 +438,6 @@ fn sort_routes(routes: BTreeSet<String>) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use model::Kind;
     use serde_json::json;
 
     use super::*;
@@ -437,6 +460,31 @@ mod tests {
             group_moves(&reroutes),
             [vec!["x", "y"], vec!["a", "b", "c", NO_ROUTE]]
         );
+    }
+
+    #[test]
+    fn a_change_of_a_controller_cannot_be_tested() {
+        let put = |doc: &str| Op::Put {
+            kind: Kind::Registry,
+            name: Name::min(),
+            doc: doc.as_bytes().into(),
+        };
+        let stored = put(r#"{"type":"kubernetes","gateway_api":{}}"#);
+        let config = Config::default().with_ops(&[stored]);
+        for (doc, is_accepted) in [
+            (
+                r#"{"type":"kubernetes","gateway_api":{},"namespaces":["a"]}"#,
+                true,
+            ),
+            (
+                r#"{"type":"kubernetes","gateway_api":{"controller":"a/b"}}"#,
+                false,
+            ),
+            (r#"{"type":"kubernetes"}"#, false),
+        ] {
+            let result = check_takes_effect("a guard", &config, &[put(doc)]);
+            assert_eq!(result.is_ok(), is_accepted, "{doc}");
+        }
     }
 
     #[test]

@@ -564,6 +564,8 @@ fn check_edit(
     check_served_files(node, cluster, call, edit)?;
     if options.confirm_within.is_some() {
         history::check_reversible("confirm_within", &edit.ops)?;
+        let config = node.config.borrow().clone();
+        guard::check_takes_effect("confirm_within", &config, &edit.ops)?;
     }
     Ok(())
 }
