@@ -173,6 +173,7 @@ fn find_violations(
     // These objects can be served, so their errors need not hold back the checks above.
     if input != Input::Restored {
         partial_protections::check(config, &affected, &mut violations);
+        needs::check_rules(config, &affected, &mut violations);
     }
 
     let mut violations = violations.into_vec();

@@ -8,8 +8,11 @@
 //! - A new or changed route is refused if it names a policy whose `deny` rule lacks its fact,
 //!   because the rule fails open. A change of another object only warns, because it may be a
 //!   revocation.
-//! - The same gap only warns in shadow mode, or in a required policy, which may also cover public
-//!   routes.
+//! - A new or changed requirement is refused if such a rule lacks its fact on all of its routes.
+//!   Otherwise it only warns, because it may also cover public routes and other kinds of callers.
+//! - A claim that sessions drop counts like such a fact in any rule of authorization, because a
+//!   rule may let a caller without the claim pass.
+//! - In shadow mode, the same gaps only warn.
 //! - Any other missing fact warns. The policy fails closed or has a fallback, and routes share
 //!   policies.
 //! - An upstream that a policy calls itself is refused if it lacks HTTP/2, because no call can
@@ -40,8 +43,7 @@ use policy::{
 
 use crate::affected::Affected;
 
-/// Refuses a route that names a policy whose rule would let all requests pass. A required policy
-/// only causes a warning, because its requirement may also cover public routes.
+/// Refuses a route that names a policy whose rule would let all requests pass.
 pub(crate) fn check(
     affected: &Affected<'_>,
     name: &Name,
@@ -66,6 +68,96 @@ pub(crate) fn check(
             violations.add(format!("routes.{name}.policies"), message);
         }
     }
+}
+
+/// Refuses the new or changed routes and requirements whose rules read claims that sessions drop,
+/// and the requirements whose rules would deny nobody on any route.
+pub(super) fn check_rules(before: &Config, affected: &Affected<'_>, violations: &mut Violations) {
+    let config = affected.kinds.config;
+    for &(name, entry) in &affected.routes {
+        let stored = before.routes.get(name);
+        if name.belongs_to_controller() || stored.is_some_and(|old| old.spec == entry.spec) {
+            continue;
+        }
+        for policy in &entry.spec.policies {
+            if affected.kinds.enforcing_stage(policy) != Some(Stage::Authorize) {
+                continue;
+            }
+            let routes = [config.policies_of(name, &entry.spec)];
+            if let Some(problem) = find_claims_dropped_on_all(affected, &routes, policy) {
+                let message = format!("policy {policy} {problem}");
+                violations.add(format!("routes.{name}.policies"), message);
+            }
+        }
+    }
+
+    for (name, entry) in &config.requirements {
+        let stored = before.requirements.get(name);
+        if stored.is_none_or(|old| old.spec != entry.spec) {
+            check_requirement(affected, name, &entry.spec.policies, violations);
+        }
+    }
+}
+
+fn check_requirement(
+    affected: &Affected<'_>,
+    name: &Name,
+    required: &[Name],
+    violations: &mut Violations,
+) {
+    let config = affected.kinds.config;
+    let mut routes = Vec::new();
+    for (route, entry) in &config.routes {
+        let policies = config.policies_of(route, &entry.spec);
+        if policies.requirements.iter().any(|one| one.name == name) {
+            routes.push(policies);
+        }
+    }
+
+    for reader in required {
+        if affected.kinds.enforcing_stage(reader) != Some(Stage::Authorize) {
+            continue;
+        }
+        let Some(policy) = affected.policy(reader) else {
+            continue;
+        };
+
+        let path = format!("requirements.{name}.policies");
+        for fact in &policy.declaration().denies_by {
+            let problems = routes
+                .iter()
+                .map(|policies| find_missing(affected, policies, Some(reader), &[*fact], &[]));
+            if let Some(problem) = first_if_all(problems) {
+                let message = format!(
+                    "policy {reader} has a rule that would deny nobody, because it {problem}"
+                );
+                violations.add(path.clone(), message);
+            }
+        }
+        if let Some(problem) = find_claims_dropped_on_all(affected, &routes, reader) {
+            violations.add(path, format!("policy {reader} {problem}"));
+        }
+    }
+}
+
+/// Describes claims that `reader` needs, if sessions drop some on each of these routes.
+fn find_claims_dropped_on_all(
+    affected: &Affected<'_>,
+    routes: &[RoutePolicies<'_>],
+    reader: &Name,
+) -> Option<String> {
+    let policy = affected.policy(reader)?;
+    let variables = &policy.declaration().variables;
+    let problems = routes
+        .iter()
+        .map(|policies| find_dropped_claims(affected, policies, Some(reader), variables));
+    first_if_all(problems)
+}
+
+/// Returns the problem of the first route, if each route has one.
+fn first_if_all(mut problems: impl Iterator<Item = Option<String>>) -> Option<String> {
+    let first = problems.next()??;
+    problems.all(|problem| problem.is_some()).then_some(first)
 }
 
 /// Returns a warning for each policy or route that needs a fact about the caller which no policy

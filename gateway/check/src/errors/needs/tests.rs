@@ -199,6 +199,33 @@ fn a_deny_rule_that_can_never_match_is_refused() {
 }
 
 #[test]
+fn a_required_deny_rule_that_can_match_on_no_route_is_refused() {
+    let requirement = json!({"requirements": {"q": {"policies": ["no-gold"]}}});
+    let tokens = route(&["people"], "h1");
+    let keys = json!({"routes": {
+        "other": {"hosts": ["a.example"], "policies": ["keys"], "upstream": "h2"},
+    }});
+    let refused = "refused: requirements.q.policies: policy no-gold has a rule that would deny";
+    let warning = "route r: policy no-gold needs";
+    for (stored, expected) in [
+        (vec![tokens.clone()], refused),
+        (vec![tokens.clone(), keys], warning),
+        (vec![tokens, requirement.clone()], warning),
+        (vec![route(&["teams"], "h1")], ""),
+        (Vec::new(), ""),
+    ] {
+        let config = config(&stored);
+        let ops = vec![testkit::put(
+            Kind::Requirement,
+            "q",
+            &requirement["requirements"]["q"],
+        )];
+        let base = config.revision;
+        assert_says(&config, &Change { base, ops }, expected);
+    }
+}
+
+#[test]
 fn a_policy_that_lacks_a_fact_causes_a_warning() {
     let config = config(&[]);
     for (policies, expected) in [
@@ -275,7 +302,7 @@ fn an_expression_of_a_route_that_lacks_a_fact_causes_a_warning() {
 }
 
 #[test]
-fn a_claim_that_a_login_drops_causes_a_warning() {
+fn a_claim_that_a_login_drops_is_refused_in_a_rule_and_else_causes_a_warning() {
     let login = |claims: &[&str]| {
         json!({"policies": {"staff": {
             "type": "login",
@@ -297,12 +324,14 @@ fn a_claim_that_a_login_drops_causes_a_warning() {
     });
 
     let warning = "reads claims that policy staff drops: add tier to its `session.claims`";
+    let refusal = format!("refused: routes.r.policies: policy block {warning}");
+    let refused = refusal.as_str();
     for (policy, when, expected) in [
-        ("staff", "has(caller.claims.tier)", warning),
-        ("staff", "'tier' in caller.claims", warning),
-        ("staff", "caller.claims['tier'] == 'a'", warning),
-        ("staff", "caller.?claims.?tier.orValue(false)", warning),
-        ("anyone", "has(caller.claims.tier)", warning),
+        ("staff", "has(caller.claims.tier)", refused),
+        ("staff", "'tier' in caller.claims", refused),
+        ("staff", "caller.claims['tier'] == 'a'", refused),
+        ("staff", "caller.?claims.?tier.orValue(false)", refused),
+        ("anyone", "has(caller.claims.tier)", refused),
         ("staff", "caller.claims.email == caller.claims.sub", ""),
         ("people", "has(caller.claims.tier)", ""),
     ] {
@@ -310,6 +339,11 @@ fn a_claim_that_a_login_drops_causes_a_warning() {
         document["policies"] = json!({"block": {"type": "authorize", "deny": [{"when": when}]}});
         assert_says(&config, &change(&config, &document), expected);
     }
+
+    let mut document = route(&["staff"], "h1");
+    document["requirements"] = json!({"q": {"policies": ["tier"]}});
+    let refused = "refused: requirements.q.policies: policy tier reads claims";
+    assert_says(&config, &change(&config, &document), refused);
 
     let mut document = route(&["staff"], "h1");
     document["routes"]["r"]["request"] =
@@ -347,11 +381,6 @@ fn a_change_of_another_object_can_take_a_fact_away() {
     );
 
     let open = config(&[route(&["people", "per-subject"], "h1")]);
-    assert_says(
-        &open,
-        &change(&open, &require("no-acme")),
-        "route r: policy no-acme needs",
-    );
     let group = json!({"groups": {"new": {"policies": {"per-subject": {"shadow": true}}}}});
     assert_says(
         &open,
