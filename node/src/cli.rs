@@ -116,6 +116,10 @@ enum Command {
         /// Check the source, list its contents and secrets, and change nothing
         #[arg(long)]
         check: bool,
+        /// Restore a backup although a data directory beside the new one has later changes. That
+        /// makes revoked keys and tokens valid again
+        #[arg(long)]
+        discard_newer: bool,
         #[command(flatten)]
         key: restore::Key,
         /// File with settings, in TOML; flags and the environment override it
@@ -236,17 +240,19 @@ fn dispatch(command: Command, catalog: Catalog) -> ExitCode {
             check: true,
             key,
             ..
-        } if !source.is_dir() => run_to_exit(restore::run(source, key, None, None, catalog)),
+        } if !source.is_dir() => run_to_exit(restore::run(source, key, None, None, false, catalog)),
         Command::Restore {
             source,
             check,
+            discard_newer,
             key,
             config,
             given,
         } => with_settings(given, config, RawSettings::check, |settings| {
             let data_key = settings.data_key.clone();
             let target = if check { None } else { Some(settings) };
-            run_to_exit(restore::run(source, key, data_key, target, catalog))
+            let restoring = restore::run(source, key, data_key, target, discard_newer, catalog);
+            run_to_exit(restoring)
         }),
         Command::Manual { folder } => {
             run_to_exit(async move { Ok(clap_mangen::generate_to(command_line(), folder)?) })

@@ -55,12 +55,14 @@ impl Statistics {
 /// also restores the cluster into their data directory.
 ///
 /// `key` decrypts an encrypted backup. `data_key` decrypts the old data directory, and encrypts the
-/// new one. Write errors on stdout are ignored, because a reader such as `head` may have exited.
+/// new one. `discard_newer` restores a backup although a newer state exists. Write errors on stdout
+/// are ignored, because a reader such as `head` may have exited.
 pub(crate) async fn run(
     from: PathBuf,
     key: Key,
     data_key: Option<DataKey>,
     settings: Option<Settings>,
+    discard_newer: bool,
     catalog: Catalog,
 ) -> anyhow::Result<()> {
     let _source_lock = if from.is_dir() {
@@ -75,10 +77,42 @@ pub(crate) async fn run(
     };
     print_contents(&from, &source.state, &source.statistics, &catalog)?;
 
-    match settings {
-        Some(settings) => restore(source, settings, data_key).await,
-        None => Ok(()),
+    let Some(settings) = settings else {
+        return Ok(());
+    };
+    if !from.is_dir()
+        && !discard_newer
+        && let Some(newer) = find_newer_member(&source.state, &settings.data, data_key.as_ref())
+    {
+        bail!(
+            "nothing was restored: {} has later changes of this cluster, so the backup can make \
+             revoked keys and tokens valid again. To keep these changes, restore from that \
+             directory instead of the backup. To lose them, add --discard-newer",
+            newer.display()
+        );
     }
+    restore(source, settings, data_key).await
+}
+
+/// Returns a data directory beside `target` with changes that `backup` lacks, such as the one that
+/// was moved away for this restore. Skips the directories that can't be a source of a restore.
+fn find_newer_member(
+    backup: &RestoreSource,
+    target: &Path,
+    data_key: Option<&DataKey>,
+) -> Option<PathBuf> {
+    let target = std::path::absolute(target).ok()?;
+    for entry in std::fs::read_dir(target.parent()?).ok()?.flatten() {
+        let path = entry.path();
+        if path.join("identity.json").is_file()
+            && let Ok(_lock) = lock_member(&path)
+            && let Ok(member) = Source::read_member(&path, &Key::default(), data_key)
+            && backup.lacks_changes_of(&member.state)
+        {
+            return Some(path);
+        }
+    }
+    None
 }
 
 /// The contents of a backup, or of the data directory of a member.

@@ -101,6 +101,22 @@ impl RestoreSource {
         Some(Timestamp::from_millis(newest.at_ms))
     }
 
+    /// True if `other` is a later state of the same cluster, which has changed the config or has
+    /// deleted an admin token. Either can be a revocation.
+    pub fn lacks_changes_of(&self, other: &Self) -> bool {
+        let [own_id, other_id] = [self, other].map(|source| {
+            let founding = source.cluster().founding.as_ref();
+            founding.map(|founding| &founding.cluster_id)
+        });
+        if own_id != other_id || other.index <= self.index {
+            return false;
+        }
+
+        let remaining = &other.cluster().admin_tokens;
+        let mut token_ids = self.cluster().admin_tokens.keys();
+        other.revision() > self.revision() || token_ids.any(|id| !remaining.contains_key(id))
+    }
+
     /// The number of objects in the config.
     pub fn objects(&self) -> usize {
         model::Kind::ALL
@@ -286,6 +302,28 @@ mod tests {
             restored.config.names(Kind::RotatingKey),
             [Name::new("signing").unwrap()]
         );
+    }
+
+    #[test]
+    fn a_backup_lacks_only_later_revisions_and_deleted_tokens_of_its_own_cluster() {
+        let backup = RestoreSource::new(Path::new("backup"), old_state()).unwrap();
+        for (cluster_id, index, revision, has_token, expected) in [
+            ("c", 8, 2, true, true),
+            ("c", 8, 1, false, true),
+            ("c", 8, 1, true, false),
+            ("c", 6, 1, false, false),
+            ("other", 8, 2, false, false),
+        ] {
+            let mut state = old_state();
+            state.applied = Some(types::log_id(3, index));
+            state.config.revision = Revision(revision);
+            let cluster = Arc::make_mut(&mut state.cluster);
+            cluster.founding.as_mut().unwrap().cluster_id = cluster_id.into();
+            cluster.admin_tokens.retain(|_, _| has_token);
+
+            let member = RestoreSource::new(Path::new("member"), state).unwrap();
+            assert_eq!(backup.lacks_changes_of(&member), expected);
+        }
     }
 
     #[test]

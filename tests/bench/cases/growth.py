@@ -86,7 +86,7 @@ def large_changes(what, **sections):
     # The log of a restored cluster begins after its snapshot, so a new node gets the snapshot.
     for node in nodes:
         node.stop()
-    shutil.rmtree(leader.data)
+        shutil.rmtree(node.data)
     run(GWNODE, "restore", backup, "--data", leader.data, "--advertise", leader.peer_address)
     leader.start()
     report("first start after a restore", [leader], applied)

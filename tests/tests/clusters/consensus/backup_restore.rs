@@ -24,6 +24,13 @@ fn backup(cluster: &Cluster, index: usize, file: &Path) {
     ]);
 }
 
+/// Creates an admin token, and returns its path in the admin API.
+fn create_token(admin: &Admin) -> String {
+    let body = json!({"role": "viewer", "label": "ana"});
+    let token = admin.must("POST", "/v1/tokens", &body);
+    format!("/v1/tokens/{}", token["id"].as_str().unwrap())
+}
+
 fn wait_until_ready(cluster: &Cluster) {
     until_true("the restored node is the leader", || {
         cluster.admin(0).is_ready()
@@ -239,6 +246,31 @@ fn a_node_that_has_run_without_a_cluster_accepts_a_restore() {
     until_true("the restored node is the leader", || node.admin.is_ready());
     assert!(node.admin.has_route("a"));
     assert_steps_after_a_restore_are_checked(&node.admin);
+}
+
+#[test]
+fn a_backup_does_not_undo_the_revocations_of_a_directory_that_was_moved_away() {
+    let mut cluster = Cluster::form(1);
+    let dir = tempfile::tempdir().unwrap();
+    let token = create_token(cluster.admin(0));
+    let outdated = dir.path().join("outdated");
+    backup(&cluster, 0, &outdated);
+    cluster.admin(0).must("DELETE", &token, &Value::Null);
+    let current = dir.path().join("current");
+    backup(&cluster, 0, &current);
+
+    let node = &mut cluster.nodes[0];
+    node.stop();
+    fs::rename(&node.data, node.data.with_extension("old")).unwrap();
+    let refused = node.restore(&outdated);
+    let errors = String::from_utf8_lossy(&refused.stderr);
+    assert!(errors.contains(".old has later changes"), "{errors}");
+    assert!(!node.data.exists());
+
+    assert!(node.restore(&current).status.success());
+    fs::remove_dir_all(&node.data).unwrap();
+    let restored = node.restore_with(&outdated, &["--discard-newer"]);
+    assert!(restored.status.success(), "{restored:?}");
 }
 
 /// Sends invalid variants of the requests with which an admin takes over a restored cluster.
