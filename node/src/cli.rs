@@ -315,6 +315,7 @@ fn with_settings(
     check: fn(RawSettings) -> anyhow::Result<Settings>,
     command: impl FnOnce(Settings) -> ExitCode,
 ) -> ExitCode {
+    let given = given.refuse_misspelled(std::env::vars_os());
     match given.over_file(file.as_deref()).and_then(check) {
         Ok(settings) => command(settings),
         Err(error) => {

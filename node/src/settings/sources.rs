@@ -1,15 +1,19 @@
 //! Collects the raw values of the declared settings from flags, the environment and a file.
 
-use std::{path::Path, sync::LazyLock};
+use std::{ffi::OsString, path::Path, sync::LazyLock};
 
 use anyhow::Context;
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use model::settings::{Declaration, Group, Input, Reader};
+use model::{
+    settings::{Declaration, Group, Input, Reader},
+    suggest::most_similar,
+};
 use toml::Value;
 
 use super::Settings;
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
+const VARIABLE_PREFIX: &str = "PHALANX_";
 
 /// A setting with its names on the command line and in the environment.
 struct DeclaredSetting {
@@ -22,7 +26,7 @@ impl DeclaredSetting {
     fn new(setting: Declaration) -> Self {
         Self {
             flag: setting.name.replace('_', "-"),
-            variable: format!("PHALANX_{}", setting.name.to_uppercase()),
+            variable: format!("{VARIABLE_PREFIX}{}", setting.name.to_uppercase()),
             setting,
         }
     }
@@ -64,7 +68,7 @@ static DECLARED: LazyLock<Vec<DeclaredSetting>> = LazyLock::new(|| {
 #[derive(Debug, Default)]
 pub(crate) struct RawSettings {
     input: Input,
-    /// The errors that were found while the file was read.
+    /// The errors that were found in the file and in the names of variables.
     errors: Vec<String>,
 }
 
@@ -88,6 +92,25 @@ impl RawSettings {
             }
         }
         Ok(self)
+    }
+
+    /// Makes [`Self::check`] fail for each variable whose name is a misspelled setting. Empty
+    /// variables count as unset.
+    pub(crate) fn refuse_misspelled(
+        mut self,
+        variables: impl IntoIterator<Item = (OsString, OsString)>,
+    ) -> Self {
+        for (name, value) in variables {
+            let name = name.to_string_lossy();
+            if !value.is_empty()
+                && let Some(meant) = find_meant_variable(&name)
+            {
+                self.errors.push(format!(
+                    "{name}: there is no such variable: did you mean {VARIABLE_PREFIX}{meant}?"
+                ));
+            }
+        }
+        self
     }
 
     /// True if the user has set this setting.
@@ -124,6 +147,24 @@ impl RawSettings {
         settings.derive_addresses();
         Ok(settings)
     }
+}
+
+/// Returns the variable that an unknown one resembles, without its prefix. Other programs share the
+/// prefix, so a name that resembles no setting is no error.
+fn find_meant_variable(variable: &str) -> Option<&'static str> {
+    let name = variable.strip_prefix(VARIABLE_PREFIX)?;
+    // Kubernetes sets `PHALANX_PROXY_PORT` for a Service `phalanx-proxy`. Tokens are for gwctl.
+    let is_of_service = name
+        .split('_')
+        .any(|word| matches!(word, "PORT" | "SERVICE"));
+    if is_of_service || name.ends_with("_TOKEN") {
+        return None;
+    }
+
+    let known = DECLARED
+        .iter()
+        .filter_map(|declared| declared.variable.strip_prefix(VARIABLE_PREFIX));
+    most_similar(name, known.chain(["SETTINGS"])).filter(|meant| *meant != name)
 }
 
 /// Returns the path of a credential that systemd has passed to this service (systemd.exec(5)).

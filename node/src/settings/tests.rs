@@ -183,6 +183,36 @@ fn the_access_log_is_off_by_default() {
 }
 
 #[test]
+fn a_misspelled_variable_is_an_error_but_those_of_other_programs_are_not() {
+    let with_variable =
+        |name: &str, value: &str| flags("").refuse_misspelled([(name.into(), value.into())]);
+    for (name, meant) in [
+        ("PHALANX_DATA_KEY", "mean PHALANX_DATA_KEY_FILE?"),
+        ("PHALANX_TRUSTED_PROXY", "mean PHALANX_TRUSTED_PROXIES?"),
+        ("PHALANX_console", "mean PHALANX_CONSOLE?"),
+        ("PHALANX_SETTING", "mean PHALANX_SETTINGS?"),
+    ] {
+        assert_errors(with_variable(name, "a"), &[name, meant]);
+        assert!(with_variable(name, "").check().is_ok(), "{name}");
+    }
+
+    for name in [
+        "PHALANX_CONSOLE",
+        "PHALANX_SETTINGS",
+        "PHALANX_SERVICE_HOST",
+        "PHALANX_PORT_8080_TCP",
+        "PHALANX_PROXY_PORT",
+        "PHALANX_JOIN_TOKEN",
+        "PHALANX_ADDRESS",
+        "PHALANX_ANNOUNCER_ALLOW",
+        "PHALANX_IMAGE",
+        "DATA_KEY",
+    ] {
+        assert!(with_variable(name, "a").check().is_ok(), "{name}");
+    }
+}
+
+#[test]
 fn flags_override_the_file_and_the_file_overrides_defaults() {
     let settings = over_file(flags("--name flag"), "name = \"file\"\ngrace = \"3s\"\n")
         .check()
