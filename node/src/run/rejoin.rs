@@ -24,7 +24,10 @@ use tokio::time::{sleep, timeout};
 
 use super::Runner;
 use crate::{
-    cluster::handle::{self, ClusterHandle},
+    cluster::{
+        counters::snapshots,
+        handle::{self, ClusterHandle},
+    },
     identity,
     os::{data_dir::OLD_DIR_PREFIX, data_key},
     traffic,
@@ -181,9 +184,15 @@ pub(super) fn set_old_data_aside(data: &DataDir, name: &str) -> anyhow::Result<(
     };
 
     let data = data.path();
+    let mut preserved = PRESERVED_ENTRIES.to_vec();
+    if super::restored::is_moving(data) {
+        // The restored cluster lacks the requests that this node has counted without a quorum.
+        preserved.push(snapshots::FILE.0);
+    }
+
     let old = data.join(format!("{OLD_DIR_PREFIX}{id}"));
     set_statistics_aside(data, &old, id, name)
-        .and_then(|()| move_entries(data, &old, &PRESERVED_ENTRIES))
+        .and_then(|()| move_entries(data, &old, &preserved))
         .with_context(|| format!("move the old data to {}", old.display()))?;
     identity::remove_file(&data.join(MARKER_FILE))?;
     tracing::warn!(
@@ -254,6 +263,22 @@ mod tests {
         set_old_data_aside(&data, "gw").unwrap();
         assert!(has_old_data(dir.path()));
         assert_eq!(former_members(&data), ["gw1:7000", "gw3:7000"]);
+    }
+
+    #[test]
+    fn only_a_node_that_moves_to_a_restored_cluster_keeps_its_counts() {
+        for is_moving in [true, false] {
+            let dir = tempfile::tempdir().unwrap();
+            let data = DataDir::plain(dir.path());
+            assert!(snapshots::FILE.save(&data, b"null"));
+            identity::write_file(&data, MARKER_FILE, &NodeId(7)).unwrap();
+            if is_moving {
+                fs::write(dir.path().join(crate::run::restored::MOVE_FILE), "").unwrap();
+            }
+
+            set_old_data_aside(&data, "gw").unwrap();
+            assert_eq!(dir.path().join(snapshots::FILE.0).exists(), is_moving);
+        }
     }
 
     #[test]

@@ -5,10 +5,11 @@
 //! joins.
 //!
 //! A member moves only to a cluster with the same id and the next epoch. It refuses if it has a
-//! higher revision than the one that was restored, or if that cluster would not admit it. The check
-//! compares only revisions of the config, and no admin tokens or quotas.
+//! higher revision than the one that was restored, if it has deleted an admin token of that
+//! cluster, or if that cluster would not admit it. It takes along the counts of limits and quotas
+//! that are not in its Raft log.
 
-use std::path::Path;
+use std::{collections::BTreeSet, path::Path};
 
 use cluster_proto::peer::JoinReply;
 use model::{Code, cluster::Secret};
@@ -50,6 +51,21 @@ fn is_node_rejected(error: &Error) -> bool {
 /// True if the reply comes from a later epoch of this cluster.
 fn is_later_epoch(reply: &JoinReply, cluster_id: &str, epoch: u64) -> bool {
     reply.cluster_id == cluster_id && reply.epoch > epoch
+}
+
+/// Returns the admin tokens of the restored cluster that this node has deleted. The audit log
+/// distinguishes them from new tokens, which this node lacks too.
+fn find_revoked_tokens<'r>(cluster: &ClusterHandle, restored: &'r JoinReply) -> Vec<&'r str> {
+    let past = cluster.consensus.past();
+    let subjects = past.history.events().flat_map(|event| &event.objects);
+    // Only a deletion names a token by its id alone.
+    let deleted: BTreeSet<&str> = subjects
+        .filter(|subject| subject.kind == "admin_token")
+        .map(|subject| subject.name.as_str())
+        .collect();
+
+    let ids = restored.admin_token_ids.iter().map(String::as_str);
+    ids.filter(|id| deleted.contains(*id)).collect()
 }
 
 impl Runner {
@@ -95,6 +111,16 @@ impl Runner {
                 restored.restored_revision,
                 current.epoch,
                 data.path().display()
+            );
+            return Err(Error::refused(Code::Conflict, reason));
+        }
+
+        let revoked = find_revoked_tokens(cluster, &restored);
+        if !revoked.is_empty() {
+            let reason = format!(
+                "the restored cluster accepts admin tokens that this node has deleted: {}. Run \
+                 `gwctl token delete ID` there for each, and join again",
+                revoked.join(", ")
             );
             return Err(Error::refused(Code::Conflict, reason));
         }

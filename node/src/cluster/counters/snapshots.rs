@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use super::{View, to_boot};
 use crate::{cluster::queries::PeerQuery, os::stored_file::StoredFile};
 
-const FILE: StoredFile = StoredFile("counts");
+/// The counts that the last process has saved.
+pub(crate) const FILE: StoredFile = StoredFile("counts");
 /// The size of a page, before Base64. It takes a second at 10 Mbit/s.
 const PAGE_BYTES: usize = 1 << 20;
 

@@ -231,7 +231,10 @@ impl<G: Group> JoinService<G> {
         let authority = identity::authority(&cluster).map_err(error_to_status)?;
         dial_back(&request.advertise, &public_key).await?;
         if request.dry_run {
-            return Ok(self.base_reply(&cluster));
+            return Ok(JoinReply {
+                admin_token_ids: cluster.admin_tokens.keys().cloned().collect(),
+                ..self.base_reply(&cluster)
+            });
         }
 
         if let Some(node_id) = replaced {

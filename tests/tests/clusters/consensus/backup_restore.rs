@@ -273,6 +273,27 @@ fn a_backup_does_not_undo_the_revocations_of_a_directory_that_was_moved_away() {
     assert!(restored.status.success(), "{restored:?}");
 }
 
+#[test]
+fn a_node_does_not_move_to_a_cluster_with_a_token_that_it_has_deleted() {
+    let old = Cluster::form(1);
+    let dir = tempfile::tempdir().unwrap();
+    let token = create_token(old.admin(0));
+    let file = dir.path().join("backup");
+    backup(&old, 0, &file);
+    old.admin(0).must("DELETE", &token, &Value::Null);
+
+    let new = Cluster::restored(&file);
+    wait_until_ready(&new);
+    let errors = try_move(&old, 0, &new).unwrap_err();
+    let id = token.rsplit('/').next().unwrap();
+    assert!(errors.contains(id), "{errors}");
+
+    // The old node also lacks a new token, which is no reason to stay.
+    new.admin(0).must("DELETE", &token, &Value::Null);
+    create_token(new.admin(0));
+    try_move(&old, 0, &new).unwrap();
+}
+
 /// Sends invalid variants of the requests with which an admin takes over a restored cluster.
 fn assert_steps_after_a_restore_are_checked(admin: &Admin) {
     let assert_refused = |method: &str, path: &str, body: &Value, expected: &str| {
