@@ -32,7 +32,8 @@ pub struct Edit {
 }
 
 impl Edit {
-    /// Removes the members at a path. Missing members are ignored.
+    /// Removes the members at a path. Missing members are ignored. Lists don't matter: `a.b` and
+    /// `a[].b` both remove `b` from an object `a`, and from each element of a list `a`.
     ///
     /// # Errors
     ///
@@ -266,6 +267,21 @@ mod tests {
             ),
         ] {
             assert_eq!(edit(json, changes).unwrap(), expected, "{changes:?}");
+        }
+    }
+
+    #[test]
+    fn a_member_is_removed_with_or_without_lists_on_its_path() {
+        for change in ["-a.b", "-a[].b", "-[].a.b"] {
+            for (json, expected) in [
+                (r#"{"a":{"b":1,"c":2}}"#, r#"{"a":{"c":2}}"#),
+                (r#"{"a":[{"b":1},[{"b":1}],3]}"#, r#"{"a":[{},[{}],3]}"#),
+                (r#"[{"a":{"b":1}}, null]"#, r#"[{"a":{}}, null]"#),
+            ] {
+                assert_eq!(edit(json, &[change]).unwrap(), expected, "{change}");
+            }
+            let others = r#"[{"b":1,"a":{"c":{"b":1}},"c":{"a":{"b":1}}}]"#;
+            assert_eq!(edit(others, &[change]).unwrap(), others, "{change}");
         }
     }
 

@@ -59,10 +59,7 @@ impl<'d> Draft<'d> {
 
     /// Removes the members at a path.
     pub(super) fn remove(&mut self, path: &[Step], cost: &mut Cost<'_>) -> Result<(), EvalError> {
-        self.0.apply(path, cost, &mut |object, name, _| {
-            object.entries.retain(|entry| !entry.is_named(name));
-            Ok(())
-        })
+        self.0.remove(path, cost)
     }
 
     /// Gives the members at a path a new name.
@@ -119,6 +116,36 @@ type Change<'c, 'd> =
     dyn FnMut(&mut Container<'d>, &str, &mut Cost<'_>) -> Result<(), EvalError> + 'c;
 
 impl<'d> Part<'d> {
+    /// Removes the members at a path, wherever the document or the path has lists.
+    fn remove(&mut self, path: &[Step], cost: &mut Cost<'_>) -> Result<(), EvalError> {
+        let (name, rest) = match path {
+            [] => return Ok(()),
+            [Step::Each, rest @ ..] => return self.remove(rest, cost),
+            [Step::Member(name), rest @ ..] => (name, rest),
+        };
+        let Some(container) = self.open(cost)? else {
+            return Ok(());
+        };
+
+        if container.is_list() {
+            for entry in &mut container.entries {
+                cost.spend(1)?;
+                entry.value.remove(path, cost)?;
+            }
+            return Ok(());
+        }
+
+        cost.spend_search(container.entries.len())?;
+        if rest.is_empty() {
+            container.entries.retain(|entry| !entry.is_named(name));
+        } else {
+            for entry in container.members_named(name) {
+                entry.value.remove(rest, cost)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Applies a change to each object that the path leads to. The last step is the member name.
     fn apply(
         &mut self,

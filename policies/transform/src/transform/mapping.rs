@@ -474,6 +474,10 @@ impl Mapping {
                 match program.run_json(facts, cost_max) {
                     Ok(json) => Some(json),
                     Err(failure) if failure.is_cost() => return Err(MappingError::TooMuchWork),
+                    // Nothing names the members that `body` would leave out of each element.
+                    Err(failure) if hiding.is_meant_for_elements(&parsed.value) => {
+                        return Err(failure.into());
+                    }
                     Err(_) => None,
                 }
             }

@@ -678,3 +678,36 @@ async fn a_changed_etag_matches_on_a_route_without_the_policy() {
         assert_eq!(header(&origin.last().head, "if-match"), Some("\"1\""));
     }
 }
+
+/// Returns the status and the body that a client gets if the target sends this response.
+async fn transformed(mapping: &Value, status: u16, kind: &str, body: &str) -> (u16, String) {
+    let response = json_response(body, "")
+        .replace("200 OK", &format!("{status} Any"))
+        .replace("application/json", kind);
+    let origin = Origin::with_response(move |_| response.clone()).await;
+    let policy = json!({"type": "transform", "response": mapping});
+    let gateway = with_route(&origin, &[("p", policy)], json!({}));
+    let mut client = gateway.client().await;
+    client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    let answer = client.response().await;
+    (answer.status, answer.body)
+}
+
+#[tokio::test]
+async fn a_list_does_not_reveal_removed_members() {
+    let users = r#"[{"id":1,"ssn":2}]"#;
+    let errors = r#"[{"error":1}]"#;
+    let remove = json!({"edit": {"remove": ["ssn"]}});
+    let mask = json!({"edit": {"set": {"ssn": "'***'"}}});
+    let select = json!({"body": "{'id': body.id}"});
+    for (mapping, status, body, expected) in [
+        (&remove, 200, users, r#"[{"id":1}]"#),
+        (&remove, 409, users, r#"[{"id":1}]"#),
+        (&mask, 409, users, r#"[{"id":1}]"#),
+        (&select, 409, users, ""),
+        (&select, 409, errors, errors),
+    ] {
+        let answer = transformed(mapping, status, "application/json", body).await;
+        assert_eq!(answer, (status, expected.to_owned()), "{mapping}");
+    }
+}

@@ -22,6 +22,16 @@ impl Hiding {
             |name: &Option<String>| name.as_ref().is_none_or(|name| body.member(name).is_some());
         self.selected.iter().any(is_present) || body.members().is_none()
     }
+
+    /// True for a list in which an object has a member that the policy uses.
+    pub(crate) fn is_meant_for_elements(&self, body: &Value) -> bool {
+        let has_member = |element: &Value| {
+            let mut names = self.selected.iter().flatten();
+            names.any(|name| element.member(name).is_some())
+        };
+        body.elements()
+            .is_some_and(|elements| elements.iter().any(has_member))
+    }
 }
 
 /// The members that a policy removes from requests and from responses.
