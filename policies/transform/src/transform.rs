@@ -141,8 +141,7 @@ pub(super) fn compile(
     let removals = spec.removals();
     let removes_members = !removals.is_empty();
     let members = removals.declare();
-    // `soap` unwraps or refuses every response anyway.
-    let hiding = removals.response_hiding().filter(|_| soap.is_none());
+    let [request_hiding, response_hiding] = removals.hidings();
     let secrets = context
         .config
         .map(|config| config.secrets.clone())
@@ -172,8 +171,8 @@ pub(super) fn compile(
 
     Ok(Arc::new(Transform {
         name: context.name.clone(),
-        request: request.map(Arc::new),
-        response: response.map(|mapping| Arc::new(mapping.with_hiding(hiding))),
+        request: request.map(|mapping| Arc::new(mapping.with_hiding(request_hiding))),
+        response: response.map(|mapping| Arc::new(mapping.with_hiding(response_hiding))),
         versions: Versions::new(&context.fields_json()),
         soap: soap.map(Arc::new),
         is_shadow: context.is_shadow,

@@ -9,7 +9,7 @@ mod compile;
 use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
-use expression::{COST_ON_HELPER, COST_ON_WORKER, Edit, Program, Reason, Value};
+use expression::{COST_ON_HELPER, COST_ON_WORKER, Edit, EvalError, Program, Reason, Value};
 use http::{HeaderMap, Response, StatusCode};
 use policy::{
     DIAGNOSTIC, Dependence, FieldNames, Memory,
@@ -44,7 +44,7 @@ pub(super) struct Mapping {
     when: Option<Condition>,
     pub(super) formats: Converter,
     body: BodyChange,
-    /// Set if the mapping keeps members of responses from the client.
+    /// Set if the mapping keeps members from the receiver.
     hiding: Option<Hiding>,
     status: Option<Program>,
     headers: CompiledHeaders,
@@ -103,7 +103,7 @@ impl From<Program> for Condition {
 /// Whether a mapping applies to a message, as far as its head shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Applicability {
-    /// The condition is true, absent, or not decided yet.
+    /// The condition is true, absent, or not decided yet. Or it has failed, and members are hidden.
     MayApply,
     /// The message passes unchanged.
     Skipped,
@@ -206,14 +206,15 @@ impl InputBody {
 }
 
 impl Mapping {
-    /// Sets what hides members of responses, if the mapping hides any.
+    /// Sets what hides members, if the mapping hides any.
     pub(super) fn with_hiding(self, hiding: Option<Hiding>) -> Self {
         Self { hiding, ..self }
     }
 
     /// True if the mapping keeps members of responses from the client.
     pub(super) fn hides_members(&self) -> bool {
-        self.hiding.is_some()
+        // `soap` unwraps or refuses every response anyway.
+        self.hiding.is_some() && !self.formats.reads_envelopes()
     }
 
     /// Records the type of a response before the mapping changes its headers.
@@ -330,7 +331,7 @@ impl Mapping {
         match Decision::new(&when.program, facts.request).condition(facts, COST_ON_WORKER) {
             Ok(Ok(true)) => Applicability::MayApply,
             Ok(Ok(false)) => Applicability::Skipped,
-            Ok(Err(failure)) if !failure.is_cost() => {
+            Ok(Err(failure)) if !failure.is_cost() && self.hiding.is_none() => {
                 tracing::debug!(target: DIAGNOSTIC, %failure, "a condition has failed");
                 let names = when.program.names();
                 if names.iter().any(|name| name.root() == "caller") {
@@ -339,7 +340,8 @@ impl Mapping {
                     Applicability::Skipped
                 }
             }
-            // Defer to `run`, which has a larger budget and refuses an ambiguous request.
+            // Defer to `run`, which has a larger budget, hides members after a failure, and refuses
+            // an ambiguous request.
             _ => Applicability::MayApply,
         }
     }
@@ -359,7 +361,7 @@ impl Mapping {
     /// # Errors
     /// If the body can't be read, or an expression for the body fails. Other expressions cause no
     /// error: the header, parameter or status of a failed one is left out, and a failed condition
-    /// results in the [removals](Self::removals).
+    /// results in the [removals](Self::removals), and hides members.
     pub(super) fn run(
         &self,
         input: &InputBody,
@@ -435,8 +437,12 @@ impl Mapping {
                 Ok(false) => return Ok(Changes::default()),
                 Err(failure) => {
                     tracing::debug!(target: DIAGNOSTIC, %failure, "a condition has failed");
+                    let failures = vec![failure.reason()];
+                    let hidden =
+                        self.hide_after_failure(failure, input, body.as_ref(), &facts, cost_max)?;
                     return Ok(Changes {
-                        failures: vec![failure.reason()],
+                        body: hidden,
+                        failures,
                         ..self.removals()
                     });
                 }
@@ -456,6 +462,35 @@ impl Mapping {
             format: new_format.or(needs_type.then_some(input.format)),
             ..self.head_changes(&facts, cost_max)?
         })
+    }
+
+    /// Returns the body without the hidden members, if the condition has failed. The other changes
+    /// don't apply, because they may grant something.
+    fn hide_after_failure(
+        &self,
+        failure: EvalError,
+        input: &InputBody,
+        original: Option<&ParsedBody>,
+        facts: &MessageFacts<'_>,
+        cost_max: u64,
+    ) -> Result<Option<Vec<u8>>, MappingError> {
+        let Some((Hiding { edit, .. }, parsed)) = self.hiding.as_ref().zip(original) else {
+            return Ok(None);
+        };
+        let json = match &self.body {
+            BodyChange::Replace(program) if facts.response.is_some() => {
+                program.run_json(facts, cost_max)?
+            }
+            _ if facts.response.is_some() => edit.apply(&parsed.value, facts, cost_max)?,
+            BodyChange::Edit(_) if !input.needs_envelope() => {
+                edit.apply_untrusted(&parsed.value, input.format.spelling(), facts, cost_max)?
+            }
+            // `body` may also add members, and in a client's own envelope they have other paths.
+            _ => return Err(MappingError::Expression(failure)),
+        };
+        self.formats
+            .write(input.format, json, original, self.bytes_max, facts.budget)
+            .map(Some)
     }
 
     /// Hides members of a body, which keeps its format.

@@ -711,3 +711,34 @@ async fn a_list_does_not_reveal_removed_members() {
         assert_eq!(answer, (status, expected.to_owned()), "{mapping}");
     }
 }
+
+#[tokio::test]
+async fn a_failed_condition_hides_members_and_grants_nothing() {
+    let user = r#"{"id":1,"ssn":2}"#;
+    let hidden = r#"{"id":1}"#;
+    let edit = json!({"remove": ["ssn"], "set": {"admin": "true"}});
+    let origin = Origin::with_body("").await;
+    for (when, expected) in [
+        ("caller.claims.role != 'admin'", hidden),
+        ("request.headers['x-role'] != 'admin'", hidden),
+        ("body.role != 'admin'", hidden),
+        ("has(body.role)", user),
+    ] {
+        let editing = json!({"when": when, "edit": edit});
+        let selecting = json!({"when": when, "body": "{'id': body.id}"});
+        for mapping in [&editing, &selecting] {
+            let answer = transformed(mapping, 200, "application/json", user).await;
+            assert_eq!(answer, (200, expected.to_owned()), "{mapping}");
+        }
+
+        let refusal = if expected == hidden { 400 } else { 200 };
+        for (mapping, status) in [(editing, 200), (selecting, refusal)] {
+            let policy = json!({"type": "transform", "request": mapping});
+            let gateway = with_route(&origin, &[("p", policy)], json!({}));
+            let mut client = gateway.client().await;
+            client.write(post(user)).await;
+            assert_eq!(client.response().await.status, status, "{mapping}");
+            assert_eq!(origin.last().body, expected, "{mapping}");
+        }
+    }
+}

@@ -5,7 +5,7 @@ use policy::BodyMembers;
 
 use super::{EditSpec, FormatsSpec, MappingSpec, Otherwise, RequestSpec};
 
-/// What hides the members in redirects and errors.
+/// What hides the members in redirects and errors, and if the condition fails.
 #[derive(Debug)]
 pub(crate) struct Hiding {
     /// Removes the members that the policy removes, omits or masks.
@@ -66,12 +66,14 @@ impl<'s> Removals<'s> {
             .all(Removal::is_empty)
     }
 
-    /// Returns how responses hide members, or `None` if they keep all members.
-    pub(crate) fn response_hiding(&self) -> Option<Hiding> {
-        let removal = self
-            .response
-            .as_ref()
-            .filter(|removal| !removal.is_empty())?;
+    /// Returns how requests and responses hide members.
+    pub(crate) fn hidings(&self) -> [Option<Hiding>; 2] {
+        [self.request.as_ref(), self.response.as_ref()].map(Self::hiding)
+    }
+
+    /// Returns how messages hide members, or `None` if they keep all members.
+    fn hiding(removal: Option<&Removal<'_>>) -> Option<Hiding> {
+        let removal = removal.filter(|removal| !removal.is_empty())?;
         let hidden = removal.hidden_paths();
         let mut edit = Edit::default();
         if let Some(spec) = removal.edit {
