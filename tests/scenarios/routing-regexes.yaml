@@ -9,7 +9,7 @@ config:
     api: {match: [{path: {prefix: /api}}], upstream: blue}
     admin: {match: [{path: {regex: "^/admin/.*"}}], policies: [keys], upstream: blue}
     health: {match: [{path: {prefix: /admin/health}}], upstream: blue}
-    versions: {match: [{path: {regex: "(?i)/api/v[0-9]+/admin$"}}], policies: [keys], upstream: blue}
+    versions: {match: [{path: {regex: "(?i)/api/v[0-9]+/admin"}}], policies: [keys], upstream: blue}
     staff: {match: [{path: {prefix: /staff}}], policies: [keys], upstream: blue}
     styles: {match: [{path: {regex: "[a-z/;]*[.]css"}}], respond: {status: 200, body: styles}}
 steps:

@@ -168,7 +168,7 @@ pub fn check_protected_regex(regex: &str) -> Result<(), ForeignSyntaxError> {
     } else if is_for_hidden_files_at_root(regex) {
         "protects hidden files only at the root: begin it with `.*` for any depth, or write it as \
          `^…$` for the root alone"
-    } else if ends_with_word(regex) {
+    } else if ends_with_word(regex) && looks_like_prefix(regex) {
         "does not protect the paths below it: append `(/.*)?` to take them too, or `$` if the \
          path ends here"
     } else {
@@ -189,6 +189,13 @@ pub fn ends_with_word(regex: &str) -> bool {
     let word = last_segment.replace(r"\.", ".");
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.(|)".contains(c);
     word.chars().all(is_plain) && word.contains(char::is_alphanumeric)
+}
+
+/// True if a regex anchors only its start, or has only words. With a wildcard and no anchor, as in
+/// `/users/[^/]+/orders`, it describes a whole path like a template.
+fn looks_like_prefix(regex: &str) -> bool {
+    let text = regex.trim_start_matches("(?i)");
+    text.starts_with('^') || !text.contains(['[', '*', '+', '{'])
 }
 
 /// True for a regex such as `/\.env$`. In other proxies, it matches at any depth.

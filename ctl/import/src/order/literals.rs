@@ -63,10 +63,8 @@ pub(super) fn preserve_regex(path: &mut Path) {
     let mut regex = path.to_regex();
 
     let text = regex.trim_start_matches("(?i)");
-    let looks_like_prefix = text.starts_with('^')
-        || text.ends_with('/')
-        || !text.contains(['[', '(', '*', '+'])
-        || foreign_syntax::ends_with_word(text);
+    let looks_like_prefix =
+        text.starts_with('^') || text.ends_with('/') || !text.contains(['[', '(', '*', '+']);
     let has_explicit_end = text.ends_with('$') || text.trim_end_matches([')', '?']).ends_with(".*");
     if looks_like_prefix && !has_explicit_end {
         regex.push('$');

@@ -112,7 +112,8 @@ mod tests {
     fn a_regex_that_misses_paths_is_refused_only_in_a_protected_route() {
         for (regex, advice, corrected) in [
             ("/admin", "append `(/.*)?`", "/admin$"),
-            ("/v[0-9]+/(a|b)", "append `(/.*)?`", "/v[0-9]+/(a|b)(/.*)?"),
+            ("/(a|b)", "append `(/.*)?`", "/(a|b)(/.*)?"),
+            ("^/v[0-9]+/a", "append `(/.*)?`", "/v[0-9]+/a"),
             (r"/\.git/.*", "only at the root", r".*/\.git/.*"),
             ("/(admin|büro)/.*", "a part", "/(admin|b%C3%BCro)/.*"),
             ("/(admin|a b)/.*", "a part", "/(admin|a%20b)/.*"),

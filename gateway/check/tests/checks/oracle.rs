@@ -577,9 +577,7 @@ impl Trial {
             base: compiled.revision(),
             ops: self.ops.clone(),
         };
-        let mut errors = gateway_check::check(&compiled.catalog, &compiled.config, &change);
-        // Stored routes may have regexes that end with a word. Their error must hide no takeover.
-        errors.retain(|error| !error.message.contains("does not protect the paths below"));
+        let errors = gateway_check::check(&compiled.catalog, &compiled.config, &change);
         if let Some(request) = takeover
             && errors.is_empty()
         {
