@@ -312,7 +312,7 @@ async fn responses_with_ambiguous_framing_get_502() {
         let answer = client.response().await;
         assert_eq!(answer.status, 502, "{response:?}");
         assert!(
-            !answer.body.contains("127.0.0.1") && answer.body.contains("bad_gateway"),
+            !answer.body.contains("127.") && answer.body.contains("bad_gateway"),
             "{answer:?}"
         );
     }

@@ -457,7 +457,7 @@ async fn error_responses_reveal_no_internals() {
         let response = client.response().await;
         assert_eq!(response.status.to_string(), want);
         let text = format!("{}{}", response.head, response.body);
-        for inside in ["127.0.0.1", "hidden", "secret-policy", "gw_live", "keyed"] {
+        for inside in ["127.", "hidden", "secret-policy", "gw_live", "keyed"] {
             assert!(!text.contains(inside), "{inside} in {text}");
         }
     }

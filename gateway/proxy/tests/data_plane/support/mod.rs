@@ -13,9 +13,12 @@ pub mod tcp;
 pub mod tls;
 
 use std::{
-    net::SocketAddr,
+    net::{Ipv4Addr, SocketAddr},
     os::fd::IntoRawFd,
-    sync::{Arc, Mutex, Once},
+    sync::{
+        Arc, Mutex, Once,
+        atomic::{AtomicU16, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -260,6 +263,15 @@ pub fn unused_address() -> SocketAddr {
     address
 }
 
+/// Returns a loopback address that no other origin has had. A gateway stops only some time after
+/// its test, and may send health checks and retries to a port that Linux has given out again.
+fn own_loopback_address() -> Ipv4Addr {
+    static NEXT: AtomicU16 = AtomicU16::new(1);
+    let [high, low] = NEXT.fetch_add(1, Relaxed).to_be_bytes();
+    let [process, ..] = std::process::id().to_le_bytes();
+    Ipv4Addr::new(127, process | 0x80, high, low)
+}
+
 /// Waits until the condition is true.
 pub async fn wait_until(mut condition: impl FnMut() -> bool) {
     with_timeout(async {
@@ -306,7 +318,15 @@ impl Origin {
     pub async fn with_response(
         respond: impl Fn(&ReceivedRequest) -> String + Send + Sync + 'static,
     ) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        Self::at(own_loopback_address(), respond).await
+    }
+
+    /// Like [`Self::with_response`], at this IP address.
+    pub async fn at(
+        host: Ipv4Addr,
+        respond: impl Fn(&ReceivedRequest) -> String + Send + Sync + 'static,
+    ) -> Self {
+        let listener = TcpListener::bind((host, 0)).await.unwrap();
         let origin = Self {
             address: listener.local_addr().unwrap(),
             requests: Arc::default(),

@@ -1,7 +1,7 @@
 //! Retries and ejection when targets fail, upgrades, and draining.
 
 use std::{
-    net::SocketAddr,
+    net::{Ipv4Addr, SocketAddr},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -224,7 +224,7 @@ async fn a_failure_keeps_the_connection_if_little_of_the_body_is_left() {
 
 #[tokio::test]
 async fn targets_can_have_host_names() {
-    let origin = Origin::with_body("hello").await;
+    let origin = Origin::at(Ipv4Addr::LOCALHOST, |_| ok("hello")).await;
     let address = format!("localhost:{}", origin.address.port());
     let gateway = start_with_upstream(settings(), json!({"targets": [{"address": address}]}));
     let mut client = gateway.client().await;
