@@ -6,6 +6,7 @@ mod forwarding;
 mod framing;
 mod http_rules;
 mod http_versions;
+mod installs;
 mod interim;
 mod keep_alive;
 mod known_failures;

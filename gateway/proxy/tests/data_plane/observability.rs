@@ -3,6 +3,7 @@
 mod access_log;
 mod costs;
 pub(crate) mod explain;
+mod log_file;
 mod reasons;
 mod redaction;
 pub(crate) mod sinks;

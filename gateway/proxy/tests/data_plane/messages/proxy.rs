@@ -1,17 +1,12 @@
 //! Forwarding of normal requests and responses, with real sockets on both sides.
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::atomic::{AtomicUsize, Ordering},
     time::Duration,
 };
 
-use crate::support::{
-    Origin, header, ok, settings, start, start_with_target, status, wait_until, with, with_any,
-};
-use model::{Config, Kind, Name, Revision};
+use crate::support::{Origin, header, ok, settings, start, start_with_target, status, wait_until};
+use model::Kind;
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -205,82 +200,6 @@ async fn routes_redirect_respond_rewrite_and_change_headers() {
         response.contains("\"code\":\"no_route\"") && response.contains("request_id"),
         "{response}"
     );
-}
-
-#[tokio::test]
-async fn a_new_config_is_installed_and_reported() {
-    let gateway = start(
-        settings(),
-        &[(
-            Kind::Route,
-            "r",
-            json!({"respond": {"status": 200, "body": "one"}}),
-        )],
-    );
-    let request = "GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
-    assert!(gateway.send(request).await.ends_with("one"));
-
-    let newer = with(
-        &gateway.config.borrow().clone(),
-        &[(
-            Kind::Route,
-            "r",
-            json!({"respond": {"status": 200, "body": "two"}}),
-        )],
-    );
-    let mut installed = gateway.inner.installed();
-    gateway.config.send_replace(newer.clone().into());
-    installed
-        .wait_for(|installed| installed.revision == newer.revision)
-        .await
-        .unwrap();
-    assert!(gateway.send(request).await.ends_with("two"));
-}
-
-#[tokio::test]
-async fn an_invalid_config_is_reported_and_the_previous_one_stays() {
-    let gateway = start(
-        settings(),
-        &[(
-            Kind::Route,
-            "r",
-            json!({"respond": {"status": 200, "body": "one"}}),
-        )],
-    );
-    assert_eq!(gateway.metric("phalanx_config_failed_revision"), Some(0.0));
-
-    let mut installed = gateway.inner.installed();
-    let good = gateway.config.borrow().clone();
-    let route = json!({"match": 7, "respond": {"status": 200, "body": "two"}});
-    let bad = with_any(&good, &[(Kind::Route, "r", route)]);
-    gateway.config.send_replace(bad.clone().into());
-    installed
-        .wait_for(|installed| installed.error.is_some())
-        .await
-        .unwrap();
-
-    let request = "GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
-    assert!(gateway.send(request).await.ends_with("one"));
-    assert_eq!(
-        gateway.metric("phalanx_config_failed_revision"),
-        Some(bad.revision.0 as f64)
-    );
-    assert_eq!(gateway.metric("phalanx_config_failures_total"), Some(1.0));
-
-    let better = with(
-        &bad,
-        &[(
-            Kind::Route,
-            "r",
-            json!({"respond": {"status": 200, "body": "three"}}),
-        )],
-    );
-    gateway.config.send_replace(better.clone().into());
-    installed
-        .wait_for(|installed| installed.revision == better.revision)
-        .await
-        .unwrap();
-    assert_eq!(gateway.metric("phalanx_config_failed_revision"), Some(0.0));
 }
 
 #[tokio::test]
@@ -519,157 +438,6 @@ async fn clients_that_stall_or_idle_are_disconnected() {
 }
 
 #[tokio::test]
-async fn the_access_log_has_a_line_per_request_without_the_query() {
-    let origin = Origin::with_body("hello").await;
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("access.log");
-    for json in [true, false] {
-        let _ = std::fs::remove_file(&path);
-        let mut settings = settings();
-        let to = gateway_proxy::Destination::File(path.clone());
-        settings.access_log = Some(gateway_proxy::AccessLog { to, json });
-
-        let address = origin.address.to_string();
-        let gateway = crate::support::start_with_upstream(
-            settings,
-            json!({"targets": [{"address": address}]}),
-        );
-        let mut client = gateway.client().await;
-        client
-            .write("POST /a/b?key=secret HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc")
-            .await;
-        assert_eq!(client.response().await.status, 200);
-
-        client.write("GET /c HTTP/1.1\nHost: a\r\n\r\n").await;
-        let refused = client.rest().await;
-        let id = header(&refused, "x-request-id").unwrap();
-        let read = || std::fs::read_to_string(&path).unwrap_or_default();
-
-        // After the drain, the log is complete.
-        crate::support::with_timeout(gateway.inner.drain(Duration::from_secs(60))).await;
-        let log = read();
-        assert!(!log.contains("secret"), "{log}");
-        let lines: Vec<&str> = log.lines().collect();
-        assert_eq!(lines.len(), 2, "{log}");
-
-        if json {
-            let lines: Vec<serde_json::Value> = lines
-                .iter()
-                .map(|line| serde_json::from_str(line).unwrap())
-                .collect();
-            for (field, want) in [
-                ("client", json!("127.0.0.1")),
-                ("method", json!("POST")),
-                ("host", json!("a")),
-                ("path", json!("/a/b")),
-                ("status", json!(200)),
-                ("bytes_in", json!(3)),
-                ("bytes_out", json!(5)),
-                ("route", json!("r")),
-                ("upstream", json!("u")),
-                ("target", json!(address)),
-                ("retries", json!(0)),
-                ("consumer", json!(null)),
-            ] {
-                assert_eq!(lines[0][field], want, "{field} in {log}");
-            }
-            assert!(
-                lines[0]["duration_ms"].as_f64() >= lines[0]["target_ms"].as_f64(),
-                "{log}"
-            );
-
-            let got = origin.last().head;
-            assert_eq!(
-                lines[0]["request_id"].as_str(),
-                header(&got, "x-request-id")
-            );
-            assert_eq!(
-                (&lines[1]["status"], &lines[1]["request_id"]),
-                (&json!(400), &json!(id))
-            );
-        } else {
-            let wanted = " 200 in=3 out=5 ms=";
-            assert!(
-                lines[0].contains(wanted) && lines[0].contains(" 127.0.0.1 POST a /a/b "),
-                "{log}"
-            );
-            assert!(
-                lines[0].contains(&format!(" route=r upstream=u target={address} target_ms=")),
-                "{log}"
-            );
-            assert!(
-                lines[1].contains(" 127.0.0.1 - - - 400 ") && lines[1].ends_with(id),
-                "{log}"
-            );
-        }
-    }
-}
-
-#[tokio::test]
-async fn a_refused_upgrade_is_logged_once() {
-    let origin = Origin::with_response(|_| {
-        "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n"
-            .to_owned()
-    })
-    .await;
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("access.log");
-    let mut settings = settings();
-    let to = gateway_proxy::Destination::File(path.clone());
-    settings.access_log = Some(gateway_proxy::AccessLog { to, json: true });
-
-    let upstream = json!({"targets": [{"address": origin.address.to_string()}]});
-    let gateway = crate::support::start_with_upstream(settings, upstream);
-    let response = gateway
-        .send(
-            "GET /a HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\nahead",
-        )
-        .await;
-    assert!(response.starts_with("HTTP/1.1 400"), "{response}");
-
-    crate::support::with_timeout(gateway.inner.drain(Duration::from_secs(60))).await;
-    let log = std::fs::read_to_string(&path).unwrap();
-    let lines: Vec<serde_json::Value> = log
-        .lines()
-        .map(|line| serde_json::from_str(line).unwrap())
-        .collect();
-    assert_eq!(lines.len(), 1, "{log}");
-
-    let id = header(&response, "x-request-id");
-    assert_eq!(
-        (&lines[0]["status"], &lines[0]["path"]),
-        (&json!(400), &json!("/a"))
-    );
-    assert!(
-        id.is_some() && lines[0]["request_id"].as_str() == id,
-        "{log}"
-    );
-    assert_eq!(header(&origin.last().head, "x-request-id"), id);
-}
-
-#[tokio::test]
-async fn old_configs_are_freed() {
-    let origin = Origin::with_body("hello").await;
-    let mut settings = settings();
-    settings.options.workers = 2;
-    let upstream = json!({"targets": [{"address": origin.address.to_string()}]});
-    let gateway = crate::support::start_with_upstream(settings, upstream);
-    let old = {
-        let config = gateway.config.borrow();
-        Arc::downgrade(&config.upstreams.get(&Name::new("u").unwrap()).unwrap().spec)
-    };
-    let mut client = gateway.client().await;
-    client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
-    assert_eq!(client.response().await.body, "hello");
-
-    // No request arrives that would use the new config.
-    let mut empty = Config::default();
-    empty.revision = Revision(9);
-    gateway.config.send_replace(Arc::new(empty));
-    wait_until(|| old.upgrade().is_none()).await;
-}
-
-#[tokio::test]
 async fn errors_for_grpc_clients_use_grpc() {
     let origin = Origin::with_body("hello").await;
     let keys = json!({"type": "api-key"});
@@ -740,56 +508,4 @@ async fn errors_for_grpc_clients_use_grpc() {
         401,
         "what is no POST is no gRPC"
     );
-}
-
-#[tokio::test]
-async fn only_requests_that_need_credentials_wait_while_a_node_catches_up() {
-    let settings = settings();
-    let freshness = settings.freshness.clone();
-    freshness.begin_catch_up(Duration::from_secs(3_600));
-    let public = json!({"match": [{"path": {"prefix": "/public"}}], "respond": {"status": 200}});
-    let private = json!({"respond": {"status": 200}, "policies": ["keys"]});
-    let keys = json!({"type": "api-key", "on_partition": "deny"});
-    let gateway = start(
-        settings,
-        &[
-            (Kind::Policy, "keys", keys),
-            (Kind::Route, "private", private),
-            (Kind::Route, "public", public),
-        ],
-    );
-
-    let mut waiting = gateway.client().await;
-    waiting
-        .write("GET / HTTP/1.1\r\nHost: a\r\nX-Api-Key: k\r\n\r\n")
-        .await;
-    let mut other = gateway.client().await;
-    other.write("GET /public HTTP/1.1\r\nHost: a\r\n\r\n").await;
-    assert_eq!(other.response().await.status, 200);
-
-    // Before the confirmation, the policy would have answered 503.
-    freshness.confirm(gateway_proxy::Moment::now());
-    assert_eq!(waiting.response().await.status, 401);
-}
-
-#[tokio::test]
-async fn a_removed_node_closes_the_connection_with_its_503() {
-    let settings = settings();
-    settings.freshness.set_removed(true);
-    let route = json!({"respond": {"status": 200}, "policies": ["keys"]});
-    let gateway = start(
-        settings,
-        &[
-            (Kind::Policy, "keys", json!({"type": "api-key"})),
-            (Kind::Route, "r", route),
-        ],
-    );
-
-    let mut client = gateway.client().await;
-    client
-        .write("GET / HTTP/1.1\r\nHost: a\r\nX-Api-Key: k\r\n\r\n")
-        .await;
-    let response = client.rest().await;
-    assert_eq!(status(&response), "503");
-    assert_eq!(header(&response, "connection"), Some("close"));
 }
