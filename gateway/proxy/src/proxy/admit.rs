@@ -21,7 +21,7 @@ use gateway_routes::{CompiledConfig, CompiledRoute, Matched, paths::Unrouted};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, request::Parts};
 use model::Name;
 
-use super::{Flow, Rejection, client_address};
+use super::{Flow, Rejection, client_address, services::Services};
 
 /// Moves the headers that clients may not send to upstreams to `removed`.
 #[inline]
@@ -39,6 +39,36 @@ pub(super) fn clean_headers(
     let protected = &compiled.protected_headers;
     let is_exception = |name: &HeaderName| !trust.identity && protected.is_exception(name);
     headers::clean_request_into(headers, trust, is_exception, removed)
+}
+
+/// Returns the host of a request that is not admitted, or `None` if it is invalid or exceeds the
+/// limits that bound the cost of routing.
+pub(super) fn routable_host(
+    services: &Services,
+    connection: &Connection,
+    head: &Parts,
+) -> Option<RequestHost> {
+    let limits = &services.settings.limits;
+    if head.headers.len() > limits.headers_max {
+        return None;
+    }
+    authority::read(head, limits.target_bytes_max, &connection.host).ok()
+}
+
+/// Returns the parts by which a request is routed, with the path as the client has sent it.
+pub(super) fn head_as_sent<'h>(
+    connection: &Connection,
+    head: &'h Parts,
+    host: &'h RequestHost,
+) -> Head<'h> {
+    Head {
+        method: &head.method,
+        host: &host.host,
+        path: head.uri.path(),
+        query: head.uri.query(),
+        headers: &head.headers,
+        arrival: connection.arrival(),
+    }
 }
 
 impl<'a> Flow<'a> {
@@ -143,23 +173,11 @@ impl<'a> Flow<'a> {
     #[cold]
     pub(super) fn record_intended_route(&mut self, head: &Parts) {
         self.record_client(&head.headers);
-        // These limits bound the cost of routing, so they also hold for a refused request.
-        let limits = &self.services.settings.limits;
-        if head.headers.len() > limits.headers_max {
-            return;
-        }
-        let Ok(host) = authority::read(head, limits.target_bytes_max, &self.connection.host) else {
+        let Some(host) = routable_host(self.services, self.connection, head) else {
             return;
         };
 
-        let request = Head {
-            method: &head.method,
-            host: &host.host,
-            path: head.uri.path(),
-            query: head.uri.query(),
-            headers: &head.headers,
-            arrival: self.connection.arrival(),
-        };
+        let request = head_as_sent(self.connection, head, &host);
         let compiled = self.compiled;
         match compiled.intended_route(&request) {
             Some(route) => self.record_route(route, &head.headers),

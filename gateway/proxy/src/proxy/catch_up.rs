@@ -3,12 +3,15 @@
 
 use gateway_core::{
     client::connection::Connection,
-    message::{authority, matcher::Head, reading::Reading},
+    message::{authority, reading::Reading},
 };
 use gateway_routes::Action;
 use http::request::Parts;
 
-use super::{admit::clean_headers, services::Services};
+use super::{
+    admit::{clean_headers, head_as_sent, routable_host},
+    services::Services,
+};
 
 /// True if a credential may decide whether the request is served.
 ///
@@ -20,25 +23,17 @@ pub(super) fn must_wait(services: &Services, connection: &Connection, head: &Par
     }
 
     // Admission refuses an invalid request in any config.
-    let limits = &services.settings.limits;
     let mut head = head.clone();
-    if head.headers.len() > limits.headers_max || authority::encode_url(&mut head.uri).is_err() {
+    if authority::encode_url(&mut head.uri).is_err() {
         return false;
     }
-    let Ok(host) = authority::read(&head, limits.target_bytes_max, &connection.host) else {
+    let Some(host) = routable_host(services, connection, &head) else {
         return false;
     };
     let compiled = services.compiled_config();
     clean_headers(&compiled, connection, &mut head.headers, &mut Vec::new());
 
-    let request = Head {
-        method: &head.method,
-        host: &host.host,
-        path: head.uri.path(),
-        query: head.uri.query(),
-        headers: &head.headers,
-        arrival: connection.arrival(),
-    };
+    let request = head_as_sent(connection, &head, &host);
     let Ok((matched, _)) = compiled.find(&request, request.path, &mut Reading::new(false)) else {
         return false;
     };
