@@ -419,6 +419,30 @@ fn a_team_protects_a_path_in_another_case_and_with_a_slash() {
 }
 
 #[test]
+fn the_same_policies_give_a_team_no_other_spelling_of_a_protected_path() {
+    let upstream = |address: &str| json!({"targets": [{"address": address}]});
+    let forward = |path: serde_json::Value, upstream: &str| json!({"match": [{"path": path}], "policies": ["keys"], "upstream": upstream});
+    let report = forward(json!({"exact": "/report"}), "u");
+    let all = forward(json!({"prefix": "/"}), "web.u");
+    let compiled = compile_with(&[
+        put(Kind::Upstream, "u", &upstream("a:1")),
+        put(Kind::Upstream, "web.u", &upstream("b:1")),
+        put(Kind::Policy, "keys", &json!({"type": "api-key"})),
+        put(Kind::Route, "report", &report),
+        put(Kind::Route, "web.all", &all),
+    ]);
+
+    for (path, winner) in [
+        ("/report/", "report"),
+        ("/Report", "report"),
+        ("/report/a", "web.all"),
+    ] {
+        let route = compiled.explain(&get(&format!("api.example{path}"))).route;
+        assert_eq!(route.unwrap().as_str(), winner, "{path}");
+    }
+}
+
+#[test]
 fn a_protected_path_of_the_platform_goes_to_no_other_target_of_a_team() {
     let upstream = |address: &str| json!({"targets": [{"address": address}]});
     let office = json!({"type": "ip", "allow": ["10.0.0.0/8"]});

@@ -56,7 +56,7 @@ impl Matched<'_> {
 
 impl CompiledConfig {
     /// Returns the route that serves a request which the router has given to `matched`. That is
-    /// `matched`, unless the route of another spelling has more protections.
+    /// `matched`, unless the route of another spelling has more protections, or is kept from teams.
     ///
     /// # Errors
     /// If none of these routes has the protections of all others.
@@ -71,7 +71,10 @@ impl CompiledConfig {
         let others = self.competing_spellings(head, matched, reading);
         let mut guards = others
             .iter()
-            .filter(|other| self.has_more_protections(**other, matched))
+            .filter(|other| {
+                self.has_more_protections(**other, matched)
+                    || self.keeps_spelling_from_team(**other, matched, head.path)
+            })
             .peekable();
         if guards.peek().is_none() {
             return Ok(matched);
@@ -91,6 +94,23 @@ impl CompiledConfig {
             }
         }
         Err(Unrouted::Guarded)
+    }
+
+    /// True if `path` is another spelling of a protected page of the platform, and `matched` is a
+    /// team's wider route that does not tell them apart. Even with the same policies, the team's
+    /// target must not get the credentials that clients send to that page.
+    fn keeps_spelling_from_team(
+        &self,
+        other: Matched<'_>,
+        matched: Matched<'_>,
+        path: &str,
+    ) -> bool {
+        matched.route.team().is_some()
+            && self.is_kept_from_teams(other)
+            && !self.share_target(other.route, matched.route)
+            && other
+                .proper_spelling(path)
+                .is_some_and(|page| matched.pattern().matches(&page))
     }
 
     /// True if a request would get past a protection of `matched` on the route `guard`. For a strict
