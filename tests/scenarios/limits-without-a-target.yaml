@@ -17,6 +17,8 @@ config:
     each: {type: quota, by: route, limit: {requests: 1, per: month}}
     outage: {type: fault, abort: {status: 503}}
     teapot: {type: fault, abort: {status: 418}}
+    unavailable: {type: fault, abort: {grpc: unavailable}}
+    missing: {type: fault, abort: {grpc: not_found}}
   routes:
     dead: {match: [{path: {exact: /dead}}], policies: [once], upstream: dead}
     failing: {match: [{path: {exact: /failing}}], policies: [once], upstream: failing}
@@ -26,6 +28,9 @@ config:
     gone: {match: [{path: {exact: /gone}}], policies: [each], respond: {status: 410}}
     outage: {match: [{path: {exact: /outage}}], policies: [each, outage], upstream: dear}
     teapot: {match: [{path: {exact: /teapot}}], policies: [each, teapot], upstream: dear}
+    unavailable: {match: [{path: {exact: /unavailable}}], policies: [each, unavailable], upstream: dear}
+    missing: {match: [{path: {exact: /missing}}], policies: [each, missing], upstream: dear}
+    paused: {match: [{path: {exact: /paused}}], policies: [each], respond: {status: 200, headers: {grpc-status: "14"}}}
 steps:
   # A 5xx that the config produces is free, but a 4xx is not.
   - {send: GET /closed, times: 3, expect: {status: 503}}
@@ -34,6 +39,11 @@ steps:
   - {send: GET /gone, expect: {status: 429}}
   - {send: GET /teapot, expect: {status: 418}}
   - {send: GET /teapot, expect: {status: 429}}
+  # The same holds for gRPC statuses.
+  - {send: POST /unavailable, headers: &grpc {content-type: application/grpc}, times: 3, expect: {status: 200, headers: {grpc-status: "14"}}}
+  - {send: POST /paused, headers: *grpc, times: 3, expect: {status: 200, headers: {grpc-status: "14"}}}
+  - {send: POST /missing, headers: *grpc, expect: {status: 200, headers: {grpc-status: "5"}}}
+  - {send: GET /missing, expect: {status: 429}}
   - {send: GET /dead, times: 2, expect: {status: 502}}
   # An error of the target counts.
   - {send: GET /failing, expect: {status: 502, body: failing}}

@@ -44,7 +44,7 @@ use std::{borrow::Cow, net::IpAddr, pin::pin, rc::Rc, sync::Arc};
 
 use gateway_core::{
     client::{
-        client_address::{ClientAddress, reported_by},
+        client_address::{ClientAddress, Reported, reported_by},
         connection::Connection,
         incoming::Incoming,
         streams::Stream,
@@ -184,8 +184,8 @@ struct Flow<'a> {
     call: Option<Call>,
     /// The client's address, set once the policies run. `None` if many clients may share it.
     client: Option<IpAddr>,
-    /// The client that the peer reports, although it is no trusted proxy.
-    reported_client: Option<IpAddr>,
+    /// The addresses that the peer reports, although it is no trusted proxy.
+    reported_client: Reported,
     /// The route, once its policies or expressions have run.
     matched: Option<Matched<'a>>,
     /// The version that gets the request, once it is chosen. Only routes with a canary have one.
@@ -348,7 +348,7 @@ impl<'a> Flow<'a> {
             self.drop_punctuated(matched, &mut head);
         }
         if route.https_redirect && self.connection.arrival().scheme(&head.headers) == Scheme::Http {
-            return self.redirect_to_https(&head, matched, &target);
+            return self.redirect_to_https(&head, matched, &target, None);
         }
 
         let start = Start {
@@ -364,9 +364,10 @@ impl<'a> Flow<'a> {
         head: &Parts,
         matched: Matched<'_>,
         target: &RequestTarget<'_>,
+        port: Option<u16>,
     ) -> Result<Response<ResponseBody>, Rejection> {
         self.record_client(&head.headers);
-        let to_https = &CompiledRedirect::TO_HTTPS;
+        let to_https = &CompiledRedirect::TO_HTTPS.with_port(port);
         let response = build_redirect(self.connection, matched, to_https, head, target, None)?;
         Ok(self.finish_route_response(matched.route, response))
     }
@@ -376,7 +377,7 @@ impl<'a> Flow<'a> {
     fn record_client(&mut self, headers: &HeaderMap) -> ClientAddress {
         let client = client_address(self.services, self.connection, headers);
         self.ending.record.summary.client = Some(client.nearest());
-        client.with_reported(self.reported_client)
+        client.with_reported(self.reported_client.clone())
     }
 }
 

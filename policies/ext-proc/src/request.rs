@@ -58,7 +58,10 @@ fn send_headers(session: &Session, exchange: &Exchange<'_>) {
     let host = exchange.headers.get(header::HOST);
     let authority = host.map(HeaderValue::as_bytes).unwrap_or_default();
     let scheme = exchange.arrival.scheme(exchange.headers).as_str();
-    let address = exchange.client.exact().map(|address| address.to_string());
+    let address = exchange
+        .client
+        .for_service()
+        .map(|address| address.to_string());
 
     // The client's headers with these names are left out, even if the gateway has no value.
     let generated = [

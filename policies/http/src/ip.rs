@@ -95,13 +95,13 @@ impl PolicyType for Ip {
 impl Ip {
     /// Returns why the client is refused, if it is.
     fn refusal(&self, exchange: &Exchange<'_>) -> Option<Reason> {
-        let client = exchange.client;
+        let client = &exchange.client;
         let Some(address) = client.exact() else {
             return Some(reasons::ADDRESS_UNREADABLE);
         };
 
         let is_denied = |address: IpAddr| self.deny.iter().any(|range| range.contains(address));
-        if is_denied(address) || client.reported().is_some_and(is_denied) {
+        if is_denied(address) || client.reported().iter().copied().any(is_denied) {
             return Some(reasons::ADDRESS_DENIED);
         }
         if self.allow.is_empty() {

@@ -2,9 +2,13 @@
 //!
 //! A peer with a private address that reports a client is probably an *unlisted proxy*: a load
 //! balancer that `trusted_proxies` lacks. Its report may be forged, so it can only refuse a
-//! request, and never admit one.
+//! request, and never admit one. Nobody knows which headers that proxy sets, or how many proxies
+//! come before it. So each reported address can be the client's.
 
-use std::net::IpAddr;
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+};
 
 use base::cidr::Cidr;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
@@ -32,8 +36,15 @@ pub(crate) const IGNORED_HEADERS: [HeaderName; 16] = [
     HeaderName::from_static("x-vercel-forwarded-for"),
 ];
 
+/// The maximum number of addresses that are read from one header of an unlisted proxy. They are the
+/// last ones: proxies append, so a client can't push its own address out.
+const REPORTED_MAX: usize = 8;
+
+/// The addresses that an unlisted proxy reports, nearest first. `None` if there are none.
+pub type Reported = Option<Arc<[IpAddr]>>;
+
 /// The address of the client that sent a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientAddress {
     /// The last valid address on the way from the gateway to the client.
     nearest: IpAddr,
@@ -41,8 +52,8 @@ pub struct ClientAddress {
     is_exact: bool,
     /// True if the address is a trusted proxy, which is shared by many clients.
     is_proxy: bool,
-    /// The client that `nearest` reports as an unlisted proxy.
-    reported: Option<IpAddr>,
+    /// The addresses that `nearest` reports as an unlisted proxy.
+    reported: Reported,
 }
 
 impl From<IpAddr> for ClientAddress {
@@ -79,7 +90,7 @@ impl ClientAddress {
             client.nearest = address;
             if !trusted_proxies.iter().any(|range| range.contains(address)) {
                 client.is_proxy = false;
-                client.reported = find_reported(address, nearest_first);
+                client.reported = find_reported(address, nearest_addresses(nearest_first));
                 return client;
             }
         }
@@ -96,81 +107,93 @@ impl ClientAddress {
 
     /// Adds the result of [`reported_by`] for a peer that is no trusted proxy.
     #[must_use]
-    pub fn with_reported(self, reported: Option<IpAddr>) -> Self {
-        Self {
-            reported: reported.or(self.reported),
-            ..self
+    #[inline]
+    pub fn with_reported(mut self, reported: Reported) -> Self {
+        if reported.is_some() {
+            self.reported = reported;
         }
+        self
     }
 
     /// Returns the client's address, or `None` if a trusted proxy reports something that is not an
     /// address. A check that denies requests by address must deny the request then, and must also
     /// look at [`reported`](Self::reported).
-    pub fn exact(self) -> Option<IpAddr> {
+    pub fn exact(&self) -> Option<IpAddr> {
         self.is_exact.then_some(self.nearest)
     }
 
     /// Returns the address by which a check may allow a request, or `None` if it is unknown.
-    pub fn allowable(self) -> Option<IpAddr> {
+    pub fn allowable(&self) -> Option<IpAddr> {
         self.exact().filter(|_| !self.is_hidden())
     }
 
-    /// Returns the client that an unlisted proxy reports.
-    pub fn reported(self) -> Option<IpAddr> {
-        self.reported
+    /// Returns the address for an external service that decides about the request. A
+    /// [hidden](Self::is_hidden) client is `0.0.0.0`: without an address, many services would use
+    /// the gateway's, which is private too.
+    pub fn for_service(&self) -> Option<IpAddr> {
+        if self.is_hidden() {
+            return Some(Ipv4Addr::UNSPECIFIED.into());
+        }
+        self.exact()
+    }
+
+    /// Returns the addresses that an unlisted proxy reports. Each can be the client's.
+    pub fn reported(&self) -> &[IpAddr] {
+        self.reported.as_deref().unwrap_or_default()
     }
 
     /// True if an unlisted proxy reports a public client, who must not get the rights of the
     /// proxy's private address.
-    pub fn is_hidden(self) -> bool {
-        self.reported.is_some_and(|address| !is_private(address))
+    pub fn is_hidden(&self) -> bool {
+        self.reported().iter().any(|address| !is_private(*address))
     }
 
     /// Returns the address if it identifies a single client, or `None` for a trusted proxy that
     /// does not report its clients.
-    pub fn single(self) -> Option<IpAddr> {
+    pub fn single(&self) -> Option<IpAddr> {
         (!self.is_proxy).then_some(self.nearest)
     }
 
     /// Returns the client's address, or the address of the nearest trusted proxy if the client's
     /// can't be read. For logs, limits and balancing.
-    pub fn nearest(self) -> IpAddr {
+    pub fn nearest(&self) -> IpAddr {
         self.nearest
     }
 
     /// Describes the address, to explain a refusal.
-    pub fn describe(self) -> String {
-        match (self.exact(), self.reported) {
+    pub fn describe(&self) -> String {
+        match (self.exact(), self.reported()) {
             (None, _) => "the client's address can't be read".to_owned(),
-            (Some(client), None) => format!("the client's address is {client}"),
-            (Some(proxy), Some(client)) => {
+            (Some(client), []) => format!("the client's address is {client}"),
+            (Some(proxy), reported) => {
+                let addresses: Vec<String> = reported.iter().map(ToString::to_string).collect();
+                let client = addresses.join(" or ");
                 format!("{proxy} reports the client {client}, but is not in `trusted_proxies`")
             }
         }
     }
 }
 
-/// Returns the client that `peer` reports as an unlisted proxy. `removed` has the headers that the
-/// peer was not trusted to send, in their order.
-pub fn reported_by(peer: IpAddr, removed: &[(HeaderName, HeaderValue)]) -> Option<IpAddr> {
-    let in_chain = removed.iter().filter(|(name, _)| *name == X_FORWARDED_FOR);
-    let in_others = removed
-        .iter()
-        .filter(|(name, _)| IGNORED_HEADERS.contains(name));
-    let nearest_first = in_chain
-        .rev()
-        .chain(in_others.rev())
-        .flat_map(|(name, line)| {
-            let is_forwarded = *name == header::FORWARDED;
-            list_elements(line).rev().filter_map(move |element| {
+/// Returns the addresses that `peer` reports as an unlisted proxy. `removed` has the headers that
+/// the peer was not trusted to send, in their order.
+pub fn reported_by(peer: IpAddr, removed: &[(HeaderName, HeaderValue)]) -> Reported {
+    let names = [X_FORWARDED_FOR].into_iter().chain(IGNORED_HEADERS);
+    let addresses = names.flat_map(|wanted| {
+        let is_forwarded = wanted == header::FORWARDED;
+        let lines = removed.iter().filter(move |(name, _)| *name == wanted);
+        let nearest_first = lines
+            .rev()
+            .flat_map(|(_, line)| list_elements(line).rev())
+            .filter_map(move |element| {
                 if is_forwarded {
                     for_parameter(element)
                 } else {
                     Some(element)
                 }
-            })
-        });
-    find_reported(peer, nearest_first)
+            });
+        nearest_addresses(nearest_first)
+    });
+    find_reported(peer, addresses)
 }
 
 /// Returns the value of `for` in an element of `Forwarded` (RFC 7239, section 5.2).
@@ -181,26 +204,29 @@ fn for_parameter(element: &[u8]) -> Option<&[u8]> {
         .find_map(|(name, value)| name.eq_ignore_ascii_case(b"for=").then_some(value))
 }
 
-/// Returns the nearest public address that a private `sender` reports, or else the nearest private
-/// one. A loopback address is the sender itself.
-fn find_reported<'h>(
-    sender: IpAddr,
+/// Returns the nearest addresses in the elements of a header. A loopback address is a proxy itself.
+fn nearest_addresses<'h>(
     nearest_first: impl Iterator<Item = &'h [u8]>,
-) -> Option<IpAddr> {
+) -> impl Iterator<Item = IpAddr> {
+    nearest_first
+        .filter_map(parse_node)
+        .filter(|address| !address.is_loopback())
+        .take(REPORTED_MAX)
+}
+
+/// Returns the distinct `addresses`, if their `sender` is private.
+fn find_reported(sender: IpAddr, addresses: impl Iterator<Item = IpAddr>) -> Reported {
     if !is_private(sender) {
         return None;
     }
 
-    let mut nearest_private = None;
-    for address in nearest_first.filter_map(parse_node) {
-        if !is_private(address) {
-            return Some(address);
-        }
-        if !address.is_loopback() {
-            nearest_private = nearest_private.or(Some(address));
+    let mut reported = Vec::new();
+    for address in addresses {
+        if !reported.contains(&address) {
+            reported.push(address);
         }
     }
-    nearest_private
+    (!reported.is_empty()).then(|| reported.into())
 }
 
 /// True for an address of the same machine or of a private network.
@@ -313,9 +339,38 @@ mod tests {
             let client = ClientAddress::from(peer).with_reported(reported_by(peer, &removed));
 
             let want = reported.map(|address| address.parse::<IpAddr>().unwrap());
-            assert_eq!(client.reported(), want, "{peer} {lines:?}");
+            let has_reported = |address| client.reported().contains(&address);
+            assert!(want.is_none_or(has_reported), "{peer} {lines:?}");
+            assert_eq!(client.reported().is_empty(), want.is_none());
             assert_eq!(client.allowable().is_none(), reported == PUBLIC);
             assert_eq!(client.exact(), Some(peer.to_canonical()));
+        }
+    }
+
+    #[test]
+    fn no_forged_address_and_no_further_proxy_hides_a_reported_client() {
+        let forged: Vec<String> = (1..100).map(|host| format!("192.0.2.{host}")).collect();
+        let forged = forged.join(", ");
+        let appended = format!("{forged}, 10.6.6.6");
+        for lines in [
+            &[("x-forwarded-for", appended.as_str())][..],
+            &[("x-forwarded-for", "10.6.6.6, 198.51.100.1")],
+            &[
+                ("x-forwarded-for", forged.as_str()),
+                ("x-real-ip", "10.6.6.6"),
+            ],
+            &[
+                ("forwarded", "for=10.6.6.6"),
+                ("client-ip", forged.as_str()),
+            ],
+        ] {
+            let removed: Vec<(HeaderName, HeaderValue)> = lines
+                .iter()
+                .map(|(name, line)| (name.parse().unwrap(), line.parse().unwrap()))
+                .collect();
+            let reported = reported_by([10, 0, 0, 5].into(), &removed).unwrap();
+            assert!(reported.contains(&IpAddr::from([10, 6, 6, 6])), "{lines:?}");
+            assert!(reported.len() <= REPORTED_MAX + 1);
         }
     }
 

@@ -40,6 +40,31 @@ const UNIMPLEMENTED: u8 = 12;
 const TIMED_OUT: &str = "The upstream did not respond in time";
 const INCOMPLETE: &str = "The upstream ended the response early";
 
+/// Returns the HTTP status that the `grpc-status` in these headers or trailers counts as
+/// (google/rpc/code.proto), or `None` if they have none.
+fn http_status(headers: &HeaderMap) -> Option<StatusCode> {
+    let status = match headers.get(GRPC_STATUS)?.as_bytes() {
+        b"0" => 200,                // OK
+        b"1" => 499,                // CANCELLED
+        b"3" | b"9" | b"11" => 400, // INVALID_ARGUMENT, FAILED_PRECONDITION, OUT_OF_RANGE
+        b"4" => 504,                // DEADLINE_EXCEEDED
+        b"5" => 404,                // NOT_FOUND
+        b"6" | b"10" => 409,        // ALREADY_EXISTS, ABORTED
+        b"7" => 403,                // PERMISSION_DENIED
+        b"8" => 429,                // RESOURCE_EXHAUSTED
+        b"12" => 501,               // UNIMPLEMENTED
+        b"14" => 503,               // UNAVAILABLE
+        b"16" => 401,               // UNAUTHENTICATED
+        _ => 500,
+    };
+    StatusCode::from_u16(status).ok()
+}
+
+/// True if the head of a response has a 5xx, or a gRPC status that counts as one.
+pub fn is_server_error(status: StatusCode, headers: &HeaderMap) -> bool {
+    status.is_server_error() || http_status(headers).is_some_and(|grpc| grpc.is_server_error())
+}
+
 /// A gRPC or gRPC-Web request. Its errors are sent as gRPC statuses.
 #[derive(Debug, Clone)]
 pub struct Call {
@@ -69,27 +94,13 @@ impl Call {
         })
     }
 
-    /// Returns the HTTP status that the `grpc-status` in these headers or trailers counts as
-    /// (google/rpc/code.proto), or `None` if they have none.
+    /// Returns the HTTP status that the `grpc-status` in these headers or trailers counts as. If
+    /// the client has chosen the deadline, its end is a 408, since the target may not be at fault.
     pub fn http_status(&self, headers: &HeaderMap) -> Option<StatusCode> {
-        let status = match headers.get(GRPC_STATUS)?.as_bytes() {
-            b"0" => 200,                // OK
-            b"1" => 499,                // CANCELLED
-            b"3" | b"9" | b"11" => 400, // INVALID_ARGUMENT, FAILED_PRECONDITION, OUT_OF_RANGE
-
-            // The client has chosen the deadline, so the target may not be at fault.
-            b"4" if self.has_deadline => 408,
-            b"4" => 504,         // DEADLINE_EXCEEDED
-            b"5" => 404,         // NOT_FOUND
-            b"6" | b"10" => 409, // ALREADY_EXISTS, ABORTED
-            b"7" => 403,         // PERMISSION_DENIED
-            b"8" => 429,         // RESOURCE_EXHAUSTED
-            b"12" => 501,        // UNIMPLEMENTED
-            b"14" => 503,        // UNAVAILABLE
-            b"16" => 401,        // UNAUTHENTICATED
-            _ => 500,
-        };
-        StatusCode::from_u16(status).ok()
+        match http_status(headers)? {
+            StatusCode::GATEWAY_TIMEOUT if self.has_deadline => Some(StatusCode::REQUEST_TIMEOUT),
+            status => Some(status),
+        }
     }
 
     /// True if a call of this duration has reached the client's deadline. The target's timer may be

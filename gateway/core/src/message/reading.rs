@@ -119,11 +119,11 @@ struct Choice {
 }
 
 impl Reading {
-    /// Returns the first reading of a request. If the request has a body, the reading records the
-    /// names for [`take_headers`](Self::take_headers).
-    pub fn new(has_body: bool) -> Self {
+    /// Returns the first reading of a request. With `records_headers`, it records the names for
+    /// [`take_headers`](Self::take_headers).
+    pub fn new(records_headers: bool) -> Self {
         Self {
-            headers: has_body.then(RefCell::default),
+            headers: records_headers.then(RefCell::default),
             ..Self::default()
         }
     }

@@ -190,6 +190,12 @@ impl CompiledRedirect {
         })
     }
 
+    /// Returns the same redirect to another port. `None` is the default port of the new scheme.
+    #[must_use]
+    pub fn with_port(self, port: Option<u16>) -> Self {
+        Self { port, ..self }
+    }
+
     /// True if the redirect sets the host.
     pub fn sets_host(&self) -> bool {
         self.host.is_some()

@@ -21,7 +21,7 @@ use gateway_routes::{CompiledConfig, CompiledRoute, Matched, paths::Unrouted};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, request::Parts};
 use model::Name;
 
-use super::{Flow, Rejection, client_address, services::Services};
+use super::{Flow, Rejection, client_address, outer_caches::RoutingHeaders, services::Services};
 
 /// Moves the headers that clients may not send to upstreams to `removed`.
 #[inline]
@@ -137,23 +137,26 @@ impl<'a> Flow<'a> {
             headers: &head.headers,
             arrival: self.connection.arrival(),
         };
-        let mut reading = Reading::new(self.upload.is_some());
-        let (matched, path) = self
-            .compiled
-            .find(&request, raw_path, &mut reading)
-            .map_err(|why| {
-                match why {
-                    Unrouted::NoRoute => self.record_owner(&request),
-                    // A second search would be slow again.
-                    Unrouted::TooSlow => {}
-                    _ => self.record_intended_route(head),
-                }
-                self.unrouted_error(&request, why)
-            })?;
+        let mut reading = Reading::new(true);
+        let found = self.compiled.find(&request, raw_path, &mut reading);
+        let examined = reading.take_headers();
         // A trailer must not supply a header that routing has examined.
         if let Some(upload) = &self.upload {
-            upload.withhold_trailers(&reading.take_headers());
+            upload.withhold_trailers(&examined);
         }
+        if !examined.is_empty() && head.method.is_safe() {
+            self.hooks.notes.insert(RoutingHeaders(examined));
+        }
+
+        let (matched, path) = found.map_err(|why| {
+            match why {
+                Unrouted::NoRoute => self.record_owner(&request),
+                // A second search would be slow again.
+                Unrouted::TooSlow => {}
+                _ => self.record_intended_route(head),
+            }
+            self.unrouted_error(&request, why)
+        })?;
 
         if let Some(scope) = self.compiled.preflight_scope(&request, matched) {
             self.hooks.notes.insert(scope);

@@ -79,7 +79,7 @@ impl Flow<'_> {
         head: &mut Parts,
         matched: Matched<'_>,
         target: &RequestTarget<'_>,
-        client: ClientAddress,
+        client: &ClientAddress,
         start: Start,
     ) -> Result<Authorized, Rejection> {
         let route = matched.route;
@@ -108,7 +108,7 @@ impl Flow<'_> {
             body: &mut self.upload,
             arrival: self.connection.arrival(),
             id: self.id,
-            client,
+            client: client.clone(),
             certificate: self
                 .connection
                 .certificate_for(&target.host, &self.compiled.certificates),

@@ -25,7 +25,7 @@ use gateway_core::{
         timer::{self, CoarseInstant},
     },
 };
-use http::{HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 use panics::{Operation, Panic};
 use policy::CostReport;
@@ -69,6 +69,8 @@ pub(crate) struct Ending {
     latency: Option<Duration>,
     /// Set for a gRPC call, once it has a response.
     pub(super) call: Option<Call>,
+    /// The HTTP status that the status of the gRPC call stands for.
+    call_status: Option<StatusCode>,
     initiator: Initiator,
 }
 
@@ -130,6 +132,7 @@ impl Ending {
             began,
             latency: None,
             call: None,
+            call_status: None,
             initiator,
         };
         Box::write(memory, ending)
@@ -166,7 +169,7 @@ impl Ending {
     #[inline]
     fn record_frame(&mut self, frame: &Frame<Bytes>, body: &mut ResponseBody) {
         if let Some(trailers) = frame.trailers_ref() {
-            self.record.summary.read_grpc_status(trailers);
+            self.read_grpc_status(trailers);
             // A gRPC response reports an error of the request body in its trailers.
             if let Some(error) = self.upload.as_deref().and_then(Progress::error) {
                 self.reason.get_or_insert(error.reason);
@@ -178,9 +181,37 @@ impl Ending {
             if self.call.is_some()
                 && let Some(trailers) = body.embedded_trailers()
             {
-                self.record.summary.read_grpc_status(trailers);
+                self.read_grpc_status(trailers);
             }
         }
+    }
+
+    /// Records the gRPC status in the headers or trailers of the response, if they have one.
+    pub(super) fn read_grpc_status(&mut self, headers: &HeaderMap) {
+        self.record.summary.read_grpc_status(headers);
+        if let Some(call) = &self.call {
+            self.call_status = call.http_status(headers).or(self.call_status);
+        }
+    }
+
+    /// Counts a gRPC call in the metrics of its route, and returns the status that it counts as.
+    fn count_call(&self) -> StatusCode {
+        let status = match self.call_status.filter(|_| self.status.is_success()) {
+            // Any client can call an unknown method, so that must raise no alert.
+            Some(StatusCode::NOT_IMPLEMENTED) => StatusCode::NOT_FOUND,
+            status => status.unwrap_or(self.status),
+        };
+
+        // A call can outlast its config, so the route is found again by its name.
+        let compiled = self.services.compiled_config();
+        if let Some(name) = self.record.summary.route()
+            && let Some(route) = compiled.routes.get(name)
+        {
+            let worker = self.services.client.number;
+            let counts = compiled.route_counts.for_worker(&compiled, route, worker);
+            counts.add_status(status);
+        }
+        status
     }
 
     /// Returns the time for which the client has waited since the end of its request.
@@ -218,7 +249,12 @@ impl Drop for Ending {
 
         let duration = timer::refresh().saturating_duration_since(self.began);
         let metrics = &self.services.metrics;
-        metrics.count_response(self.status, duration);
+        let counted_status = if self.call.is_some() {
+            self.count_call()
+        } else {
+            self.status
+        };
+        metrics.count_response(counted_status, duration);
         if let Some(stream) = &self.stream
             && !stream.is_complete()
         {

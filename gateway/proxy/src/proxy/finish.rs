@@ -9,7 +9,7 @@ use gateway_core::{
     message::{
         body::ResponseBody,
         error::{ErrorResponse, X_REQUEST_ID},
-        headers,
+        grpc, headers,
         reason::Reason,
         refusal::Refusal,
         websocket,
@@ -21,7 +21,11 @@ use http_body::Body;
 use model::Code;
 use policy::ResponseFacts;
 
-use super::{Flow, Rejection, ResponseForm, client_body::ClientBody, outer_caches};
+use super::{
+    Flow, Rejection, ResponseForm,
+    client_body::ClientBody,
+    outer_caches::{self, RoutingHeaders},
+};
 
 /// The error that a response reports. Empty unless the gateway has refused or failed the request.
 #[derive(Default)]
@@ -124,6 +128,9 @@ impl Flow<'_> {
                 &mut response,
             );
         }
+        if let Some(routing) = self.hooks.notes.get::<RoutingHeaders>() {
+            routing.add_to_vary(response.headers_mut());
+        }
         // This comes after the hooks, so that they see the same handshake for all versions of HTTP.
         if form.is_websocket && response.status() == StatusCode::SWITCHING_PROTOCOLS {
             websocket::to_http2(&mut response);
@@ -133,12 +140,13 @@ impl Flow<'_> {
     }
 
     /// True if the outcome is a 5xx that no target has sent: a failure of the action, a fixed
-    /// response, or a policy's refusal of the request.
+    /// response, or a policy's refusal of the request. A gRPC status can stand for the 5xx.
     fn is_own_server_error(&self, outcome: &Result<Response<ResponseBody>, Rejection>) -> bool {
         let verdict = self.ending.record.summary.verdict;
         match outcome {
             Ok(response) if self.is_from_policy => {
-                self.ending.denial.is_some() && response.status().is_server_error()
+                self.ending.denial.is_some()
+                    && grpc::is_server_error(response.status(), response.headers())
             }
             // The status of a fixed response is 200 by now if the client uses gRPC.
             Ok(_) => verdict == Verdict::Failed,
@@ -210,7 +218,7 @@ impl Flow<'_> {
         ending.call = call;
         if ending.call.is_some() {
             // A trailers-only gRPC response has its status in the headers.
-            ending.record.summary.read_grpc_status(response.headers());
+            ending.read_grpc_status(response.headers());
         }
 
         // Only HTTP/1 needs to discard the rest of the request body. In HTTP/2, the client is asked
@@ -220,7 +228,7 @@ impl Flow<'_> {
         }
 
         ending.status = response.status();
-        counted.status = response.status();
+        counted.status = ending.call.is_none().then_some(ending.status);
         response.map(|body| ClientBody::new(body, tunnel, ending))
     }
 

@@ -60,7 +60,7 @@ impl<'a> RequestHandle<'a> {
         matched: Matched<'a>,
         target: &RequestTarget<'_>,
         scheme: Scheme,
-        client: ClientAddress,
+        client: &ClientAddress,
     ) -> Self {
         let path: &str = &target.path;
         Self {
@@ -72,7 +72,7 @@ impl<'a> RequestHandle<'a> {
             host: target.host.clone(),
             sent: head.uri.path_and_query().cloned(),
             normalized_path: (path != head.uri.path()).then(|| path.into()),
-            client,
+            client: client.clone(),
             judged_at: None,
             headers: None,
         }
@@ -123,7 +123,7 @@ impl<'a> RequestHandle<'a> {
             path: path.into(),
             query: sent.and_then(PathAndQuery::query).map(CompactString::from),
             headers: self.headers.clone(),
-            client: self.client,
+            client: self.client.clone(),
             connection: connection.clone(),
             judged_at: self.judged_at.unwrap_or_else(Timestamp::now),
             token_groups,
@@ -210,7 +210,7 @@ impl FirstRequest {
             headers: &mut headers,
             body: &mut body,
             arrival: self.connection.arrival(),
-            client: self.client,
+            client: self.client.clone(),
             certificate: self
                 .connection
                 .certificate_for(&self.host, &after.certificates),

@@ -1,8 +1,5 @@
 //! Tells the caches in front of the gateway, such as a CDN, what a response depends on. They see
 //! the client's request, and not the request that the target has answered.
-//!
-//! The headers by which routes match are not added to `Vary`. They would also be needed on the
-//! routes that get the remaining requests, and the router reports only the route that has won.
 
 use gateway_core::message::{
     changed_body::{CDN_DIRECTIVES, make_private},
@@ -14,6 +11,20 @@ use policy::{
     CONSUMER_HEADER, Declaration, Dependence, credential_source::CredentialSource,
     notes::PersonalChanges,
 };
+
+/// The request headers that routing has examined, also for routes that have not matched. With other
+/// values, the same URL can have another route.
+#[derive(Clone)]
+pub(super) struct RoutingHeaders(pub(super) Vec<HeaderName>);
+
+impl RoutingHeaders {
+    /// Adds the headers to `Vary`, even without a lifetime, because many caches have a default.
+    pub(super) fn add_to_vary(&self, response: &mut HeaderMap) {
+        for name in &self.0 {
+            vary::add(response, name);
+        }
+    }
+}
 
 /// The clients that may get a stored copy of a response, by the response's headers.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -8,6 +8,7 @@ use gateway_core::{
         body::ResponseBody,
         changed_body::{FixedBody, NotShared, has_byte_range},
         error::ErrorResponse,
+        grpc,
         reason::Reason,
         redirect::CompiledRedirect,
     },
@@ -47,7 +48,7 @@ impl<'a> Flow<'a> {
         // A background request has no client that could lose access.
         if start.after.is_none() {
             let scheme = self.connection.arrival().scheme(&head.headers);
-            self.first_request = Some(RequestHandle::new(&head, matched, target, scheme, client));
+            self.first_request = Some(RequestHandle::new(&head, matched, target, scheme, &client));
         }
 
         let mut query = target.query.map(Cow::Borrowed);
@@ -59,7 +60,7 @@ impl<'a> Flow<'a> {
             // If the client leaves before the policies have decided, the request counts as refused.
             self.ending.record.summary.verdict = Verdict::Refused;
             let authorized = self
-                .authorize(&mut head, matched, target, client, start)
+                .authorize(&mut head, matched, target, &client, start)
                 .await;
             // The time of the policies is a part of the latency.
             timer::refresh();
@@ -77,7 +78,7 @@ impl<'a> Flow<'a> {
             }
         }
 
-        self.choose_variant(route, &head, query.as_deref(), &hidden, client);
+        self.choose_variant(route, &head, query.as_deref(), &hidden, &client);
 
         let weighted = match &route.action {
             Action::Forward(weighted) => weighted,
@@ -174,7 +175,7 @@ impl<'a> Flow<'a> {
         split: Option<&SplitChanges>,
     ) -> Response<ResponseBody> {
         self.ending.record.summary.is_fixed_response = true;
-        if fixed.status.is_server_error() {
+        if grpc::is_server_error(fixed.status, &fixed.headers) {
             self.ending.record.summary.verdict = Verdict::Failed;
         }
         let mut response = Response::new(ResponseBody::full(fixed.body.clone()));
@@ -202,7 +203,7 @@ impl<'a> Flow<'a> {
         head: &Parts,
         query: Option<&str>,
         hidden: &HiddenCredentials,
-        client: ClientAddress,
+        client: &ClientAddress,
     ) {
         if let Some(canary) = route.canary()
             && self.variant == Variant::None

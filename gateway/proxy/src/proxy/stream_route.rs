@@ -70,7 +70,7 @@ impl StreamRoute {
 /// Routes the first request of a stream, whose headers are unknown. Returns `None` if the route
 /// depends on a header, or if its answer says nothing about access.
 pub(super) fn find<'c>(compiled: &'c CompiledConfig, head: &Head<'_>) -> Option<Matched<'c>> {
-    // The reading of a request with a body records the headers that routing examines.
+    // This reading records the headers that routing examines.
     let mut reading = Reading::new(true);
     let (matched, _) = compiled.find(head, head.path, &mut reading).ok()?;
     let route = matched.route;

@@ -48,7 +48,7 @@ impl CompiledConfig {
         if head.arrival.scheme(head.headers) == Scheme::Https
             || !has_tls()
             || !self.certificates.names(head.host)
-            || is_for_plain_http(matched)
+            || is_for_plain_http(matched, head.host)
         {
             return None;
         }
@@ -80,8 +80,13 @@ impl CompiledConfig {
     }
 }
 
-/// True if the match explicitly asks for plain HTTP.
-fn is_for_plain_http(matched: Matched<'_>) -> bool {
+/// True if the match explicitly asks for plain HTTP. A rule from Kubernetes does so by being
+/// attached to no HTTPS listener for the host.
+fn is_for_plain_http(matched: Matched<'_>, host: &str) -> bool {
+    if let Some(origin) = matched.route.kubernetes() {
+        return !origin.is_attached(Listener::ProxyTls, host);
+    }
+
     let spec = matched.route.spec().matches.get(matched.index);
     spec.is_some_and(|spec| {
         spec.scheme == Some(Scheme::Http) || spec.listener == Some(Listener::Proxy)

@@ -64,7 +64,7 @@ impl Authorize {
             .is_none_or(|rules| rules.iter().any(allows))
     }
 
-    /// Checks the selected rules of `deny`, also with the address that an unlisted proxy reports.
+    /// Checks the selected rules of `deny`, also with each address that an unlisted proxy reports.
     fn check_all_deny(
         &self,
         exchange: &Exchange<'_>,
@@ -72,12 +72,12 @@ impl Authorize {
         is_selected: impl Fn(&Rule) -> bool,
     ) -> Result<(), Objection<'_>> {
         self.check_deny(exchange, method, exchange.client.exact(), &is_selected)?;
-        let Some(reported) = exchange.client.reported() else {
-            return Ok(());
-        };
-        self.check_deny(exchange, method, Some(reported), |rule| {
-            is_selected(rule) && rule.reads_address()
-        })
+        for &reported in exchange.client.reported() {
+            self.check_deny(exchange, method, Some(reported), |rule| {
+                is_selected(rule) && rule.reads_address()
+            })?;
+        }
+        Ok(())
     }
 
     /// Fails if a selected rule of `deny` matches with this client address, or can't be decided.
@@ -141,12 +141,16 @@ impl Authorize {
 impl Rule {
     /// True if the rule would match the address of an unlisted proxy, or the one that it reports.
     fn lacks_only_trust(&self, exchange: &Exchange<'_>, method: &str) -> bool {
-        let client = exchange.client;
+        let client = &exchange.client;
         if !client.is_hidden() || !self.reads_address() || !self.matches_scopes(exchange) {
             return false;
         }
-        [client.exact(), client.reported()]
-            .into_iter()
+        client
+            .reported()
+            .iter()
+            .copied()
+            .map(Some)
+            .chain([client.exact()])
             .any(|address| {
                 self.mismatch(exchange, method, address, IfUndecidable::Differs)
                     .is_none()

@@ -130,7 +130,7 @@ impl Service {
             .or_else(|| exchange.headers.get(header::HOST));
         headers.insert(X_FORWARDED_HOST, host.cloned().unwrap_or(NO_HOST));
 
-        match exchange.client.exact() {
+        match exchange.client.for_service() {
             Some(client) => insert_text(headers, X_FORWARDED_FOR, client.to_string()),
             // Don't fall back to a proxy's address, which could be more privileged than the client.
             None => {
@@ -168,6 +168,7 @@ impl Service {
             method,
             path,
             query: query.as_deref(),
+            address: exchange.client.for_service(),
             ..exchange.view()
         };
         for (_, template) in &self.headers {

@@ -108,7 +108,7 @@ impl Decisions {
                     let query = exchange.query_with_credentials();
                     add(query.as_deref().unwrap_or_default().as_bytes());
                 }
-                KeyPart::Address => add(exchange.client.exact()?.to_string().as_bytes()),
+                KeyPart::Address => add(exchange.client.for_service()?.to_string().as_bytes()),
             }
         }
 

@@ -191,6 +191,12 @@ fn each_part_of_the_key_separates_approvals() {
         digest(head, |exchange| {
             exchange.client = IpAddr::from([192, 0, 2, 1]).into()
         }),
+        digest(head, |exchange| {
+            exchange.client = testkit::behind_unlisted_proxy([10, 0, 0, 7]);
+        }),
+        digest(head, |exchange| {
+            exchange.client = testkit::behind_unlisted_proxy([203, 0, 113, 9]);
+        }),
         digest(head, |exchange| hidden(exchange).add_parameter("key=a")),
         digest(head, |exchange| {
             hidden(exchange).add_header(header::COOKIE, HeaderValue::from_static("key=a"));

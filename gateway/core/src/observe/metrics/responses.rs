@@ -34,8 +34,17 @@ pub struct ResponseCounts([Count; COUNTERS_LEN]);
 impl ResponseCounts {
     /// Counts a response with this status. `duration` is the time until its head was available.
     pub fn add(&self, status: StatusCode, duration: Duration) {
-        let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
+        self.add_status(status);
+        self.add_duration(duration);
+    }
+
+    /// Counts only the status of a response, whose duration is counted separately.
+    pub fn add_status(&self, status: StatusCode) {
         self.0[class(status)].add(1);
+    }
+
+    fn add_duration(&self, duration: Duration) {
+        let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         let bucket = BOUNDS.partition_point(|bound| *bound < Duration::from_micros(micros));
         self.0[FIRST_BUCKET_INDEX + bucket].add(1);
         self.0[DURATION_US_INDEX].add(micros);
@@ -48,8 +57,8 @@ pub struct CountedResponse<'c> {
     /// The counters of the route, or `None` before the route is known.
     pub counts: Option<&'c ResponseCounts>,
     began: Instant,
-    /// The status that will be counted.
-    pub status: StatusCode,
+    /// The status that will be counted. `None` for a gRPC call, whose status comes at its end.
+    pub status: Option<StatusCode>,
 }
 
 impl CountedResponse<'_> {
@@ -59,7 +68,7 @@ impl CountedResponse<'_> {
         Self {
             counts: None,
             began,
-            status,
+            status: Some(status),
         }
     }
 }
@@ -69,7 +78,10 @@ impl Drop for CountedResponse<'_> {
         if let Some(counts) = self.counts {
             // The clock was read just before, while forwarding the response.
             let duration = timer::last().saturating_duration_since(self.began);
-            counts.add(self.status, duration);
+            counts.add_duration(duration);
+            if let Some(status) = self.status {
+                counts.add_status(status);
+            }
         }
     }
 }

@@ -85,7 +85,7 @@ impl RemainingChain for StepChain<'_> {
             connection: self.upstreams.connection.clone(),
             compiled: self.upstreams.compiled.clone(),
             route: self.upstreams.route.clone(),
-            client: self.upstreams.client,
+            client: self.upstreams.client.clone(),
             secret_headers: self.upstreams.secret_headers.into(),
             step: self.step,
             path: self.path.into(),

@@ -170,7 +170,7 @@ impl Upstreams<'_> {
             body: &mut upload,
             arrival: self.connection.arrival(),
             id: self.id,
-            client: self.client,
+            client: self.client.clone(),
             certificate: self.connection.certificate(),
         };
         let mut exchange = Exchange::new(

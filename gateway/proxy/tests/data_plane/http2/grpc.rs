@@ -357,6 +357,22 @@ async fn status_and_messages() {
 }
 
 #[tokio::test]
+async fn metrics_count_a_call_in_the_class_of_its_status() {
+    let (gateway, mut sender) = gateway_and_client(&Server::default()).await;
+    for (method, route, class) in [
+        ("/t.Test/Sum", "r", "2xx"),
+        ("/t.Test/Nothing", "r", "4xx"),
+        ("/t.Test/Fail", "r", "5xx"),
+        ("/t.Gone/Unary", "gone", "5xx"),
+    ] {
+        call_method(&mut sender, method, &[], vec![message(b"a")]).await;
+        let line = format!("phalanx_route_requests_total{{route=\"{route}\",class=\"{class}\"}}");
+        wait_until(|| gateway.metric(&line) == Some(1.0)).await;
+    }
+    wait_until(|| gateway.metric("phalanx_requests_total{class=\"5xx\"}") == Some(2.0)).await;
+}
+
+#[tokio::test]
 async fn unimplemented() {
     let (gateway, mut sender) = gateway_and_client(&Server::default()).await;
     // The server rejects the unknown method. The gateway rejects the unknown service, because it

@@ -250,6 +250,28 @@ async fn plain_http_may_authenticate_behind_a_trusted_proxy_or_without_a_tls_lis
 }
 
 #[tokio::test]
+async fn a_rule_from_kubernetes_takes_plain_http_only_without_an_https_listener() {
+    let gateway = start_with_passwords(&self_signed(&["a.example"]), |_| ());
+    for (has_https, want) in [(true, "403"), (false, "401")] {
+        let origin = json!({
+            "kind": "HTTPRoute", "name": "shop/a", "created_s": 1, "rule": 0,
+            "listeners": [
+                {"listener": "proxy", "attached": true},
+                {"listener": "proxy-tls", "attached": has_https},
+            ],
+        });
+        let rule = json!({
+            "match": [{"path": {"exact": "/rule"}}],
+            "policies": ["passwords"],
+            "respond": {"status": 200},
+            "kubernetes": origin,
+        });
+        gateway.put(&[(Kind::Route, "k8s.prod.shop.a", rule)]).await;
+        assert_eq!(status(&ask(&gateway, None, "GET /rule", "").await), want);
+    }
+}
+
+#[tokio::test]
 async fn the_reason_says_whether_a_credential_has_come_over_plain_http() {
     use crate::observability::explain::explain;
 

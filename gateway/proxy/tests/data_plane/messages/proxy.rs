@@ -203,6 +203,45 @@ async fn routes_redirect_respond_rewrite_and_change_headers() {
 }
 
 #[tokio::test]
+async fn a_response_varies_by_the_headers_that_decide_its_route() {
+    let route =
+        |matcher: serde_json::Value| json!({"match": [matcher], "respond": {"status": 200}});
+    let beta = json!({"x-beta": {"present": true}});
+    let gateway = start(
+        settings(),
+        &[
+            (Kind::Route, "a", route(json!({"path": {"exact": "/a"}}))),
+            (
+                Kind::Route,
+                "a-beta",
+                route(json!({"path": {"exact": "/a"}, "headers": beta})),
+            ),
+            (
+                Kind::Route,
+                "b-beta",
+                route(json!({"path": {"exact": "/b"}, "headers": beta})),
+            ),
+            (Kind::Route, "c", route(json!({"path": {"exact": "/c"}}))),
+        ],
+    );
+
+    for (path, line, want) in [
+        ("/a", "X-Beta: 1\r\n", ("200", Some("x-beta"))),
+        ("/a", "", ("200", Some("x-beta"))),
+        ("/b", "", ("404", Some("x-beta"))),
+        ("/c", "X-Beta: 1\r\n", ("200", None)),
+    ] {
+        let request = format!("GET {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{line}\r\n");
+        let response = gateway.send(request).await;
+        assert_eq!(
+            (status(&response), header(&response, "vary")),
+            want,
+            "{path}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn responses_without_bodies_are_forwarded() {
     let origin = Origin::with_response(|got| {
         if got.head.starts_with("HEAD") {

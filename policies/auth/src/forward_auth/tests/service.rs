@@ -203,6 +203,21 @@ fn a_client_can_not_describe_another_request_to_the_service() {
 }
 
 #[test]
+fn a_public_client_does_not_get_the_address_of_an_unlisted_proxy() {
+    let policy = policy(&json!({"service_headers": {"x-real-ip": "{request.address}"}}));
+    let (_, public) = send_with(&policy, "GET /", |exchange| {
+        exchange.client = testkit::behind_unlisted_proxy([203, 0, 113, 9]);
+    });
+    let (_, private) = send_with(&policy, "GET /", |exchange| {
+        exchange.client = testkit::behind_unlisted_proxy([10, 0, 0, 7]);
+    });
+    for name in ["x-forwarded-for", "x-real-ip"] {
+        assert_eq!(public[0][name], "0.0.0.0");
+        assert_eq!(private[0][name], "10.0.0.5");
+    }
+}
+
+#[test]
 fn new_and_cached_approvals_replace_the_identity_headers_of_the_client() {
     let policy = policy(&json!({
         "take": ["x-user", "x-mail"],
