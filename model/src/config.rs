@@ -8,7 +8,7 @@
 mod alias;
 mod owners;
 
-use std::{fmt, ops::Bound, sync::Arc};
+use std::{collections::BTreeMap, fmt, ops::Bound, sync::Arc};
 
 use imbl::OrdMap;
 use itertools::Itertools;
@@ -133,6 +133,8 @@ pub struct Config {
     pub leases: Leases,
     /// The progress of canaries. It also changes without a new revision.
     pub canaries: Canaries,
+    /// A copy of [`Cluster::team_starts_s`](crate::cluster::Cluster::team_starts_s).
+    pub team_starts_s: Arc<BTreeMap<Name, u64>>,
     /// The revision whose changes this config leaves out, because another node serves them first.
     pub held_back: Option<Revision>,
     /// Which requests each route takes, for finding overlaps.

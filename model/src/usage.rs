@@ -13,7 +13,7 @@ use base::clock::Timestamp;
 use imbl::{OrdMap, ordmap::DiffItem};
 use serde::{Deserialize, Serialize};
 
-use crate::NodeId;
+use crate::{NodeId, owner::team_prefix};
 
 /// The maximum number of keys. Only the nodes' tables have the usage of further keys.
 pub const KEYS_MAX: usize = 300_000;
@@ -28,6 +28,8 @@ const PERIOD_UNIT_S: u64 = 3_600;
 pub const PROCESSES_MAX: usize = 4;
 /// The maximum length of each string field in a key's usage, in bytes.
 pub const TEXT_BYTES_MAX: usize = 512;
+/// Precedes the policy in the usage of an earlier owner of a team's prefix.
+const FORMER_PREFIX: &str = "(former) ";
 /// The start time that stands for the total of a node's older processes.
 const OLD_TOTAL_AT_MS: u64 = 0;
 /// 2^64 divided by the golden ratio. Multiplying by it spreads small numbers over all bits.
@@ -151,6 +153,10 @@ impl QuotaUsage {
             counts,
             ..report.clone()
         };
+        // A late report must not show the key to the new team.
+        if self.policy.starts_with(FORMER_PREFIX) {
+            merged.policy.clone_from(&self.policy);
+        }
         for (process, reported) in &report.counts {
             if !merged.is_in_old_total(*process) {
                 let count = merged.counts.entry(*process).or_default();
@@ -264,6 +270,22 @@ impl Usage {
             capacity + RESET_KEYS_MAX
         };
         self.by_key.len() < keys_max
+    }
+
+    /// Takes the keys of the policies with the prefix of a new team out of its view, and returns
+    /// them. The platform still sees them, because they may be unpaid bills.
+    pub fn mark_as_former(&mut self, is_new_team: impl Fn(&str) -> bool) -> Vec<u64> {
+        let inherited = self
+            .iter()
+            .filter(|used| team_prefix(&used.policy).is_some_and(&is_new_team));
+        let inherited: Vec<Arc<QuotaUsage>> = inherited.cloned().collect();
+        for used in &inherited {
+            self.insert(QuotaUsage {
+                policy: format!("{FORMER_PREFIX}{}", used.policy),
+                ..QuotaUsage::clone(used)
+            });
+        }
+        inherited.iter().map(|used| used.key).collect()
     }
 
     /// Returns the number of keys.

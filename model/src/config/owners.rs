@@ -20,6 +20,16 @@ impl Config {
         }
     }
 
+    /// Returns the name under which a policy keeps the counts of its limits. It includes the start
+    /// of the policy's team, so that a team continues no count of an earlier owner of its prefix.
+    pub fn counts_name(&self, policy: &str) -> String {
+        let team = team_prefix(policy).filter(|team| self.teams.contains_key(*team));
+        match team.and_then(|team| self.team_starts_s.get(team)) {
+            Some(start_s) => format!("{policy}@{start_s}"),
+            None => policy.to_owned(),
+        }
+    }
+
     /// Like [`Self::owner`], but also for API keys. An unknown key belongs to the platform.
     pub fn owner_of<'c>(&'c self, kind: Kind, name: &'c Name) -> Owner<'c> {
         if kind != Kind::Key {

@@ -91,9 +91,12 @@ fn restrict_to_team(
 ) {
     let past = cluster.consensus.past();
     let authorship = |revision: Revision| Authorship::find(&past, visibility, revision);
+    let state = cluster.consensus.cluster().borrow().clone();
+    let start_ms = state.visible_from_s(visibility) * 1_000;
     for report in answers.values_mut() {
         report.problems = std::mem::take(&mut report.problems)
             .into_iter()
+            .filter(|problem| !teams::is_inherited(problem, visibility, &past.config, start_ms))
             .filter_map(|problem| teams::restrict(problem, visibility, &past.config, &authorship))
             .collect();
     }

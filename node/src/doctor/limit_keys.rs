@@ -65,7 +65,7 @@ fn describe_evictions(
     }
 
     let policy = config.policies.keys().find(|name| {
-        let id = PolicyId::from_name(name.as_str());
+        let id = PolicyId::from_name(&config.counts_name(name.as_str()));
         [id, id.in_shadow()].contains(&evictions.policy)
     });
     let owner = match policy {

@@ -53,6 +53,21 @@ fn may_have_changed_route(event: &Event) -> bool {
     event.objects_total > event.objects.len() || kinds.any(|kind| kind == Kind::Route.singular())
 }
 
+/// True if a problem began on routes with the team's prefix before the team's start, and harms none
+/// of its present routes. These routes had another owner.
+pub(super) fn is_inherited(
+    problem: &FoundProblem,
+    visibility: &Visibility,
+    config: &Config,
+    start_ms: u64,
+) -> bool {
+    let names = problem.routes.iter().map(Name::as_str);
+    let own: Vec<&str> = names.filter(|route| visibility.includes(route)).collect();
+    let is_harming =
+        problem.ended_ms.is_none() && own.iter().any(|route| config.routes.contains_key(*route));
+    problem.since_ms < start_ms && !own.is_empty() && !is_harming
+}
+
 /// Returns a problem as the team of this visibility may see it, or `None` if it does not harm the
 /// team.
 pub(super) fn restrict(

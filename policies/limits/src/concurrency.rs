@@ -107,7 +107,7 @@ struct FixedLimit(Arc<FixedSettings>);
 
 #[derive(Debug)]
 struct FixedSettings {
-    policy: Name,
+    counts_name: String,
     name: Arc<LimitName>,
     /// The request properties that select a counter.
     by: Box<[Property]>,
@@ -166,16 +166,17 @@ impl Spec {
             .scope
             .unwrap_or_default()
             .compile(self.on_partition, &mut violations);
+        let counts_name = partition::counts_name(context);
         let rule = Rule::new(
             limit,
             Timeframe::InFlight(scope),
-            PolicyId::from_name(context.name.as_str()),
+            PolicyId::from_name(&counts_name),
         );
         let refused = self.refusal.compile("refusal", &mut violations);
         let (rule, refused) = violations.require(rule.zip(refused))?;
 
         let fixed = FixedSettings {
-            policy: context.name.clone(),
+            counts_name,
             name: Arc::new(LimitName {
                 policy: context.name.to_string(),
                 limit: None,
@@ -240,8 +241,13 @@ impl Policy for FixedLimit {
             return Ok(wait);
         }
 
-        let partition = Partition::new(&fixed.policy, fixed.group.as_ref(), &fixed.by, exchange)
-            .map_err(|ambiguous| ambiguous.refusal())?;
+        let partition = Partition::new(
+            &fixed.counts_name,
+            fixed.group.as_ref(),
+            &fixed.by,
+            exchange,
+        )
+        .map_err(|ambiguous| ambiguous.refusal())?;
         let key = partition.key(IN_FLIGHT);
         let request = Request {
             key,
@@ -287,8 +293,10 @@ impl FixedSettings {
         let mut refusal = Refusal::new(Code::Exhausted, reasons::TOO_MANY_IN_FLIGHT, "");
         let form = refusal.form.insert(Box::default());
         form.problem = Some(QUOTA_EXCEEDED);
-        form.members
-            .insert("violated-policies".into(), serde_json::json!([self.policy]));
+        form.members.insert(
+            "violated-policies".into(),
+            serde_json::json!([self.name.policy]),
+        );
         Err(self.refused.customize(with_retry_after(refusal)))
     }
 }

@@ -7,7 +7,7 @@ use expression::Program;
 use http::HeaderName;
 use model::Name;
 use policy::{
-    BodyUse, Declaration, Exchange, OneOrList, Review, Violations,
+    BodyUse, BuildContext, Declaration, Exchange, OneOrList, Review, Violations,
     caller::CallerFact,
     facts::body_scope,
     message::reading::{Ambiguous, Reading},
@@ -303,7 +303,7 @@ impl Partition {
     /// # Errors
     /// If targets can read several values of a property.
     pub(super) fn new(
-        policy: &Name,
+        counts_name: &str,
         group: Option<&Name>,
         by: &[Property],
         exchange: &Exchange<'_>,
@@ -319,7 +319,7 @@ impl Partition {
             bytes.extend_from_slice_copy(item);
         };
 
-        append(tag::POLICY, policy.as_str().as_bytes());
+        append(tag::POLICY, counts_name.as_bytes());
         if let Some(group) = group {
             append(tag::GROUP, group.as_str().as_bytes());
         }
@@ -362,6 +362,14 @@ impl Partition {
         // Always fits: 6 bytes are 8 characters.
         let _ = STANDARD.encode_slice(&self.label.to_be_bytes()[..LABEL_BYTES], &mut text);
         text
+    }
+}
+
+/// Returns the name under which the policy keeps its counts: see [`model::Config::counts_name`].
+pub(super) fn counts_name(context: BuildContext<'_>) -> String {
+    match context.config {
+        Some(config) => config.counts_name(context.name.as_str()),
+        None => context.name.to_string(),
     }
 }
 

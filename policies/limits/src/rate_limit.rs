@@ -52,7 +52,7 @@ const KIND_TOKENS: u32 = 1 << 30;
 /// A compiled `rate-limit` or `quota`.
 #[derive(Debug)]
 pub(crate) struct RateLimit {
-    name: Name,
+    counts_name: String,
     /// The request properties that select a counter. If empty, all requests share one.
     by: Box<[Property]>,
     /// The group that this policy variant is for, if the variant has separate counters.
@@ -263,7 +263,7 @@ impl RateLimit {
 
     /// Returns the partition of a request, and the cost to charge now.
     fn measure(&self, exchange: &Exchange<'_>) -> Result<(Partition, u32), Refusal> {
-        let partition = Partition::new(&self.name, self.group.as_ref(), &self.by, exchange)
+        let partition = Partition::new(&self.counts_name, self.group.as_ref(), &self.by, exchange)
             .map_err(|ambiguous| ambiguous.refusal())?;
         let cost = self.cost.of_request(exchange)?;
         Ok((partition, cost))

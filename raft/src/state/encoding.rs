@@ -138,6 +138,7 @@ impl State {
                 self.config.drains = self.cluster.drains.clone();
                 self.config.leases = self.cluster.leases.clone();
                 self.config.canaries = self.cluster.canaries.clone();
+                self.config.team_starts_s = Arc::new(self.cluster.team_starts_s.clone());
             }
             OUTCOME => {
                 let index = key_as_number()?;

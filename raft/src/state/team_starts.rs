@@ -4,6 +4,10 @@
 //! A team sees no summary that begins before its start, and the longest summary is a day. So the
 //! start is the beginning of the day, which hides none of the team's own requests. Only if objects
 //! with its prefix existed on that day, it is the second after the creation.
+//!
+//! The start is also part of the keys of the team's limits, so that their counts begin at 0.
+
+use std::{collections::BTreeSet, sync::Arc};
 
 use model::{Kind, Name, Op, team::TEAMS_MAX};
 
@@ -38,10 +42,16 @@ impl State {
         if starts_s.len() >= STARTS_MAX {
             starts_s.retain(|team, _| self.config.teams.contains_key(team));
         }
-        for team in created {
+        for &team in &created {
             let was_used = used.contains(team.as_str());
             starts_s.insert(team.clone(), if was_used { at_s + 1 } else { day_s });
         }
+        self.config.team_starts_s = Arc::new(starts_s.clone());
         self.change_cluster(steps, |cluster| cluster.team_starts_s = starts_s);
+
+        let names: BTreeSet<&str> = created.into_iter().map(Name::as_str).collect();
+        for key in self.usage.mark_as_former(|team| names.contains(team)) {
+            steps.push(self.usage_step(key));
+        }
     }
 }

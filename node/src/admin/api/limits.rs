@@ -1,8 +1,11 @@
 //! Reports the usage of rate limits.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
 
-use limits::{Key, KeyName, LimitName, Rule, Scope};
+use limits::{Key, KeyName, LimitName, PolicyId, Rule, Scope};
 use model::{
     Config, Kind, Name, NodeId,
     api::{
@@ -42,17 +45,25 @@ async fn report(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
     let view = &cluster.limits;
     let visibility = &call.caller.visibility;
     let names = find_names(cluster, visibility, &selection).await;
+    let config = cluster.consensus.config().borrow().clone();
+    // A key of an earlier owner of the team's prefix has a visible name, but another id.
+    let own_ids = policy_ids(&config, visibility, &selection);
+    let is_visible = |rule: Rule| visibility.is_all() || own_ids.contains(&rule.policy());
     let rate_limits = view.most_used(
         rows_max,
-        |rule| rule.window().is_some(),
+        |rule| rule.window().is_some() && is_visible(rule),
         visibility,
         &selection,
         &names,
     );
-    let concurrency_limits =
-        view.most_used(rows_max, Rule::is_in_flight, visibility, &selection, &names);
+    let concurrency_limits = view.most_used(
+        rows_max,
+        |rule| rule.is_in_flight() && is_visible(rule),
+        visibility,
+        &selection,
+        &names,
+    );
 
-    let config = cluster.consensus.config().borrow().clone();
     let mut items: Vec<_> = rate_limits
         .items
         .into_iter()
@@ -83,6 +94,20 @@ async fn report(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
         items,
         in_flight,
     })
+}
+
+/// Returns the ids under which the selected policies that a caller may see keep their counts.
+pub(super) fn policy_ids(
+    config: &Config,
+    visibility: &model::Visibility,
+    selection: &KeySelection,
+) -> BTreeSet<PolicyId> {
+    let names = config.policies.keys().filter(|name| {
+        visibility.includes(name.as_str())
+            && selection.policy.as_ref().is_none_or(|only| only == *name)
+    });
+    let ids = names.map(|name| PolicyId::from_name(&config.counts_name(name.as_str())));
+    ids.flat_map(|id| [id, id.in_shadow()]).collect()
 }
 
 /// Fails if the policy or consumer of a selection does not exist. Call it only if no key matches,

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use ::limits::{PolicyId, Timestamp};
+use ::limits::Timestamp;
 use model::{
     Config, NodeId, Usage, Visibility,
     api::{GetQuotas, KeySelection, NodeCount, QuotaGaps, QuotaReport, QuotaReportItem},
@@ -48,7 +48,10 @@ async fn report(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
     };
     let cluster = &*node.cluster()?;
     let config = cluster.consensus.config().borrow().clone();
-    let query = live_query(&config, &call.caller.visibility, &selection);
+    let query = GetLiveUsage {
+        selection: selection.clone(),
+        policies: limits::policy_ids(&config, &call.caller.visibility, &selection),
+    };
     let now_s = Timestamp::now().as_secs();
     let (known, mut crashes) = tokio::join!(
         Box::pin(KnownUsage::collect(cluster, &query)),
@@ -97,18 +100,6 @@ async fn report(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
         ..known.gaps
     };
     reply::json(&QuotaReport { keys, items, gaps })
-}
-
-fn live_query(config: &Config, visibility: &Visibility, selection: &KeySelection) -> GetLiveUsage {
-    let names = config.policies.keys().filter(|name| {
-        visibility.includes(name.as_str())
-            && selection.policy.as_ref().is_none_or(|only| only == *name)
-    });
-    let ids = names.map(|name| PolicyId::from_name(name.as_str()));
-    GetLiveUsage {
-        selection: selection.clone(),
-        policies: ids.flat_map(|id| [id, id.in_shadow()]).collect(),
-    }
 }
 
 /// The usage in the Raft log, and at all members that answer.

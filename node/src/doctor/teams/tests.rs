@@ -51,6 +51,31 @@ fn a_team_gets_its_own_problems_in_full() {
 }
 
 #[test]
+fn a_new_team_gets_an_older_problem_only_while_it_harms_its_routes() {
+    let config = Config::default().with_ops(&[Op::Put {
+        kind: Kind::Route,
+        name: Name::new("pay.a").unwrap(),
+        doc: br#"{"respond":{"status":200}}"#.as_slice().into(),
+    }]);
+    let visibility = Visibility::new(Name::new("pay").ok());
+    for (route, since_ms, ended_ms, expected) in [
+        ("pay.deleted", 4, None, true),
+        ("pay.a", 4, Some(6), true),
+        ("pay.a", 4, None, false),
+        ("pay.deleted", 5, Some(6), false),
+        ("web.a", 4, None, false),
+    ] {
+        let found = FoundProblem {
+            since_ms,
+            ended_ms,
+            ..problem(ProblemKind::ErrorsUp, "", &[route])
+        };
+        let actual = is_inherited(&found, &visibility, &config, 5);
+        assert_eq!(actual, expected, "{found:?}");
+    }
+}
+
+#[test]
 fn no_kind_of_problem_shows_details_that_involve_another_owner() {
     for kind in ProblemKind::ALL.iter().copied().chain([ProblemKind::Other]) {
         let blamed = FoundProblem {

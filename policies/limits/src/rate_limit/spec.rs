@@ -245,7 +245,6 @@ impl<A> Spec<A> {
     where
         A: CompileLimit,
     {
-        let name = context.name;
         let mut violations = Violations::default();
         let by = partition::compile(self.by, "by", &mut violations);
         let scope = self.scope.compile(self.on_partition, &mut violations);
@@ -292,7 +291,7 @@ impl<A> Spec<A> {
             .then(|| fields::PolicyHeader::new(&limits, is_partitioned));
         let cost_body_use = BodyUse::of(&cost.declare().variables);
         Ok(RateLimit {
-            name: name.clone(),
+            counts_name: partition::counts_name(context),
             group: group_with_own_counters(&by, context.group),
             policy_header,
             body: partition::body_use(&by).max(cost_body_use),
@@ -325,7 +324,7 @@ fn compile_limit(
         return None;
     };
 
-    let mut policy_id = PolicyId::from_name(policy.as_str());
+    let mut policy_id = PolicyId::from_name(&partition::counts_name(context));
     if context.is_shadow {
         policy_id = policy_id.in_shadow();
     }

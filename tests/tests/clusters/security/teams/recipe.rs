@@ -163,6 +163,43 @@ fn a_team_is_created_publishes_an_api_and_is_deleted() {
 }
 
 #[test]
+fn a_new_team_neither_continues_nor_sees_the_counts_of_a_deleted_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let (cluster, platform) = formed(folder.path());
+    let feed = |command: &str, text: &str| {
+        let ran = platform.feed(command, text);
+        assert_eq!(ran.code, 0, "{ran:?}");
+    };
+    let limited = json!({"policies": ["pay.rate", "pay.plan"], "respond": {"status": 200}});
+    let objects = document(json!({
+        "policies": {
+            "pay.rate": {"type": "rate-limit", "by": "all", "limit": {"requests": 1, "per": "1h"}},
+            "pay.plan": {"type": "quota", "by": "all", "limit": {"requests": 1, "per": "month"}},
+        },
+        "routes": {"pay.all": route("/", limited)},
+    }));
+
+    for _ in 0..2 {
+        apply(&platform, json!({"teams": {"pay": {"owns": [HOST]}}}));
+        feed("apply -f - --team pay --wait all", &objects);
+        for command in ["usage --team pay", "limits --team pay"] {
+            assert_eq!(platform.json(command)["keys"], 0, "{command}");
+        }
+        assert_eq!(get(&cluster, "/", None).status, 200);
+        assert_eq!(get(&cluster, "/", None).status, 429);
+        until_true("the usage is stored", || {
+            platform.json("usage --team pay")["items"][0]["replicated"] == 1
+        });
+        assert_eq!(platform.json("limits --team pay")["keys"], 1);
+
+        let prune = "apply -f - --prune --team pay --unprotect all-objects";
+        feed(prune, "version: 1");
+        platform.must("team delete pay");
+    }
+    assert!(platform.must("usage").contains("(former) pay.plan"));
+}
+
+#[test]
 fn a_route_is_handed_over_and_the_platform_does_not_prune_it() {
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path();
