@@ -294,6 +294,8 @@ pub(super) struct Partition {
     counter: u64,
     /// The half of the hash that identifies the partition in responses.
     label: u64,
+    /// True if no value identifies a client. Many clients can have one address.
+    pub(super) is_shared: bool,
 }
 
 impl Partition {
@@ -323,8 +325,12 @@ impl Partition {
         if let Some(group) = group {
             append(tag::GROUP, group.as_str().as_bytes());
         }
+        let mut is_shared = true;
         for property in by {
-            match property.value(exchange)? {
+            let value = property.value(exchange)?;
+            is_shared &= matches!(property, Property::Group | Property::Route)
+                || matches!(value, Value::Network(..));
+            match value {
                 Value::Text(_, value) => append(tag::TEXT, value),
                 Value::Header(_, value) => append(tag::HEADER, &value),
                 Value::Computed(_, value) => append(tag::COMPUTED, value.as_bytes()),
@@ -344,6 +350,7 @@ impl Partition {
         Ok(Self {
             counter: digest.h1,
             label: digest.h2,
+            is_shared,
         })
     }
 
@@ -381,16 +388,6 @@ pub(super) fn group_with_own_counters(by: &[Property], group: Option<&Name>) -> 
         .iter()
         .any(|property| matches!(property, Property::Consumer | Property::Key));
     if is_per_caller { None } else { group.cloned() }
-}
-
-/// True if none of these properties identifies a client. Many clients can have one address.
-pub(super) fn is_shared(by: &[Property]) -> bool {
-    !by.iter().any(|property| {
-        matches!(
-            property,
-            Property::Consumer | Property::Key | Property::Header(_) | Property::Expression(_)
-        )
-    })
 }
 
 /// Adds these properties to the declaration of a limit.

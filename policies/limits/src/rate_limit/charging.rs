@@ -8,7 +8,7 @@ use policy::{Declaration, Exchange, Policy, Refusal, ResponseHook, Verdict};
 use super::{RateLimit, charges::Charges, cost::Cost, fields::LimitHeader, refill_after};
 use crate::{
     decision_time,
-    partition::{self, Partition},
+    partition::Partition,
     reservation::{Reserving, hold_with_receipt},
 };
 
@@ -75,7 +75,7 @@ impl ChargingLimit {
             let is_provisional =
                 request.rule.period().is_some() || matches!(policy.cost, Cost::Response(_));
             if !is_provisional {
-                let decision = if partition::is_shared(&policy.by) {
+                let decision = if progress.partition.is_shared {
                     limiter.acquire_shared(request, now)
                 } else {
                     limiter.acquire(request, now)

@@ -114,3 +114,20 @@ fn a_request_that_has_asked_a_peer_passes_only_if_the_hold_of_the_peer_has_ended
         assert_eq!(pair.nodes[0].used(), 0, "{spec}");
     }
 }
+
+#[test]
+fn a_burst_creates_no_debt_for_the_address_that_stands_in_for_a_consumer() {
+    let policy = build(&rate_limit(&json!({"by": "consumer"})));
+    for (request, expected) in [("consumer=acme", Some(Code::Exhausted)), ("", None)] {
+        let mut pair = Pair::new();
+        for node in &pair.nodes {
+            assert_eq!(node.send(&policy, request).code(), None);
+        }
+        let now = Timestamp::from_micros(pair.nodes[0].now_us);
+        sync(&mut pair.pushers, now);
+
+        pair.nodes[0].now_us += MINUTE_US;
+        let later = pair.nodes[0].send(&policy, request);
+        assert_eq!(later.code(), expected, "{request}");
+    }
+}
