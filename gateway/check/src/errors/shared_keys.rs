@@ -1,7 +1,8 @@
 //! Refuses a policy that accepts the API keys meant for another policy, unless it says so.
 //!
 //! A key belongs to a consumer, so every policy of the consumer's owner can accept it. With two
-//! such policies, each needs `allow`. The members of one `any-of` count as one policy.
+//! such policies, each needs `allow`. The members of an `any-of` count as one policy, except
+//! for a member that is also used without the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,13 +27,18 @@ pub(super) fn check(
     let concerns_keys = ops.iter().map(Op::target).any(|(kind, name)| {
         kind == Kind::Policy && (accepts_keys(after, name) || accepts_keys(before, name))
     });
-    if !concerns_keys {
+    if !concerns_keys && !uses_further_open_policy(catalog, before, after, ops) {
         return;
     }
 
     let old = KeyPolicies::new(catalog, before);
     let new = KeyPolicies::new(catalog, after);
     for &name in &new.without_allow {
+        // A stored policy that shares its keys already blocks no route.
+        if !concerns_keys && old.owners.keys().any(|other| old.share_keys(name, other)) {
+            continue;
+        }
+
         let [old_spec, new_spec] =
             [before, after].map(|config| config.policies.get(name).map(|entry| &entry.spec));
         let is_changed = old_spec != new_spec;
@@ -44,6 +50,53 @@ pub(super) fn check(
             violations.add(format!("policies.{name}.allow"), message);
         }
     }
+}
+
+/// True if an object begins to use a policy that lacks `allow`.
+fn uses_further_open_policy(
+    catalog: &Catalog,
+    before: &Config,
+    after: &Config,
+    ops: &[Op],
+) -> bool {
+    let lacks_allow = |name: &Name| {
+        let entry = after.policies.get(name);
+        let declared = entry.and_then(|entry| catalog.credentials(name, &entry.spec));
+        declared.is_some_and(|declared| declared.lacks_allow)
+    };
+    ops.iter().map(Op::target).any(|(kind, name)| {
+        let old = used_policies(before, kind, name);
+        used_policies(after, kind, name)
+            .into_iter()
+            .any(|policy| !old.contains(&policy) && lacks_allow(policy))
+    })
+}
+
+/// Returns the policies that an object applies to requests. A registry stands for its rules from
+/// Kubernetes, because their authors can't add `allow` to a policy.
+fn used_policies<'c>(config: &'c Config, kind: Kind, name: &Name) -> Vec<&'c Name> {
+    let mut used = Vec::new();
+    match kind {
+        Kind::Route if !name.belongs_to_controller() => {
+            if let Some(entry) = config.routes.get(name) {
+                used.extend(config.all_policies_of(name, &entry.spec));
+            }
+        }
+        Kind::Requirement => {
+            if let Some(entry) = config.requirements.get(name) {
+                used.extend(&entry.spec.policies);
+            }
+        }
+        Kind::Registry => {
+            if let Some(entry) = config.registries.get(name)
+                && let Some(api) = &entry.spec.gateway_api
+            {
+                used.extend(&api.uses.policies);
+            }
+        }
+        _ => {}
+    }
+    used
 }
 
 fn describe(name: &Name, other: &Name, is_changed: bool) -> String {
@@ -70,6 +123,8 @@ struct KeyPolicies<'c> {
     without_allow: Vec<&'c Name>,
     /// The members of each policy that leaves the check of a key to other policies.
     combinations: Vec<BTreeSet<Name>>,
+    /// The policies that are used outside of a combination. Empty unless a member lacks `allow`.
+    used_alone: BTreeSet<&'c Name>,
 }
 
 impl<'c> KeyPolicies<'c> {
@@ -97,17 +152,33 @@ impl<'c> KeyPolicies<'c> {
                 found.without_allow.push(name);
             }
         }
+
+        let mut members = found.combinations.iter().flatten();
+        if members.any(|member| found.without_allow.contains(&member)) {
+            for kind in [Kind::Route, Kind::Requirement, Kind::Registry] {
+                for name in config.names(kind) {
+                    found.used_alone.extend(used_policies(config, kind, &name));
+                }
+            }
+        }
         found
     }
 
-    /// True if two separate policies check the keys of the same consumers.
+    /// True if both policies check the keys of the same consumers, and `first` can do so without
+    /// `second`.
     fn share_keys(&self, first: &Name, second: &Name) -> bool {
-        let has_both =
-            |members: &BTreeSet<Name>| members.contains(first) && members.contains(second);
+        let mut lists = self
+            .combinations
+            .iter()
+            .filter(|members| members.contains(first))
+            .peekable();
+        let is_always_combined = !self.used_alone.contains(first)
+            && lists.peek().is_some()
+            && lists.all(|members| members.contains(second));
         let owners = self.owners.get(first).zip(self.owners.get(second));
         first != second
             && owners.is_some_and(|(first, second)| first == second)
-            && !self.combinations.iter().any(has_both)
+            && !is_always_combined
     }
 }
 
@@ -201,6 +272,29 @@ mod tests {
     fn doctor_names_stored_policies_and_an_undo_restores_them() {
         assert_eq!(refused("", OPEN, Input::Stored), "a b");
         assert_eq!(refused("", OPEN, Input::Restored), "");
+    }
+
+    #[test]
+    fn a_member_that_is_also_used_without_the_others_needs_allow() {
+        let stored = format!("{OPEN}, either: {{type: any-of, policies: [a, b]}}");
+        let only_b = "only-b: {type: any-of, policies: [b]}";
+        assert_eq!(refused(&stored, only_b, Input::New), "b");
+
+        let empty = Config::default();
+        let before = empty.with_ops(&change(&empty, &stored).ops);
+        for object in [
+            "routes: {r: {policies: [NAME], respond: {status: 200}}}",
+            "requirements: {q: {policies: [NAME], for: [a.example]}}",
+            "registries: {k: {type: kubernetes, gateway_api: {uses: {policies: [NAME]}}}}",
+        ] {
+            for (policy, expected) in [("either", ""), ("b", "policies.b.allow")] {
+                let text = format!("{{version: 1, {}}}", object.replace("NAME", policy));
+                let change = Document::read(&text).unwrap().change(&before);
+                let found = crate::check(&policies_standard::standard(), &before, &change);
+                let paths: String = found.iter().map(|one| one.path.as_str()).collect();
+                assert_eq!(paths, expected, "{text}");
+            }
+        }
     }
 
     #[test]
