@@ -32,6 +32,8 @@ config:
       match:
         - {path: {prefix: /site/beta}, headers: {x-beta: {exact: "1"}}}
         - {path: {prefix: /site/beta}, methods: [OPTIONS]}
+        - {path: {prefix: /beta}, headers: {x-beta: {exact: "1"}}}
+        - {path: {prefix: /beta}, methods: [OPTIONS]}
       policies: [writers]
       upstream: blue
 steps:
@@ -123,6 +125,10 @@ steps:
     headers: {origin: "https://shop.example", access-control-request-method: POST, access-control-request-headers: content-type}
     expect: {status: 204, seen: [], headers: {access-control-allow-headers: null}}
   # A route that matches by headers answers by its match for OPTIONS.
-  - send: OPTIONS /site/beta
+  - send: OPTIONS /beta
     headers: {origin: "https://shop.example", access-control-request-method: PUT, access-control-request-headers: x-beta}
     expect: {status: 204, seen: [], headers: {access-control-allow-methods: PUT}}
+  # With another value of the header, this request would take a route without the policy.
+  - send: OPTIONS /site/beta
+    headers: {origin: "https://shop.example", access-control-request-method: PUT, access-control-request-headers: x-beta}
+    expect: {status: 204, seen: [], headers: {access-control-allow-methods: null}}

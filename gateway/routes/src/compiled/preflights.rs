@@ -43,20 +43,11 @@ impl CompiledConfig {
             && !scope.methods.contains(&method)
             && self
                 .route_with_method(head, &method)
-                .is_none_or(|announced| self.answers_for(own, announced))
+                .is_none_or(|announced| self.preflight_policy(announced).is_some())
         {
             scope.methods.push(method);
         }
         scope
-    }
-
-    /// True if the route of a preflight may allow the request that it announces.
-    fn answers_for(&self, own: Matched<'_>, announced: Matched<'_>) -> bool {
-        // A preflight lacks the headers of its request, which may well take the same route.
-        let is_only_for_options = own.route.matches[own.index].methods() == [Method::OPTIONS];
-        let mut matches = own.route.spec().matches.iter();
-        let may_take_own_route = is_only_for_options && matches.any(|own| !own.headers.is_empty());
-        may_take_own_route || self.preflight_policy(announced).is_some()
     }
 
     /// Returns the route that a request would take with another method.
