@@ -1,5 +1,7 @@
 //! Knows the identity providers at which anybody can get a valid token for any application.
 
+use expression::{ParsedExpression, Program, Scope};
+
 /// The issuers that sign tokens for the pipelines of all their customers, with any audience.
 pub(crate) const SHARED_ISSUERS: [&str; 2] = [
     "https://token.actions.githubusercontent.com",
@@ -51,7 +53,47 @@ pub(crate) fn is_public(issuer: &str) -> bool {
     SHARED_ISSUERS.contains(&issuer) || ACCOUNT_ISSUERS.contains(&issuer)
 }
 
-/// True if a stranger can't get a token of a public issuer with a chosen value of this claim.
-pub(crate) fn identifies_caller(claim: &str) -> bool {
-    OWNER_CLAIMS.contains(&claim) || ACCOUNT_CLAIMS.contains(&claim)
+/// True if a condition only holds together with a test of who the caller is.
+pub(crate) fn requires_identity(condition: &str, scope: &Scope) -> bool {
+    let reads_identity = |test: &str| {
+        Program::compile(test, scope).is_ok_and(|program| {
+            let mut variables = program.names().iter();
+            variables.any(|variable| identifies_caller(variable, test))
+        })
+    };
+    (condition.contains("caller") || condition.contains("claims"))
+        && ParsedExpression::new(condition).is_some_and(|parsed| parsed.requires(&reads_identity))
+}
+
+/// True if a stranger can't choose a value of this variable that passes the test.
+fn identifies_caller(variable: &expression::Name, test: &str) -> bool {
+    let is_identity =
+        |claim: &str| OWNER_CLAIMS.contains(&claim) || ACCOUNT_CLAIMS.contains(&claim);
+    match variable.as_str() {
+        "caller.consumer" | "caller.groups" => true,
+        "caller.subject" => compares_whole_owner(test),
+        "caller.claims" | "claims" => {
+            variable.members().any(is_identity) && compares_whole_owner(test)
+        }
+        _ => false,
+    }
+}
+
+/// False if a test compares only a part of the owner's name. The owner is at the beginning of a
+/// subject, but at the end of an email address.
+fn compares_whole_owner(test: &str) -> bool {
+    if let Some((_, prefix)) = test.split_once(".startsWith(") {
+        return includes_whole_owner(prefix);
+    }
+    if let Some((value, suffix)) = test.split_once(".endsWith(") {
+        let is_subdomain = suffix.trim_start_matches([' ', '\'', '"']).starts_with('.');
+        return value.contains("email") && (suffix.contains('@') || is_subdomain);
+    }
+    !test.contains(".contains(")
+}
+
+/// True if a prefix has the separator after the owner, as `repo:acme/` and `organization:acme:` do.
+/// `repo:acme` would also match `repo:acme-evil/app`.
+pub(crate) fn includes_whole_owner(prefix: &str) -> bool {
+    prefix.contains('/') || prefix.matches(':').count() >= 2
 }

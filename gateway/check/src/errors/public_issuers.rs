@@ -223,6 +223,8 @@ mod tests {
                 true,
             ),
             ("allow", when("caller.subject.endsWith(':main')"), false),
+            ("allow", when("caller.subject.startsWith('repo:a/')"), true),
+            ("allow", when("caller.subject.startsWith('repo:a')"), false),
             ("allow", when(main), false),
             ("allow", when(&format!("{own} || {main}")), false),
             ("allow", when("caller.subject != 'a'"), false),

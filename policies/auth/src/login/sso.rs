@@ -11,7 +11,9 @@ use policy::{Violations, support::read_trusted};
 use super::{admins::source, spec::check_scopes};
 use crate::{
     identity::claims_scope,
-    public_issuers::{OWNER_CLAIMS, SHARED_ISSUERS},
+    public_issuers::{
+        OWNER_CLAIMS, SHARED_ISSUERS, includes_whole_owner, is_public, requires_identity,
+    },
 };
 
 /// Checks what the schema of an `sso` can't express.
@@ -67,7 +69,7 @@ pub(super) fn check(name: &Name, sso: &Sso, violations: &mut Violations) {
 fn check_grant(sso: &Sso, grant: &SsoGrant, path: &str, violations: &mut Violations) {
     let when_path = format!("{path}.when");
     if let Some(when) = violations.compile_program(&when_path, &grant.when, &claims_scope())
-        && let Err(message) = check_condition(sso, &when)
+        && let Err(message) = check_condition(sso, &grant.when, &when)
     {
         violations.add(when_path, message.to_owned());
     }
@@ -82,32 +84,35 @@ fn check_grant(sso: &Sso, grant: &SsoGrant, path: &str, violations: &mut Violati
 }
 
 /// Checks that the condition of a grant can be true, but not for everybody on the internet.
-fn check_condition(sso: &Sso, when: &Program) -> Result<(), &'static str> {
+fn check_condition(sso: &Sso, condition: &str, when: &Program) -> Result<(), &'static str> {
     let constant = when.as_constant();
     if constant.is_some_and(|value| value.as_bool().is_none()) {
         return Err("is never true: write a condition, such as `'platform' in claims.groups`");
     }
-    if !SHARED_ISSUERS.contains(&sso.issuer.trim_end_matches('/')) {
-        return Ok(());
-    }
 
-    if !sso.audience.is_empty() && !when.requires(identifies_owner) {
+    let is_shared = SHARED_ISSUERS.contains(&sso.issuer.trim_end_matches('/'));
+    if is_shared && !sso.audience.is_empty() {
+        if !when.requires(identifies_owner) {
+            return Err(
+                "must name your repository or its owner, because this issuer signs tokens for all \
+                 its customers: require `claims.repository_id == 'ID'` (GitHub) or \
+                 `claims.project_id == 'ID'` (GitLab) with `&&`. Give people an sso without \
+                 audience",
+            );
+        }
+    } else if is_public(&sso.issuer) && !requires_identity(condition, &claims_scope()) {
         return Err(
-            "must name your repository or its owner, because this issuer signs tokens for all its \
-             customers: require `claims.repository_id == 'ID'` (GitHub) or `claims.project_id == \
-             'ID'` (GitLab) with `&&`. Give people an sso without audience",
+            "must name your people or organization, because anybody can create an account at this \
+             provider: require a claim such as `claims.hd == 'corp.example'`, `sub`, `email` or \
+             `groups`",
         );
-    }
-    if constant.is_some() {
-        return Err("must read claims, because anybody can create an account at this provider");
     }
     Ok(())
 }
 
-/// True if only one customer passes the test. A prefix must include the slash after the owner:
-/// `acme` would also match `acme-evil/app`, but `acme/` would not.
+/// True if only one customer passes the test.
 fn identifies_owner(test: MemberTest<'_>) -> bool {
-    OWNER_CLAIMS.contains(&test.member) && test.prefix.is_none_or(|prefix| prefix.contains('/'))
+    OWNER_CLAIMS.contains(&test.member) && test.prefix.is_none_or(includes_whole_owner)
 }
 
 #[cfg(test)]
@@ -118,8 +123,29 @@ mod tests {
 
     fn is_accepted(issuer: &str, when: &str) -> bool {
         let sso = json!({"issuer": issuer, "audience": ["prod"], "grants": []});
-        let when = Program::compile(when, &claims_scope()).unwrap();
-        check_condition(&serde_json::from_value(sso).unwrap(), &when).is_ok()
+        let program = Program::compile(when, &claims_scope()).unwrap();
+        check_condition(&serde_json::from_value(sso).unwrap(), when, &program).is_ok()
+    }
+
+    #[test]
+    fn a_grant_for_a_public_issuer_must_name_its_callers() {
+        for (when, names_callers) in [
+            ("claims.hd == 'corp.example'", true),
+            ("'platform' in claims.groups", true),
+            ("claims.email.endsWith('@corp.example')", true),
+            ("claims.email.endsWith('.corp.example')", true),
+            ("claims.sub.startsWith('organization:acme:')", true),
+            ("true", false),
+            ("claims.email_verified == true", false),
+            ("claims.email.endsWith('corp.example')", false),
+            ("claims.email.contains('@corp.example')", false),
+            ("claims.email.startsWith('ana@')", false),
+            ("claims.sub.startsWith('organization:acme')", false),
+        ] {
+            let google = "https://accounts.google.com";
+            assert_eq!(is_accepted(google, when), names_callers, "{when}");
+            assert!(is_accepted("https://idp.corp", when), "{when}");
+        }
     }
 
     #[test]
