@@ -7,7 +7,7 @@ pub(crate) mod combinations;
 pub(crate) mod needs;
 mod partial_protections;
 mod passed_canary;
-mod public_issuers;
+pub(crate) mod public_issuers;
 mod shared_keys;
 mod sinks;
 pub(crate) mod takeovers;

@@ -24,7 +24,8 @@ mod warnings;
 
 pub use effects::{Effects, effects, reroutes};
 pub use errors::{
-    Input, certificates::certificate_warnings, check, check_applied, takeovers::is_takeover,
+    Input, certificates::certificate_warnings, check, check_applied,
+    public_issuers::admits_strangers, takeovers::is_takeover,
 };
 pub use gate::{Write, gate};
 pub use protection::losses::unprotected;

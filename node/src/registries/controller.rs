@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use discovery::controller::{self, Cluster, Controllers, Rejection};
 use futures::future::BoxFuture;
+use gateway_check::admits_strangers;
 use gateway_proxy::Gateway;
 use model::{Change, Code, Config, Name, NodeId, Op, Outcome, Revision, Violation};
 use tokio::{sync::watch, time::sleep};
@@ -84,6 +85,21 @@ struct Leader {
 }
 
 impl Leader {
+    /// Checks generated objects against a config without routes. A rule that is already served with
+    /// a public issuer stays, like any stored route.
+    fn find_violations(&self, config: &Config, change: &Change) -> Vec<Violation> {
+        let catalog = &self.node.catalog;
+        let mut violations = admission::violations(catalog, config, change);
+        if violations.iter().any(admits_strangers) {
+            let served = self.configs().borrow().clone();
+            let added = admission::violations(catalog, &served, change);
+            if !added.iter().any(admits_strangers) {
+                violations.retain(|violation| !admits_strangers(violation));
+            }
+        }
+        violations
+    }
+
     /// Returns the members that `doctor` does not report as `NodeDown`.
     async fn running_members(&self, limit: Duration) -> Vec<NodeId> {
         let cluster = &self.cluster;
@@ -135,7 +151,7 @@ impl Cluster for Leader {
         };
 
         // A bug in the check of one object must not block the others.
-        match panics::catch(|| admission::violations(&self.node.catalog, config, &change)) {
+        match panics::catch(|| self.find_violations(config, &change)) {
             Ok(violations) => violations,
             Err(panic) => {
                 let message = format!(

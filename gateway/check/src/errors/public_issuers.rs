@@ -5,10 +5,17 @@ use std::collections::BTreeMap;
 
 use gateway_core::support::violations::Violations;
 use gateway_routes::route::PolicyKinds;
-use model::{Config, Kind, Name, PolicyCatalog, Route, requirement::RoutePolicies};
+use model::{Config, Kind, Name, PolicyCatalog, Route, Violation, requirement::RoutePolicies};
 use policy::Stage;
 
 use crate::affected::Affected;
+
+const PROBLEM: &str = "accepts strangers, because anybody can get a token of its issuer";
+
+/// True if a violation says that a route does not name the callers of a public issuer.
+pub fn admits_strangers(violation: &Violation) -> bool {
+    violation.message.contains(PROBLEM)
+}
 
 /// Checks the routes that a change of the config `before` affects. A stored route that was open
 /// already blocks no change of another object.
@@ -17,28 +24,22 @@ pub(super) fn check(before: &Config, affected: &Affected<'_>, violations: &mut V
     let mut old = Search::new(&stored);
     let mut new = Search::new(affected);
     for &(name, entry) in &affected.routes {
-        // The controller checks each rule as new, so it would close the rules that are served.
-        if name.belongs_to_controller() {
-            continue;
-        }
         let mut open = new.open_policies(name, &entry.spec);
+        // A rule from Kubernetes also changes without an edit, for example with its Gateway.
         if !open.is_empty()
-            && before
-                .routes
-                .get(name)
-                .is_some_and(|old| old.spec == entry.spec)
+            && let Some(served) = before.routes.get(name)
+            && (served.spec == entry.spec || name.belongs_to_controller())
         {
-            let known = old.open_policies(name, &entry.spec);
+            let known = old.open_policies(name, &served.spec);
             open.retain(|policy| !known.contains(policy));
         }
 
         if let Some(policy) = open.first() {
             let message = format!(
-                "policy {policy} accepts strangers, because anybody can get a token of its issuer. \
-                 Add a policy of type authorize in which each rule of `allow` names callers, as \
-                 `when: caller.claims.repository_id == 'ID'` (GitHub) or `when: caller.claims.hd \
-                 == 'corp.example'` (Google), or set `consumer` in {policy}. To accept everybody, \
-                 write the rule `when: 'true'`"
+                "policy {policy} {PROBLEM}. Add a policy of type authorize in which each rule of \
+                 `allow` names callers, as `when: caller.claims.repository_id == 'ID'` (GitHub) or \
+                 `when: caller.claims.hd == 'corp.example'` (Google), or set `consumer` in \
+                 {policy}. To accept everybody, write the rule `when: 'true'`"
             );
             violations.add(format!("routes.{name}.policies"), message);
         }
@@ -286,16 +287,29 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_from_kubernetes_is_not_closed() {
-        let origin = json!({
-            "kind": "HTTPRoute", "name": "shop/a", "created_s": 1, "rule": 0,
-            "listeners": [{"listener": "proxy", "attached": true}],
-        });
-        let spec = json!({"policies": ["p"], "respond": {"status": 200}, "kubernetes": origin});
-        let rule = put(Kind::Route, "k8s.prod.shop.a", &spec);
+    fn a_rule_from_kubernetes_is_refused_unless_it_was_open_already() {
+        let rule = |status: u16| {
+            let origin = json!({
+                "kind": "HTTPRoute", "name": "shop/a", "created_s": 1, "rule": 0,
+                "listeners": [{"listener": "proxy", "attached": true}],
+            });
+            let respond = json!({"status": status});
+            let spec = json!({"policies": ["p"], "respond": respond, "kubernetes": origin});
+            put(Kind::Route, "k8s.prod.shop.a", &spec)
+        };
         let spec = json!({"type": "kubernetes", "gateway_api": {"uses": {"policies": ["p"]}}});
-        let registry = put(Kind::Registry, "prod", &spec);
-        assert_judged(&[jwt(GOOGLE), registry], &[rule], true);
+        let registry = || put(Kind::Registry, "prod", &spec);
+        let own = || jwt("https://idp.corp");
+
+        let path = "routes.k8s.prod.shop.a.policies";
+        for (stored, op, expected) in [
+            (vec![own(), registry()], rule(200), ""),
+            (vec![jwt(GOOGLE), registry()], rule(200), path),
+            (vec![own(), registry(), rule(200)], jwt(GOOGLE), path),
+            (vec![jwt(GOOGLE), registry(), rule(200)], rule(201), ""),
+        ] {
+            assert_eq!(refused(&stored, &[op], Input::New), expected, "{stored:?}");
+        }
     }
 
     #[test]
