@@ -29,8 +29,9 @@ use crate::{files::check::check_document, settings::Settings};
 /// The variables that a request can have several times, with different values.
 const REPEATABLE: [&str; 3] = ["request.query", "request.cookies", "request.headers"];
 
-const NOT_JSON: &str = "removes members, so pages, events and other text that is not JSON now \
-                        get 502. If they never show the members, set `response.other: pass`";
+const NOT_JSON: &str = "removes members, so pages, events, WebSocket and other text that is not \
+                        JSON now get 502. If they never show the members, set `response.other: \
+                        pass`";
 const UNLISTED_PROXY: &str = "judges addresses, so it may refuse what a load balancer forwards. \
                               If there is one, add it to the setting `trusted_proxies`";
 const PLAIN_HTTP: &str = "now takes credentials only over HTTPS at a host with a certificate. \

@@ -188,7 +188,7 @@ reasons! {
     /// Teams: Compare the policy with the body, which `gwctl tap --body 4KiB` shows.
     TransformFailed "transform_failed" "transform_failed" Server,
     /// A `transform` policy removes members, and the target has sent a page, events or other text
-    /// that is not JSON, and that could show these members.
+    /// that is not JSON, or has accepted a WebSocket. That could show these members.
     /// Next: If such responses never show the members, set `response.other: pass` in the policy.
     /// Otherwise let the target send JSON, or serve the pages by a route without the policy.
     ResponseNotJson "response_not_json" "transform_failed" Server,

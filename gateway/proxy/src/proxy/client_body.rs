@@ -294,7 +294,8 @@ impl ClientBody {
         exchange.announce_end_if(|| body.is_end_stream());
         Self {
             body,
-            tunnel,
+            // A policy can replace the target's 101 response with an error.
+            tunnel: tunnel.filter(|_| exchange.reason.is_none()),
             exchange,
         }
     }

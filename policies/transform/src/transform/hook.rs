@@ -89,6 +89,16 @@ impl TransformResponse {
         self.mapping.decide(&facts) == Applicability::MayApply
     }
 
+    /// True if the response opens a tunnel, whose messages could show hidden members.
+    fn is_refused_upgrade(&self, response: &Response<ResponseBody>) -> bool {
+        let status = response.status();
+        if status != StatusCode::SWITCHING_PROTOCOLS || !self.mapping.refuses_upgrades() {
+            return false;
+        }
+        let facts = head_facts(&self.request, status, response.headers());
+        self.mapping.decide(&facts) == Applicability::MayApply
+    }
+
     /// True if the response may have members that the mapping keeps from the client.
     fn may_reveal_members(&self, response: &Response<ResponseBody>) -> bool {
         self.mapping.hides_members() && response.extensions().get::<FixedBody>().is_none()
@@ -230,6 +240,10 @@ impl ResponseHook for TransformResponse {
         response: &Response<ResponseBody>,
         facts: &ResponseFacts<'_>,
     ) -> Option<Pin<Box<dyn Future<Output = ()> + 'h>>> {
+        if self.is_refused_upgrade(response) {
+            self.outcome = Some(Err(MappingError::UnsupportedType));
+            return None;
+        }
         // The gateway's own error responses are not transformed.
         if facts.problem.is_some() || !self.may_apply(response) {
             return None;

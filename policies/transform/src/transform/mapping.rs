@@ -217,6 +217,11 @@ impl Mapping {
         self.hiding.is_some() && !self.formats.reads_envelopes()
     }
 
+    /// True if messages after an upgrade, as of WebSocket, could show hidden members.
+    pub(super) fn refuses_upgrades(&self) -> bool {
+        self.hiding.is_some() && self.other != Some(Otherwise::Pass)
+    }
+
     /// Records the type of a response before the mapping changes its headers.
     pub(super) fn record_type<B>(&self, response: &mut Response<B>) {
         OriginalType::record(response, &self.headers);

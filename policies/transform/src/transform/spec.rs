@@ -132,7 +132,7 @@ pub(crate) struct MappingSpec {
     pub(super) invalid: Otherwise,
     /// What happens to bodies that have another type than JSON, if `edit` or `body` would change
     /// them: `refuse` them with 502, or let them `pass`. By default, data such as XML or CSV is
-    /// refused, and so are pages, text and events if the policy removes members.
+    /// refused, and so are pages, text, events and WebSocket if the policy removes members.
     pub(super) other: Option<Otherwise>,
 }
 

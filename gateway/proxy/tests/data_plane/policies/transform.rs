@@ -742,3 +742,31 @@ async fn a_failed_condition_hides_members_and_grants_nothing() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_websocket_needs_consent_if_responses_lose_members() {
+    let upgrade = "Connection: upgrade\r\nUpgrade: websocket\r\n\r\n";
+    let origin =
+        Origin::with_response(move |_| format!("HTTP/1.1 101 Switching Protocols\r\n{upgrade}"))
+            .await;
+    let edit = json!({"remove": ["ssn"]});
+    for (response, status) in [
+        (json!({"edit": edit}), 502),
+        (json!({"edit": edit, "when": "response.status < 300"}), 502),
+        (json!({"edit": edit, "when": "request.path != '/'"}), 101),
+        (json!({"edit": edit, "other": "pass"}), 101),
+        (json!({"edit": {"set": {"a": "1"}}}), 101),
+    ] {
+        let policy = json!({"type": "transform", "response": response});
+        let gateway = with_route(&origin, &[("p", policy)], json!({}));
+        let mut client = gateway.client().await;
+        client
+            .write(format!("GET / HTTP/1.1\r\nHost: a\r\n{upgrade}"))
+            .await;
+        let head = client.head().await;
+        assert!(
+            head.starts_with(&format!("HTTP/1.1 {status}")),
+            "{response}: {head}"
+        );
+    }
+}
