@@ -1,7 +1,13 @@
 //! Classifies the bodies that a mapping can't parse, by how they could show removed members.
 
 use base::media_type;
+use bytes::Bytes;
 use http::{HeaderMap, header};
+use policy::message::decoding::BodyEncoding;
+use serde::de::IgnoredAny;
+
+/// The number of bytes by which a body that is too large to parse is recognized as JSON.
+const SAMPLE_BYTES: usize = 32 << 10;
 
 /// The class of a `Content-Type`. Of two classes, the greater one decides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,6 +70,40 @@ pub(super) fn may_be_json(headers: &HeaderMap, body: &[u8]) -> bool {
     };
     let first = body.iter().copied().find(|byte| !is_skipped(*byte));
     headers.contains_key(header::CONTENT_ENCODING) || matches!(first, Some(b'{' | b'['))
+}
+
+/// Returns the first bytes of a body, which are enough for [`begins_as_json`].
+pub(super) fn sample(body: &Bytes) -> Bytes {
+    body.slice(..body.len().min(SAMPLE_BYTES))
+}
+
+/// True if the first bytes of a body can be continued to a JSON object or list.
+pub(super) fn begins_as_json(encoding: &BodyEncoding, body: &Bytes) -> bool {
+    let is_truncated = true;
+    let mut decompression = encoding
+        .decompression(sample(body), SAMPLE_BYTES)
+        .partial(is_truncated);
+    let decompressed = loop {
+        match decompression.step() {
+            Ok(Some(bytes)) => break sample(&bytes),
+            Ok(None) => {}
+            Err(_) => return false,
+        }
+    };
+    // This detects UTF-16 and byte order marks.
+    let Ok(text) = BodyEncoding::default().decode(decompressed, 2 * SAMPLE_BYTES) else {
+        return false;
+    };
+
+    let mut text = text.trim_ascii_start();
+    // An incomplete number would count as a syntax error.
+    while let [rest @ .., b'+' | b'-' | b'.' | b'E' | b'e'] = text {
+        text = rest;
+    }
+    matches!(text.first(), Some(b'{' | b'['))
+        && serde_json::from_slice::<IgnoredAny>(text)
+            .err()
+            .is_none_or(|error| error.is_eof())
 }
 
 /// Returns the size of the whole body, from a header such as `Content-Range: bytes 0-4/12`.

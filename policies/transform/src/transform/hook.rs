@@ -22,7 +22,7 @@ use policy::{
 
 use super::{
     Transform,
-    body_type::{complete_length, may_be_json},
+    body_type::{complete_length, may_be_json, sample},
     error::MappingError,
     format::Format,
     mapping::{Applicability, Changes, InputBody, Mapping, Treatment},
@@ -137,7 +137,7 @@ impl TransformResponse {
     fn is_evaded_by_range(&self, treatment: Treatment, headers: &HeaderMap) -> bool {
         match treatment {
             Treatment::Pass => false,
-            // A longer body passes anyway, so large downloads can be resumed.
+            // A longer body may pass. See also `needs_whole_body`.
             Treatment::Probe(Otherwise::Pass) => {
                 complete_length(headers).is_none_or(|length| length <= self.mapping.bytes_max)
             }
@@ -146,7 +146,7 @@ impl TransformResponse {
     }
 
     /// Returns the buffered body, or `None` if it is empty, or may pass unchanged. `unless_json` is
-    /// set if the body is probed.
+    /// set if the body is probed. Of a large download, only the beginning is returned.
     fn buffered_body(
         &self,
         response: &Response<ResponseBody>,
@@ -163,6 +163,9 @@ impl TransformResponse {
             }
             Ok(body) => Ok(Some(body.clone())),
             Err(BufferError::TooLarge) if self.mapping.passes_larger => Ok(None),
+            Err(BufferError::TooLarge) if unless_json == Some(Otherwise::Pass) => {
+                Ok(response.body().beginning().map(sample))
+            }
             Err(BufferError::TooLarge) if unless_json.is_some() => not_json(),
             Err(BufferError::TooLarge) => Err(MappingError::TooLarge(self.mapping.bytes_max)),
             Err(BufferError::NoMemory) => Err(MappingError::NoMemory),
@@ -198,6 +201,7 @@ impl TransformResponse {
 
         let mut input = InputBody::new(headers, format, self.output_format, body);
         input.unless_json = unless_json;
+        input.is_truncated = response.body().content().is_err();
         input.may_reveal_members = self.may_reveal_members(response);
         input.only_hides = self.only_hides(response);
         Ok(input)
@@ -230,7 +234,9 @@ impl ResponseHook for TransformResponse {
             } else {
                 self.mapping.treatment(headers)
             };
-            self.is_evaded_by_range(treatment, headers)
+            // Only its beginning shows whether a large download is JSON.
+            let is_probed = matches!(treatment, Treatment::Probe(_)) && !self.mapping.passes_larger;
+            is_probed || self.is_evaded_by_range(treatment, headers)
         };
         self.mapping.reads_body && partial.is_none_or(is_mapped_or_refused)
     }

@@ -26,7 +26,7 @@ use policy::{
 };
 
 use super::{
-    body_type::BodyType,
+    body_type::{BodyType, begins_as_json},
     error::MappingError,
     format::{Converter, Format, ParsedBody},
     metrics::MappingCounts,
@@ -146,6 +146,8 @@ pub(super) struct InputBody {
     is_type_ambiguous: bool,
     /// Set if the type of the body is not JSON. It says what happens if the content isn't either.
     pub(super) unless_json: Option<Otherwise>,
+    /// True if `body` is only the beginning of a body that is too large.
+    pub(super) is_truncated: bool,
     /// True if the body may have members that the mapping keeps from the client.
     pub(super) may_reveal_members: bool,
     /// True if members are only hidden, and the mapping's other changes don't apply.
@@ -187,6 +189,7 @@ impl InputBody {
             is_assumed_json,
             is_type_ambiguous,
             unless_json: None,
+            is_truncated: false,
             may_reveal_members: false,
             only_hides: false,
         }
@@ -626,22 +629,33 @@ impl Mapping {
         input: &InputBody,
         budget: Option<&ComputationBudget>,
     ) -> Result<Option<ParsedBody>, MappingError> {
-        let Some(body) = input.body.clone() else {
+        let Some(body) = &input.body else {
             return Ok(None);
         };
 
         let unless_json = input.unless_json;
-        let passes_larger = self.passes_larger || unless_json == Some(Otherwise::Pass);
+        let passes_larger = || {
+            self.passes_larger
+                || (unless_json == Some(Otherwise::Pass) && !begins_as_json(&input.encoding, body))
+        };
         let passes_invalid = match unless_json {
             Some(otherwise) => otherwise == Otherwise::Pass,
             None => self.passes_invalid || (input.is_assumed_json && self.passes_untyped(input)),
         };
-        let parsed = self
-            .formats
-            .read(input.format, &input.encoding, body, self.bytes_max, budget);
+        let parsed = if input.is_truncated {
+            Err(MappingError::TooLarge(self.bytes_max))
+        } else {
+            self.formats.read(
+                input.format,
+                &input.encoding,
+                body.clone(),
+                self.bytes_max,
+                budget,
+            )
+        };
         match parsed {
             Ok(body) => Ok(Some(body)),
-            Err(MappingError::TooLarge(_)) if passes_larger => Ok(None),
+            Err(MappingError::TooLarge(_)) if passes_larger() => Ok(None),
             Err(MappingError::Encoding | MappingError::Json(_) | MappingError::Xml(_))
                 if passes_invalid =>
             {

@@ -770,3 +770,43 @@ async fn a_websocket_needs_consent_if_responses_lose_members() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_large_download_passes_unless_it_begins_as_json() {
+    let mapping = json!({"edit": {"remove": ["ssn"]}, "max": 8});
+    let users = format!("[{}1]", r#"{"ssn":-1.5e+3},"#.repeat(5_000));
+    for (body, status) in [
+        (users.as_str(), 502),
+        ("\u{feff} {\"ssn\": 1}", 502),
+        ("[2026-01-01] started", 200),
+        ("{\\rtf1 some text}", 200),
+        ("\0\0\0\0\0\0\0\0\0\0\0\0", 200),
+    ] {
+        let answer = transformed(&mapping, 200, "application/octet-stream", body).await;
+        assert_eq!(answer.0, status, "{body:.30}");
+        assert_eq!(answer.1 == body, status == 200, "{body:.30}");
+    }
+}
+
+#[tokio::test]
+async fn a_range_does_not_reveal_a_large_download() {
+    let origin = Origin::with_response(|got| {
+        let response = match header(&got.head, "range") {
+            Some(_) => json_response("123", "Content-Range: bytes 7-9/11\r\n")
+                .replace("200 OK", "206 Partial Content"),
+            None => json_response(r#"{"ssn":123}"#, ""),
+        };
+        response.replace("/json", "/octet-stream")
+    })
+    .await;
+    for (larger, status) in [("refuse", 502), ("pass", 206)] {
+        let response = json!({"edit": {"remove": ["ssn"]}, "max": 8, "larger": larger});
+        let policy = json!({"type": "transform", "response": response});
+        let gateway = with_route(&origin, &[("p", policy)], json!({}));
+        let mut client = gateway.client().await;
+        client
+            .write("GET / HTTP/1.1\r\nHost: a\r\nRange: bytes=7-9\r\n\r\n")
+            .await;
+        assert_eq!(client.response().await.status, status, "{larger}");
+    }
+}
