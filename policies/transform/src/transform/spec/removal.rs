@@ -29,8 +29,8 @@ impl Hiding {
             let mut names = self.selected.iter().flatten();
             names.any(|name| element.member(name).is_some())
         };
-        body.elements()
-            .is_some_and(|elements| elements.iter().any(has_member))
+        body.iter_elements()
+            .is_some_and(|mut elements| elements.any(|element| has_member(&element)))
     }
 }
 
