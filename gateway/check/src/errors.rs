@@ -1,6 +1,7 @@
 //! Checks a change for errors that only the data plane can detect, before the change is proposed to
 //! the cluster.
 
+mod bypassed_rules;
 pub(crate) mod certificates;
 mod closed_policies;
 pub(crate) mod combinations;
@@ -172,6 +173,7 @@ fn find_violations(
     }
     // These objects can be served, so their errors need not hold back the checks above.
     if input != Input::Restored {
+        bypassed_rules::check(config, &affected, &mut violations);
         partial_protections::check(config, &affected, &mut violations);
         needs::check_rules(config, &affected, &mut violations);
     }

@@ -91,6 +91,6 @@ pub trait Operations {
     fn addresses(&self) -> &BTreeMap<String, Vec<Address>>;
 
     /// Describes how clients can use this policy to bypass the policy `name` on the same route, if
-    /// they can.
-    fn describe_bypass(&self, name: &Name, other: &Declaration) -> Option<String>;
+    /// they can. `document` is the config of that policy, as JSON.
+    fn describe_bypass(&self, name: &Name, other: &Declaration, document: &str) -> Option<String>;
 }

@@ -88,33 +88,31 @@ impl Operations for Transcode {
         &self.addresses
     }
 
-    fn describe_bypass(&self, name: &Name, other: &Declaration) -> Option<String> {
+    fn describe_bypass(&self, name: &Name, other: &Declaration, document: &str) -> Option<String> {
         let transcoder = &self.name;
-        if self.allows_grpc && other.reads_content {
+        if self.allows_grpc && (other.reads_content || other.removes_members) {
             return Some(format!(
                 "policy {name} doesn't see the JSON form of gRPC calls, so they can bypass it: \
-                 remove `grpc: true` from policy {transcoder}"
+                 remove `grpc: true` from policy {transcoder}, and give them their own route"
             ));
         }
         if other.field_names == FieldNames::Unused || self.options.has_strict_names {
             return None;
         }
 
-        // Find an example for the message. A policy that knows the usual spellings can be bypassed
-        // only through a field whose JSON name is not one of them.
-        let FieldName { proto, json } = if other.field_names == FieldNames::Exact {
-            FieldName {
-                proto: "page_size",
-                json: "pageSize",
+        // An expression misses the other name of a field that it names. A policy that knows the
+        // usual spellings can be bypassed only through a field whose JSON name is not one of them.
+        let is_bypass = |FieldName { proto, json }: &FieldName<'_>| {
+            if other.field_names == FieldNames::Exact {
+                proto != json && (document.contains(*proto) || document.contains(*json))
+            } else {
+                !Spelling::Json.matches(json, proto)
             }
-        } else {
-            self.schema
-                .field_names()
-                .find(|field| !Spelling::Json.matches(field.json, field.proto))?
         };
+        let FieldName { proto, json } = self.schema.field_names().find(is_bypass)?;
         Some(format!(
             "fields have two names (`{json}` and `{proto}`), so clients can bypass policy {name}: \
-             set `strict_names: true` in policy {transcoder}"
+             set `strict_names: true` in policy {transcoder}, and use `{json}` in the rules"
         ))
     }
 }

@@ -8,7 +8,7 @@ use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody, combinators::BoxBody};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use model::{Config, Kind, Name, Op};
+use model::{Change, Config, Kind, Name, Op};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
@@ -417,6 +417,51 @@ async fn a_rule_for_one_name_of_a_field_holds_for_the_other() {
             status(&response) == "400" && response.contains("spelled"),
             "{response}"
         );
+    }
+}
+
+#[test]
+fn a_rule_that_clients_can_bypass_is_refused_unless_it_is_stored() {
+    let files = gateway_proxy::pack(&[("shop.proto".to_owned(), PROTO.to_owned())].into()).unwrap();
+    let upstream = json!({"protocol": "http2", "targets": [{"address": "10.0.0.1:80"}]});
+    let deny = |when: &str| json!({"type": "authorize", "deny": [{"when": when}]});
+    let hide = json!({"type": "transform", "response": {"edit": {"remove": ["price"]}}});
+    let tag = json!({"type": "transform", "request": {"headers": {"set": {"x-a": "1"}}}});
+    let route = json!({"policies": ["rule", "json"], "upstream": "u"});
+    let is_refused = |config: &Config, kind, name: &str, spec: &Value| {
+        let op = Op::Put {
+            kind,
+            name: Name::new(name).unwrap(),
+            doc: model::document::canonical(spec),
+        };
+        let change = Change {
+            base: config.revision,
+            ops: vec![op],
+        };
+        !gateway_check::check(&policies_standard::standard(), config, &change).is_empty()
+    };
+
+    for (option, rule, expected) in [
+        ("defaults", deny("has(body.isAdmin)"), true),
+        ("defaults", deny("body.price > 100"), false),
+        ("strict_names", deny("has(body.isAdmin)"), false),
+        ("grpc", deny("request.method == 'PUT'"), true),
+        ("grpc", hide, true),
+        ("grpc", tag, false),
+    ] {
+        let transcode = json!({"type": "transcode", "schema": "shop", option: true});
+        let objects = [
+            (Kind::Schema, "shop", serde_json::to_value(&files).unwrap()),
+            (Kind::Upstream, "u", upstream.clone()),
+            (Kind::Policy, "json", transcode),
+            (Kind::Policy, "rule", rule.clone()),
+        ];
+        let config = with(&Config::default(), &objects);
+        let actual = is_refused(&config, Kind::Route, "r", &route);
+        assert_eq!(actual, expected, "{option} {rule}");
+
+        let stored = with(&config, &[(Kind::Route, "r", route.clone())]);
+        assert!(!is_refused(&stored, Kind::Policy, "rule", &rule), "{rule}");
     }
 }
 

@@ -85,7 +85,7 @@ impl Mapping {
             head_needs_body,
             facts: FactSet::of(&variables),
             dependence: Dependence::from_names(&variables),
-            field_names: field_names(&variables),
+            field_names: field_names(head_needs_body),
             variables,
             bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
             passes_larger: spec.larger == Otherwise::Pass,
@@ -102,9 +102,9 @@ fn is_body(variable: &Name) -> bool {
 }
 
 /// Returns how the mapping matches the names of body members. Edits cover all spellings of a name,
-/// but an expression reads exactly one member.
-fn field_names(variables: &[Name]) -> FieldNames {
-    if variables.iter().any(is_body) {
+/// but a condition or a header reads exactly one member.
+fn field_names(head_needs_body: bool) -> FieldNames {
+    if head_needs_body {
         FieldNames::Exact
     } else {
         FieldNames::AnySpelling

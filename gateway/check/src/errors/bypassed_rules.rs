@@ -1,0 +1,49 @@
+//! Refuses a route on which clients can get around a rule by another form of their request: a gRPC
+//! call, or the second name of a field.
+
+use gateway_core::support::violations::Violations;
+use gateway_routes::route::PolicyKinds;
+use model::{Config, Name};
+use policy::{FieldNames, Stage};
+
+use crate::{affected::Affected, protection::operations::find_bypassed};
+
+/// Checks the routes that a change of the config `before` affects. A gap of a stored route blocks
+/// no change of another object.
+pub(super) fn check(before: &Config, affected: &Affected<'_>, violations: &mut Violations) {
+    let stored = Affected::new(PolicyKinds::new(affected.kinds.catalog, before), &[], None);
+    for &(name, entry) in &affected.routes {
+        // The controller checks each rule as new, so it would close the rules that are served.
+        if name.belongs_to_controller() {
+            continue;
+        }
+        let mut bypassed = find_bypassed(affected, name, &entry.spec);
+        bypassed.retain(|policy, _| is_rule(affected, policy));
+
+        let old = before.routes.get(name);
+        if !bypassed.is_empty() && old.is_some_and(|old| old.spec == entry.spec) {
+            let known = find_bypassed(&stored, name, &entry.spec);
+            bypassed.retain(|policy, _| !(known.contains_key(policy) && is_rule(&stored, policy)));
+        }
+        for description in bypassed.into_values() {
+            violations.add(format!("routes.{name}.policies"), description);
+        }
+    }
+}
+
+/// True if a policy decides access, or checks or changes fields by their names. Others, such as a
+/// firewall or a change of headers, are also useful for gRPC calls.
+fn is_rule(affected: &Affected<'_>, name: &Name) -> bool {
+    let Some((stage, policy)) = affected
+        .kinds
+        .enforcing_stage(name)
+        .zip(affected.policy(name))
+    else {
+        return false;
+    };
+    let declaration = policy.declaration();
+    stage == Stage::Authorize
+        || declaration.removes_members
+        || !declaration.changed_parameters.is_empty()
+        || (declaration.parses_request_body && declaration.field_names != FieldNames::Unused)
+}
