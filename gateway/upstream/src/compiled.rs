@@ -28,7 +28,7 @@ use self::{
 };
 use crate::{
     connection::{breaker::Connections, transport::Transport},
-    endpoint::Endpoints,
+    endpoint::{Endpoint, Endpoints},
     retry::{FailureConditions, RetryRule},
     sources::{Sources, outdated::Subscription, schedule::IntervalLimit},
 };
@@ -249,6 +249,16 @@ impl CompiledUpstream {
         } else {
             self.targets_changed_at
         }
+    }
+
+    /// True if a discovered target has the port of HTTPS, and would get credentials in the clear.
+    /// `apply` checks the addresses in the config, and the Gateway API has its own word for TLS.
+    pub(crate) fn lacks_tls_for(&self, target: &Endpoint) -> bool {
+        target.discovery.is_some()
+            && target.address.port() == 443
+            && self.spec.tls.is_none()
+            && !self.spec.plaintext
+            && !self.name.belongs_to_controller()
     }
 }
 

@@ -81,6 +81,9 @@ pub(crate) enum ConnectError {
     /// The target answered plain HTTP with TLS.
     #[error("it speaks TLS: add `tls: {{}}` to the upstream")]
     ExpectsTls,
+    /// A registry or a lease gives the port of HTTPS, but the upstream has no `tls`.
+    #[error("it has port 443: add `tls: {{}}` to the upstream, or `plaintext: true`")]
+    HttpsPort,
 }
 
 /// Returns advice for the operator about a rejected certificate.
@@ -124,9 +127,12 @@ impl ConnectError {
             Self::Timeout => Reason::ConnectTimeout,
             Self::Untrusted(_) => Reason::TargetCertificate,
             Self::Tls(_) | Self::NoServerName => Reason::TargetTls,
-            Self::Http(_) | Self::NoHttp2 | Self::NoHttp1 | Self::NoTls | Self::ExpectsTls => {
-                Reason::WrongProtocol
-            }
+            Self::Http(_)
+            | Self::NoHttp2
+            | Self::NoHttp1
+            | Self::NoTls
+            | Self::ExpectsTls
+            | Self::HttpsPort => Reason::WrongProtocol,
             Self::Exhausted(_) => Reason::OutOfSockets,
         }
     }
@@ -348,6 +354,10 @@ async fn handshake(
     let Destination {
         upstream, target, ..
     } = to;
+    if upstream.lacks_tls_for(target) {
+        return Err(ConnectError::HttpsPort);
+    }
+
     let addresses = reservation
         .as_ref()
         .and_then(|reservation| reservation.client);

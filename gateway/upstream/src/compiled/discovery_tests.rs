@@ -396,3 +396,33 @@ fn only_leases_in_the_networks_are_targets() {
             .load(std::sync::atomic::Ordering::Relaxed)
     );
 }
+
+#[test]
+fn an_instance_with_port_443_gets_plain_http_only_by_choice() {
+    for (port, is_plaintext, expected) in
+        [(443, false, true), (443, true, false), (80, false, false)]
+    {
+        let fixture = Fixture::with_hold("0s");
+        let spec = Arc::new(model::Upstream {
+            plaintext: is_plaintext,
+            ..model::Upstream::clone(&fixture.upstream.spec)
+        });
+        let listed = Instance {
+            address: ([10, 0, 0, 1], port).into(),
+            ..instance(1, Ready)
+        };
+        fixture
+            .context
+            .sources
+            .publish(&service(), Ok(vec![listed]));
+
+        let old = Some(&*fixture.upstream);
+        let new =
+            CompiledUpstream::compile(&name(), &spec, old, &fixture.context, |_| None).unwrap();
+        assert_eq!(
+            new.lacks_tls_for(&new.endpoints.all()[0]),
+            expected,
+            "{port}"
+        );
+    }
+}
