@@ -44,42 +44,46 @@ impl<'t> ParsedExpression<'t> {
     /// caller's groups. For `!('a' in caller.groups)`, that is `a` for `false`.
     pub fn groups_that_cause(&self, result: bool) -> Vec<String> {
         let mut groups = Vec::new();
-        self.add_groups(&self.tree, result, &mut groups);
+        for (test, result) in find_tests(&self.tree, result) {
+            let is_all = matches!(&test.form, Form::Call { name, .. } if name == "all");
+            let source = self
+                .text
+                .get(usize::from(test.span.start)..usize::from(test.span.end));
+            if result != is_all && source.is_some_and(|source| source.contains("caller.groups")) {
+                add_texts(test, &mut groups);
+            }
+        }
         groups
     }
 
-    fn add_groups(&self, tree: &Tree, result: bool, groups: &mut Vec<String>) {
-        match &tree.form {
-            Form::All(parts) | Form::Any(parts) => {
-                for part in parts {
-                    self.add_groups(part, result, groups);
-                }
-            }
-            Form::Not(operand) => self.add_groups(operand, !result, groups),
-            Form::Choice(parts) => {
-                self.add_groups(&parts[0], !result, groups);
-                for part in parts.iter() {
-                    self.add_groups(part, result, groups);
-                }
-            }
-            Form::Compare(relation @ (Relation::Equal | Relation::NotEqual), operands)
-                if let Some((operand, literal)) = split_boolean(operands) =>
-            {
-                let is_equal = result == (*relation == Relation::Equal);
-                self.add_groups(operand, is_equal == literal, groups);
-            }
-            _ if result != matches!(&tree.form, Form::Call { name, .. } if name == "all") => {
-                let span = usize::from(tree.span.start)..usize::from(tree.span.end);
-                if self
-                    .text
-                    .get(span)
-                    .is_some_and(|source| source.contains("caller.groups"))
-                {
-                    add_texts(tree, groups);
-                }
-            }
-            _ => {}
+    /// True if a part of the condition holds for all values but some, as `a != 1` does. Its author
+    /// then expects it to hold for a missing value too.
+    pub fn has_exclusion(&self) -> bool {
+        let mut tests = find_tests(&self.tree, true).into_iter();
+        tests.any(|(test, result)| !selects_values(test, result, self.text))
+    }
+}
+
+/// Returns the operands of `&&`, `||`, `!` and `?:`, each with a result that can make `tree`
+/// evaluate to `result`.
+fn find_tests(tree: &Tree, result: bool) -> Vec<(&Tree, bool)> {
+    match &tree.form {
+        Form::All(parts) | Form::Any(parts) => parts
+            .iter()
+            .flat_map(|part| find_tests(part, result))
+            .collect(),
+        Form::Not(operand) => find_tests(operand, !result),
+        Form::Choice(parts) => {
+            let tests = parts.iter().flat_map(|part| find_tests(part, result));
+            tests.chain(find_tests(&parts[0], !result)).collect()
         }
+        Form::Compare(relation @ (Relation::Equal | Relation::NotEqual), operands)
+            if let Some((operand, literal)) = split_boolean(operands) =>
+        {
+            let is_equal = result == (*relation == Relation::Equal);
+            find_tests(operand, is_equal == literal)
+        }
+        _ => vec![(tree, result)],
     }
 }
 

@@ -399,7 +399,7 @@ impl Trial {
     }
 
     /// Accepted: a team's route with all protections of the platform's route may get a spelling
-    /// that only one route matches, as docs/reference/known-issues.md says.
+    /// that only one route matches.
     fn keeps_page_and_protections(old: Outcome<'_>, new: Outcome<'_>) -> bool {
         let has_same_target = new.is_respelled && old.rule.upstream == new.rule.upstream;
         old.needs & !new.needs == 0 && (old.is_respelled || has_same_target)

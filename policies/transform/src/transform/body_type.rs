@@ -77,7 +77,7 @@ pub(super) fn sample(body: &Bytes) -> Bytes {
     body.slice(..body.len().min(SAMPLE_BYTES))
 }
 
-/// True if the first bytes of a body can be continued to a JSON object or list.
+/// True if the first bytes of a body can be continued to a JSON object or list, or to several.
 pub(super) fn begins_as_json(encoding: &BodyEncoding, body: &Bytes) -> bool {
     let is_truncated = true;
     let mut decompression = encoding
@@ -100,10 +100,12 @@ pub(super) fn begins_as_json(encoding: &BodyEncoding, body: &Bytes) -> bool {
     while let [rest @ .., b'+' | b'-' | b'.' | b'E' | b'e'] = text {
         text = rest;
     }
+    let values = serde_json::Deserializer::from_slice(text).into_iter::<IgnoredAny>();
+    // Two values are enough to tell JSON Lines from a text such as `[1] note`.
     matches!(text.first(), Some(b'{' | b'['))
-        && serde_json::from_slice::<IgnoredAny>(text)
-            .err()
-            .is_none_or(|error| error.is_eof())
+        && values
+            .take(2)
+            .all(|value| value.err().is_none_or(|error| error.is_eof()))
 }
 
 /// Returns the size of the whole body, from a header such as `Content-Range: bytes 0-4/12`.

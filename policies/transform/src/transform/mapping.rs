@@ -339,7 +339,7 @@ impl Mapping {
         match Decision::new(&when.program, facts.request).condition(facts, COST_ON_WORKER) {
             Ok(Ok(true)) => Applicability::MayApply,
             Ok(Ok(false)) => Applicability::Skipped,
-            Ok(Err(failure)) if !failure.is_cost() && self.hiding.is_none() => {
+            Ok(Err(failure)) if !failure.is_cost() && self.hiding_after_failure().is_none() => {
                 tracing::debug!(target: DIAGNOSTIC, %failure, "a condition has failed");
                 let names = when.program.names();
                 if names.iter().any(|name| name.root() == "caller") {
@@ -472,6 +472,12 @@ impl Mapping {
         })
     }
 
+    fn hiding_after_failure(&self) -> Option<&Hiding> {
+        self.hiding
+            .as_ref()
+            .filter(|hiding| hiding.outlasts_failures)
+    }
+
     /// Returns the body without the hidden members, if the condition has failed. The other changes
     /// don't apply, because they may grant something.
     fn hide_after_failure(
@@ -482,7 +488,7 @@ impl Mapping {
         facts: &MessageFacts<'_>,
         cost_max: u64,
     ) -> Result<Option<Vec<u8>>, MappingError> {
-        let Some((Hiding { edit, .. }, parsed)) = self.hiding.as_ref().zip(original) else {
+        let Some((Hiding { edit, .. }, parsed)) = self.hiding_after_failure().zip(original) else {
             return Ok(None);
         };
         let json = match &self.body {
@@ -517,8 +523,8 @@ impl Mapping {
                 match program.run_json(facts, cost_max) {
                     Ok(json) => Some(json),
                     Err(failure) if failure.is_cost() => return Err(MappingError::TooMuchWork),
-                    // Nothing names the members that `body` would leave out of each element.
-                    Err(failure) if hiding.is_meant_for_elements(&parsed.value) => {
+                    // Nothing names the members that `body` would leave out.
+                    Err(failure) if hiding.has_named_member(&parsed.value) => {
                         return Err(failure.into());
                     }
                     Err(_) => None,
@@ -634,12 +640,11 @@ impl Mapping {
         };
 
         let unless_json = input.unless_json;
-        let passes_larger = || {
-            self.passes_larger
-                || (unless_json == Some(Otherwise::Pass) && !begins_as_json(&input.encoding, body))
-        };
-        let passes_invalid = match unless_json {
-            Some(otherwise) => otherwise == Otherwise::Pass,
+        let is_json_download = || begins_as_json(&input.encoding, body);
+        let passes_larger =
+            || self.passes_larger || (unless_json == Some(Otherwise::Pass) && !is_json_download());
+        let passes_invalid = || match unless_json {
+            Some(otherwise) => otherwise == Otherwise::Pass && !is_json_download(),
             None => self.passes_invalid || (input.is_assumed_json && self.passes_untyped(input)),
         };
         let parsed = if input.is_truncated {
@@ -657,7 +662,7 @@ impl Mapping {
             Ok(body) => Ok(Some(body)),
             Err(MappingError::TooLarge(_)) if passes_larger() => Ok(None),
             Err(MappingError::Encoding | MappingError::Json(_) | MappingError::Xml(_))
-                if passes_invalid =>
+                if passes_invalid() =>
             {
                 Ok(None)
             }

@@ -706,6 +706,12 @@ async fn a_list_does_not_reveal_removed_members() {
         (&mask, 409, users, r#"[{"id":1}]"#),
         (&select, 409, users, ""),
         (&select, 409, errors, errors),
+        (
+            &json!({"body": "[body.id, body.name]"}),
+            409,
+            r#"{"id":1,"ssn":2}"#,
+            "",
+        ),
     ] {
         let answer = transformed(mapping, status, "application/json", body).await;
         assert_eq!(answer, (status, expected.to_owned()), "{mapping}");
@@ -722,7 +728,10 @@ async fn a_failed_condition_hides_members_and_grants_nothing() {
         ("caller.claims.role != 'admin'", hidden),
         ("request.headers['x-role'] != 'admin'", hidden),
         ("body.role != 'admin'", hidden),
+        ("caller.claims.role == 'guest'", hidden),
         ("has(body.role)", user),
+        ("request.headers['x-version'] == '1'", user),
+        ("body.version == 1", user),
     ] {
         let editing = json!({"when": when, "edit": edit});
         let selecting = json!({"when": when, "body": "{'id': body.id}"});
@@ -778,6 +787,8 @@ async fn a_large_download_passes_unless_it_begins_as_json() {
     for (body, status) in [
         (users.as_str(), 502),
         ("\u{feff} {\"ssn\": 1}", 502),
+        ("{\"ssn\":1}\n{\"ssn\":2}\n", 502),
+        ("[1] a note", 200),
         ("[2026-01-01] started", 200),
         ("{\\rtf1 some text}", 200),
         ("\0\0\0\0\0\0\0\0\0\0\0\0", 200),

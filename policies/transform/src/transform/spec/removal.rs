@@ -12,6 +12,9 @@ pub(crate) struct Hiding {
     pub(crate) edit: Edit,
     /// The top-level members that the policy's expressions use. `None` stands for the whole body.
     selected: Vec<Option<String>>,
+    /// True if members are also hidden if the condition fails. A condition that only selects
+    /// messages, as by `x-version == '1'`, is not meant for those that lack the value.
+    pub(crate) outlasts_failures: bool,
 }
 
 impl Hiding {
@@ -23,14 +26,16 @@ impl Hiding {
         self.selected.iter().any(is_present) || body.members().is_none()
     }
 
-    /// True for a list in which an object has a member that the policy uses.
-    pub(crate) fn is_meant_for_elements(&self, body: &Value) -> bool {
+    /// True if an object, or an object in a list, has a member that the policy names.
+    pub(crate) fn has_named_member(&self, body: &Value) -> bool {
         let has_member = |element: &Value| {
             let mut names = self.selected.iter().flatten();
             names.any(|name| element.member(name).is_some())
         };
-        body.iter_elements()
-            .is_some_and(|mut elements| elements.any(|element| has_member(&element)))
+        has_member(body)
+            || body
+                .iter_elements()
+                .is_some_and(|mut elements| elements.any(|element| has_member(&element)))
     }
 }
 
@@ -92,7 +97,14 @@ impl<'s> Removals<'s> {
         }
         let uses = removal.member_uses().into_iter();
         let selected = uses.map(|used| used.path.into_iter().next()).collect();
-        Some(Hiding { edit, selected })
+        let outlasts_failures = removal.condition().is_some_and(|condition| {
+            condition.has_exclusion() || !condition.member_uses("caller").is_empty()
+        });
+        Some(Hiding {
+            edit,
+            selected,
+            outlasts_failures,
+        })
     }
 
     /// Returns the declarations for requests and for responses.
