@@ -1,7 +1,7 @@
 //! Checks a change for errors that only the data plane can detect, before the change is proposed to
 //! the cluster.
 
-mod bypassed_rules;
+pub(crate) mod bypassed_rules;
 pub(crate) mod certificates;
 mod closed_policies;
 pub(crate) mod combinations;

@@ -18,11 +18,8 @@ use model::{Config, Kind, Name, Op, Visibility, api::Unprotected, check::foreign
 
 use crate::{
     affected::{HOSTS_MAX, ROUTES_MAX},
-    errors::{combinations, needs, undone_policies},
-    protection::{
-        losses::{self, View},
-        operations,
-    },
+    errors::{bypassed_rules, combinations, needs, undone_policies},
+    protection::losses::{self, View},
 };
 
 /// The objects that a change puts or deletes.
@@ -97,7 +94,7 @@ fn policy_warnings(
     warnings.extend(capped(needs::missing_http2(affected, ops)));
     warnings.extend(capped(removed_headers::warnings(affected, view.compiled)));
     warnings.extend(capped(idle_policies::warnings(affected)));
-    warnings.extend(capped(operations::bypassed_policies(affected)));
+    warnings.extend(capped(bypassed_rules::warnings(affected)));
     warnings
 }
 

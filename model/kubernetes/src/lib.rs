@@ -41,6 +41,7 @@ mod spec;
 mod status;
 mod tls_policy;
 mod translator;
+mod written_status;
 
 pub use context::{Checker, Gaps, Generated};
 pub use key::{GATEWAY_GROUP, ObjectKey, ResourceKind};

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::{
     key::{ObjectKey, ResourceKind},
     spec::{ClassSpec, GatewaySpec, GrantSpec, RouteSpec, ServiceSpec, TlsPolicySpec},
-    status::{accepts_listener, describes_generation},
+    written_status::{accepts_listener, describes_generation},
 };
 
 /// The input of the translation. Cheap to clone.

@@ -5,22 +5,22 @@
 //! path pattern at which clients can call it. Of two requests for one operation, the *guarded* one
 //! gets a policy that the *open* one avoids.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use gateway_core::message::pattern::Address;
 use gateway_routes::{CompiledConfig, Matched};
 use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
 use model::{
-    Kind, Name, Route,
+    Kind, Name,
     api::{LossCause, LossKind, Unprotected},
 };
-use policy::{Operations, Stage, host::GroupedPolicy};
+use policy::Operations;
 
 use super::losses::{Selection, View};
-use crate::affected::{Affected, HOSTS_MAX, ROUTES_MAX, hosts_to_examine};
+use crate::{
+    affected::{HOSTS_MAX, ROUTES_MAX, hosts_to_examine},
+    errors::bypassed_rules::transforming_policy,
+};
 
 /// Returns the less protected addresses that involve a selected route.
 pub(crate) fn find(view: &View<'_>, selection: &Selection<'_>) -> Vec<Unprotected> {
@@ -45,55 +45,6 @@ pub(crate) fn find(view: &View<'_>, selection: &Selection<'_>) -> Vec<Unprotecte
     losses.sort_by(|a, b| a.message.cmp(&b.message));
     losses.dedup_by(|a, b| a.message == b.message);
     losses
-}
-
-/// Describes the policies of the affected routes that operations get around on the same route.
-pub(crate) fn bypassed_policies(affected: &Affected<'_>) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for &(name, entry) in &affected.routes {
-        for description in find_bypassed(affected, name, &entry.spec).into_values() {
-            warnings.push(format!("route {name}: {description}"));
-        }
-    }
-    warnings
-}
-
-/// Returns the policies of a route that its operations get around, each with a description.
-pub(crate) fn find_bypassed(
-    affected: &Affected<'_>,
-    route_name: &Name,
-    route: &Route,
-) -> BTreeMap<Name, String> {
-    let config = affected.kinds.config;
-    let policies = config.policies_of(route_name, route);
-    let names = policies.names();
-    let mut bypassed = BTreeMap::new();
-    for &offering_name in &names {
-        let Some(offering) = transforming_policy(affected, offering_name) else {
-            continue;
-        };
-        for &name in &names {
-            if let Some(operations) = offering.for_groups(&[]).inner().operations()
-                && policies.can_meet(offering_name, name)
-                && let Some(policy) = affected.policy(name)
-                && let Some(entry) = config.policies.get(name)
-                && let Ok(document) = str::from_utf8(&entry.doc)
-                && let Some(description) =
-                    operations.describe_bypass(name, policy.declaration(), document)
-            {
-                bypassed.insert(name.clone(), description);
-            }
-        }
-    }
-    bypassed
-}
-
-/// Returns a policy if it changes messages. Only such a policy can offer operations.
-fn transforming_policy(affected: &Affected<'_>, name: &Name) -> Option<Arc<GroupedPolicy>> {
-    if affected.kinds.get(name)?.stage != Stage::Transform {
-        return None;
-    }
-    affected.policy(name)
 }
 
 /// Finds the ways in which clients can use the operations of one policy to avoid other policies.
