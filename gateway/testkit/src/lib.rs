@@ -176,7 +176,7 @@ pub fn unreadable_client_address() -> ClientAddress {
 /// Returns the address of a client that 10.0.0.5 reports, which is no trusted proxy.
 pub fn behind_unlisted_proxy(reported: [u8; 4]) -> ClientAddress {
     ClientAddress::from(IpAddr::from([10, 0, 0, 5]))
-        .with_reported(Some([IpAddr::from(reported)].into()))
+        .with_reported(Some(vec![IpAddr::from(reported)].into()))
 }
 
 /// The state of a process that policies use besides the config.

@@ -40,8 +40,9 @@ pub(crate) const IGNORED_HEADERS: [HeaderName; 16] = [
 /// last ones: proxies append, so a client can't push its own address out.
 const REPORTED_MAX: usize = 8;
 
-/// The addresses that an unlisted proxy reports, nearest first. `None` if there are none.
-pub type Reported = Option<Arc<[IpAddr]>>;
+/// The addresses that an unlisted proxy reports, nearest first. `None` if there are none. A slice
+/// would have a wider pointer, which every request would carry.
+pub type Reported = Option<Arc<Vec<IpAddr>>>;
 
 /// The address of the client that sent a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -139,7 +140,7 @@ impl ClientAddress {
 
     /// Returns the addresses that an unlisted proxy reports. Each can be the client's.
     pub fn reported(&self) -> &[IpAddr] {
-        self.reported.as_deref().unwrap_or_default()
+        self.reported.as_deref().map_or(&[], Vec::as_slice)
     }
 
     /// True if an unlisted proxy reports a public client, who must not get the rights of the
