@@ -157,6 +157,14 @@ pub struct Upstream {
 }
 
 impl Upstream {
+    /// True if targets get a secret or a token over plain HTTP, and `plaintext` does not allow that.
+    pub fn sends_secrets_without_tls(&self) -> bool {
+        let is_secret = |value: &TextOrSecret| matches!(value, TextOrSecret::Secret(_));
+        self.tls.is_none()
+            && !self.plaintext
+            && (self.token.is_some() || self.headers.values().any(is_secret))
+    }
+
     fn dns_refresh_default() -> Duration {
         Duration::from_secs(5)
     }

@@ -251,14 +251,12 @@ impl CompiledUpstream {
         }
     }
 
-    /// True if a discovered target has the port of HTTPS, and would get credentials in the clear.
-    /// `apply` checks the addresses in the config, and the Gateway API has its own word for TLS.
+    /// True if a discovered target has the port of HTTPS, and would get a secret in the clear.
+    /// `apply` checks the addresses in the config.
     pub(crate) fn lacks_tls_for(&self, target: &Endpoint) -> bool {
         target.discovery.is_some()
             && target.address.port() == 443
-            && self.spec.tls.is_none()
-            && !self.spec.plaintext
-            && !self.name.belongs_to_controller()
+            && self.spec.sends_secrets_without_tls()
     }
 }
 

@@ -37,6 +37,8 @@ const UNLISTED_PROXY: &str = "judges addresses, so it may refuse what a load bal
 const PLAIN_HTTP: &str = "now takes credentials only over HTTPS at a host with a certificate. \
                           Let clients use https://, or add a proxy that ends TLS to the setting \
                           `trusted_proxies`";
+const HTTPS_PORT: &str = "sends secrets without TLS, so it now fails for discovered targets with \
+                          port 443. If it has such targets, add `tls: {}`";
 const AMBIGUOUS: &str = "now answers 400 if a parameter, cookie or header that it sends to its \
                          service has several values. Let clients send one";
 
@@ -128,6 +130,19 @@ fn find(catalog: &Catalog, document: &Value, surroundings: &Surroundings) -> BTr
             if refused.contains(object) {
                 add("has an error, which `gwnode check` shows");
             }
+            if let Some(upstream) = config
+                .upstreams
+                .get(name)
+                .filter(|_| *kind == Kind::Upstream)
+                && upstream.spec.sends_secrets_without_tls()
+                && upstream
+                    .spec
+                    .targets
+                    .iter()
+                    .any(|target| target.address.is_none())
+            {
+                add(HTTPS_PORT);
+            }
             let Some((stage, policy)) = policies.get(name).filter(|_| *kind == Kind::Policy) else {
                 continue;
             };
@@ -146,10 +161,10 @@ fn find(catalog: &Catalog, document: &Value, surroundings: &Surroundings) -> BTr
             if !declaration.response_members.hidden.is_empty() {
                 add(NOT_JSON);
             }
-            if !surroundings.has_trusted_proxies
-                && stage.controls_access()
-                && (reads(declaration, &["request.address"]) || names_address(&config, name))
-            {
+            let asks_service = declaration.delegates_authentication || *stage == Stage::Process;
+            let judges_addresses = stage.controls_access()
+                && (reads(declaration, &["request.address"]) || names_address(&config, name));
+            if !surroundings.has_trusted_proxies && (asks_service || judges_addresses) {
                 add(UNLISTED_PROXY);
             }
             if has_https && *stage == Stage::Authenticate {
@@ -315,13 +330,29 @@ mod tests {
             (json!({"type": "ip", "deny": ["10.0.0.1"]}), UNLISTED_PROXY),
             (rule(json!({"addresses": ["10.0.0.0/8"]})), UNLISTED_PROXY),
             (rule(json!({"methods": ["GET"]})), ""),
-            (service("{request.query.tenant}"), AMBIGUOUS),
-            (service("{request.host}"), ""),
+            (service("{request.host}"), UNLISTED_PROXY),
         ] {
             let expected = (!effect.is_empty()).then(|| format!("route r: policy p {effect}"));
             let found = findings(&with_policy(&policy), false, &[]);
             assert_eq!(found, Vec::from_iter(expected), "{policy}");
         }
+
+        let found = findings(&with_policy(&service("{request.query.tenant}")), true, &[]);
+        assert_eq!(found, [format!("route r: policy p {AMBIGUOUS}")]);
+        assert_eq!(
+            findings(&with_policy(&service("{request.host}")), true, &[]),
+            [""; 0]
+        );
+    }
+
+    #[test]
+    fn an_upstream_with_secrets_is_named_if_it_discovers_its_targets() {
+        let mut document = with_policy(&json!({"type": "compress"}));
+        document["upstreams"]["u"]["headers"] = json!({"x-key": {"secret": "key"}});
+        let line = format!("route r: upstream u {HTTPS_PORT}");
+        assert!(!findings(&document, true, &[]).contains(&line));
+        document["upstreams"]["u"]["targets"] = json!([{"registered": ["10.0.0.0/8"]}]);
+        assert!(findings(&document, true, &[]).contains(&line));
     }
 
     #[test]

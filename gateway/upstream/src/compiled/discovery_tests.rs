@@ -398,15 +398,15 @@ fn only_leases_in_the_networks_are_targets() {
 }
 
 #[test]
-fn an_instance_with_port_443_gets_plain_http_only_by_choice() {
-    for (port, is_plaintext, expected) in
-        [(443, false, true), (443, true, false), (80, false, false)]
-    {
-        let fixture = Fixture::with_hold("0s");
-        let spec = Arc::new(model::Upstream {
-            plaintext: is_plaintext,
-            ..model::Upstream::clone(&fixture.upstream.spec)
-        });
+fn an_instance_with_port_443_gets_a_secret_in_the_clear_only_by_choice() {
+    let secret = json!({"x-key": {"secret": "key"}});
+    for (port, fields, expected) in [
+        (443, json!({"headers": secret}), true),
+        (443, json!({"headers": secret, "plaintext": true}), false),
+        (443, json!({"headers": {"x-key": "a"}}), false),
+        (80, json!({"headers": secret}), false),
+    ] {
+        let mut fixture = Fixture::with_hold("0s");
         let listed = Instance {
             address: ([10, 0, 0, 1], port).into(),
             ..instance(1, Ready)
@@ -415,14 +415,13 @@ fn an_instance_with_port_443_gets_plain_http_only_by_choice() {
             .context
             .sources
             .publish(&service(), Ok(vec![listed]));
+        fixture.refresh();
 
-        let old = Some(&*fixture.upstream);
-        let new =
-            CompiledUpstream::compile(&name(), &spec, old, &fixture.context, |_| None).unwrap();
-        assert_eq!(
-            new.lacks_tls_for(&new.endpoints.all()[0]),
-            expected,
-            "{port}"
-        );
+        let mut spec = fields.clone();
+        spec["targets"] = json!(fixture.upstream.spec.targets);
+        let upstream = Arc::get_mut(&mut fixture.upstream).unwrap();
+        upstream.spec = Arc::new(serde_json::from_value(spec).unwrap());
+        let target = &upstream.endpoints.all()[0];
+        assert_eq!(upstream.lacks_tls_for(target), expected, "{port} {fields}");
     }
 }
