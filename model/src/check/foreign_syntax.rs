@@ -186,7 +186,7 @@ pub fn ends_with_word(regex: &str) -> bool {
     let Some((_, last_segment)) = regex.rsplit_once('/') else {
         return false;
     };
-    let word = last_segment.replace(r"\.", ".");
+    let word = last_segment.trim_end_matches(r"\b").replace(r"\.", ".");
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.(|)".contains(c);
     word.chars().all(is_plain) && word.contains(char::is_alphanumeric)
 }

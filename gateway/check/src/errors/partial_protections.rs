@@ -112,6 +112,7 @@ mod tests {
     fn a_regex_that_misses_paths_is_refused_only_in_a_protected_route() {
         for (regex, advice, corrected) in [
             ("/admin", "append `(/.*)?`", "/admin$"),
+            (r"/admin\b", "append `(/.*)?`", "/admin/?"),
             ("/(a|b)", "append `(/.*)?`", "/(a|b)(/.*)?"),
             ("^/v[0-9]+/a", "append `(/.*)?`", "/v[0-9]+/a"),
             (r"/\.git/.*", "only at the root", r".*/\.git/.*"),

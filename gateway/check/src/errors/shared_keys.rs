@@ -1,8 +1,8 @@
 //! Refuses a policy that accepts the API keys meant for another policy, unless it says so.
 //!
 //! A key belongs to a consumer, so every policy of the consumer's owner can accept it. With two
-//! such policies, each needs `allow`. The members of an `any-of` count as one policy, except
-//! for a member that is also used without the others.
+//! such policies, each needs `allow`. The members of an `any-of` count as one policy, unless
+//! one of them has `allow`, or is also used without the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -172,7 +172,9 @@ impl<'c> KeyPolicies<'c> {
             .iter()
             .filter(|members| members.contains(first))
             .peekable();
-        let is_always_combined = !self.used_alone.contains(first)
+        // Otherwise a client could avoid the list of `second` by sending its key for `first`.
+        let is_always_combined = self.without_allow.contains(&second)
+            && !self.used_alone.contains(first)
             && lists.peek().is_some()
             && lists.all(|members| members.contains(second));
         let owners = self.owners.get(first).zip(self.owners.get(second));
@@ -239,6 +241,11 @@ mod tests {
             ),
             (either.as_str(), ""),
             (third.as_str(), "a b"),
+            (
+                "a: {type: api-key, allow: all}, b: {type: api-key, in: bearer}, \
+                 either: {type: any-of, policies: [a, b]}",
+                "b",
+            ),
         ] {
             assert_eq!(refused("", policies, Input::New), expected, "{policies}");
         }

@@ -644,7 +644,9 @@ impl Mapping {
         let passes_larger =
             || self.passes_larger || (unless_json == Some(Otherwise::Pass) && !is_json_download());
         let passes_invalid = || match unless_json {
-            Some(otherwise) => otherwise == Otherwise::Pass && !is_json_download(),
+            Some(otherwise) => {
+                otherwise == Otherwise::Pass && (self.passes_invalid || !is_json_download())
+            }
             None => self.passes_invalid || (input.is_assumed_json && self.passes_untyped(input)),
         };
         let parsed = if input.is_truncated {

@@ -249,5 +249,6 @@ fn each_error_in_an_sso_names_its_field() {
             "{changes}"
         );
     }
-    assert!(violated(&json!({"issuer": github, "audience": []})).is_empty());
+    let staff = json!([{"when": "'staff' in claims.groups", "role": "viewer"}]);
+    assert!(violated(&json!({"issuer": github, "audience": [], "grants": staff})).is_empty());
 }
