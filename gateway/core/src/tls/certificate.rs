@@ -155,6 +155,8 @@ pub struct ServerCertificate {
     pub(crate) not_after_s: u64,
     /// True if the certificate names itself as its issuer.
     pub(crate) is_self_signed: bool,
+    /// The oldest allowed TLS version.
+    pub(crate) min_version: TlsVersion,
     /// The chain with its private key.
     pub key: Arc<CertifiedKey>,
     /// The requirements for client certificates.
@@ -189,6 +191,16 @@ impl ServerCertificate {
     /// True if the validity has begun at this time, and has not ended.
     pub(crate) fn is_valid_at(&self, now: Timestamp) -> bool {
         (self.not_before_s..=self.not_after_s).contains(&now.as_secs())
+    }
+
+    /// True if both certificates are user-managed, and treat clients alike. A generated certificate
+    /// belongs to a namespace, which must neither gain nor lose a host by an expiry.
+    pub(crate) fn can_replace(&self, other: &Self) -> bool {
+        !self.name.belongs_to_controller()
+            && !other.name.belongs_to_controller()
+            && self.context == other.context
+            && self.forwards_certificate == other.forwards_certificate
+            && self.min_version == other.min_version
     }
 
     /// True if the server requests a client certificate.
@@ -252,6 +264,7 @@ pub fn compile(
         not_before_s: leaf.not_before_s,
         not_after_s: leaf.not_after_s,
         is_self_signed,
+        min_version: spec.min_version,
         key,
         context: mtls.map_or(ClientAuthContext::NO_CLIENT, |mtls| mtls.context),
         requires_client,

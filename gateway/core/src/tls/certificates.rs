@@ -2,7 +2,8 @@
 //!
 //! A host is matched by its exact name, then by a wildcard, and last by the default certificate.
 //! Several certificates may match equally well, for example one with RSA and one with ECDSA. They
-//! are the *candidates* for that host.
+//! are the *candidates* for that host. If none is valid, a valid wildcard with the same settings
+//! takes their place in handshakes. So the mTLS of a host never depends on the time.
 //!
 //! A certificate is either *generated* by the Kubernetes controller, or *user-managed* with
 //! `gwctl`. Among the candidates for a host, the user-managed ones hide the generated ones.
@@ -183,11 +184,42 @@ impl Certificates {
     ///
     /// If the host is lost, this also records that a client has asked for it.
     pub fn for_client(&self, hello: &ClientHello<'_>) -> Option<&Arc<ServerCertificate>> {
-        let candidates = hello
-            .server_name()
-            .and_then(|name| self.find_or_record_miss(&name.to_ascii_lowercase()));
-        let candidates = candidates.or(self.defaults())?;
-        choose(candidates, hello.signature_schemes(), Timestamp::now())
+        let host = hello.server_name().map(str::to_ascii_lowercase);
+        self.for_handshake(host.as_deref(), hello.signature_schemes(), Timestamp::now())
+    }
+
+    fn for_handshake(
+        &self,
+        host: Option<&str>,
+        schemes: &[SignatureScheme],
+        now: Timestamp,
+    ) -> Option<&Arc<ServerCertificate>> {
+        let candidates = host.and_then(|host| self.find_or_record_miss(host));
+        let chosen = choose(candidates.or(self.defaults())?, schemes, now)?;
+        let substitute = host.and_then(|host| {
+            self.substitutes(host, chosen, now)
+                .find(|wildcard| wildcard.key.key.choose_scheme(schemes).is_some())
+        });
+        Some(substitute.unwrap_or(chosen))
+    }
+
+    /// Returns the valid wildcard certificates that may serve this host in place of `chosen`.
+    /// Returns none, without a lookup, if `chosen` is valid.
+    fn substitutes<'c>(
+        &'c self,
+        host: &str,
+        chosen: &'c ServerCertificate,
+        now: Timestamp,
+    ) -> impl Iterator<Item = &'c Arc<ServerCertificate>> + use<'c> {
+        let wildcards = if chosen.is_valid_at(now) {
+            None
+        } else {
+            self.wildcard_for(host)
+        };
+        wildcards
+            .into_iter()
+            .flat_map(|candidates| candidates.iter())
+            .filter(move |wildcard| wildcard.is_valid_at(now) && wildcard.can_replace(chosen))
     }
 
     /// Returns the certificates for the host of a handshake. Records the time if the host is lost.
@@ -292,7 +324,10 @@ impl Certificates {
     /// Returns the name of the certificate that most clients get for this host.
     pub fn name_for(&self, host: &str) -> Option<&Name> {
         let candidates = self.for_host(host).or(self.defaults())?;
-        first_valid(candidates.iter(), Timestamp::now()).map(|certificate| &certificate.name)
+        let now = Timestamp::now();
+        let chosen = first_valid(candidates.iter(), now)?;
+        let substitute = self.substitutes(host, chosen, now).next();
+        Some(&substitute.unwrap_or(chosen).name)
     }
 
     /// Returns how the certificate for this SNI name matches.
@@ -466,16 +501,17 @@ fn without_candidate(candidates: &Candidates, name: &Name) -> Option<Candidates>
 
 #[cfg(test)]
 mod tests {
+    use std::ops::RangeInclusive;
+
+    use serde_json::{Value, json};
+
     use super::*;
     use crate::tls::certificate::{compile, tests::self_signed};
 
     const SCHEMES: &[SignatureScheme] = &[SignatureScheme::ECDSA_NISTP256_SHA256];
 
     fn name_for(certificates: &Certificates, host: Option<&str>) -> Option<String> {
-        let candidates = host
-            .and_then(|host| certificates.for_host(host))
-            .or(certificates.defaults());
-        let chosen = choose(candidates?, SCHEMES, Timestamp::now())?;
+        let chosen = certificates.for_handshake(host, SCHEMES, Timestamp::now())?;
         Some(chosen.name.to_string())
     }
 
@@ -521,6 +557,77 @@ mod tests {
             Some("exact"),
             "an earlier compiled config does not change"
         );
+    }
+
+    /// Returns a certificate for one host with these fields, valid in this range of seconds.
+    fn valid_during(
+        name: &str,
+        host: &str,
+        fields: &Value,
+        seconds: RangeInclusive<u64>,
+    ) -> Arc<ServerCertificate> {
+        let mut spec = self_signed(&[host], false);
+        spec.client = serde_json::from_value(fields["client"].clone()).unwrap();
+        if let Some(version) = fields.get("min_version") {
+            spec.min_version = serde_json::from_value(version.clone()).unwrap();
+        }
+        let certificate = compile(&Name::new(name).unwrap(), &spec, &Tickets::off()).unwrap();
+        Arc::new(ServerCertificate {
+            not_before_s: *seconds.start(),
+            not_after_s: *seconds.end(),
+            ..certificate
+        })
+    }
+
+    fn served_at(certificates: &Certificates, now_s: u64) -> &str {
+        let now = Timestamp::from_secs(now_s);
+        let chosen = certificates.for_handshake(Some("a.example"), SCHEMES, now);
+        chosen.unwrap().name.as_str()
+    }
+
+    #[test]
+    fn a_valid_wildcard_serves_a_host_while_its_own_certificate_is_not_valid() {
+        let mut all = Certificates::new(Tickets::off(), RandomState::new());
+        all.insert(valid_during("exact", "a.example", &Value::Null, 10..=20));
+        all.insert(valid_during("wild", "*.example", &Value::Null, 0..=30));
+        for (now_s, name) in [
+            (9, "wild"),
+            (10, "exact"),
+            (20, "exact"),
+            (21, "wild"),
+            (31, "exact"),
+        ] {
+            assert_eq!(served_at(&all, now_s), name, "{now_s}");
+        }
+    }
+
+    #[test]
+    fn an_expiry_changes_neither_the_settings_nor_the_owner_of_a_host() {
+        let ca = self_signed(&["ca.example"], false).chain;
+        let open = json!({});
+        let mtls = json!({"client": {"ca": ca}});
+        let optional = json!({"client": {"ca": ca, "mode": "optional"}});
+        let forwarding = json!({"client": {"ca": ca, "forward_certificate": true}});
+        let modern = json!({"min_version": "1.3"});
+        for (exact, exact_fields, wild, wild_fields, expected) in [
+            ("exact", &mtls, "wild", &mtls, "wild"),
+            ("exact", &mtls, "wild", &open, "exact"),
+            ("exact", &open, "wild", &mtls, "exact"),
+            ("exact", &mtls, "wild", &optional, "exact"),
+            ("exact", &mtls, "wild", &forwarding, "exact"),
+            ("exact", &modern, "wild", &open, "exact"),
+            ("exact", &open, "k8s.p.a", &open, "exact"),
+            ("k8s.p.a", &open, "wild", &open, "k8s.p.a"),
+        ] {
+            let mut all = Certificates::new(Tickets::off(), RandomState::new());
+            all.insert(valid_during(exact, "a.example", exact_fields, 0..=20));
+            all.insert(valid_during(wild, "*.example", wild_fields, 0..=30));
+            assert_eq!(
+                served_at(&all, 21),
+                expected,
+                "{exact_fields} {wild_fields}"
+            );
+        }
     }
 
     #[test]
@@ -584,7 +691,7 @@ mod tests {
     fn a_certificate_from_kubernetes_does_not_turn_off_mtls() {
         let mut all = Certificates::new(Tickets::off(), RandomState::new());
         let mut own = self_signed(&["*.example"], false);
-        own.client = serde_json::from_value(serde_json::json!({"ca": own.chain})).unwrap();
+        own.client = serde_json::from_value(json!({"ca": own.chain})).unwrap();
         for (name, spec) in [
             ("own", own),
             ("k8s.p.a", self_signed(&["a.example", "a.other"], false)),
