@@ -80,39 +80,64 @@ pub(crate) async fn run(
     let Some(settings) = settings else {
         return Ok(());
     };
-    if !from.is_dir()
-        && !discard_newer
-        && let Some(newer) = find_newer_member(&source.state, &settings.data, data_key.as_ref())
-    {
-        bail!(
-            "nothing was restored: {} has later changes of this cluster, so the backup can make \
-             revoked keys and tokens valid again. To keep these changes, restore from that \
-             directory instead of the backup. To lose them, add --discard-newer",
-            newer.display()
-        );
+    if !from.is_dir() && !discard_newer {
+        let newer = list_newer_members(&source.state, &settings.data, data_key.as_ref());
+        if !newer.is_empty() {
+            bail!(
+                "nothing was restored: the backup can make revoked keys and tokens valid again.\n\
+                 {}\n\
+                 To keep the changes, restore from the directory that served your clients instead \
+                 of the backup. To lose them, add --discard-newer",
+                newer.join("\n")
+            );
+        }
     }
     restore(source, settings, data_key).await
 }
 
-/// Returns a data directory beside `target` with changes that `backup` lacks, such as the one that
-/// was moved away for this restore. Skips the directories that can't be a source of a restore.
-fn find_newer_member(
+/// Returns a line for each data directory beside `target` with changes that `backup` lacks, such as
+/// the one that was moved away for this restore. Skips those that can't be a source of a restore.
+fn list_newer_members(
     backup: &RestoreSource,
     target: &Path,
     data_key: Option<&DataKey>,
-) -> Option<PathBuf> {
-    let target = std::path::absolute(target).ok()?;
-    for entry in std::fs::read_dir(target.parent()?).ok()?.flatten() {
+) -> Vec<String> {
+    let siblings = std::path::absolute(target)
+        .ok()
+        .and_then(|target| std::fs::read_dir(target.parent()?).ok());
+    let mut lines = Vec::new();
+    for entry in siblings.into_iter().flatten().flatten() {
         let path = entry.path();
         if path.join("identity.json").is_file()
             && let Ok(_lock) = lock_member(&path)
             && let Ok(member) = Source::read_member(&path, &Key::default(), data_key)
             && backup.lacks_changes_of(&member.state)
         {
-            return Some(path);
+            lines.push(describe_newer_member(&path, &member.state));
         }
     }
-    None
+    lines.sort();
+    lines
+}
+
+/// Also names the origin of a restored directory: a rehearsal that has run can have the highest
+/// revision and the latest change, and still lack revocations.
+fn describe_newer_member(path: &Path, state: &RestoreSource) -> String {
+    let origin = state
+        .restored_revision()
+        .map(|revision| format!(" (restored from revision {revision})"))
+        .unwrap_or_default();
+    let time = last_change(state).map_or_else(|| "unknown".to_owned(), |time| format!("{time:.0}"));
+    format!(
+        "  {} has later changes: revision {}{origin}, last change {time}",
+        path.display(),
+        state.revision()
+    )
+}
+
+fn last_change(state: &RestoreSource) -> Option<Timestamp> {
+    let changed_ms = i64::try_from(state.last_changed_at()?.as_millis()).ok()?;
+    Timestamp::from_millisecond(changed_ms).ok()
 }
 
 /// The contents of a backup, or of the data directory of a member.
@@ -266,10 +291,7 @@ fn print_contents(
         cluster.nodes.len(),
         cluster.all_admin_tokens().count(),
     );
-    let changed_ms = state
-        .last_changed_at()
-        .and_then(|time| i64::try_from(time.as_millis()).ok());
-    if let Some(time) = changed_ms.and_then(|ms| Timestamp::from_millisecond(ms).ok()) {
+    if let Some(time) = last_change(state) {
         let _ = writeln!(io::stdout(), "Time of its last change: {time:.0}");
     }
     if let Statistics::Backup(days) = statistics {

@@ -102,7 +102,7 @@ impl RestoreSource {
     }
 
     /// True if `other` is a later state of the same cluster, which has changed the config or has
-    /// deleted an admin token. Either can be a revocation.
+    /// deleted an admin token. Either can be a revocation. A restore alone is no change.
     pub fn lacks_changes_of(&self, other: &Self) -> bool {
         let [own_id, other_id] = [self, other].map(|source| {
             let founding = source.cluster().founding.as_ref();
@@ -114,7 +114,32 @@ impl RestoreSource {
 
         let remaining = &other.cluster().admin_tokens;
         let mut token_ids = self.cluster().admin_tokens.keys();
-        other.revision() > self.revision() || token_ids.any(|id| !remaining.contains_key(id))
+        let has_deleted_token = token_ids.any(|id| !remaining.contains_key(id));
+        if other.revision() <= self.revision() {
+            return has_deleted_token;
+        }
+
+        match other.restored_revision() {
+            // Only the restore has raised the revision. An older source lacks tokens that were
+            // never deleted.
+            Some(restored) if other.revision().0 - restored.0 == EPOCH_STRIDE => {
+                has_deleted_token && restored >= self.revision() && other.has_run()
+            }
+            _ => true,
+        }
+    }
+
+    /// The revision from which this cluster was restored, or `None` if it never was.
+    pub fn restored_revision(&self) -> Option<Revision> {
+        let restored = self.cluster().founding.as_ref()?.restored_revision;
+        let distance = self.revision().0.saturating_sub(restored);
+        (distance >= EPOCH_STRIDE).then_some(Revision(restored))
+    }
+
+    /// False if the log of a restored cluster still ends at the index that is its first node's id.
+    fn has_run(&self) -> bool {
+        let last = NodeId(self.index - EPOCH_STRIDE);
+        !self.cluster().nodes.keys().eq([&last])
     }
 
     /// The number of objects in the config.
@@ -323,6 +348,35 @@ mod tests {
 
             let member = RestoreSource::new(Path::new("member"), state).unwrap();
             assert_eq!(backup.lacks_changes_of(&member), expected);
+        }
+    }
+
+    #[test]
+    fn a_restored_directory_counts_only_with_a_change_of_its_own() {
+        let backup = RestoreSource::new(Path::new("backup"), old_state()).unwrap();
+        let first_index = 7 + EPOCH_STRIDE;
+        for (restored_revision, entries, revisions, has_token, expected) in [
+            (1, 0, 0, true, false),
+            (2, 0, 0, false, false),
+            (1, 2, 0, true, false),
+            (0, 2, 0, false, false),
+            (1, 2, 0, false, true),
+            (1, 2, 1, true, true),
+        ] {
+            let mut state = old_state();
+            state.applied = Some(types::log_id(3, first_index + entries));
+            state.config.revision = Revision(restored_revision + EPOCH_STRIDE + revisions);
+            let cluster = Arc::make_mut(&mut state.cluster);
+            cluster.founding.as_mut().unwrap().restored_revision = restored_revision;
+            cluster.nodes = BTreeMap::from([(NodeId(first_index), ClusterMember::default())]);
+            cluster.admin_tokens.retain(|_, _| has_token);
+
+            let member = RestoreSource::new(Path::new("member"), state).unwrap();
+            assert_eq!(
+                backup.lacks_changes_of(&member),
+                expected,
+                "{restored_revision} {entries} {revisions} {has_token}"
+            );
         }
     }
 

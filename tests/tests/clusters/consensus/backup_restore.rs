@@ -261,10 +261,20 @@ fn a_backup_does_not_undo_the_revocations_of_a_directory_that_was_moved_away() {
 
     let node = &mut cluster.nodes[0];
     node.stop();
+    let _copy = node.copy_to(node.data.with_extension("copy"));
     fs::rename(&node.data, node.data.with_extension("old")).unwrap();
+    let rehearsal = node.restore_with(&outdated, &["--discard-newer"]);
+    assert!(rehearsal.status.success(), "{rehearsal:?}");
+    fs::rename(&node.data, node.data.with_extension("drill")).unwrap();
+
     let refused = node.restore(&outdated);
     let errors = String::from_utf8_lossy(&refused.stderr);
-    assert!(errors.contains(".old has later changes"), "{errors}");
+    for name in [".old", ".copy"] {
+        let line = format!("{name} has later changes: revision ");
+        assert!(errors.contains(&line), "{errors}");
+    }
+    assert!(errors.contains(", last change 2"), "{errors}");
+    assert!(!errors.contains(".drill"), "{errors}");
     assert!(!node.data.exists());
 
     assert!(node.restore(&current).status.success());
