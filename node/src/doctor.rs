@@ -81,6 +81,9 @@ const FOLLOWERS_TIMEOUT: Duration = Duration::from_millis(500);
 const DISK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of targets or DNS names that a problem lists.
 const NAMED_MAX: usize = 3;
+/// The maximum number of problems that one check reports for a team. The problems of all teams
+/// share one response.
+const TEAM_PROBLEMS_MAX: usize = 20;
 
 /// Everything that the checks read.
 struct CheckContext<'a> {
@@ -321,6 +324,33 @@ fn is_listed(problems: &[FoundProblem], kind: ProblemKind, subject: &str) -> boo
         .any(|problem| problem.problem == kind && problem.subject == subject)
 }
 
+/// Returns at most `max` items of the platform, and [`TEAM_PROBLEMS_MAX`] of each team. With a
+/// shared limit, a team could count the problems of other owners. `name_of` returns the name of an
+/// item's object.
+fn take_per_owner<T>(
+    items: impl IntoIterator<Item = T>,
+    max: usize,
+    config: &Config,
+    name_of: impl Fn(&T) -> &str,
+) -> Vec<T> {
+    let mut counts = BTreeMap::<Option<String>, usize>::new();
+    let mut taken = Vec::new();
+    for item in items {
+        let team = config.owner(name_of(&item)).team().map(str::to_owned);
+        let limit = if team.is_some() {
+            TEAM_PROBLEMS_MAX
+        } else {
+            max
+        };
+        let count = counts.entry(team).or_default();
+        if *count < limit {
+            *count += 1;
+            taken.push(item);
+        }
+    }
+    taken
+}
+
 /// Returns at most `max` items. Their owners take turns, so that one owner's problems don't hide
 /// those of another. `name_of` returns the name of an item's object.
 fn take_in_turns<T>(
@@ -448,5 +478,24 @@ mod tests {
         let names = ["a.a", "b.b", "c", "pay.a", "pay.b", "pay.c", "web.a"].map(String::from);
         let taken = take_in_turns(names, 4, &config, String::as_str);
         assert_eq!(taken, ["a.a", "pay.a", "web.a", "b.b"]);
+    }
+
+    #[test]
+    fn the_number_of_a_teams_problems_says_nothing_about_other_owners() {
+        let config = Config::default().with_ops(&["pay", "web"].map(|team| model::Op::Put {
+            kind: model::Kind::Team,
+            name: model::Name::new(team).unwrap(),
+            doc: b"{}".as_slice().into(),
+        }));
+        for others in [0, 5, 60] {
+            let mut names = Vec::new();
+            for (prefix, count) in [("own-", others), ("pay.", others), ("web.", 60)] {
+                names.extend((0..count).map(|number| format!("{prefix}{number}")));
+            }
+            let taken = take_per_owner(names, 50, &config, String::as_str);
+            let count = |prefix: &str| taken.iter().filter(|name| name.starts_with(prefix)).count();
+            assert_eq!(count("web."), TEAM_PROBLEMS_MAX);
+            assert_eq!(count("own-"), others.min(50));
+        }
     }
 }

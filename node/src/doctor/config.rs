@@ -12,7 +12,7 @@ use model::{
     credential,
 };
 
-use super::{CheckContext, Doctor, ROUTES_MAX, list_names, stored::PROBLEMS_MAX};
+use super::{CheckContext, Doctor, ROUTES_MAX, list_names, stored::PROBLEMS_MAX, take_per_owner};
 use crate::{
     cluster::handle::ClusterHandle,
     node::{Node, served::Served},
@@ -88,8 +88,10 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
 /// Returns a problem for each object that the installed config leaves out.
 fn describe_closed(compiled: &CompiledConfig, catalog: &Catalog) -> Vec<FoundProblem> {
     let config = compiled.config();
+    let closed = compiled.closed_objects();
+    let closed = take_per_owner(closed, PROBLEMS_MAX, config, |((_, name), _)| name.as_str());
     let mut problems = Vec::new();
-    for (object, violations) in compiled.closed_objects().into_iter().take(PROBLEMS_MAX) {
+    for (object, violations) in closed {
         let Some(violation) = violations.first() else {
             continue;
         };

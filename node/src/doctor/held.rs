@@ -7,7 +7,7 @@ use model::{
     api::{FoundProblem, ProblemKind},
 };
 
-use super::{CheckContext, list_names, take_in_turns};
+use super::{CheckContext, list_names, take_per_owner};
 
 /// The maximum number of upstreams that are reported.
 const UPSTREAMS_MAX: usize = 50;
@@ -21,7 +21,7 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
         .upstreams
         .keys()
         .filter_map(|name| check_upstream(&compiled, name));
-    take_in_turns(problems, UPSTREAMS_MAX, compiled.config(), |problem| {
+    take_per_owner(problems, UPSTREAMS_MAX, compiled.config(), |problem| {
         problem.subject.as_str()
     })
 }

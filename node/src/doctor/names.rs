@@ -15,7 +15,7 @@ use super::{
     dependents::Dependents,
     list_names,
     revisions::{Revisions, blame, has_name},
-    take_in_turns,
+    take_per_owner,
     targets::is_stale,
 };
 
@@ -53,7 +53,7 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
 
     let dependents = Dependents::new(&context.node.catalog, compiled.config());
     let revisions = Revisions::new(context);
-    let reported = take_in_turns(by_subject, REPORTED_MAX, compiled.config(), |(_, uses)| {
+    let reported = take_per_owner(by_subject, REPORTED_MAX, compiled.config(), |(_, uses)| {
         uses.first().map_or("", |usage| usage.upstream.as_str())
     });
     reported

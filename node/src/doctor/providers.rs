@@ -14,6 +14,7 @@ use super::{
     CheckContext,
     dependents::Dependents,
     revisions::{Revisions, blame},
+    take_per_owner,
 };
 
 /// The maximum number of providers that are reported.
@@ -37,9 +38,11 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
 
     let dependents = Dependents::new(&context.node.catalog, compiled.config());
     let revisions = Revisions::new(context);
-    by_issuer
+    let reported = take_per_owner(by_issuer, REPORTED_MAX, compiled.config(), |(_, users)| {
+        users.first().map_or("", |user| user.name.as_str())
+    });
+    reported
         .iter()
-        .take(REPORTED_MAX)
         .filter_map(|(issuer, users)| diagnose(issuer, users, &dependents, &revisions))
         .collect()
 }

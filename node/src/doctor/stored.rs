@@ -18,7 +18,7 @@ use model::{
 };
 use parking_lot::Mutex;
 
-use super::{CheckContext, take_in_turns};
+use super::{CheckContext, take_per_owner};
 use crate::{cluster::admission, node::Node};
 
 /// The kinds with rules that a release may tighten. The others are numerous or large.
@@ -149,7 +149,7 @@ impl Progress {
         self.remember_refused(&change, &violations);
         let problems: Vec<FoundProblem> = violations.iter().map(describe_violation).collect();
         // The subject is a path, in which the name follows the kind.
-        take_in_turns(problems, PROBLEMS_MAX, config, |problem| {
+        take_per_owner(problems, PROBLEMS_MAX, config, |problem| {
             problem.subject.split_once('.').unwrap_or_default().1
         })
     }

@@ -13,7 +13,7 @@ use super::{
     dependents::Dependents,
     list_names,
     revisions::{Revisions, blame, has_name},
-    take_in_turns,
+    take_per_owner,
 };
 use crate::blame::have_targets_changed;
 
@@ -76,7 +76,7 @@ fn find_problems(
         .keys()
         .filter_map(|name| find_outage(&compiled, name))
         .filter(is_wanted);
-    let outages = take_in_turns(outages, UPSTREAMS_MAX, compiled.config(), |outage| {
+    let outages = take_per_owner(outages, UPSTREAMS_MAX, compiled.config(), |outage| {
         outage.upstream.as_str()
     });
     if outages.is_empty() {

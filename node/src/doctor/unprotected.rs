@@ -6,7 +6,7 @@ use model::{
     api::{FoundProblem, LossKind, ProblemKind},
 };
 
-use super::{CheckContext, take_in_turns};
+use super::{CheckContext, take_per_owner};
 
 /// The maximum number of pairs of routes that are reported.
 const PAIRS_MAX: usize = 50;
@@ -38,7 +38,7 @@ fn find(compiled: &CompiledConfig) -> Vec<FoundProblem> {
     let mut losses = gateway_check::unprotected(compiled);
     // No limit may hide that the search is incomplete.
     losses.sort_by_key(|loss| loss.kind != LossKind::Unknown);
-    let losses = take_in_turns(losses, PAIRS_MAX, compiled.config(), |loss| {
+    let losses = take_per_owner(losses, PAIRS_MAX, compiled.config(), |loss| {
         loss.to.as_str()
     });
 
