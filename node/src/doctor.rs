@@ -36,7 +36,7 @@ mod unprotected;
 mod unsafe_traffic;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -145,6 +145,9 @@ pub(crate) struct CheckReport {
     pub(crate) settings: BTreeMap<String, String>,
     /// True if the check of the stored objects has not finished, so that problems may be missing.
     pub(crate) is_incomplete: bool,
+    /// The routes that seem to have more errors, but exceed the limit of [`ROUTES_MAX`].
+    #[serde(default)]
+    pub(crate) unjudged_routes: BTreeSet<String>,
 }
 
 /// Asks a node to run all checks.
@@ -178,6 +181,7 @@ pub(crate) struct Doctor {
     gauge: IntGaugeVec,
     critical_gauge: IntGaugeVec,
     incidents: Mutex<Incidents>,
+    unjudged_routes: Mutex<BTreeSet<String>>,
     outages: Mutex<Outages>,
     unprotected: Mutex<unprotected::LastSearch>,
     recent_clients: Mutex<RecentClients>,
@@ -218,6 +222,7 @@ impl Doctor {
                 "1 while a problem of this kind is critical.",
             )?,
             incidents: Mutex::default(),
+            unjudged_routes: Mutex::default(),
             outages: Mutex::default(),
             unprotected: Mutex::default(),
             recent_clients: Mutex::default(),
@@ -241,9 +246,12 @@ impl Doctor {
         let evidence = routes::collect(node, cluster, watched, now_s).await;
 
         let mut incidents = self.incidents.lock();
+        let mut unjudged = BTreeSet::new();
         if let Some(evidence) = evidence {
             incidents.judge(&evidence, node, cluster, now_s);
+            unjudged = incidents.find_unjudged(&evidence);
         }
+        *self.unjudged_routes.lock() = unjudged;
         incidents.expire(&node.config.borrow(), now_s);
         was_open || !incidents.watched().is_empty()
     }
@@ -271,6 +279,7 @@ impl Doctor {
             problems,
             settings: settings::shared(&node.settings),
             is_incomplete: !are_objects_checked,
+            unjudged_routes: self.unjudged_routes.lock().clone(),
         }
     }
 

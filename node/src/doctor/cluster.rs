@@ -16,7 +16,7 @@ use model::{
 use raft::Past;
 
 use super::{
-    CheckReport, Examine,
+    CheckReport, Examine, list_names,
     settings::compare,
     take_in_turns,
     teams::{self, Authorship},
@@ -67,6 +67,7 @@ pub(crate) async fn report(
     complete_reverts(node, &past, visibility, &mut problems).await;
 
     let mut notes = Vec::from_iter(note_pending_check(&answers));
+    notes.extend(note_unjudged_routes(&answers, visibility));
     if visibility.is_all() {
         let now_ms = Timestamp::now().as_millis();
         problems.extend(compare(&answers, now_ms, |id| cluster.name_of(id)));
@@ -158,6 +159,27 @@ fn note_pending_check(answers: &BTreeMap<NodeId, CheckReport>) -> Option<String>
          `gwctl doctor` again in a few seconds"
             .to_owned()
     })
+}
+
+/// Names the visible routes that may have a problem, but that a node had no room to judge.
+fn note_unjudged_routes(
+    answers: &BTreeMap<NodeId, CheckReport>,
+    visibility: &Visibility,
+) -> Option<String> {
+    let routes: BTreeSet<&String> = answers
+        .values()
+        .flat_map(|report| &report.unjudged_routes)
+        .filter(|route| visibility.includes(route))
+        .collect();
+    if routes.is_empty() {
+        return None;
+    }
+
+    let names: Vec<String> = routes.into_iter().cloned().collect();
+    Some(format!(
+        "Routes that are not listed may have more errors than usual: {}. Run `gwctl traffic`",
+        list_names(&names)
+    ))
 }
 
 /// Says how to raise the feature level, if all members support a higher one. This is no problem,
@@ -331,6 +353,20 @@ mod tests {
             let answers = [NodeId(1), NodeId(2)].into_iter().zip(reports).collect();
             assert_eq!(note_pending_check(&answers).is_some(), has_note);
         }
+    }
+
+    #[test]
+    fn a_note_names_only_the_unjudged_routes_that_the_caller_may_see() {
+        let report = CheckReport {
+            unjudged_routes: ["pay.cards", "shop"].map(String::from).into(),
+            ..CheckReport::default()
+        };
+        let answers = BTreeMap::from([(NodeId(1), report)]);
+        let note = |team| note_unjudged_routes(&answers, &Visibility::new(Name::new(team).ok()));
+        let complete = note_unjudged_routes(&answers, &Visibility::ALL).unwrap();
+        assert!(complete.contains(": pay.cards, shop. "), "{complete}");
+        assert!(note("pay").unwrap().contains(": pay.cards. "));
+        assert_eq!(note("web"), None);
     }
 
     #[test]

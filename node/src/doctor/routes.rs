@@ -355,6 +355,22 @@ impl Incidents {
         watched
     }
 
+    /// Returns the suspects that can't get an incident, because [`ROUTES_MAX`] is reached.
+    pub(super) fn find_unjudged(&self, evidence: &Evidence) -> BTreeSet<String> {
+        let is_full = self.open().count() >= ROUTES_MAX;
+        let reported: BTreeSet<&String> = self
+            .open()
+            .flat_map(|incident| &incident.group.routes)
+            .collect();
+        evidence
+            .suspects
+            .iter()
+            .filter(|route| *route != NONE && !reported.contains(route))
+            .filter(|route| is_full || !evidence.traffic.asked.contains(*route))
+            .cloned()
+            .collect()
+    }
+
     /// Updates the open incidents, and opens new ones.
     pub(super) fn judge(
         &mut self,

@@ -246,6 +246,7 @@ mod tests {
         let with = |value: &str| CheckReport {
             problems: Vec::new(),
             is_incomplete: false,
+            unjudged_routes: std::collections::BTreeSet::new(),
             settings: [
                 ("headers_max".to_owned(), value.to_owned()),
                 ("tcp".into(), "postgres".into()),

@@ -236,6 +236,22 @@ fn incidents_take_turns_if_their_routes_do_not_fit_into_one_query() {
 }
 
 #[test]
+fn a_suspect_beyond_the_limit_of_routes_is_unjudged() {
+    let bad = series([100, 0, 0], [100, 100, 0]);
+    let evidence = Evidence {
+        suspects: ["shop", "asked", "left-out"].map(String::from).into(),
+        changes: Vec::new(),
+        traffic: answers(&[(1, "shop", &bad), (1, "asked", &bad)]),
+    };
+    let find_unjudged = |open: usize| {
+        let incidents = (0..open).map(|_| open_incident(group(&["shop"], &[]), &evidence.traffic));
+        Vec::from_iter(Incidents(incidents.collect()).find_unjudged(&evidence))
+    };
+    assert_eq!(find_unjudged(1), ["left-out"]);
+    assert_eq!(find_unjudged(ROUTES_MAX), ["asked", "left-out"]);
+}
+
+#[test]
 fn a_composed_route_belongs_to_the_problem_of_its_upstream() {
     let config = Config::default().with_ops(&[Op::Put {
         kind: Kind::Team,
