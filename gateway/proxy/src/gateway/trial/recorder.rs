@@ -22,6 +22,10 @@ use upstream::compiled::headers::UpstreamHeaders;
 
 use super::{RELAY_HEADER, message, relay_header_value};
 
+/// Shown as `Host` if each target gets its own address. A recorder doesn't learn which target the
+/// relay chooses.
+const TARGET_PLACEHOLDER: &str = "(address of the target)";
+
 /// The requests to targets, in the order in which they were sent.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Log(Arc<Mutex<Vec<TrialCall>>>);
@@ -159,9 +163,8 @@ impl Recorder {
     fn headers_at_target(&self, headers: &HeaderMap) -> HeaderMap {
         let mut headers = headers.clone();
         if let Some(upstream_headers) = &self.headers {
-            let authority = self.host.as_ref().and_then(|host| host.to_str().ok());
             upstream_headers.remove_replaced(&mut headers);
-            upstream_headers.add_to(&mut headers, authority.unwrap_or_default());
+            upstream_headers.add_to(&mut headers, TARGET_PLACEHOLDER);
         }
         if self.has_token {
             headers.insert(

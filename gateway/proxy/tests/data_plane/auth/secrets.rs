@@ -317,7 +317,9 @@ async fn a_trial_sends_secrets_but_never_shows_them() {
 
         let shown = &trial.calls[0].sent.headers;
         let real = origin.last().head;
-        for name in ["host", "x-team", "x-key"] {
+        let (_, host) = shown.iter().find(|(name, _)| name == "host").unwrap();
+        assert_eq!(host, "(address of the target)");
+        for name in ["x-team", "x-key"] {
             let (_, value) = shown.iter().find(|(own, _)| own == name).unwrap();
             assert!(
                 value.ends_with("(hidden)") || header(&real, name) == Some(value.as_str()),
