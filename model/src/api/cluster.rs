@@ -18,17 +18,19 @@ crate::operations! {
         admits_teams = true;
     /// Form a new cluster with this node.
     InitCluster: POST "/v1/cluster/init", Admin, InitRequest => 201 NewCluster,
-        is_socket_only = true;
+        is_socket_only = true, works_locally_when_removed = true;
     /// Make this node a member of a cluster.
     JoinCluster: POST "/v1/cluster/join", Admin, JoinRequest => 201 JoinResult,
-        is_socket_only = true;
+        is_socket_only = true, works_locally_when_removed = true;
     /// Remove this node from its cluster.
-    LeaveCluster: POST "/v1/cluster/leave", Admin => 204, common = CLUSTER_WRITE;
+    LeaveCluster: POST "/v1/cluster/leave", Admin => 204, common = CLUSTER_WRITE,
+        works_locally_when_removed = true;
     /// Remove a member permanently.
     RemoveMember {
         /// The id of the member.
         pub id: NodeId,
-    }: DELETE "/v1/cluster/members/{id}", Admin => 204, common = CLUSTER_WRITE;
+    }: DELETE "/v1/cluster/members/{id}", Admin => 204, common = CLUSTER_WRITE,
+        works_locally_when_removed = true;
     /// Look for the other members at new addresses.
     Reconnect: POST "/v1/cluster/reconnect", Admin, ReconnectRequest => 200 ReconnectResult;
     /// Transfer the leadership to another node.
@@ -47,9 +49,10 @@ crate::operations! {
         /// changes.
         pub stale: Option<bool>,
     }: GET "/v1/cluster/backup", Admin => 200,
-        media_type = "application/octet-stream", common = &["timeout"];
+        media_type = "application/octet-stream", common = &["timeout"],
+        works_locally_when_removed = true;
     /// Get the certificate of the cluster's CA.
-    GetCa: GET "/v1/cluster/ca", Viewer => 200 CaCertificate;
+    GetCa: GET "/v1/cluster/ca", Viewer => 200 CaCertificate, works_locally_when_removed = true;
     /// Rotate the secrets that the cluster has created.
     RotateSecrets: POST "/v1/cluster/rotate-secrets", Admin => 200 RotateSecretsResult,
         common = CLUSTER_WRITE, creates_secret = true;

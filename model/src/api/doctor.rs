@@ -7,7 +7,8 @@ use crate::{Name, NodeId, Revision, rollout::Reason};
 
 crate::operations! {
     /// List the problems of the cluster, each with the next step.
-    ListProblems: GET "/v1/problems", Viewer => 200 ProblemReport, admits_teams = true;
+    ListProblems: GET "/v1/problems", Viewer => 200 ProblemReport, admits_teams = true,
+        works_locally_when_removed = true;
     /// End the problem of a route's traffic: its present traffic counts as usual from now on.
     AcceptTraffic {
         /// The name of the route.

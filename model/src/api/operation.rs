@@ -142,6 +142,8 @@ pub struct Declaration {
     pub admits_teams: bool,
     /// True if a node still answers after it was removed from its cluster.
     pub works_when_removed: bool,
+    /// True if a removed node still answers on its local socket.
+    pub works_locally_when_removed: bool,
 }
 
 impl Declaration {
@@ -181,6 +183,7 @@ impl Declaration {
             admits_registrar: false,
             admits_teams: false,
             works_when_removed: false,
+            works_locally_when_removed: false,
             method,
         }
     }

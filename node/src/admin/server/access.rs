@@ -148,17 +148,29 @@ pub(crate) fn check_access(
 }
 
 /// Fails if this node was removed, because its data and its list of tokens are out of date. It
-/// still reports its own state, and answers all requests on the local socket.
+/// still reports its own state. On the local socket, it also serves a few operations on itself.
 fn check_membership(node: &Node, operation: &Declaration, origin: &Origin) -> Result<(), ApiError> {
     let is_local = matches!(origin, Origin::Socket);
-    let is_public = operation.role.is_none();
-    if is_local || is_public || operation.works_when_removed {
+    let is_exempt = operation.role.is_none()
+        || operation.works_when_removed
+        || (is_local && operation.works_locally_when_removed);
+    let Some(cluster) = node.cluster.get() else {
+        return Ok(());
+    };
+    if is_exempt || !cluster.consensus.was_removed_itself() {
         return Ok(());
     }
-    match node.cluster.get() {
-        Some(cluster) if cluster.consensus.was_removed_itself() => Err(ApiError::removed()),
-        _ => Ok(()),
-    }
+
+    let state = cluster.consensus.cluster().borrow().clone();
+    let other = state
+        .nodes
+        .iter()
+        .find(|(id, member)| **id != cluster.identity.node_id && !member.admin.is_empty());
+    Err(match other {
+        // The token of a remote caller may have been deleted since the removal.
+        Some((_, member)) if is_local => ApiError::removed_with_member(&member.admin),
+        _ => ApiError::removed(),
+    })
 }
 
 /// Identifies the caller and checks its role. Returns the caller with its effective role.

@@ -186,9 +186,14 @@ impl ApiError {
     }
 
     pub(crate) fn removed() -> Self {
+        Self::removed_with_member("HOST:PORT")
+    }
+
+    /// Like [`Self::removed`], with the admin address of a member to use instead.
+    pub(crate) fn removed_with_member(address: &str) -> Self {
         let detail = format!(
             "this node was removed from its cluster; nothing was changed. Use another node \
-             (gwctl --address HOST:PORT). {REJOIN_ADVICE}"
+             (gwctl --address {address}). {REJOIN_ADVICE}"
         );
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "removed", detail)
     }

@@ -462,5 +462,13 @@ fn a_removed_node_only_reports_its_state(cluster: &Cluster) {
         let answer = http::exchange(&mut stream, "GET", target, &headers, b"");
         assert_eq!(answer.expect("a response").status, status, "{target}");
     }
-    cluster.admin(2).must("GET", "/v1/routes", &Value::Null);
+
+    let local = cluster.admin(2);
+    local.must("GET", "/v1/problems", &Value::Null);
+    let refused = local
+        .ask("GET", "/v1/routes", &Value::Null)
+        .expect("a response");
+    let text = String::from_utf8_lossy(&refused.body);
+    let advice = format!("--address {}", cluster.nodes[0].admin_tls);
+    assert!(refused.status == 503 && text.contains(&advice), "{text}");
 }
