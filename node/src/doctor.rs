@@ -496,7 +496,7 @@ mod tests {
             name: model::Name::new(team).unwrap(),
             doc: b"{}".as_slice().into(),
         }));
-        for others in [0, 5, 60] {
+        for others in [0_usize, 5, 60] {
             let mut names = Vec::new();
             for (prefix, count) in [("own-", others), ("pay.", others), ("web.", 60)] {
                 names.extend((0..count).map(|number| format!("{prefix}{number}")));
