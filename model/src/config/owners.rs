@@ -23,11 +23,21 @@ impl Config {
     /// Returns the name under which a policy keeps the counts of its limits. It includes the start
     /// of the policy's team, so that a team continues no count of an earlier owner of its prefix.
     pub fn counts_name(&self, policy: &str) -> String {
-        let team = team_prefix(policy).filter(|team| self.teams.contains_key(*team));
-        match team.and_then(|team| self.team_starts_s.get(team)) {
+        match self.team_start_s(policy) {
             Some(start_s) => format!("{policy}@{start_s}"),
             None => policy.to_owned(),
         }
+    }
+
+    /// Returns the start of the team that owns an object with this name. A team that was created
+    /// below feature level 4 has none.
+    #[inline]
+    pub fn team_start_s(&self, name: &str) -> Option<u64> {
+        if self.team_starts_s.is_empty() {
+            return None;
+        }
+        let team = self.owner(name).team()?;
+        self.team_starts_s.get(team).copied()
     }
 
     /// Like [`Self::owner`], but also for API keys. An unknown key belongs to the platform.

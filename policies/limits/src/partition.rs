@@ -40,6 +40,8 @@ mod tag {
     /// A full IPv6 address, whose prefix length of 128 can't be added to `NETWORK`.
     pub(super) const SINGLE_ADDRESS: u8 = 5;
     pub(super) const COMPUTED: u8 = 6;
+    /// Follows the name of a team's object, so that it continues no count of an earlier owner.
+    pub(super) const TEAM_START: u8 = 7;
     /// The prefix length is added to this byte.
     pub(super) const NETWORK: u8 = 128;
 }
@@ -180,19 +182,15 @@ pub(super) fn compile(by: By, path: &str, violations: &mut Violations) -> Box<[P
 
 /// The value of a property for a request.
 enum Value<'e> {
-    /// The name of the property, and its value.
-    Text(&'static str, &'e [u8]),
+    /// The name of the property, and the name of the object.
+    Object(&'static str, &'e Name),
+    /// The id of an API key.
+    Key(&'e str),
     Header(&'e HeaderName, Cow<'e, [u8]>),
     /// The source text of the expression, and its result.
     Computed(&'e str, String),
     /// The network address, and the prefix length.
     Network(IpAddr, u8),
-}
-
-impl<'e> Value<'e> {
-    fn from_name(property: &'static str, name: &'e Name) -> Self {
-        Self::Text(property, name.as_str().as_bytes())
-    }
 }
 
 impl Property {
@@ -215,15 +213,15 @@ impl Property {
         let value = match self {
             Self::Consumer => caller
                 .and_then(|caller| caller.consumer.as_ref())
-                .map(|consumer| Value::from_name("consumer", consumer)),
+                .map(|consumer| Value::Object("consumer", consumer)),
             Self::Group => exchange
                 .groups()
                 .first()
-                .map(|group| Value::from_name("group", group)),
+                .map(|group| Value::Object("group", group)),
             Self::Key => caller
                 .and_then(|caller| caller.key.as_deref())
-                .map(|id| Value::Text("key", id.as_bytes())),
-            Self::Route => Some(Value::from_name("route", exchange.route)),
+                .map(Value::Key),
+            Self::Route => Some(Value::Object("route", exchange.route)),
             Self::Header(name) => {
                 read_header(name, exchange)?.map(|value| Value::Header(name, value))
             }
@@ -331,7 +329,13 @@ impl Partition {
             is_shared &= matches!(property, Property::Group | Property::Route)
                 || matches!(value, Value::Network(..));
             match value {
-                Value::Text(_, value) => append(tag::TEXT, value),
+                Value::Object(_, name) => {
+                    append(tag::TEXT, name.as_str().as_bytes());
+                    if let Some(start_s) = exchange.directory.team_start_s(name) {
+                        append(tag::TEAM_START, &start_s.to_le_bytes());
+                    }
+                }
+                Value::Key(id) => append(tag::TEXT, id.as_bytes()),
                 Value::Header(_, value) => append(tag::HEADER, &value),
                 Value::Computed(_, value) => append(tag::COMPUTED, value.as_bytes()),
                 Value::Network(IpAddr::V4(address), prefix_length) => {
@@ -453,10 +457,8 @@ pub(super) fn describe(by: &[Property], exchange: &Exchange<'_>) -> String {
 /// Describes one property, but hides a value that could reveal a credential.
 fn describe_value(value: Value<'_>, exchange: &Exchange<'_>) -> String {
     match value {
-        Value::Text(property, bytes) => {
-            let text = std::str::from_utf8(bytes).unwrap_or_default();
-            format!("{property} {text}")
-        }
+        Value::Object(property, name) => format!("{property} {name}"),
+        Value::Key(id) => format!("key {id}"),
         Value::Network(address @ IpAddr::V4(_), 32) | Value::Network(address, 128) => {
             format!("address {address}")
         }

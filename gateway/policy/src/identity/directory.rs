@@ -83,6 +83,12 @@ impl<'a> ScopedDirectory<'a> {
         self.all.config().owner(name.as_str())
     }
 
+    /// See [`Config::team_start_s`].
+    #[inline]
+    pub fn team_start_s(&self, name: &Name) -> Option<u64> {
+        self.all.config().team_start_s(name.as_str())
+    }
+
     /// Returns the revision that serves the request.
     pub fn revision(&self) -> Revision {
         self.all.config().revision

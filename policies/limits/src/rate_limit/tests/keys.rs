@@ -79,6 +79,35 @@ fn only_the_named_property_selects_the_counter() {
 }
 
 #[test]
+fn only_the_objects_of_a_new_team_get_new_counters_in_a_policy_of_the_platform() {
+    let key_of = |by: &str, request: &'static str, start_s: Option<u64>| {
+        let mut with_team = config(&[(Kind::Team, "pay", "{}")]);
+        with_team.cluster_secrets = Some(Arc::new(Secrets::single([1; 32])));
+        let starts_s = start_s.map(|start_s| (name("pay"), start_s));
+        with_team.team_starts_s = Arc::new(starts_s.into_iter().collect());
+
+        let mut node = Node::new();
+        node.compiled = KIT.compiled_config().install(&with_team).unwrap();
+        let _open = node.send(&build(&quota(&json!({"by": by}))), request);
+        node.keys()[0].0.key
+    };
+
+    for (by, request, is_kept) in [
+        ("consumer", "consumer=pay.acme", false),
+        ("group", "group=pay.gold", false),
+        ("route", "route=pay.all", false),
+        ("consumer", "consumer=web.acme;route=pay.all", true),
+        ("route", "consumer=pay.acme;route=pay", true),
+    ] {
+        let current = key_of(by, request, Some(2));
+        for earlier_start_s in [None, Some(1)] {
+            let earlier = key_of(by, request, earlier_start_s);
+            assert_eq!(earlier == current, is_kept, "{request}");
+        }
+    }
+}
+
+#[test]
 fn requests_without_the_property_are_counted_by_their_address() {
     for by in [
         json!("address"),
