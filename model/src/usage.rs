@@ -140,6 +140,11 @@ impl QuotaUsage {
         Timestamp::from_secs(self.ends_at_s.saturating_add(retention_s))
     }
 
+    /// Takes this usage out of the view of the team that now has the prefix of its policy.
+    pub fn mark_as_former(&mut self) {
+        self.policy.insert_str(0, FORMER_PREFIX);
+    }
+
     /// Returns the usage after a report about the same key, or `None` if nothing changes.
     pub fn merged(&self, report: &Self) -> Option<Self> {
         let counts = match report.resets.cmp(&self.resets) {
@@ -280,10 +285,9 @@ impl Usage {
             .filter(|used| team_prefix(&used.policy).is_some_and(&is_new_team));
         let inherited: Vec<Arc<QuotaUsage>> = inherited.cloned().collect();
         for used in &inherited {
-            self.insert(QuotaUsage {
-                policy: format!("{FORMER_PREFIX}{}", used.policy),
-                ..QuotaUsage::clone(used)
-            });
+            let mut former = QuotaUsage::clone(used);
+            former.mark_as_former();
+            self.insert(former);
         }
         inherited.iter().map(|used| used.key).collect()
     }

@@ -12,6 +12,7 @@ pub(crate) mod room;
 use std::{sync::Arc, time::Duration};
 
 use base::clock::Timestamp;
+use limits::PolicyId;
 use model::{
     Config, Usage,
     cluster::ClusterChange,
@@ -172,15 +173,32 @@ fn prepare(
             .get_or_insert_with(|| Room::new(committed, config, capacity, now))
             .take(&name.limit.policy, &name.by),
     });
-    let reports = unstored.into_iter().map(|key| view.to_report(key));
+    let reports = unstored.into_iter().map(|key| {
+        let id = key.rule.policy();
+        let mut report = view.to_report(key);
+        // The creation of a team marks only the keys that are stored by then.
+        if is_of_former_owner(config, &report.policy, id) {
+            report.mark_as_former();
+        }
+        report
+    });
     // The name is missing if the key has just left the store.
     let reports = reports.filter(|report| !report.policy.is_empty()).collect();
     (room.map(Room::into_deletions).unwrap_or_default(), reports)
 }
 
+/// True if a key with this policy id was counted before the team of `policy` was created.
+fn is_of_former_owner(config: &Config, policy: &str, id: PolicyId) -> bool {
+    if config.team_start_s(policy).is_none() {
+        return false;
+    }
+    let current = PolicyId::from_name(&config.counts_name(policy));
+    id != current && id != current.in_shadow()
+}
+
 #[cfg(test)]
 mod tests {
-    use limits::{Key, KeyName, LimitName, Period, PolicyId, Request, Rule, Timeframe};
+    use limits::{Key, KeyName, LimitName, Period, Request, Rule, Timeframe};
     use model::{Kind, Name, Op};
 
     use super::*;
@@ -249,6 +267,31 @@ mod tests {
         let (deletions, reports) = prepare(&view, &committed, &config(), KEYS_MAX, None);
         assert!(deletions.is_empty());
         assert_eq!(sorted_keys(&reports), [1, 2]);
+    }
+
+    #[test]
+    fn a_key_from_before_the_creation_of_its_team_is_stored_as_former_usage() {
+        let view = Counters::for_tests(&gateway_proxy::Registry::new()).view();
+        view.limiter.confirm(hold(&view, 1, Some("pay.q")));
+        let reported_policy = |config: &Config| {
+            let (_, reports) = prepare(&view, &Usage::default(), config, KEYS_MAX, None);
+            reports[0].policy.clone()
+        };
+
+        let team = Name::new("pay").unwrap();
+        let mut config = config().with_ops(&[Op::Put {
+            kind: Kind::Team,
+            name: team.clone(),
+            doc: b"{}".as_slice().into(),
+        }]);
+        assert_eq!(reported_policy(&config), "pay.q");
+        config.team_starts_s = Arc::new([(team, 7)].into());
+        assert_eq!(reported_policy(&config), "(former) pay.q");
+
+        let current = PolicyId::from_name(&config.counts_name("pay.q"));
+        for id in [current, current.in_shadow()] {
+            assert!(!is_of_former_owner(&config, "pay.q", id));
+        }
     }
 
     #[test]
