@@ -36,6 +36,8 @@ const INTERVAL: Duration = Duration::from_millis(4_900);
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The same time limit for a stopping node.
 const LAST_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a stopping node reports new keys whose room other nodes have taken.
+const LAST_ATTEMPTS_MAX: usize = 5;
 /// The maximum number of keys in a report.
 const ITEMS_MAX: usize = 1_000;
 /// The maximum number of keys that one log entry deletes.
@@ -112,9 +114,27 @@ async fn delete(consensus: &Consensus, keys: &[u64], timeout: Duration) -> Resul
 /// Pushes the last counts to the peers, and stores the usage of quotas.
 async fn hand_over(cluster: &ClusterHandle, clocks: &Clocks) -> Result<(), BoxError> {
     cluster.limits.limiter.flush();
-    let reporting = Box::pin(report(cluster, clocks, LAST_TIMEOUT));
+    let reporting = Box::pin(report_last(cluster, clocks));
     let (reported, ()) = tokio::join!(reporting, cluster.limits.until_pushed());
     reported
+}
+
+/// Like [`report`], for a node that has no next round. Nodes that report at once may take the same
+/// room in a full store, which then ignores the new keys of the later report.
+async fn report_last(cluster: &ClusterHandle, clocks: &Clocks) -> Result<(), BoxError> {
+    for _ in 0..LAST_ATTEMPTS_MAX {
+        let keys = report(cluster, clocks, LAST_TIMEOUT).await?;
+        if keys.is_empty() {
+            return Ok(());
+        }
+
+        cluster.consensus.read_barrier(LAST_TIMEOUT).await?;
+        let committed = cluster.consensus.usage().borrow().clone();
+        if keys.iter().all(|key| committed.get(*key).is_some()) {
+            return Ok(());
+        }
+    }
+    Err("the store of quotas is full".into())
 }
 
 /// Hands over the last counts of a stopping node, which may never start again.
@@ -128,12 +148,13 @@ pub(crate) async fn hand_over_before_stop(cluster: &ClusterHandle, clocks: &Cloc
     }
 }
 
-/// Reports all counts that are not in the Raft log yet. `timeout` is for each log entry.
+/// Reports all counts that are not in the Raft log yet. `timeout` is for each log entry. Returns
+/// the keys that the store may have ignored for lack of room.
 async fn report(
     cluster: &ClusterHandle,
     clocks: &Clocks,
     timeout: Duration,
-) -> Result<(), BoxError> {
+) -> Result<Vec<u64>, BoxError> {
     let consensus = &cluster.consensus;
     // In this order, so that the config has the policies of all keys, unless they were deleted.
     let committed = consensus.usage().borrow().clone();
@@ -141,14 +162,24 @@ async fn report(
     let now = clocks.is_reliable().then(Timestamp::now);
 
     let view = cluster.limits.clone();
-    let preparing = view.scan(move |view| prepare(view, &committed, &config, KEYS_MAX, now));
+    let stored = committed.clone();
+    let preparing = view.scan(move |view| prepare(view, &stored, &config, KEYS_MAX, now));
     let (deletions, reports) = preparing.await?;
 
     delete(consensus, &deletions, timeout).await?;
     for items in reports.chunks(ITEMS_MAX) {
         consensus.report_usage(items.to_vec(), timeout).await?;
     }
-    Ok(())
+    Ok(keys_needing_room(&committed, &reports))
+}
+
+/// Returns the new keys of these reports, unless the store is far from full.
+fn keys_needing_room(committed: &Usage, reports: &[QuotaUsage]) -> Vec<u64> {
+    if committed.key_count() + reports.len() <= INVENTED_KEYS_MAX {
+        return Vec::new();
+    }
+    let keys = reports.iter().map(|report| report.key);
+    keys.filter(|key| committed.get(*key).is_none()).collect()
 }
 
 /// Returns the stored keys that must make room, and the usage to report.
@@ -309,6 +340,37 @@ mod tests {
         let (deletions, reports) = prepare(&view, &committed, &config(), capacity, None);
         assert_eq!(deletions.len(), 1);
         assert_eq!(sorted_keys(&reports), [1, 3]);
+    }
+
+    #[test]
+    fn a_key_whose_room_another_node_has_taken_enters_with_the_next_attempt() {
+        let mut committed = Usage::default();
+        for key in 3..INVENTED_KEYS_MAX as u64 + 3 {
+            committed.insert(obsolete(key));
+        }
+        let capacity = committed.key_count();
+        let views = [1, 2].map(|key| {
+            let view = Counters::for_tests(&gateway_proxy::Registry::new()).view();
+            view.limiter.confirm(hold(&view, key, Some("paid")));
+            view
+        });
+
+        for (needing_room, stored) in [(vec![1, 2], [1, 0]), (vec![2], [1, 1])] {
+            let before = committed.clone();
+            let mut keys = Vec::new();
+            for view in &views {
+                let (deletions, reports) = prepare(view, &before, &config(), capacity, None);
+                for key in deletions {
+                    committed.remove(key);
+                }
+                committed.apply(&reports, capacity);
+                keys.extend(keys_needing_room(&before, &reports));
+                assert!(keys_needing_room(&Usage::default(), &reports).is_empty());
+            }
+            assert_eq!(keys, needing_room);
+            let totals = [1, 2].map(|key| committed.get(key).map_or(0, |used| used.total()));
+            assert_eq!(totals, stored);
+        }
     }
 
     #[test]
