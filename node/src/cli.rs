@@ -116,7 +116,7 @@ enum Command {
         /// Check the source, list its contents and secrets, and change nothing
         #[arg(long)]
         check: bool,
-        /// Restore a backup although a data directory beside the new one has later changes. That
+        /// Restore a backup although a data directory next to the new one has later changes. That
         /// makes revoked keys and tokens valid again
         #[arg(long)]
         discard_newer: bool,

@@ -14,7 +14,7 @@ use policy::{Stage, facts::body_scope};
 
 use crate::affected::Affected;
 
-/// Checks the routes that differ from those of the config `before`.
+/// Checks the routes that are new or changed since the config `before`.
 pub(super) fn check(before: &Config, affected: &Affected<'_>, violations: &mut Violations) {
     for &(name, entry) in &affected.routes {
         let stored = before.routes.get(name);

@@ -171,8 +171,8 @@ pub(crate) fn find<'p>(
     report.losses.into_values().collect()
 }
 
-/// Returns further paths of a target at which a mapping lacks a required policy: those of a regex,
-/// and those that it may have gained since the previous config.
+/// Returns further paths of a target at which a mapping lacks a required policy. They come from a
+/// regex, or from the matches that the change removes.
 fn find_inner_paths(
     view: &View<'_>,
     previous: Option<&Previous<'_>>,

@@ -11,7 +11,7 @@ use super::losses::View;
 /// Something that decides an input of a condition.
 #[derive(PartialEq)]
 pub(super) enum Writer<'c> {
-    /// The route changes a response header, for all responses or for those of one upstream.
+    /// The route changes a response header, in all responses or for one upstream.
     Header {
         upstream: Option<&'c Name>,
         name: String,

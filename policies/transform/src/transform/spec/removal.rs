@@ -13,7 +13,7 @@ pub(crate) struct Hiding {
     /// The top-level members that the policy's expressions use. `None` stands for the whole body.
     selected: Vec<Option<String>>,
     /// True if members are also hidden if the condition fails. A condition that only selects
-    /// messages, as by `x-version == '1'`, is not meant for those that lack the value.
+    /// messages, as by `x-version == '1'`, is not meant for messages without the value.
     pub(crate) outlasts_failures: bool,
 }
 
