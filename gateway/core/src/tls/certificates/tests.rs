@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::tls::certificate::{compile, tests::self_signed};
 
-const SCHEMES: &[SignatureScheme] = &[SignatureScheme::ECDSA_NISTP256_SHA256];
+const SCHEMES: &[SignatureScheme] = &[SignatureScheme::ECDSA_NISTP384_SHA384];
 
 fn name_for(certificates: &Certificates, host: Option<&str>) -> Option<String> {
     let chosen = certificates.for_handshake(host, SCHEMES, Timestamp::now())?;
