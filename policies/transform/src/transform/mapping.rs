@@ -645,7 +645,8 @@ impl Mapping {
             || self.passes_larger || (unless_json == Some(Otherwise::Pass) && !is_json_download());
         let passes_invalid = || match unless_json {
             Some(otherwise) => {
-                otherwise == Otherwise::Pass && (self.passes_invalid || !is_json_download())
+                otherwise == Otherwise::Pass
+                    && (self.other == Some(Otherwise::Pass) || !is_json_download())
             }
             None => self.passes_invalid || (input.is_assumed_json && self.passes_untyped(input)),
         };

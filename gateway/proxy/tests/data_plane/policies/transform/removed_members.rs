@@ -144,3 +144,16 @@ async fn a_range_does_not_reveal_a_large_download() {
         assert_eq!(client.response().await.status, status, "{larger}");
     }
 }
+
+#[tokio::test]
+async fn json_lines_pass_as_a_download_only_by_choice() {
+    let lines = "{\"ssn\":1}\n{\"ssn\":2}\n";
+    let edit = json!({"remove": ["ssn"]});
+    for (mapping, status) in [
+        (json!({"edit": edit}), 502),
+        (json!({"edit": edit, "other": "pass"}), 200),
+    ] {
+        let answer = transformed(&mapping, 200, "application/octet-stream", lines).await;
+        assert_eq!(answer.0, status, "{mapping}");
+    }
+}
