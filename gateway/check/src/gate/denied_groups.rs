@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use model::{
     AccessList, Config, Consumer, Kind, Name, Op, Policy, PolicyCatalog, policy::Reference,
 };
-
 use policy::Catalog;
 
 use super::Write;

@@ -138,8 +138,25 @@ pub(crate) fn find<'p>(
         prefixes.extend(rewritten.iter().map(String::as_str));
 
         let mut paths = target_paths(mappings_to_target.clone(), &prefixes);
+        let requirements = config.requirements.values();
+        let mut required: Vec<&Name> = requirements
+            .flat_map(|entry| &entry.spec.policies)
+            .collect();
+        required.retain(|policy| {
+            mappings_to_target
+                .clone()
+                .any(|mapping| mapping.matched.runs(policy))
+        });
         for mapping in mappings_to_target.filter(|mapping| mapping.is_new) {
-            paths.extend(find_inner_paths(view, previous, mapping, &prefixes, search));
+            // Each further path costs a probe of all mappings, so it must be able to show a bypass.
+            let is_open = |path: &String| {
+                let probes = invent_probes(compiled, None, mapping, path);
+                let mut probes = probes.iter();
+                probes.any(|probe| required.iter().any(|policy| !probe.matched.runs(policy)))
+            };
+            let inner = find_inner_paths(previous, mapping, &prefixes, search);
+            let open = inner.iter().filter(|path| is_open(path));
+            paths.extend(open.filter_map(|path| mapping.page(path)));
         }
 
         for path in paths {
@@ -171,10 +188,9 @@ pub(crate) fn find<'p>(
     report.losses.into_values().collect()
 }
 
-/// Returns further paths of a target at which a mapping lacks a required policy. They come from a
-/// regex, or from the matches that the change removes.
+/// Returns further paths of clients for a mapping. They come from a regex, or from the matches that
+/// the change removes.
 fn find_inner_paths(
-    view: &View<'_>,
     previous: Option<&Previous<'_>>,
     mapping: &UpstreamMapping<'_>,
     prefixes: &BTreeSet<&str>,
@@ -189,12 +205,12 @@ fn find_inner_paths(
             continue;
         }
         if matches!(own, PathPattern::Regex(_)) && !prefix.is_empty() {
-            let former = previous.map(|previous| previous.patterns_of(&route.name));
-            paths.extend(search.find_common_path(
-                route,
-                &[own, below],
-                &former.unwrap_or_default(),
-            ));
+            let former = previous.map_or_default(|previous| previous.patterns_of(&route.name));
+            // The example costs no automaton, and usually fits.
+            let example = invented::example_path(own)
+                .filter(|path| former.is_empty() && own.matches(path) && below.matches(path));
+            paths
+                .extend(example.or_else(|| search.find_common_path(route, &[own, below], &former)));
         }
         for donor in previous.iter().flat_map(|previous| &previous.gone) {
             if search.spend(route, 1) && donor.path().may_overlap(own) {
@@ -202,17 +218,7 @@ fn find_inner_paths(
             }
         }
     }
-
-    let requirements = view.compiled.config.requirements.values();
-    let required: Vec<&Name> = requirements
-        .flat_map(|entry| &entry.spec.policies)
-        .collect();
-    paths.retain(|path| {
-        let probes = invent_probes(view.compiled, None, mapping, path);
-        let mut probes = probes.iter();
-        probes.any(|probe| required.iter().any(|policy| !probe.matched.runs(policy)))
-    });
-    paths.iter().filter_map(|path| mapping.page(path)).collect()
+    paths
 }
 
 /// True if a route could get around a requirement. Only TCP routes get around a requirement that

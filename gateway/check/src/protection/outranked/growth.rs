@@ -4,9 +4,9 @@
 use gateway_core::message::matcher::Head;
 use gateway_routes::{CompiledRoute, Matched};
 
-use crate::protection::losses::View;
-use crate::search::{
-    host_match::HostMatch, overlaps::HostMatchIndex, upstream_mapping::UpstreamMapping,
+use crate::{
+    protection::losses::View,
+    search::{host_match::HostMatch, overlaps::HostMatchIndex, upstream_mapping::UpstreamMapping},
 };
 
 /// The config before a change.

@@ -82,3 +82,25 @@ fn an_incomplete_search_needs_a_confirmation_only_on_its_host_and_hides_no_other
         assert_eq!(kinds, [LossKind::Policy, LossKind::Unknown]);
     }
 }
+
+#[test]
+fn regexes_below_a_required_prefix_need_no_confirmation_beside_another_requirement() {
+    let required = |name: &str, policy: &str| {
+        let spec = json!({"for": [format!("{name}.example/api")], "policies": [policy]});
+        put(Kind::Requirement, name, &spec)
+    };
+    let before = config(&[
+        delete(Kind::Route, "site"),
+        delete(Kind::Route, "admin"),
+        required("a", "keys"),
+        required("b", "limit"),
+    ]);
+    let routes = (0..1_500).map(|number| {
+        let matches = json!([{"path": {"regex": format!("/api/s{number}/[^/]+/items")}}]);
+        route_with(
+            &format!("r{number}"),
+            json!({"hosts": ["a.example"], "match": matches}),
+        )
+    });
+    assert_eq!(flag(&before, &Vec::from_iter(routes)), "");
+}
