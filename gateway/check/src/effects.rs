@@ -1,7 +1,9 @@
 //! Says what a change would do: which recent requests get another route, which requests lose a
 //! protection, and what else deserves a warning.
 
-use std::collections::BTreeMap;
+mod stand_ins;
+
+use std::{borrow::Cow, collections::BTreeMap};
 
 use gateway_core::{message::matcher::Head, observe::samples::RecentRequest};
 use gateway_routes::{CompiledConfig, teams::visible_name};
@@ -60,7 +62,8 @@ pub fn effects(
     let Comparison { losses, gaps } = protection::compare(&old, &new, searched);
 
     let configs = [&old_compiled, &new_compiled];
-    let mut report = Report::new(visibility, configs, Some([&old, &new]), requests);
+    let requests = stand_ins::fill(compiled, configs, requests);
+    let mut report = Report::new(visibility, configs, Some([&old, &new]), &requests);
     for loss in losses {
         report.add_loss(loss, None);
     }
@@ -79,7 +82,8 @@ pub fn reroutes(
     requests: &[RecentRequest],
 ) -> Vec<Reroute> {
     let versions = [before, after].map(|config| compiled.with_routes_of(config));
-    Report::new(&Visibility::ALL, versions.each_ref(), None, requests)
+    let requests = stand_ins::fill(compiled, versions.each_ref(), requests);
+    Report::new(&Visibility::ALL, versions.each_ref(), None, &requests)
         .into_effects()
         .reroutes
 }
@@ -101,7 +105,7 @@ impl<'s> Report<'s> {
         visibility: &'s Visibility,
         configs: [&CompiledConfig; 2],
         views: Option<[&View<'_>; 2]>,
-        requests: &[RecentRequest],
+        requests: &[Cow<'_, RecentRequest>],
     ) -> Self {
         let mut report = Self {
             visibility,

@@ -5,19 +5,21 @@ use serde_json::{Value, json};
 
 use super::*;
 
+/// Returns the config with only the objects of this document, and the operations that lead to it.
+fn apply(config: &Config, document: &Value) -> (Config, Vec<Op>) {
+    let mut config = config.clone();
+    let mut document = document.clone();
+    document["version"] = json!(1);
+    let document = Document::read(&document.to_string()).unwrap();
+    let mut change = document.change(&config);
+    change
+        .ops
+        .extend(document.prune(&config, model::Owner::Platform, &[]));
+    config.apply(&change);
+    (config, change.ops)
+}
+
 fn effects(before: &Value, after: &Value, requests: &[RecentRequest]) -> Effects {
-    let apply = |config: &Config, document: &Value| {
-        let mut config = config.clone();
-        let mut document = document.clone();
-        document["version"] = json!(1);
-        let document = Document::read(&document.to_string()).unwrap();
-        let mut change = document.change(&config);
-        change
-            .ops
-            .extend(document.prune(&config, model::Owner::Platform, &[]));
-        config.apply(&change);
-        (config, change.ops)
-    };
     let (before, _) = apply(&Config::default(), before);
     let (after, ops) = apply(&before, after);
     let compiled = CompiledConfig::new(policies_standard::standard())
@@ -103,6 +105,46 @@ fn shares_come_from_the_weights_of_requests() {
         ["GET h/pay/cards/b", "GET h/pay/cards/a"]
     );
     assert_eq!((unprotected.len(), unprotected[0].share), (1, 0.25));
+}
+
+#[test]
+fn requests_leave_a_route_that_matches_a_value_that_samples_lack() {
+    let conditions = |place: &str, value: Value| json!({"match": [{place: {"api-key": value}}], "respond": {"status": 200}});
+    for place in ["headers", "query"] {
+        let gold = conditions(place, json!({"regex": "gold-.+"}));
+        let other = conditions(place, json!({"exact": "other"}));
+        let narrowed = conditions(place, json!({"exact": "gold-1"}));
+        let (before, _) = apply(
+            &Config::default(),
+            &json!({"routes": {"gold": gold, "other": other}}),
+        );
+
+        for routes in [
+            json!({"other": other}),
+            json!({"gold": narrowed, "other": other}),
+        ] {
+            let (after, _) = apply(&before, &json!({"routes": routes}));
+            let moves = |serving: &Config, route: Option<&str>| {
+                let sample = json!({
+                    "method": "GET", "host": "h", "path": "/", "route": route,
+                    "query": if place == "query" { "api-key" } else { "" },
+                    "headers": if place == "query" { json!([]) } else { json!([["api-key", ""]]) },
+                    "listener": "proxy", "port": 80, "is_trusted": false, "weight": 1.0,
+                });
+                let compiled = CompiledConfig::new(policies_standard::standard());
+                let compiled = compiled.install(serving).unwrap();
+                let samples = [serde_json::from_value(sample).unwrap()];
+                let found = reroutes(&compiled, &before, &after, &samples);
+                Vec::from_iter(found.into_iter().map(|moved| (moved.from, moved.to)))
+            };
+
+            let to_no_route = [(Name::new("gold").ok(), None)];
+            assert_eq!(moves(&before, Some("gold")), to_no_route, "a plan");
+            assert_eq!(moves(&after, None), to_no_route, "after the change");
+            assert_eq!(moves(&before, Some("other")), []);
+            assert_eq!(moves(&after, Some("other")), []);
+        }
+    }
 }
 
 #[test]

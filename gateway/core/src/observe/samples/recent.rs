@@ -51,6 +51,9 @@ pub struct RecentRequest {
     /// When the request was copied, in seconds since the Unix epoch. Nodes of 0.4.0 don't say.
     #[serde(default)]
     at_s: Option<u64>,
+    /// The route that has served the request.
+    #[serde(default)]
+    route: Option<Name>,
 }
 
 /// The names of the headers and query parameters that routes have conditions for.
@@ -82,6 +85,10 @@ fn without_credential(pair: &str) -> &str {
         Some((name, _)) if is_credential(&query_edit::name(pair)) => name,
         _ => pair,
     }
+}
+
+fn is_name_only(pair: &str) -> bool {
+    !pair.is_empty() && !pair.contains('=')
 }
 
 fn copy_header(name: &HeaderName, value: &[u8]) -> (String, String) {
@@ -137,6 +144,7 @@ impl RecentRequest {
             is_trusted: head.arrival.is_trusted,
             weight: 0.0,
             at_s: None,
+            route: None,
         }
     }
 
@@ -165,6 +173,42 @@ impl RecentRequest {
     /// False if the request is known to have come before this second since the Unix epoch.
     pub fn is_since(&self, start_s: u64) -> bool {
         self.at_s.is_none_or(|at_s| at_s >= start_s)
+    }
+
+    /// Returns the route that has served the request.
+    pub fn route(&self) -> Option<&Name> {
+        self.route.as_ref()
+    }
+
+    /// True if a header or query parameter has no value, because it may have been left out.
+    pub fn lacks_values(&self) -> bool {
+        self.headers.iter().any(|(_, value)| value.is_empty())
+            || self.query.split('&').any(is_name_only)
+    }
+
+    /// Returns the request with these values where it has none, or `None` if that changes nothing.
+    pub fn with_values(&self, headers: &HeaderMap, query: &str) -> Option<Self> {
+        let mut request = self.clone();
+        for (name, value) in &mut request.headers {
+            if value.is_empty()
+                && let Some(given) = headers.get(name.as_str())
+            {
+                *value = String::from_utf8_lossy(given.as_bytes()).into_owned();
+            }
+        }
+
+        let mut pairs: Vec<&str> = self.query.split('&').collect();
+        for pair in pairs.iter_mut().filter(|pair| is_name_only(pair)) {
+            let name = query_edit::name(pair);
+            if let Some(given) = query
+                .split('&')
+                .find(|given| query_edit::name(given) == name)
+            {
+                *pair = given;
+            }
+        }
+        request.query = pairs.join("&");
+        (request != *self).then_some(request)
     }
 
     /// Returns the request with only these headers and query parameters, and with this weight.
@@ -352,7 +396,7 @@ impl RecentRequests {
         request: RecentRequest,
         now_s: u64,
     ) {
-        let RouteRequests { copies, groups, .. } = self.by_route.entry(route).or_default();
+        let RouteRequests { copies, groups, .. } = self.by_route.entry(route.clone()).or_default();
         let similar_copies = copies.iter().filter(|copy| copy.group == group).count();
         if similar_copies >= SIMILAR_MAX
             && let Some(oldest) = copies.iter().position(|copy| copy.group == group)
@@ -365,6 +409,7 @@ impl RecentRequests {
             group,
             request: Arc::new(RecentRequest {
                 at_s: Some(now_s),
+                route,
                 ..request
             }),
         });
