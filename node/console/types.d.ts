@@ -121,6 +121,7 @@ export type ClusterStatus = {
 export type ComparedRoute = {
   after: ComparedSide;
   before: ComparedSide;
+  has_lost_requests?: boolean;
   route: string;
   worse?: Worse;
 };
@@ -1112,6 +1113,7 @@ export type TrafficComparison = {
   revision: Revision;
   routes: Array<ComparedRoute>;
   silent?: Array<NodeId>;
+  together_with?: Array<Revision>;
 };
 
 export type TrafficPoint = {

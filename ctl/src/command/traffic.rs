@@ -84,7 +84,7 @@ pub(crate) struct Traffic {
     /// Number of rows to show, the busiest first.
     #[arg(long, default_value_t = 20, value_name = "NUMBER")]
     limit: usize,
-    /// Compare the 10 minutes before and after this revision, and show regressions.
+    /// Compare up to 10 minutes before and after this revision, and show regressions.
     #[arg(long, value_name = "REVISION")]
     compare: Option<u64>,
     /// Show the routes without a request in this time.

@@ -347,6 +347,9 @@ pub struct TrafficComparison {
     pub installed_s: u64,
     /// Routes that have become worse come first, and then the busiest.
     pub routes: Vec<ComparedRoute>,
+    /// Other revisions that can have the same effects, and are too near in time to be told apart.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub together_with: Vec<Revision>,
     /// Nodes that did not answer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub silent: Vec<NodeId>,
@@ -364,6 +367,10 @@ pub struct ComparedRoute {
     /// Set if random variation does not explain the difference.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worse: Option<Worse>,
+    /// True if some of its requests now get no route, or a route that the caller can't see. Only
+    /// set for a team, whose comparison lacks the responses to these requests.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_lost_requests: bool,
 }
 
 /// One side of a [`ComparedRoute`].

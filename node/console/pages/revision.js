@@ -27,10 +27,10 @@ let loaded;
 
 export async function load() {
   const revision = number();
-  const [change, routes, history] = await Promise.all([
+  const [change, comparison, history] = await Promise.all([
     loaded?.event.revision === revision ? loaded : api.change(revision),
     // The nodes may have no numbers of that time.
-    api.comparison(revision).then((comparison) => comparison.routes, () => []),
+    api.comparison(revision).catch(() => undefined),
     api.history({ limit: 100 }),
   ]);
   loaded = change;
@@ -38,6 +38,7 @@ export async function load() {
   // Of an older change, not all later changes are known.
   const isRecent = history.items.some((item) => item.revision === revision);
   const undo = isRecent && undoOf(event, history.items)?.revision;
+  const routes = comparison?.routes ?? [];
   const worse = routes.filter((route) => route.worse).length;
   function verdict() {
     // A guard may end after its change was loaded.
@@ -56,6 +57,14 @@ export async function load() {
     verdict(),
     worse > 0 &&
     notice("bad", `${plural(worse, "route has", "routes have")} become worse after this change.`),
+    routes.some((route) => route.has_lost_requests) &&
+    notice(
+      "bad",
+      "Requests of your routes now get no route, or another owner's. Their responses are missing below.",
+    ),
+    comparison?.together_with?.map((other) =>
+      h("p", { class: "remark" }, "The numbers include the effects of ", revisionLink(other), ".")
+    ),
     card(
       "What has changed",
       h(
@@ -66,7 +75,7 @@ export async function load() {
           : [objectsOf(event), ". The history has no old versions, so this can't be undone."],
       ),
     ),
-    tableCard("10 minutes before and after", {
+    tableCard("Up to 10 minutes before and after", {
       label: "Routes",
       rows: routes,
       key: (row) => row.route,

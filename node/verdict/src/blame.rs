@@ -374,6 +374,12 @@ impl Change {
             .any(|object| self.objects.contains_key(object))
     }
 
+    /// True if both changes have edited one object, as a change and its revert do.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        let mut objects = self.objects.keys();
+        objects.any(|object| other.objects.contains_key(object))
+    }
+
     /// True if the router has changed, so that it is worth asking it for the [`Moves`].
     pub fn affects_routing(&self) -> bool {
         // The host prefixes of a team decide which requests its routes get.

@@ -95,6 +95,14 @@ impl Moves {
             .map(|(from, _)| from.as_str())
     }
 
+    /// Returns the routes that have got requests from `source`, also [`NONE`].
+    pub fn receivers_of(&self, source: &str) -> impl Iterator<Item = &str> {
+        let pairs = self.0.iter();
+        pairs
+            .filter(move |(from, _)| from == source)
+            .map(|(_, to)| to.as_str())
+    }
+
     /// True if the route has got requests from another route.
     pub(crate) fn is_receiver(&self, route: &str) -> bool {
         self.sources_of(route).next().is_some()

@@ -224,6 +224,18 @@ pub(super) fn comparison(compared: &TrafficComparison, names: &NodeNames) -> Str
         local_time(*installed_s)
     );
     text.push_str(&format_verdict(routes));
+    for route in routes.iter().filter(|route| route.has_lost_requests) {
+        text.push_str(&format!(
+            "Requests of route `{}` now get no route, or another owner's. Their responses are \
+             missing here.\n",
+            route.route
+        ));
+    }
+    for other in &compared.together_with {
+        text.push_str(&format!(
+            "This includes the effects of revision {other}, which is too near to tell them apart.\n"
+        ));
+    }
 
     if !routes.is_empty() {
         let head = [
@@ -245,6 +257,9 @@ pub(super) fn comparison(compared: &TrafficComparison, names: &NodeNames) -> Str
 fn format_verdict(routes: &[ComparedRoute]) -> String {
     let worse = routes.iter().filter(|route| route.worse.is_some()).count();
     match worse {
+        0 if routes.iter().any(|route| route.has_lost_requests) => {
+            "requests have left your routes\n".to_owned()
+        }
         0 if routes.iter().all(|route| route.before.requests == 0) => {
             "there were no requests before it to compare with\n".to_owned()
         }
@@ -263,6 +278,7 @@ fn compared_row(compared: &ComparedRoute) -> [String; 10] {
         before,
         after,
         worse,
+        ..
     } = compared;
     let errors = |side: &ComparedSide| part(side.errors, side.requests);
     let p99 = |side: &ComparedSide| side.p99_ms.map(duration).unwrap_or_default();
@@ -408,14 +424,17 @@ mod tests {
             before: side(0),
             after: side(100),
             worse,
+            has_lost_requests: false,
         }];
         let compared = TrafficComparison {
             revision: Revision(42),
             installed_s: Timestamp::now().as_secs(),
             routes,
+            together_with: vec![Revision(43)],
             silent: Vec::new(),
         };
         let text = comparison(&compared);
+        assert!(text.contains("the effects of revision 43"), "{text}");
         assert!(
             text.contains("1 route has become worse") && text.contains("  errors\n"),
             "{text}"
@@ -424,7 +443,7 @@ mod tests {
 
     #[test]
     fn missing_numbers_are_no_all_clear() {
-        let compared = |before: u64, after: u64| {
+        let compared = |before: u64, after: u64, has_lost_requests: bool| {
             let [before, after] = [before, after].map(|requests| ComparedSide {
                 requests,
                 client_errors: 0,
@@ -436,17 +455,20 @@ mod tests {
                 before,
                 after,
                 worse: None,
+                has_lost_requests,
             }];
             comparison(&TrafficComparison {
                 revision: Revision(42),
                 installed_s: 0,
                 routes,
+                together_with: Vec::new(),
                 silent: Vec::new(),
             })
         };
-        assert!(compared(9, 9).contains("no route has become worse"));
-        assert!(compared(9, 0).contains("no requests to compare yet"));
-        assert!(compared(0, 9).contains("no requests before it"));
+        assert!(compared(9, 9, false).contains("no route has become worse"));
+        assert!(!compared(9, 9, true).contains("no route has become worse"));
+        assert!(compared(9, 0, false).contains("no requests to compare yet"));
+        assert!(compared(0, 9, false).contains("no requests before it"));
 
         let routes = UnusedRoutes {
             from_s: Timestamp::now().as_secs() - 3_600,
@@ -470,6 +492,7 @@ mod tests {
             before: side(44, 0),
             after: side(3, 3),
             worse: None,
+            has_lost_requests: false,
         };
         assert_eq!(compared_row(&route)[9], "");
 

@@ -7,6 +7,7 @@ mod admitted;
 mod chart;
 mod comparison;
 mod names;
+mod windows;
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 

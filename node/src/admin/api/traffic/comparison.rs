@@ -3,6 +3,7 @@
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
+    iter,
     sync::Arc,
     time::Duration,
 };
@@ -10,14 +11,14 @@ use std::{
 use base::clock::Timestamp;
 use gateway_proxy::MatchedNames;
 use model::{
-    NodeId, Revision,
+    Kind, NodeId, Revision, Visibility,
     api::{CompareTraffic, ComparedRoute, ComparedSide, TrafficComparison, Worse},
 };
 use raft::Past;
-use traffic::{Counts, Harm, Parts, Symptom};
-use verdict::Moves;
+use traffic::{Counts, Harm, NONE, Parts, Symptom};
+use verdict::{Change, Moves};
 
-use super::{committed_at_s, earliest_recorded_s};
+use super::{committed_at_s, earliest_recorded_s, windows::Windows};
 use crate::{
     admin::{
         api::history,
@@ -26,11 +27,11 @@ use crate::{
     blame::{Sides, change_of},
     cluster::{handle::ClusterHandle, queries::Answers},
     node::{Node, queries::GetRecentRequests},
-    traffic::{MINUTE_S, SummaryRange, TrafficQuery, add_up, ask, installed_at},
+    traffic::{SummaryRange, TrafficQuery, add_up, ask, installed_at},
 };
 
-/// A comparison needs this much time before and after the revision.
-const COMPARISON_WINDOW_S: u64 = 10 * MINUTE_S;
+/// The maximum number of revisions on each side that are examined for the same effects.
+const NEIGHBOURS_MAX: usize = 32;
 /// The indexes of the two windows among the ranges that the nodes are asked to sum up.
 const BEFORE_RANGE: usize = 0;
 const AFTER_RANGE: usize = 1;
@@ -72,74 +73,200 @@ pub(super) async fn compare(
         None => ask_install_time(&node, cluster, revision).await?,
     };
 
-    // Skip the minute of the change, because it has traffic from both revisions.
-    let change_minute_s = installed_s / MINUTE_S * MINUTE_S;
-    let before_range_s = change_minute_s.saturating_sub(COMPARISON_WINDOW_S)..change_minute_s;
-    let after_range_s =
-        change_minute_s + MINUTE_S..change_minute_s + MINUTE_S + COMPARISON_WINDOW_S;
-    let parts = Parts {
-        consumers: true,
-        ..Parts::ROUTES
+    let comparer = Comparer {
+        node: &node,
+        cluster,
+        past: &config_history,
+        visibility,
+        change: analyze(&node, cluster, &config_history, Revision(revision)).await,
     };
-    let sums = vec![
-        SummaryRange::new(before_range_s, parts).within(visibility, cluster),
-        SummaryRange::new(after_range_s.clone(), parts).within(visibility, cluster),
-    ];
-    // Query each node for its totals in both windows. `silent` lists the nodes that don't answer.
-    let query = TrafficQuery { sums, steps: None };
-    let Answers { answers, silent } = ask(&node.traffic, cluster, query, &unresponsive).await;
-    let before = add_up(&answers, BEFORE_RANGE);
-    let after = add_up(&answers, AFTER_RANGE);
+    let mut windows = Windows::around(installed_s);
+    let mut outcome = comparer.compare(&windows, &unresponsive).await;
 
-    // Either window can be shorter than planned: the cluster may be too young, or the change too
-    // recent.
-    let before_start_s = earliest_recorded_s(&answers).unwrap_or(change_minute_s);
-    let before_length = Duration::from_secs(change_minute_s.saturating_sub(before_start_s));
-    let after_end = Timestamp::from_secs(after_range_s.end).min(Timestamp::now());
-    let after_length = after_end.since(Timestamp::from_secs(after_range_s.start));
-
-    let mut change = change_of(&config_history, Revision(revision));
-    if let Some(change) = &mut change
-        && change.affects_routing()
-    {
-        let moves = find_moves(&node, cluster, &config_history, change.revision).await;
-        change.moves = moves.unwrap_or_default();
+    let rivals = comparer.find_rivals(&windows, &outcome.harms).await;
+    for (rival, at_s) in &rivals {
+        windows.exclude(*rival, *at_s);
     }
-
-    // The sums have only the caller's routes, so a pool shows nothing of other owners.
-    let pools = change.as_ref().map(|change| change.moves.connected());
-    let mut harms = traffic::compare_stored(
-        (&before, before_length),
-        (&after, after_length),
-        &pools.unwrap_or_default(),
-    );
-    if let Some(change) = &change {
-        // Report only the harm that this change can have caused.
-        harms.retain(|route, harm| {
-            !change.can_revert
-                || change.can_cause(&config_history.config, &node.catalog, route, harm)
-        });
-        add_sources(&mut harms, &change.moves);
+    if rivals.len() > windows.together_with.len() {
+        outcome = comparer.compare(&windows, &outcome.silent).await;
     }
-
-    let names: BTreeSet<&str> = before.routes().chain(after.routes()).collect();
-    let mut routes: Vec<ComparedRoute> = names
-        .into_iter()
-        .map(|route| compare_route(route, &before, &after, harms.get(route)))
-        .collect();
-    // Routes that got worse come first, and then the busiest ones.
-    routes.sort_by_key(|route| {
-        let requests = route.before.requests.saturating_add(route.after.requests);
-        (route.worse.is_none(), Reverse(requests))
-    });
 
     let comparison = TrafficComparison {
         revision: Revision(revision),
         installed_s,
-        routes,
-        silent,
+        routes: comparer.list_routes(&outcome),
+        together_with: windows.together_with,
+        silent: outcome.silent,
     };
     reply::json(&comparison)
+}
+
+/// Compares the traffic of a revision, as far as a caller can see it.
+struct Comparer<'a> {
+    node: &'a Arc<Node>,
+    cluster: &'a ClusterHandle,
+    past: &'a Past,
+    visibility: &'a Visibility,
+    /// `None` if the history no longer has the revision.
+    change: Option<Change>,
+}
+
+/// The traffic in two windows.
+struct Outcome {
+    before: Counts,
+    after: Counts,
+    /// The harm of each route that the revision can have caused.
+    harms: BTreeMap<String, Harm>,
+    /// The nodes that did not answer.
+    silent: Vec<NodeId>,
+}
+
+impl Comparer<'_> {
+    /// Asks each node for its totals in both windows, and judges their sums.
+    async fn compare(&self, windows: &Windows, unresponsive: &[NodeId]) -> Outcome {
+        let Windows {
+            before_s, after_s, ..
+        } = windows;
+        let parts = Parts {
+            consumers: true,
+            ..Parts::ROUTES
+        };
+        let sums = [before_s, after_s].map(|range| {
+            SummaryRange::new(range.clone(), parts).within(self.visibility, self.cluster)
+        });
+        let query = TrafficQuery {
+            sums: sums.into(),
+            steps: None,
+        };
+        let Answers { answers, silent } =
+            ask(&self.node.traffic, self.cluster, query, unresponsive).await;
+        let before = add_up(&answers, BEFORE_RANGE);
+        let after = add_up(&answers, AFTER_RANGE);
+
+        // Either window can be shorter than planned: the cluster may be too young, or the change
+        // too recent.
+        let before_start_s = earliest_recorded_s(&answers).unwrap_or(before_s.end);
+        let before_length = Duration::from_secs(before_s.end.saturating_sub(before_start_s));
+        let after_end = Timestamp::from_secs(after_s.end).min(Timestamp::now());
+        let after_length = after_end.since(Timestamp::from_secs(after_s.start));
+
+        // The sums have only the caller's routes, so a pool shows nothing of other owners.
+        let change = self.change.as_ref();
+        let pools = change.map_or_default(|change| change.moves.connected());
+        let mut harms =
+            traffic::compare_stored((&before, before_length), (&after, after_length), &pools);
+        if let Some(change) = change
+            && change.revision > self.past.history.since()
+        {
+            harms.retain(|route, harm| self.can_cause(change, route, harm));
+        }
+        Outcome {
+            before,
+            after,
+            harms,
+            silent,
+        }
+    }
+
+    fn can_cause(&self, change: &Change, route: &str, harm: &Harm) -> bool {
+        change.can_cause(&self.past.config, &self.node.catalog, route, harm)
+    }
+
+    /// Returns the revisions in the windows that can have caused one of the harms, or have changed
+    /// the same objects. Each has its time in seconds since the Unix epoch.
+    async fn find_rivals(
+        &self,
+        windows: &Windows,
+        harms: &BTreeMap<String, Harm>,
+    ) -> Vec<(Revision, u64)> {
+        let Some(change) = &self.change else {
+            return Vec::new();
+        };
+        let (mut earlier, mut later) = (Vec::new(), Vec::new());
+        for event in self.past.history.events() {
+            let at_s = event.at_ms / 1_000;
+            // A new key changes no response, and an import creates thousands.
+            let only_adds_keys = event.objects.iter().all(|subject| {
+                subject.kind == Kind::Key.singular()
+                    && self.past.config.keys.get(&subject.name).is_some()
+            });
+            match event
+                .revision
+                .filter(|_| windows.spans(at_s) && !only_adds_keys)
+            {
+                Some(revision) if revision < change.revision => earlier.push((revision, at_s)),
+                Some(revision) if revision > change.revision => later.push((revision, at_s)),
+                _ => {}
+            }
+        }
+        earlier.sort_unstable_by_key(|neighbour| Reverse(*neighbour));
+        later.sort_unstable();
+        earlier.truncate(NEIGHBOURS_MAX);
+        later.truncate(NEIGHBOURS_MAX);
+
+        let mut rivals = Vec::new();
+        for (revision, at_s) in earlier.into_iter().chain(later) {
+            // Moves only matter for a harm, and finding them asks all nodes.
+            let other = if harms.is_empty() {
+                change_of(self.past, revision)
+            } else {
+                analyze(self.node, self.cluster, self.past, revision).await
+            };
+            let Some(other) = other else { continue };
+            let mut harmed = harms.iter();
+            if other.overlaps(change)
+                || harmed.any(|(route, harm)| self.can_cause(&other, route, harm))
+            {
+                rivals.push((revision, at_s));
+            }
+        }
+        rivals.sort_unstable();
+        rivals
+    }
+
+    /// Lists the routes that got worse first, and then the busiest ones.
+    fn list_routes(&self, outcome: &Outcome) -> Vec<ComparedRoute> {
+        let Outcome { before, after, .. } = outcome;
+        let no_moves = Moves::default();
+        let moves = self
+            .change
+            .as_ref()
+            .map_or(&no_moves, |change| &change.moves);
+
+        let mut routes = Vec::new();
+        for route in BTreeSet::from_iter(before.routes().chain(after.routes())) {
+            // The harm of moved requests is also listed for the routes from which they come.
+            let receivers = Vec::from_iter(moves.receivers_of(route).filter(|_| route != NONE));
+            let mut affected = iter::once(route).chain(receivers.iter().copied());
+            let harm = affected.find_map(|route| outcome.harms.get(route));
+
+            let mut compared = compare_route(route, before, after, harm);
+            compared.has_lost_requests = receivers
+                .iter()
+                .any(|receiver| !self.visibility.includes(receiver));
+            routes.push(compared);
+        }
+        routes.sort_by_key(|route| {
+            let requests = route.before.requests.saturating_add(route.after.requests);
+            (route.worse.is_none(), Reverse(requests))
+        });
+        routes
+    }
+}
+
+/// Returns what a revision has changed, with its moves.
+async fn analyze(
+    node: &Arc<Node>,
+    cluster: &ClusterHandle,
+    past: &Past,
+    revision: Revision,
+) -> Option<Change> {
+    let mut change = change_of(past, revision)?;
+    if change.affects_routing() {
+        let moves = find_moves(node, cluster, past, revision).await;
+        change.moves = moves.unwrap_or_default();
+    }
+    Some(change)
 }
 
 /// Returns the moves of a revision, among the requests that all nodes have had since then.
@@ -158,15 +285,6 @@ async fn find_moves(
     let node = node.clone();
     let finding = panics::spawn_blocking(move || sides.find_moves(&node, &requests));
     finding.await.ok()
-}
-
-/// Lists the harm of moved requests also for the routes from which they come.
-fn add_sources(harms: &mut BTreeMap<String, Harm>, moves: &Moves) {
-    for (route, harm) in harms.clone() {
-        for source in moves.sources_of(&route) {
-            harms.insert(source.to_owned(), harm.clone());
-        }
-    }
 }
 
 /// Asks all nodes when a revision was installed.
@@ -231,5 +349,6 @@ fn compare_route(
         before,
         after,
         worse,
+        has_lost_requests: false,
     }
 }
